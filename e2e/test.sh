@@ -105,7 +105,7 @@ tikv)
     ;;
 faults)
     # Besides the faults themselves, the tests that call sluice_e2e::threshold.
-    filter='binary(faults) | (binary(life) & test(/^ending::/))
+    filter='binary(faults) | (binary(life) & test(/^shutdown::/))
         | (binary(gateway) & test(/^replicas::|^front::real_apiservers_behind_one_front/))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
     exec "$tool" nextest run --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 \

@@ -1,4 +1,4 @@
-//! A service account's token where the cluster does not let the gateway read its keys.
+//! Service account tokens when the gateway is not allowed to read the cluster's signing keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,9 +9,9 @@ use serde_json::json;
 use sluice_e2e::fake::{self, Fake};
 use sluice_e2e::site::Site;
 
-use crate::stage::PODS;
+use crate::fixture::PODS;
 
-/// Its signature is the cluster's business.
+/// A token with a dummy signature, which the fake apiserver's `TokenReview` accepts.
 fn token(audience: &str) -> String {
     let claims = json!({
         "iss": "https://i", "aud": audience, "exp": u32::MAX,
@@ -24,7 +24,7 @@ fn token(audience: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_review_stands_in_for_keys_and_outlives_a_new_revocation_list() {
+async fn token_review_replaces_keys_and_stays_cached_after_a_crl_reload() {
     let (site, reviews) = (Site::make(), Arc::<AtomicUsize>::default());
     let (leaf, counted) = (site.own.issue("upstream", &[], &[]), Arc::clone(&reviews));
     let upstream = Fake::start(0, &leaf, move |request: http::Request<_>| {
@@ -48,7 +48,7 @@ async fn a_review_stands_in_for_keys_and_outlives_a_new_revocation_list() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let ask = async |audience| {
+    let get_status = async |audience| {
         site.client(None)
             .with_token(&token(audience))
             .once("GET", PODS, "")
@@ -56,8 +56,8 @@ async fn a_review_stands_in_for_keys_and_outlives_a_new_revocation_list() {
             .unwrap()
             .status
     };
-    assert_eq!(ask("https://i").await, 200);
-    assert_eq!(ask("another").await, 503);
+    assert_eq!(get_status("https://i").await, 200);
+    assert_eq!(get_status("another").await, 503);
     site.write("users.crl", &site.users.revoke(&[7]));
     assert_eq!(
         gateway
@@ -68,6 +68,6 @@ async fn a_review_stands_in_for_keys_and_outlives_a_new_revocation_list() {
             .status,
         200
     );
-    assert_eq!(ask("https://i").await, 200);
+    assert_eq!(get_status("https://i").await, 200);
     assert_eq!(reviews.load(Ordering::Relaxed), 1);
 }

@@ -1,4 +1,4 @@
-//! An issuer of OpenID Connect tokens: keys, a discovery document and a key set over HTTPS.
+//! A test OIDC issuer that serves a discovery document and a key set over HTTPS.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ use sluice_e2e::fake::{self, Fake};
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
 
-/// A key that signs tokens, under a name.
+/// A signing key and its key ID.
 pub(crate) struct Key {
     pair: KeyPair,
     id: &'static str,
@@ -29,12 +29,12 @@ impl Key {
         let header = json!({"alg": "ES256", "kid": self.id});
         let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", encode(&header), encode(claims));
-        let signature = fixed(&self.pair.sign(signed.as_bytes()).unwrap());
+        let signature = to_jws_signature(&self.pair.sign(signed.as_bytes()).unwrap());
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
     fn public(&self) -> Value {
-        // A point: its form, then both coordinates.
+        // An uncompressed point: one format byte, then both coordinates.
         let (x, y) = self.pair.public_key_raw()[1..].split_at(32);
         let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         json!({
@@ -44,8 +44,8 @@ impl Key {
     }
 }
 
-/// Both numbers of a signature at their full length, out of their DER form.
-fn fixed(der: &[u8]) -> Vec<u8> {
+/// Converts a DER-encoded ECDSA signature to the fixed-length `r || s` form of JWS.
+fn to_jws_signature(der: &[u8]) -> Vec<u8> {
     let mut rest = &der[2..];
     let mut all = Vec::new();
     for _ in 0..2 {
@@ -61,10 +61,10 @@ fn fixed(der: &[u8]) -> Vec<u8> {
 
 /// A running issuer.
 pub(crate) struct Issuer {
-    /// Its name, and where it is.
+    /// The issuer URL, which is also the `iss` claim.
     pub(crate) url: String,
     published: Arc<Mutex<Vec<Value>>>,
-    asked: Arc<AtomicUsize>,
+    key_fetches: Arc<AtomicUsize>,
     serving: Option<Fake>,
 }
 
@@ -73,8 +73,12 @@ impl Issuer {
         let port = ports::free();
         let url = format!("https://127.0.0.1:{port}");
         let published = Arc::<Mutex<Vec<Value>>>::default();
-        let asked = Arc::<AtomicUsize>::default();
-        let (name, keys, count) = (url.clone(), Arc::clone(&published), Arc::clone(&asked));
+        let key_fetches = Arc::<AtomicUsize>::default();
+        let (name, keys, count) = (
+            url.clone(),
+            Arc::clone(&published),
+            Arc::clone(&key_fetches),
+        );
         let script = move |request: http::Request<hyper::body::Incoming>| {
             let text = match request.uri().path() {
                 "/.well-known/openid-configuration" => {
@@ -96,19 +100,19 @@ impl Issuer {
         Issuer {
             url,
             published,
-            asked,
+            key_fetches,
             serving: Some(Fake::start(port, leaf, script).await),
         }
     }
 
-    /// Publishes these keys and no others.
+    /// Replaces the published key set.
     pub(crate) fn publish(&self, keys: &[&Key]) {
         *self.published.lock() = keys.iter().map(|key| key.public()).collect();
     }
 
-    /// How often its keys were asked for.
-    pub(crate) fn asked(&self) -> usize {
-        self.asked.load(Ordering::SeqCst)
+    /// How often the key set was fetched.
+    pub(crate) fn key_fetches(&self) -> usize {
+        self.key_fetches.load(Ordering::SeqCst)
     }
 
     pub(crate) async fn stop(&mut self) {
@@ -117,7 +121,7 @@ impl Issuer {
         }
     }
 
-    /// Claims of jane's that hold for an hour.
+    /// Claims for the user jane, valid for an hour.
     pub(crate) fn claims(&self) -> Value {
         json!({
             "iss": self.url, "aud": "sluice", "sub": "jane", "exp": now() + 3600,

@@ -1,7 +1,5 @@
-//! Callers who are known by something else than a client certificate of the cluster, at the real
-//! binary: tokens of an issuer that is found by discovery, and front proxies that speak for others.
-//! What the apiserver behind is told of them is what a scripted one has seen. And callers from
-//! whom a certificate or a right is taken.
+//! Authentication and impersonation with the real binary: OIDC and service account tokens, front
+//! proxies, and revoked certificates and roles.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -9,11 +7,11 @@
 )]
 
 mod accounts;
-mod acting;
+mod fixture;
+mod impersonation;
 mod issuer;
 mod oidc;
 mod proxies;
 mod revoked;
-mod stage;
 mod transparent;
 mod version_one;

@@ -1,12 +1,11 @@
-//! Front proxies before the gateway: a certificate that is named speaks for others, and no other
-//! does.
+//! Front proxy authentication: only a certificate in `allowedNames` may set `X-Remote-*`.
 
 use sluice_e2e::pki::Authority;
 use sluice_e2e::site::Site;
 
-use crate::stage::{Stage, whom};
+use crate::fixture::{Fixture, impersonated};
 
-const SAYS_JANE: [(&str, &str); 4] = [
+const JANE_HEADERS: [(&str, &str); 4] = [
     ("x-remote-user", "jane"),
     ("x-remote-group", "dev"),
     ("x-remote-group", "ops"),
@@ -17,58 +16,62 @@ const CLIENTS: &str = "clients:\n    clientCAFile: ../users.crt\n\
                        \x20   frontProxy: { caFile: ../proxies.crt, allowedNames: [proxy] }";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_named_proxy_speaks_for_others_and_nobody_else_does() {
+async fn only_an_allowed_proxy_may_set_the_remote_user() {
     let site = Site::make();
     let proxies = Authority::new(site.dir.path(), "proxies");
     let proxy = proxies.issue("proxy", &[], &[]);
     let unnamed = proxies.issue("other", &["system:masters"], &[]);
     let dave = site.users.issue("dave", &["dev"], &[]);
-    let stage = Stage::open(site, CLIENTS).await;
+    let fixture = Fixture::open(site, CLIENTS).await;
 
-    let client = stage.site.client(Some(&proxy));
-    let (answer, told) = stage.ask(&client, &SAYS_JANE).await;
-    assert_eq!(answer.status, 200);
-    let told = told.unwrap();
+    let client = fixture.site.client(Some(&proxy));
+    let (response, forwarded) = fixture.send(&client, &JANE_HEADERS).await;
+    assert_eq!(response.status, 200);
+    let forwarded = forwarded.unwrap();
     assert_eq!(
-        whom(Some(&told)),
+        impersonated(Some(&forwarded)),
         ("jane", vec!["dev", "ops", "system:authenticated"])
     );
-    assert_eq!(told["impersonate-extra-team"], "blue");
-    let is_left = |name: &http::HeaderName| name.as_str().starts_with("x-remote-");
-    assert!(!told.keys().any(is_left), "{told:?}");
+    assert_eq!(forwarded["impersonate-extra-team"], "blue");
+    let is_remote_header = |name: &http::HeaderName| name.as_str().starts_with("x-remote-");
+    assert!(!forwarded.keys().any(is_remote_header), "{forwarded:?}");
 
-    // The proxy itself is nobody here.
-    let (answer, told) = stage.ask(&client, &[]).await;
-    assert!(answer.status == 401 && told.is_none());
-    // Nor is one of the same authority under another name, whatever it says.
-    for headers in [&SAYS_JANE[..], &[]] {
-        let (answer, told) = stage.ask(&stage.site.client(Some(&unnamed)), headers).await;
-        assert!(answer.status == 401 && told.is_none());
-        let (answer, told) = stage.ask(&stage.site.client(None), headers).await;
-        assert!(answer.status == 401 && told.is_none());
+    // The proxy's certificate alone authenticates no user.
+    let (response, forwarded) = fixture.send(&client, &[]).await;
+    assert!(response.status == 401 && forwarded.is_none());
+    // Another name from the same CA, or no certificate, is rejected with or without the headers.
+    for headers in [&JANE_HEADERS[..], &[]] {
+        let (response, forwarded) = fixture
+            .send(&fixture.site.client(Some(&unnamed)), headers)
+            .await;
+        assert!(response.status == 401 && forwarded.is_none());
+        let (response, forwarded) = fixture.send(&fixture.site.client(None), headers).await;
+        assert!(response.status == 401 && forwarded.is_none());
     }
-    // A user is a user and takes nobody else's name.
-    let (answer, told) = stage.ask(&stage.site.client(Some(&dave)), &SAYS_JANE).await;
-    assert_eq!(answer.status, 200);
-    let told = told.unwrap();
+    // An ordinary user keeps its own identity, and the headers are removed.
+    let (response, forwarded) = fixture
+        .send(&fixture.site.client(Some(&dave)), &JANE_HEADERS)
+        .await;
+    assert_eq!(response.status, 200);
+    let forwarded = forwarded.unwrap();
     assert_eq!(
-        whom(Some(&told)),
+        impersonated(Some(&forwarded)),
         ("dave", vec!["dev", "system:authenticated"])
     );
-    assert!(!told.keys().any(is_left), "{told:?}");
-    assert!(!told.contains_key("impersonate-extra-team"));
+    assert!(!forwarded.keys().any(is_remote_header), "{forwarded:?}");
+    assert!(!forwarded.contains_key("impersonate-extra-team"));
 }
 
-/// A user's certificate under the proxy's name is not the proxy's.
+/// The name must come from the front proxy CA, not from the client CA.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_name_alone_makes_no_proxy() {
+async fn user_certificate_with_the_proxy_name_is_not_a_proxy() {
     let site = Site::make();
     let _proxies = Authority::new(site.dir.path(), "proxies");
     let proxy = site.users.issue("proxy", &[], &[]);
-    let stage = Stage::open(site, CLIENTS).await;
-    let (answer, told) = stage
-        .ask(&stage.site.client(Some(&proxy)), &SAYS_JANE)
+    let fixture = Fixture::open(site, CLIENTS).await;
+    let (response, forwarded) = fixture
+        .send(&fixture.site.client(Some(&proxy)), &JANE_HEADERS)
         .await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(whom(told.as_ref()).0, "proxy");
+    assert_eq!(response.status, 200);
+    assert_eq!(impersonated(forwarded.as_ref()).0, "proxy");
 }

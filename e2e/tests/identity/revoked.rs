@@ -1,4 +1,4 @@
-//! What is taken from a caller while it is connected: its certificate, or its role.
+//! Revoking a certificate or a role while its client is connected.
 
 use std::time::{Duration, Instant};
 
@@ -11,51 +11,51 @@ use sluice_e2e::site::Site;
 use sluice_e2e::stack::{Stack, StackOptions};
 use sluice_e2e::workload::make;
 
-use crate::stage::{PODS, Stage};
+use crate::fixture::{Fixture, PODS};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
+async fn revoked_certificate_gets_401_on_its_open_connection() {
     let site = Site::make();
     site.write("users.crl", &site.users.revoke(&[]));
     let team = site.users.intermediate("team", 8);
     let bundle = [&site.users.ca, &team.ca].map(|it| std::fs::read_to_string(it).unwrap());
     site.write("users.crt", &bundle.concat());
     let clients = "clients: { clientCAFile: ../users.crt, crlFile: ../users.crl }";
-    let stage = Stage::open(site, clients).await;
-    let site = &stage.site;
+    let fixture = Fixture::open(site, clients).await;
+    let site = &fixture.site;
     let leaf = site
         .users
         .issue_with("jane", &[], &[], |it| it.serial_number = Some(7.into()));
     let jane = site.client(Some(&leaf)).http2().await.unwrap();
     assert_eq!(jane.send("GET", PODS, "").await.unwrap().status, 200);
     let member = site.client(Some(&team.issue("member", &[], &[])));
-    assert_eq!(stage.ask(&member, &[]).await.0.status, 200);
+    assert_eq!(fixture.send(&member, &[]).await.0.status, 200);
     let elsewhere = tempfile::tempdir().unwrap();
-    let namesake = Authority::new(elsewhere.path(), "users");
-    let (none, hers) = (site.users.revoke(&[]), site.users.revoke(&[7, 8]));
-    // A faulty file changes nothing: she stays out.
-    for (list, fault) in [
-        (hers.clone(), None),
+    let same_name_ca = Authority::new(elsewhere.path(), "users");
+    let (none, revoked) = (site.users.revoke(&[]), site.users.revoke(&[7, 8]));
+    // An invalid CRL is rejected, so the revocations of the first one stay active.
+    for (list, error) in [
+        (revoked.clone(), None),
         (String::new(), Some("contains no revocation list")),
-        (namesake.revoke(&[]), Some("is not signed by client CA")),
+        (same_name_ca.revoke(&[]), Some("is not signed by client CA")),
         (site.own.revoke(&[]), Some("not one of the client CAs")),
-        (none + &hers, Some("two revocation lists from CN=users")),
+        (none + &revoked, Some("two revocation lists from CN=users")),
     ] {
         site.write("users.crl", &list);
-        let reload = stage.gateway.admin.once("POST", "/admin/v1/reload", "");
+        let reload = fixture.gateway.admin.once("POST", "/admin/v1/reload", "");
         let reload = reload.await.unwrap();
-        let said = reload.json().to_string();
-        assert_eq!(reload.status == 200, fault.is_none(), "{said}");
-        assert!(fault.is_none_or(|it| said.contains(it)), "{said}");
+        let output = reload.json().to_string();
+        assert_eq!(reload.status == 200, error.is_none(), "{output}");
+        assert!(error.is_none_or(|it| output.contains(it)), "{output}");
         assert_eq!(jane.send("GET", PODS, "").await.unwrap().status, 401);
-        assert_eq!(stage.ask(&member, &[]).await.0.status, 401);
-        assert_eq!(stage.ask(&site.user(), &[]).await.0.status, 200);
+        assert_eq!(fixture.send(&member, &[]).await.0.status, 401);
+        assert_eq!(fixture.send(&site.user(), &[]).await.0.status, 200);
     }
 }
 
-/// A kubelet's watch is allowed by its selector alone, and has to go on.
+/// A kubelet's watch is authorized only through its field selector, and must stay open.
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_15_a_watch_ends_with_its_callers_role() {
+async fn watch_closes_when_its_callers_role_is_removed() {
     const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     const WATCH: &str = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName%3Dn";
     let parts = Parts::require(&["kube-apiserver"]);
@@ -74,7 +74,7 @@ async fn threat_15_a_watch_ends_with_its_callers_role() {
     let user =
         |name, groups: &[&str]| stack.client(Some(&stack.pki.authority.issue(name, groups, &[])));
     let (jane, kubelet) = (user("jane", &[]), user("system:node:n", &["system:nodes"]));
-    let mut kubelets = Lines::open(&kubelet, WATCH).await.unwrap();
+    let mut kubelet_watch = Lines::open(&kubelet, WATCH).await.unwrap();
     let binding = json!({
         "metadata": {"name": "jane"},
         "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
@@ -82,21 +82,29 @@ async fn threat_15_a_watch_ends_with_its_callers_role() {
     });
     let admin = stack.admin();
     make(&admin, BINDINGS, &binding).await;
-    eventually("her role", Duration::from_secs(60), || async {
-        let opened = Lines::open(&jane, WATCH).await;
-        opened.map(drop).map_err(|e| e.to_string())
-    })
+    eventually(
+        "the role binding to apply",
+        Duration::from_secs(60),
+        || async {
+            let opened = Lines::open(&jane, WATCH).await;
+            opened.map(drop).map_err(|e| e.to_string())
+        },
+    )
     .await;
-    let mut janes = Lines::open(&jane, WATCH).await.unwrap();
+    let mut jane_watch = Lines::open(&jane, WATCH).await.unwrap();
     let deleted = admin.once("DELETE", &format!("{BINDINGS}/jane"), "").await;
     assert_eq!(deleted.unwrap().status, 200);
-    let began = Instant::now();
-    assert_eq!(janes.next().await.unwrap(), None, "whole");
-    assert!(began.elapsed() <= Duration::from_secs(30));
+    let started = Instant::now();
+    assert_eq!(
+        jane_watch.next().await.unwrap(),
+        None,
+        "the watch closes cleanly"
+    );
+    assert!(started.elapsed() <= Duration::from_secs(30));
     let pod = json!({
         "metadata": {"name": "p"},
         "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "none"}]},
     });
     make(&admin, "/api/v1/namespaces/default/pods", &pod).await;
-    assert_eq!(kubelets.event().await.1, "p");
+    assert_eq!(kubelet_watch.event().await.1, "p");
 }

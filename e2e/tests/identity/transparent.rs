@@ -12,7 +12,7 @@ use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{GATEWAY, Stack, StackOptions};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Just under the header limit; with the groups, the `TokenReview` response exceeds 1 MiB.
 const TOKEN_BYTES: usize = 1_030_000;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
@@ -124,7 +124,7 @@ async fn grant(stack: &Stack, user: &str, rule: Value) {
 
 /// Waits until the client is authenticated, and returns its user.
 async fn user_of(client: &Client) -> Value {
-    eventually("authentication", LIMIT, || async {
+    eventually("authentication", TIMEOUT, || async {
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
         let response = client.once("POST", path, "{}").await;
         let body = response.map_err(|error| error.to_string())?.json();
@@ -139,7 +139,7 @@ async fn audit_event_of_alice(stack: &Stack) -> Value {
     let alice = stack.client(Some(&stack.pki.authority.issue("alice", &["dev"], &[])));
     let response = alice.once("GET", "/api?by=alice", "").await.unwrap();
     assert_eq!(response.status, 200);
-    eventually("the audit event", LIMIT, || async {
+    eventually("the audit event", TIMEOUT, || async {
         let log = fs::read_to_string(stack.dir.join("audit-log-path")).unwrap();
         let line = log.lines().find(|line| line.contains("by=alice"));
         serde_json::from_str(line.unwrap_or_default()).map_err(|error| error.to_string())
@@ -160,9 +160,9 @@ async fn webhook_tokens_name_the_same_user(stack: &Stack) {
 
 async fn a_name_may_contain_a_backslash(stack: &Stack) {
     let (admin, roles) = (stack.admin(), format!("{RBAC}/clusterroles"));
-    let made = create(&admin, &roles, json!({"metadata": {"name": "CORP\\name"}})).await;
+    let created = create(&admin, &roles, json!({"metadata": {"name": "CORP\\name"}})).await;
     let path = format!("{roles}/CORP%5Cname");
-    assert_eq!(admin.once("GET", &path, "").await.unwrap().json(), made);
+    assert_eq!(admin.once("GET", &path, "").await.unwrap().json(), created);
     assert_eq!(admin.once("DELETE", &path, "").await.unwrap().status, 200);
     let gone = stack.apiservers[0].direct.once("GET", &path, "").await;
     assert_eq!(gone.unwrap().status, 404);

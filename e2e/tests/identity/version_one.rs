@@ -1,25 +1,26 @@
-//! Client certificates of X.509 version 1, which a kube-apiserver takes (`faults/spoilers.rs` asks one).
+//! X.509 version 1 client certificates. `faults/isolation.rs` shows that a real kube-apiserver
+//! accepts them.
 
 use rcgen::date_time_ymd;
 use sluice_e2e::pki::{Authority, Leaf};
 use sluice_e2e::site::Site;
 
-use crate::stage::{PODS, Stage, whom};
+use crate::fixture::{Fixture, PODS, impersonated};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_version_one_is_judged_as_any_other() {
+async fn version_one_certificates_are_validated_like_others() {
     let site = Site::make();
     site.write("users.crl", &site.users.revoke(&[7]));
-    let stage = Stage::open(
+    let fixture = Fixture::open(
         site,
         "clients: { clientCAFile: ../users.crt, crlFile: ../users.crl }",
     )
     .await;
-    let (site, users) = (&stage.site, &stage.site.users);
+    let (site, users) = (&fixture.site, &fixture.site.users);
     let good = users.issue_version_one("jane", |_| ());
-    let (_, told) = stage.ask(&site.client(Some(&good)), &[]).await;
+    let (_, forwarded) = fixture.send(&site.client(Some(&good)), &[]).await;
     assert_eq!(
-        whom(told.as_ref()),
+        impersonated(forwarded.as_ref()),
         ("jane", vec!["system:masters", "system:authenticated"])
     );
     let elsewhere = tempfile::tempdir().unwrap();
@@ -31,9 +32,10 @@ async fn a_certificate_of_version_one_is_judged_as_any_other() {
         site.own.issue_version_one("foreign", |_| ()),
         Authority::new(elsewhere.path(), "users").issue_version_one("forged", |_| ()),
     ] {
-        let (answer, _) = stage.ask(&site.client(Some(&bad)), &[]).await;
-        assert_eq!(answer.status, 401, "{bad:?}");
+        let (response, _) = fixture.send(&site.client(Some(&bad)), &[]).await;
+        assert_eq!(response.status, 401, "{bad:?}");
     }
+    // A valid certificate with the wrong private key fails the handshake.
     let stolen = Leaf {
         key: site.admin.key.clone(),
         ..good

@@ -1,5 +1,5 @@
-//! One binary takes over from another under load: no connection is refused, no request fails,
-//! watches end whole and go on at the new one; one that fails leaves the old one serving.
+//! In-place upgrades under load. No connection is refused, no request fails, and watches close
+//! cleanly and resume. If the new process fails, the old one keeps serving.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,21 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::site::Site;
 use sluice_e2e::stack::{Stack, StackOptions};
 
-use crate::upstream::{Behind, QUICK, WATCH};
+use crate::upstream::{Fixture, QUICK, WATCH};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Waits until a log has a line with this text, and says the line.
-pub(crate) async fn logged(process: &Process, text: &str) -> String {
+/// Waits for a log line that contains `text`, and returns it.
+pub(crate) async fn wait_for_log(process: &Process, text: &str) -> String {
     let log = process.log.clone();
     let found = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         let line = log.lines().rev().find(|line| line.contains(text));
         line.map(str::to_owned)
     };
-    eventually(&format!("{text:?} in the log"), LIMIT, || async {
+    eventually(&format!("{text:?} in the log"), TIMEOUT, || async {
         found().map(drop).ok_or_else(|| "not yet".to_owned())
     })
     .await;
@@ -34,9 +34,9 @@ pub(crate) async fn logged(process: &Process, text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_process_takes_over_and_nobody_notices() {
-    let behind = Behind::of("upgradeSocket: upgrade.sock\n").await;
-    let site = &behind.site;
+async fn handover_fails_no_request() {
+    let fixture = Fixture::of("upgradeSocket: upgrade.sock\n").await;
+    let site = &fixture.site;
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
@@ -45,7 +45,7 @@ async fn the_next_process_takes_over_and_nobody_notices() {
     let load = Load::start(&site.user(), QUICK);
     load.more(50).await;
 
-    gateway.hand_over(LIMIT).await;
+    gateway.hand_over(TIMEOUT).await;
     assert_eq!(
         watch.next().await.unwrap(),
         None,
@@ -55,7 +55,7 @@ async fn the_next_process_takes_over_and_nobody_notices() {
     assert_eq!(watch.event().await.1, "a");
     load.more(50).await;
 
-    // One that fails with the sockets in its hands changes nothing.
+    // A new process that fails after it has received the sockets changes nothing.
     let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
     std::fs::create_dir(site.path("broken")).unwrap();
     site.write("broken.crt", "no certificate");
@@ -70,24 +70,24 @@ async fn the_next_process_takes_over_and_nobody_notices() {
         &text.replace("rulesDir: rules", "rulesDir: broken"),
     );
     let mut broken = gateway.successor_with(&site.path("broken.yaml"));
-    assert_eq!(broken.wait_exit(LIMIT).code(), Some(1));
-    logged(
+    assert_eq!(broken.wait_exit(TIMEOUT).code(), Some(1));
+    wait_for_log(
         gateway.process().unwrap(),
         "disconnected before it was ready",
     )
     .await;
-    behind.event();
-    assert_eq!(watch.event().await.1, "a", "the watch goes on");
+    fixture.event();
+    assert_eq!(watch.event().await.1, "a", "the watch is still open");
     load.more(50).await;
 
-    // By signal: the process starts the next one itself.
+    // On SIGUSR2, the gateway starts the new process itself.
     let process = gateway.process().unwrap();
     process.signal(Signal::USR2);
-    let line = logged(gateway.process().unwrap(), "started the new process").await;
+    let line = wait_for_log(gateway.process().unwrap(), "started the new process").await;
     let number = line.rsplit("process=").next().unwrap();
     let number: i32 = number.trim().parse().unwrap_or_else(|_| panic!("{line}"));
-    let next = Stray(Pid::from_raw(number).unwrap());
-    let status = gateway.process().unwrap().wait_exit(LIMIT);
+    let next = KillOnDrop(Pid::from_raw(number).unwrap());
+    let status = gateway.process().unwrap().wait_exit(TIMEOUT);
     assert_eq!(status.code(), Some(0));
     gateway.ready().await;
     load.more(50).await;
@@ -95,10 +95,10 @@ async fn the_next_process_takes_over_and_nobody_notices() {
     drop(next);
 }
 
-/// A process that was not started here.
-struct Stray(Pid);
+/// A process that the gateway started. It is killed on drop.
+struct KillOnDrop(Pid);
 
-impl Drop for Stray {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // An error means that it is gone already.
         let _ = kill_process(self.0, Signal::KILL);
@@ -106,7 +106,7 @@ impl Drop for Stray {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_data_directory_changes_hands_and_no_request_fails() {
+async fn handover_of_the_data_directory_fails_no_request() {
     let site = Site::make();
     let text = site.all_in_one();
     site.write(
@@ -124,17 +124,17 @@ async fn the_data_directory_changes_hands_and_no_request_fails() {
     let mut watch = Lines::open(&site.user(), &path).await.unwrap();
     versions.push(watch.event().await.2);
 
-    let began = Instant::now();
-    gateway.hand_over(LIMIT).await;
-    println!("taken over within {:?}", began.elapsed());
+    let started = Instant::now();
+    gateway.hand_over(TIMEOUT).await;
+    println!("taken over within {:?}", started.elapsed());
     let rest = rest_of(&mut watch).await;
     versions.extend(rest);
 
-    // One that cannot even look at its directory never asks for it; one that gets it and cannot use
-    // it gives it back.
+    // The first of these fails before it requests the store. The second fails after the old process
+    // has released the store, which that process must then reopen.
     site.write("data-is-a-file", "");
     std::fs::create_dir_all(site.path("no-lock/sluice.lock")).unwrap();
-    for (dir, said) in [
+    for (dir, message) in [
         ("data-is-a-file", "disconnected before it was ready"),
         ("no-lock", "this process resumes serving"),
     ] {
@@ -144,27 +144,27 @@ async fn the_data_directory_changes_hands_and_no_request_fails() {
             &format!("{broken}upgradeSocket: upgrade.sock\n"),
         );
         let mut broken = gateway.successor_with(&site.path("broken.yaml"));
-        assert_eq!(broken.wait_exit(LIMIT).code(), Some(1));
-        logged(gateway.process().unwrap(), said).await;
+        assert_eq!(broken.wait_exit(TIMEOUT).code(), Some(1));
+        wait_for_log(gateway.process().unwrap(), message).await;
     }
     writes.more(20).await;
     reads.more(20).await;
 
-    let made = writes.end("writes while the directory changes hands").await;
-    reads.end("reads while the directory changes hands").await;
-    // From where the watch ended, all that was made is seen once.
+    let created = writes.end("writes during the handover").await;
+    reads.end("reads during the handover").await;
+    // Resuming from the last version yields every remaining write exactly once.
     let last = versions.last().unwrap();
     let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={last}");
     let mut watch = Lines::open(&site.user(), &path).await.unwrap();
-    while versions.len() < made {
+    while versions.len() < created {
         versions.push(watch.event().await.2);
     }
     assert!(versions.is_sorted_by(|a, b| a < b), "in order, each once");
     let listed = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
-    assert_eq!(listed.json()["items"].as_array().unwrap().len(), made);
+    assert_eq!(listed.json()["items"].as_array().unwrap().len(), created);
 }
 
-/// The versions of the events that are left; the watch has to end whole.
+/// The versions of the remaining events. The watch must close cleanly.
 async fn rest_of(watch: &mut Lines) -> Vec<u64> {
     let mut versions = Vec::new();
     while let Some(line) = watch.next().await.unwrap() {
@@ -178,9 +178,9 @@ async fn rest_of(watch: &mut Lines) -> Vec<u64> {
     versions
 }
 
-/// A real kube-apiserver stores in the process that is replaced, and is reached through it.
+/// The replaced process is both the apiserver's store and the gateway in front of it.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_apiserver_on_the_store_notices_nothing() {
+async fn an_apiserver_on_the_store_is_unaffected_by_a_handover() {
     let parts = Parts::require(&["kube-apiserver", "kubectl"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
@@ -198,14 +198,14 @@ async fn an_apiserver_on_the_store_notices_nothing() {
     let writes = Load::asking(&admin, 2, Ask::made_configmap);
     writes.more(20).await;
     for _ in 0..2 {
-        stack.gateway.hand_over(LIMIT).await;
+        stack.gateway.hand_over(TIMEOUT).await;
         writes.more(20).await;
         reads.more(20).await;
     }
-    let made = writes.end("writes through an apiserver").await;
+    let created = writes.end("writes through an apiserver").await;
     reads.end("reads through an apiserver").await;
     let kubectl = stack.kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin));
     let names = kubectl.ok(&["get", "configmaps", "-o=name"]);
     let count = names.lines().filter(|name| name.contains("/n")).count();
-    assert_eq!(count, made);
+    assert_eq!(count, created);
 }

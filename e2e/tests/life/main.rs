@@ -1,6 +1,6 @@
-//! The life of the process as its clients see it: how it ends, and what they notice of that.
+//! The process lifecycle as clients see it: start, reload, upgrade and shutdown.
 //!
-//! The real binary in front of a scripted kube-apiserver, which holds answers back as a case needs.
+//! Most tests run the real binary in front of a fake kube-apiserver that can delay responses.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -9,9 +9,9 @@
 
 mod activation;
 mod addresses;
-mod ending;
+mod failures;
 mod handover;
-mod mishaps;
 mod reloads;
 mod restart;
+mod shutdown;
 mod upstream;

@@ -1,7 +1,7 @@
-//! A hundred reloads at full load: rules, endpoints, the listener's and the cluster's certificate and
-//! the CA of clients change; no request fails, watches stay, whoever comes sees what is new.
+//! A hundred reloads under load change rules, endpoints and serving certificates, and a last one
+//! the client CA. No request fails, watches stay open, and new connections see the changes.
 //!
-//! For longer: `SLUICE_RELOADS=2000`.
+//! Set `SLUICE_RELOADS=2000` for a longer run.
 
 use std::fs;
 
@@ -11,15 +11,15 @@ use sluice_e2e::lines::Lines;
 use sluice_e2e::load::Load;
 use sluice_e2e::pki::Authority;
 
-use crate::upstream::{Behind, QUICK, WATCH};
+use crate::upstream::{Fixture, QUICK, WATCH};
 
-/// Reloads in the gate.
+/// The default number of reloads.
 const RELOADS: usize = 100;
 
 const WATCHES: usize = 4;
 
-/// The certificate that the front shows to whoever asks for this name.
-async fn shown(client: &Client, name: &str) -> Vec<u8> {
+/// The certificate that the gateway presents for this server name.
+async fn presented_certificate(client: &Client, name: &str) -> Vec<u8> {
     let client = client.clone().with_server_name(name);
     let stream = client.connect_tls("h2").await.unwrap();
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
@@ -34,28 +34,28 @@ fn rules(round: usize) -> String {
     )
 }
 
-fn cluster(behind: &Behind, more: Option<u16>) {
+fn cluster(fixture: &Fixture, more: Option<u16>) {
     let url = |port| format!("  - url: \"https://127.0.0.1:{port}\"\n");
     let main = "rules/main.yaml";
-    let text = fs::read_to_string(behind.site.path(main)).unwrap();
+    let text = fs::read_to_string(fixture.site.path(main)).unwrap();
     let mut lines: Vec<&str> = text.lines().collect();
     let at = lines.iter().position(|l| l.contains("endpoints:")).unwrap();
     while lines[at + 1].contains("- url") {
         lines.remove(at + 1);
     }
     lines[at] = "  endpoints:";
-    let mut urls = url(behind.upstream.port);
+    let mut urls = url(fixture.upstream.port);
     urls.extend(more.map(url));
     lines.insert(at + 1, urls.trim_end());
-    behind.site.write(main, &format!("{}\n", lines.join("\n")));
+    fixture.site.write(main, &format!("{}\n", lines.join("\n")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hundred_reloads_are_noticed_by_nobody() {
+async fn reloads_fail_no_request_and_close_no_watch() {
     let wanted = std::env::var("SLUICE_RELOADS").ok();
     let reloads = wanted.map_or(RELOADS, |text| text.parse().unwrap());
-    let behind = Behind::of("").await;
-    let site = &behind.site;
+    let fixture = Fixture::of("").await;
+    let site = &fixture.site;
     let leaf = site.own.issue("named", &[], &["a.test"]);
     let serving = site.own.issue("upstream-2", &[], &[]);
     let second = Fake::start(0, &serving, |_| async { fake::answer(200, "{}") }).await;
@@ -73,50 +73,53 @@ async fn a_hundred_reloads_are_noticed_by_nobody() {
         watches.push(lines);
     }
     let first = (
-        shown(&site.user(), "a.test").await,
-        shown(&site.user(), "b.test").await,
+        presented_certificate(&site.user(), "a.test").await,
+        presented_certificate(&site.user(), "b.test").await,
     );
-    assert_ne!(first.0, first.1, "each name its own");
+    assert_ne!(first.0, first.1, "each name has its own certificate");
     let load = Load::start(&site.user(), QUICK);
     let admin = gateway.admin.http2().await.unwrap();
     for round in 0..reloads {
         site.write("rules/limits.yaml", &rules(round));
         match round % 4 {
-            0 => cluster(&behind, Some(second.port)),
+            0 => cluster(&fixture, Some(second.port)),
             1 => drop(
                 site.own
                     .issue("sluice", &[], &["a.test", "b.test", "c.test"]),
             ),
-            2 => cluster(&behind, None),
+            2 => cluster(&fixture, None),
             _ => drop(site.own.issue("named", &[], &["a.test"])),
         }
-        let answer = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
-        assert!(answer.status.is_success(), "{round}: {}", answer.json());
+        let response = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
+        assert!(response.status.is_success(), "{round}: {}", response.json());
         if round % 10 == 0 {
             load.more(5).await;
         }
     }
-    let answered = load.end("reloads of everything").await;
-    assert!(answered > reloads / 2, "{answered} answers");
+    let responses = load.end("reloads of everything").await;
+    assert!(responses > reloads / 2, "{responses} responses");
     let (named, own) = (
-        shown(&site.user(), "a.test").await,
-        shown(&site.user(), "b.test").await,
+        presented_certificate(&site.user(), "a.test").await,
+        presented_certificate(&site.user(), "b.test").await,
     );
-    assert!(named != first.0 && own != first.1, "the new ones are shown");
+    assert!(
+        named != first.0 && own != first.1,
+        "the new certificates are presented"
+    );
     assert_eq!(named, certificate(&leaf.cert));
-    behind.event();
+    fixture.event();
     for lines in &mut watches {
-        assert_eq!(lines.event().await.1, "a", "the watch goes on");
+        assert_eq!(lines.event().await.1, "a", "the watch is still open");
     }
 
-    the_ca_of_clients_is_replaced(&behind, &admin).await;
+    replace_client_ca(&fixture, &admin).await;
 }
 
-/// Who dials an address names no server in its handshake.
+/// A client that connects to an IP address sends no SNI.
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_a_cluster_at_an_address_shows_its_own_certificate() {
-    let behind = Behind::of("").await;
-    let site = &behind.site;
+async fn cluster_with_an_ip_host_presents_its_own_certificate() {
+    let fixture = Fixture::of("").await;
+    let site = &fixture.site;
     let leaf = site.own.issue("named", &[], &[]);
     let main = fs::read_to_string(site.path("rules/main.yaml")).unwrap();
     let named =
@@ -126,9 +129,12 @@ async fn a21_a_cluster_at_an_address_shows_its_own_certificate() {
     gateway.start();
     gateway.ready().await;
     let user = site.user();
-    assert_eq!(shown(&user, "127.0.0.1").await, certificate(&leaf.cert));
     assert_eq!(
-        shown(&user, "a.test").await,
+        presented_certificate(&user, "127.0.0.1").await,
+        certificate(&leaf.cert)
+    );
+    assert_eq!(
+        presented_certificate(&user, "a.test").await,
         certificate(&site.path("sluice.crt"))
     );
 }
@@ -139,26 +145,36 @@ fn certificate(path: &std::path::Path) -> Vec<u8> {
     CertificateDer::from_pem_file(path).unwrap().to_vec()
 }
 
-/// Certificates of the old CA are refused from now on, on connections that stand as well; what was
-/// begun by them goes on.
-async fn the_ca_of_clients_is_replaced(behind: &Behind, admin: &sluice_e2e::client::Http2) {
-    let site = &behind.site;
-    let standing = site.user().http2().await.unwrap();
-    assert_eq!(standing.send("GET", QUICK, "").await.unwrap().status, 200);
+/// Certificates of the old CA get 401, even on existing connections. Their open watches continue
+/// until they are re-authenticated.
+async fn replace_client_ca(fixture: &Fixture, admin: &sluice_e2e::client::Http2) {
+    let site = &fixture.site;
+    let established = site.user().http2().await.unwrap();
+    assert_eq!(
+        established.send("GET", QUICK, "").await.unwrap().status,
+        200
+    );
     let next = tempfile::tempdir().unwrap();
     let users = Authority::new(next.path(), "users");
     let known = users.issue("admin", &["system:masters"], &[]);
-    // A new one: each is judged again 15 s after its beginning, and then ends.
+    // Use a new watch: re-authentication would close it 15 s after it opens.
     let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
     assert_eq!(watch.event().await.1, "a");
     fs::copy(&users.ca, &site.users.ca).unwrap();
-    let answer = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
-    assert!(answer.status.is_success(), "{}", answer.json());
-    assert_eq!(standing.send("GET", QUICK, "").await.unwrap().status, 401);
+    let response = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
+    assert!(response.status.is_success(), "{}", response.json());
+    assert_eq!(
+        established.send("GET", QUICK, "").await.unwrap().status,
+        401
+    );
     let refused = site.user().once("GET", QUICK, "").await;
-    assert_eq!(refused.unwrap().status, 401, "let in by no handshake");
-    let answer = site.client(Some(&known)).once("GET", QUICK, "").await;
-    assert_eq!(answer.unwrap().status, 200);
-    behind.event();
-    assert_eq!(watch.event().await.1, "a", "the watch goes on");
+    assert_eq!(
+        refused.unwrap().status,
+        401,
+        "a new connection is rejected too"
+    );
+    let response = site.client(Some(&known)).once("GET", QUICK, "").await;
+    assert_eq!(response.unwrap().status, 200);
+    fixture.event();
+    assert_eq!(watch.event().await.1, "a", "the watch is still open");
 }

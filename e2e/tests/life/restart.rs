@@ -1,24 +1,24 @@
-//! Starting again while the rules folder is faulty: by the rules that were last in force.
+//! Starting with an invalid rules directory falls back to the last known good rules.
 
 use std::time::Duration;
 
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
 
-use crate::upstream::{Behind, QUICK};
+use crate::upstream::{Fixture, QUICK};
 
 async fn config(admin: &Client) -> serde_json::Value {
-    let answer = admin.once("GET", "/admin/v1/config", "").await.unwrap();
-    answer.json()
+    let response = admin.once("GET", "/admin/v1/config", "").await.unwrap();
+    response.json()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a19_faulty_rules_at_a_start_give_way_to_those_last_in_force() {
-    let behind = Behind::of("lastGoodFile: last-good.json\n").await;
-    let site = &behind.site;
+async fn invalid_rules_at_startup_fall_back_to_last_known_good() {
+    let fixture = Fixture::of("lastGoodFile: last-good.json\n").await;
+    let site = &fixture.site;
     let serves = || async {
-        let answer = site.user().once("GET", QUICK, "").await.unwrap();
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = site.user().once("GET", QUICK, "").await.unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
     };
     let mut gateway = site.gateway();
     gateway.start();
@@ -30,19 +30,19 @@ async fn a19_faulty_rules_at_a_start_give_way_to_those_last_in_force() {
     let file = rules.map(|entry| entry.unwrap().path()).next().unwrap();
     let good = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, good.replace("endpoints", "endpoint")).unwrap();
-    // Whoever checks before is told; whoever does not is served.
-    let said = site.fails(&["check", "--config", "sluice.yaml"]);
-    assert!(said.contains("did you mean `endpoints`?"), "{said}");
+    // `check` reports the error, but the gateway still starts.
+    let output = site.fails(&["check", "--config", "sluice.yaml"]);
+    assert!(output.contains("did you mean `endpoints`?"), "{output}");
     gateway.start();
     gateway.ready().await;
     serves().await;
     let view = config(&gateway.admin).await;
-    let fault = view["lastError"].as_str().unwrap();
-    assert!(fault.contains("did you mean `endpoints`?"), "{view}");
+    let error = view["lastError"].as_str().unwrap();
+    assert!(error.contains("did you mean `endpoints`?"), "{view}");
 
     std::fs::write(&file, &good).unwrap();
-    let answer = gateway.admin.once("POST", "/admin/v1/reload", "").await;
-    assert!(answer.unwrap().status.is_success());
+    let response = gateway.admin.once("POST", "/admin/v1/reload", "").await;
+    assert!(response.unwrap().status.is_success());
     let view = config(&gateway.admin).await;
     assert!(view["lastError"].is_null(), "{view}");
     serves().await;
@@ -50,16 +50,16 @@ async fn a19_faulty_rules_at_a_start_give_way_to_those_last_in_force() {
 
 /// As with a volume that is not mounted yet.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rules_folder_that_is_not_there_gives_way_to_them_too() {
-    let behind = Behind::of("lastGoodFile: last-good.json\n").await;
-    let site = &behind.site;
+async fn missing_rules_directory_falls_back_to_last_known_good() {
+    let fixture = Fixture::of("lastGoodFile: last-good.json\n").await;
+    let site = &fixture.site;
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
     gateway.kill();
     std::fs::rename(site.path("rules"), site.path("away")).unwrap();
-    let said = site.fails(&["check", "--config", "sluice.yaml"]);
-    assert!(said.contains("rules: cannot be listed"), "{said}");
+    let output = site.fails(&["check", "--config", "sluice.yaml"]);
+    assert!(output.contains("rules: cannot be listed"), "{output}");
     gateway.start();
     gateway.ready().await;
     assert_eq!(
@@ -69,7 +69,7 @@ async fn a_rules_folder_that_is_not_there_gives_way_to_them_too() {
     assert!(config(&gateway.admin).await["lastError"].is_string());
     std::fs::rename(site.path("away"), site.path("rules")).unwrap();
     eventually(
-        "the folder to be followed",
+        "the restored directory to be loaded",
         Duration::from_secs(60),
         || async {
             let view = config(&gateway.admin).await;

@@ -1,5 +1,5 @@
-//! A site with one scripted kube-apiserver: watches that say one event and then nothing, requests
-//! that wait until they are let go, and everything else answered at once.
+//! A site with one fake kube-apiserver. Watches send one event and then stay idle, slow requests
+//! wait for a permit, and all others get an immediate response.
 
 use std::sync::Arc;
 
@@ -19,18 +19,18 @@ pub(crate) const QUICK: &str = "/api/v1/namespaces/n/configmaps/quick";
 const EVENT: &[u8] =
     b"{\"type\":\"ADDED\",\"object\":{\"metadata\":{\"name\":\"a\",\"resourceVersion\":\"2\"}}}\n";
 
-/// A gateway's files with a cluster `main` of one scripted endpoint.
-pub(crate) struct Behind {
+/// A gateway's files, with a cluster `main` that has one fake endpoint.
+pub(crate) struct Fixture {
     pub(crate) site: Site,
     pub(crate) upstream: Fake,
-    /// Lets so many slow requests go.
+    /// Each permit releases one slow request.
     pub(crate) slow: Arc<Semaphore>,
     watches: Arc<Mutex<Vec<UnboundedSender<Bytes>>>>,
 }
 
-impl Behind {
-    /// Writes the files, with `more` at the end of the process file.
-    pub(crate) async fn of(more: &str) -> Behind {
+impl Fixture {
+    /// Writes the files, and appends `more` to the configuration file.
+    pub(crate) async fn of(more: &str) -> Fixture {
         let site = Site::make();
         site.write("sluice.yaml", &format!("{}{more}", site.front()));
         let slow = Arc::new(Semaphore::new(0));
@@ -58,7 +58,7 @@ impl Behind {
         })
         .await;
         site.cluster("main", upstream.port, "own.crt", "  default: true\n");
-        Behind {
+        Fixture {
             site,
             upstream,
             slow,
@@ -66,7 +66,7 @@ impl Behind {
         }
     }
 
-    /// Says an event on every watch that is open.
+    /// Sends an event on every open watch.
     pub(crate) fn event(&self) {
         let mut open = self.watches.lock();
         open.retain(|watch| watch.send(Bytes::from_static(EVENT)).is_ok());

@@ -1,5 +1,5 @@
-//! `--as` through the gateway and at a real kube-apiserver itself: every caller as every target, for
-//! several requests. The apiserver is the oracle.
+//! Compares impersonation (`--as`) through the gateway with a real kube-apiserver, for every
+//! combination of caller, target and request.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{Stack, StackOptions};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const WHOAMI: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const AGENT: &str = "system:serviceaccount:default:agent";
 
-/// Each is named after its right.
+/// Each user is named after the impersonation permission that it gets.
 const TOKENS: &[(&str, &str, &[&str])] = &[
     ("classic", "classic", &["dev"]),
     ("editor", "editor", &["dev"]),
@@ -24,7 +24,7 @@ const TOKENS: &[(&str, &str, &[&str])] = &[
     ("arbitrary-node", "arbitrary-node", &["dev"]),
 ];
 
-/// Headers, without `impersonate-`.
+/// Impersonation headers, without the `impersonate-` prefix.
 const TARGETS: [&str; 16] = [
     "user=bob",
     "user=carol",
@@ -44,7 +44,7 @@ const TARGETS: [&str; 16] = [
     "user=system:node:Two",
 ];
 
-/// Everybody may do each, so that only the impersonation decides.
+/// Every user may make these requests, so only the impersonation check decides the result.
 const REQUESTS: [&str; 5] = [
     WHOAMI,
     "/version",
@@ -54,13 +54,13 @@ const REQUESTS: [&str; 5] = [
 ];
 
 async fn create(stack: &Stack, path: &str, object: Value) -> Value {
-    let answer = stack
+    let response = stack
         .admin()
         .once("POST", path, object.to_string())
         .await
         .unwrap();
-    assert_eq!(answer.status, 201, "{}", answer.json());
-    answer.json()
+    assert_eq!(response.status, 201, "{}", response.json());
+    response.json()
 }
 
 async fn grant(stack: &Stack, kind: &str, name: &str, rules: Value) {
@@ -79,7 +79,7 @@ fn rule(verb: &str, group: &str, resource: &str, names: &[&str]) -> Value {
     json!({"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": names})
 }
 
-/// To be these, for three of the five requests.
+/// Constrained impersonation rules for `names`, which cover three of the five [`REQUESTS`].
 fn constrained(mode: &str, resource: &str, names: &[&str]) -> Value {
     let on = |verb| format!("impersonate-on:{mode}:{verb}");
     json!([
@@ -123,59 +123,59 @@ async fn grant_all(stack: &Stack) {
     grant(stack, "Group", "system:authenticated", reading).await;
 }
 
-/// Bound to the node `one`.
+/// A service account token that is bound to the node `one`.
 async fn token_of_agent(stack: &Stack) -> String {
     create(stack, "/api/v1/nodes", json!({"metadata": {"name": "one"}})).await;
     create(stack, ACCOUNTS, json!({"metadata": {"name": "agent"}})).await;
     let node = json!({"apiVersion": "v1", "kind": "Node", "name": "one"});
-    let asked = json!({"spec": {"boundObjectRef": node}});
-    let made = create(stack, &format!("{ACCOUNTS}/agent/token"), asked).await;
-    made["status"]["token"].as_str().unwrap().to_owned()
+    let request = json!({"spec": {"boundObjectRef": node}});
+    let created = create(stack, &format!("{ACCOUNTS}/agent/token"), request).await;
+    created["status"]["token"].as_str().unwrap().to_owned()
 }
 
-/// The code, and for whom the request was taken where the answer says so.
+/// The status code and, for a `SelfSubjectReview`, the effective user.
 async fn outcome(
     (client, connection): (&Client, &Http2),
     target: &str,
     path: &str,
 ) -> (u16, Value) {
-    let (method, content) = if path == WHOAMI {
+    let (method, body) = if path == WHOAMI {
         ("POST", "{}")
     } else {
         ("GET", "")
     };
-    // So many refusals in a row are more than one caller is granted.
-    eventually("an answer that is not 429", LIMIT, || async {
+    // The gateway rate-limits a caller after many denied impersonations, so retry on 429.
+    eventually("a response other than 429", TIMEOUT, || async {
         let mut request = client.request(method, path);
         for (name, value) in target.split(' ').filter_map(|it| it.split_once('=')) {
             request = request.header(format!("impersonate-{name}"), value);
         }
-        let request = request.body(content.into()).unwrap();
-        let answer = connection.exchange(request).await.unwrap();
-        match answer.status.as_u16() {
+        let request = request.body(body.into()).unwrap();
+        let response = connection.exchange(request).await.unwrap();
+        match response.status.as_u16() {
             429 => Err("429".to_owned()),
-            201 => Ok((201, answer.json()["status"]["userInfo"].take())),
+            201 => Ok((201, response.json()["status"]["userInfo"].take())),
             code => Ok((code, Value::Null)),
         }
     })
     .await
 }
 
-async fn until_default_is_read_by(client: &Client) {
-    eventually("the namespace to be read", LIMIT, || async {
-        let answer = client
+async fn wait_for_read_access(client: &Client) {
+    eventually("the namespace to be read", TIMEOUT, || async {
+        let response = client
             .once("GET", "/api/v1/namespaces/default", "")
             .await
             .unwrap();
-        (answer.status == 200)
+        (response.status == 200)
             .then_some(())
-            .ok_or_else(|| answer.status.to_string())
+            .ok_or_else(|| response.status.to_string())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn impersonation_is_judged_as_by_the_apiserver() {
+async fn impersonation_is_authorized_as_by_the_apiserver() {
     let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
@@ -187,15 +187,15 @@ async fn impersonation_is_judged_as_by_the_apiserver() {
     };
     let mut stack = Stack::new(&parts, dir.path(), &options);
     stack.start().await;
-    until_default_is_read_by(&stack.admin()).await;
+    wait_for_read_access(&stack.admin()).await;
     let agent = token_of_agent(&stack).await;
     grant_all(&stack).await;
     let (mut differences, mut allowed) = (Vec::new(), Vec::new());
     for token in TOKENS.iter().map(|it| it.0).chain([agent.as_str()]) {
         let direct = Client::new(stack.apiservers[0].port, &stack.pki.authority.ca, None);
         let [direct, through] = [direct, stack.client(None)].map(|it| it.with_token(token));
-        // That right was granted last.
-        until_default_is_read_by(&direct).await;
+        // This permission was granted last, so all the others apply once it does.
+        wait_for_read_access(&direct).await;
         let direct = (&direct, &direct.http2().await.unwrap());
         let through = (&through, &through.http2().await.unwrap());
         let mut count = 0;
@@ -219,21 +219,22 @@ async fn impersonation_is_judged_as_by_the_apiserver() {
     a_query_that_the_apiserver_drops_is_refused(&stack).await;
     let client = stack.client(None).with_token("user-info");
     let through = (&client, &client.http2().await.unwrap());
-    let unreadable = "/api/v1/namespaces?labelSelector=(";
-    assert_eq!(outcome(through, "user=bob", unreadable).await.0, 403);
+    let unparsable = "/api/v1/namespaces?labelSelector=(";
+    assert_eq!(outcome(through, "user=bob", unparsable).await.0, 403);
 }
 
-/// What was judged as a list of one would be a list of all.
+/// The apiserver ignores a query with more than 10,000 parameters. A list that was authorized with
+/// a selector would then return every object.
 async fn a_query_that_the_apiserver_drops_is_refused(stack: &Stack) {
-    let ask = async |pairs: usize| {
+    let list = async |pairs: usize| {
         let empty = "&".repeat(pairs - 1);
         let path = format!("/api/v1/namespaces?fieldSelector=metadata.name=default{empty}");
-        let answer = stack.admin().once("GET", &path, "").await.unwrap();
+        let response = stack.admin().once("GET", &path, "").await.unwrap();
         (
-            answer.status.as_u16(),
-            answer.json()["items"].as_array().map(Vec::len),
+            response.status.as_u16(),
+            response.json()["items"].as_array().map(Vec::len),
         )
     };
-    assert_eq!(ask(10_000).await, (200, Some(1)));
-    assert_eq!(ask(10_001).await, (400, None));
+    assert_eq!(list(10_000).await, (200, Some(1)));
+    assert_eq!(list(10_001).await, (400, None));
 }

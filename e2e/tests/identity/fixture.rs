@@ -1,4 +1,4 @@
-//! A gateway in front of one scripted kube-apiserver, with a way in of the test's own.
+//! A gateway in front of one fake kube-apiserver, with the test's own authentication settings.
 
 use http::HeaderMap;
 use http_body_util::Full;
@@ -9,15 +9,15 @@ use sluice_e2e::sluice::Gateway;
 
 pub(crate) const PODS: &str = "/api/v1/namespaces/n/pods";
 
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) site: Site,
     upstream: Fake,
     pub(crate) gateway: Gateway,
 }
 
-impl Stage {
+impl Fixture {
     /// `clients` is the text of `spec.clients`.
-    pub(crate) async fn open(site: Site, clients: &str) -> Stage {
+    pub(crate) async fn open(site: Site, clients: &str) -> Fixture {
         site.write("sluice.yaml", &site.front());
         let leaf = site.own.issue("upstream", &[], &[]);
         let upstream = Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") }).await;
@@ -29,15 +29,16 @@ impl Stage {
         let mut gateway = site.gateway();
         gateway.start();
         gateway.ready().await;
-        Stage {
+        Fixture {
             site,
             upstream,
             gateway,
         }
     }
 
-    /// Asks with these headers; what the apiserver was told, if it was asked at all.
-    pub(crate) async fn ask(
+    /// Sends a request with these headers. Returns the response, and the headers that the apiserver
+    /// received if the request was forwarded.
+    pub(crate) async fn send(
         &self,
         client: &Client,
         headers: &[(&'static str, &str)],
@@ -48,20 +49,20 @@ impl Stage {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::default()).unwrap();
-        let answer = client.http2().await.unwrap().exchange(request).await;
+        let response = client.http2().await.unwrap().exchange(request).await;
         let mut seen = self.upstream.seen();
         assert!(seen.len() <= before + 1);
-        let told = (seen.len() > before).then(|| seen.pop().unwrap().headers);
-        (answer.unwrap(), told)
+        let forwarded = (seen.len() > before).then(|| seen.pop().unwrap().headers);
+        (response.unwrap(), forwarded)
     }
 }
 
-/// Whom the apiserver was told of: name and groups.
-pub(crate) fn whom(told: Option<&HeaderMap>) -> (&str, Vec<&str>) {
-    let told = told.expect("the apiserver was asked");
-    let groups = told.get_all("impersonate-group").iter();
+/// The impersonated user and groups in the forwarded headers.
+pub(crate) fn impersonated(forwarded: Option<&HeaderMap>) -> (&str, Vec<&str>) {
+    let forwarded = forwarded.expect("the request was forwarded");
+    let groups = forwarded.get_all("impersonate-group").iter();
     (
-        told["impersonate-user"].to_str().unwrap(),
+        forwarded["impersonate-user"].to_str().unwrap(),
         groups.map(|it| it.to_str().unwrap()).collect(),
     )
 }
