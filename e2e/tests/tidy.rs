@@ -1,12 +1,12 @@
-//! The repository's own rules, as tests: who may import whom, how long a file may be, that modules
-//! say what they are, and that documents keep up.
+//! The repository's layout rules as tests: import direction, file length, module documentation, and
+//! documents that match the code.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// No source file is longer; tests aside.
+/// The maximum length of a source file, except tests.
 const LINES_MAX: usize = 800;
 
 fn root() -> PathBuf {
@@ -16,7 +16,7 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Every file below `dir` with this extension, build output aside.
+/// Every file under `dir` with this extension, except build output and hidden directories.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![dir.to_owned()];
@@ -56,7 +56,7 @@ fn report(rule: &str, faults: &[String]) {
     assert!(faults.is_empty(), "{rule}:\n  {}", faults.join("\n  "));
 }
 
-/// Lines with their comments cut off.
+/// Lines with their comments removed.
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines()
         .map(|line| line.split("//").next().unwrap_or_default())
@@ -128,10 +128,10 @@ fn only_the_etcd_listener_names_a_wire_library_in_metastore() {
     );
 }
 
-/// Cores are handed the time and what was read; who waits, listens or starts threads is above them.
+/// These crates are pure: callers pass in the time and the data, and do all I/O and threading.
 #[test]
-fn config_and_ratelimit_do_nothing_by_themselves() {
-    let acts = [
+fn config_and_ratelimit_use_no_clock_network_or_threads() {
+    let forbidden = [
         "async ",
         ".await",
         "tokio",
@@ -144,20 +144,23 @@ fn config_and_ratelimit_do_nothing_by_themselves() {
         "SystemTime::now",
     ];
     let mut faults = Vec::new();
-    for place in ["config/src", "ratelimit/src"] {
-        for path in files(&root().join(place), "rs") {
+    for folder in ["config/src", "ratelimit/src"] {
+        for path in files(&root().join(folder), "rs") {
             let text = fs::read_to_string(&path).unwrap();
             for line in code_lines(&text) {
-                if acts.iter().any(|act| line.contains(act)) {
+                if forbidden.iter().any(|word| line.contains(word)) {
                     faults.push(format!("{}: {}", shown(&path), line.trim()));
                 }
             }
         }
     }
-    report("config and ratelimit are inert", &faults);
+    report(
+        "config and ratelimit use no clock, network or threads",
+        &faults,
+    );
 }
 
-/// The gate builds them first: a suite that builds one for itself does so beside the others.
+/// `make test` builds the parts first. A test that built its own would slow down the others.
 #[test]
 fn every_real_part_of_a_suite_is_built_by_make_parts() {
     let script = fs::read_to_string(root().join("e2e/parts/build.sh")).unwrap();
@@ -167,7 +170,7 @@ fn every_real_part_of_a_suite_is_built_by_make_parts() {
         .filter_map(|line| line.trim().strip_prefix("e2e/parts/build.sh "))
         .flat_map(|parts| parts.split(' '))
         .collect();
-    // The arms of the script's one `case` are the names it knows.
+    // The arms of the script's only `case` are the names of the parts.
     let known: BTreeSet<&str> = script
         .lines()
         .filter_map(|line| line.trim().split_once(')'))
@@ -185,13 +188,13 @@ fn every_real_part_of_a_suite_is_built_by_make_parts() {
         if !text.contains("Parts::") {
             continue;
         }
-        let asked = known
+        let needed = known
             .iter()
             .filter(|name| text.contains(&format!("\"{name}\"")));
-        let missing = asked.filter(|name| !made.contains(name));
-        faults.extend(missing.map(|name| format!("{} asks for {name}", shown(&path))));
+        let missing = needed.filter(|name| !made.contains(name));
+        faults.extend(missing.map(|name| format!("{} needs {name}", shown(&path))));
     }
-    report("make parts builds what the suites ask for", &faults);
+    report("make parts builds every part that the tests need", &faults);
 }
 
 #[test]
@@ -288,7 +291,7 @@ fn no_module_imports_upward() {
 }
 
 #[test]
-fn files_are_short_and_say_what_they_are() {
+fn source_files_are_short_documented_and_ascii() {
     let mut faults = Vec::new();
     for path in files(&root(), "rs") {
         let text = fs::read_to_string(&path).unwrap();
@@ -379,17 +382,17 @@ fn links_lead_to_a_file_and_a_heading() {
     report("a link leads to a file and a heading", &faults);
 }
 
-/// Whether a path that begins with `place` stands in the line: one with something before it, as in
-/// `/namespaces/work/pods`, does not.
-fn begins_in(line: &str, place: &str) -> bool {
-    line.match_indices(place).any(|(at, _)| {
+/// Whether the line has an absolute path that starts with `prefix`. A match inside a longer path,
+/// as in `/namespaces/work/pods`, does not count.
+fn begins_in(line: &str, prefix: &str) -> bool {
+    line.match_indices(prefix).any(|(at, _)| {
         let before = line.get(..at).and_then(|before| before.chars().last());
         !before.is_some_and(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '}'))
     })
 }
 
 #[test]
-fn nothing_of_one_machine_is_in_the_tree() {
+fn tree_contains_no_machine_specific_paths() {
     let mut faults = Vec::new();
     for extension in ["rs", "md", "toml", "sh", "yaml", "go", "py"] {
         for path in files(&root(), extension) {
@@ -400,14 +403,14 @@ fn nothing_of_one_machine_is_in_the_tree() {
             for (n, line) in text.lines().enumerate() {
                 if ["/root/", "/work/", "/home/"]
                     .iter()
-                    .any(|place| begins_in(line, place))
+                    .any(|prefix| begins_in(line, prefix))
                 {
                     faults.push(format!("{}:{}: {}", shown(&path), n + 1, line.trim()));
                 }
             }
         }
     }
-    report("no path of one machine is written down", &faults);
+    report("no file contains a machine-specific path", &faults);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The whole server in this process, over a disk in memory that loses, tears, refuses and waits.
+//! The whole server in this process, on an in-memory disk that can lose or tear writes, fail, fill
+//! up and stall.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -18,24 +19,24 @@ use sluice_metastore::{ErrorKind as StoreError, KeyRange, Store};
 
 use crate::rounds::rounds;
 
-/// Less than one of fifty values weighs.
+/// A memory budget that holds fewer than one in fifty values.
 const SMALL_MEMORY: usize = 16 << 10;
-/// Passed by some segments and a checkpoint of what traffic leaves.
+/// A few segments and a checkpoint of the traffic's data exceed this quota.
 const SMALL_QUOTA: u64 = 40 << 10;
-/// How often it is filled, and emptied again.
+/// How often the quota is filled and freed.
 const ROUNDS: usize = 3;
-/// Some of these fill it.
-const FILLING: u64 = 4000;
-/// Steps of the disk that a commit can have: a write and a sync, or those of a new segment before
-/// them; and the steps of a checkpoint and a trim in between.
+/// The size of each value that fills the quota.
+const FILL_VALUE_BYTES: u64 = 4000;
+/// Enough disk operations to cover a commit's write and sync, a new segment before it, and a
+/// checkpoint and a trim in between.
 const CRASHES: u64 = 40;
-/// The longest torn tail that is looked at byte by byte.
+/// The longest torn write that is tested byte by byte.
 const TORN_MAX: usize = 1500;
-/// Writes that fill some segments.
-const BEFORE_A_WRITE: i64 = 200;
-/// Bits flipped, one an image.
+/// Enough writes to fill several segments.
+const WARM_UP_WRITES: i64 = 200;
+/// The number of bit flips, each in its own disk image.
 const FLIPS: usize = 150;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn wait(millis: u64) {
     tokio::time::sleep(Duration::from_millis(millis)).await;
@@ -45,15 +46,15 @@ async fn serve(disk: &FaultyDisk) -> Here {
     Here::start(Arc::new(disk.clone()), Room::default()).await
 }
 
-/// Without large values, where an image of the disk is looked at many times.
+/// Traffic without large values, for tests that open a disk image many times.
 fn small(seed: u64) -> Cast {
     Cast {
         large_every: 0,
-        ..brisk(seed)
+        ..fast(seed)
     }
 }
 
-fn brisk(seed: u64) -> Cast {
+fn fast(seed: u64) -> Cast {
     Cast {
         pace: Duration::from_millis(2),
         ..Cast::new(seed)
@@ -74,14 +75,14 @@ async fn without_faults_every_guarantee_holds() {
     .await;
 }
 
-/// Every step of a commit, of a new segment, of a checkpoint and of a trim, one after the other.
+/// Crashes at each disk operation of a commit, a new segment, a checkpoint and a trim.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_at_every_step_takes_nothing_away() {
+async fn crash_at_every_disk_operation_loses_nothing() {
     rounds("crash at every step", async |seed| {
         let mut dice = Dice::new(seed, 1);
         let mut disk = FaultyDisk::new();
         let mut server = serve(&disk).await;
-        let run = Run::start(brisk(seed), &server.url);
+        let run = Run::start(fast(seed), &server.url);
         wait(300).await;
         for step in 0..CRASHES {
             let survival = match dice.below(4) {
@@ -91,7 +92,7 @@ async fn a_crash_at_every_step_takes_nothing_away() {
                 _ => Survival::Sectors(dice.draw()),
             };
             let mut crash = Crash::after(&disk, step, vec![survival]);
-            let image = crash.images(PATIENCE).await.pop().unwrap();
+            let image = crash.images(TIMEOUT).await.pop().unwrap();
             server.vanish().await;
             crash.let_go();
             disk = image;
@@ -107,8 +108,8 @@ async fn a_crash_at_every_step_takes_nothing_away() {
     .await;
 }
 
-/// All that a store shows: where it stands, what it holds, and every event from its floor on.
-fn shown(store: &Store) -> (u64, String, Vec<String>) {
+/// A store's visible state: its revision, its contents, and every event since the compact revision.
+fn visible_state(store: &Store) -> (u64, String, Vec<String>) {
     let all = store.range(&Range::of(KeyRange::All)).unwrap();
     let mut watcher = store
         .watch(Watch {
@@ -126,14 +127,14 @@ fn shown(store: &Store) -> (u64, String, Vec<String>) {
                 .map(|event| format!("{:?}", event.change)),
         );
     }
-    let floor = store.compacted();
-    let content = format!("{floor} {:?} {:?}", all.records, store.leases());
-    (store.revision().get(), content, events)
+    let compacted = store.compacted();
+    let body = format!("{compacted} {:?} {:?}", all.records, store.leases());
+    (store.revision().get(), body, events)
 }
 
-/// With nearly all values on the disk alone, which crashes and checkpoints move about.
+/// Almost all values are only on disk, where crashes and checkpoints move them.
 #[tokio::test(flavor = "multi_thread")]
-async fn values_that_left_the_memory_are_read_back_right() {
+async fn evicted_values_are_read_back_correctly() {
     rounds("cold values", async |seed| {
         let room = Room {
             memory_bytes: Some(SMALL_MEMORY),
@@ -142,11 +143,11 @@ async fn values_that_left_the_memory_are_read_back_right() {
         let mut dice = Dice::new(seed, 5);
         let mut disk = FaultyDisk::new();
         let mut server = Here::start(Arc::new(disk.clone()), room).await;
-        let run = Run::start(brisk(seed), &server.url);
+        let run = Run::start(fast(seed), &server.url);
         for _ in 0..6 {
             run.advance(40).await;
             let mut crash = Crash::after(&disk, dice.below(40), vec![Survival::Nothing]);
-            let image = crash.images(PATIENCE).await.pop().unwrap();
+            let image = crash.images(TIMEOUT).await.pop().unwrap();
             server.vanish().await;
             crash.let_go();
             disk = image;
@@ -161,16 +162,16 @@ async fn values_that_left_the_memory_are_read_back_right() {
     .await;
 }
 
-/// The name and the content of the segment that the log is written to.
+/// The name and contents of the active log segment.
 fn newest_segment(disk: &FaultyDisk) -> (String, Vec<u8>) {
     let names = disk.names().into_iter();
     let name = names.filter(|name| name.ends_with(".log")).max().unwrap();
-    let content = disk.content(&name).unwrap();
-    (name, content)
+    let body = disk.content(&name).unwrap();
+    (name, body)
 }
 
-/// Crashes a run while a write to the log is not yet synced. Answers the image without that write,
-/// the one with it, and one for each of `more`; and the first byte that the write changed.
+/// Crashes while a log write is not yet synced. Returns the run, the disk images (without the
+/// write, with it, and one for each of `more`), and the offset of the write's first changed byte.
 async fn crash_in_a_write(
     seed: u64,
     dice: &mut Dice,
@@ -179,12 +180,12 @@ async fn crash_in_a_write(
     let mut disk = FaultyDisk::new();
     let mut server = serve(&disk).await;
     let run = Run::start(small(seed), &server.url);
-    // By writes and not by time, so that a slow machine has segments behind it as well.
-    run.advance(BEFORE_A_WRITE).await;
+    // Count writes instead of time, so that a slow machine also fills several segments.
+    run.advance(WARM_UP_WRITES).await;
     loop {
-        let ways = [&[Survival::Nothing, Survival::Everything], more].concat();
-        let mut crash = Crash::after(&disk, dice.below(20), ways);
-        let mut images = crash.images(PATIENCE).await;
+        let survivals = [&[Survival::Nothing, Survival::Everything], more].concat();
+        let mut crash = Crash::after(&disk, dice.below(20), survivals);
+        let mut images = crash.images(TIMEOUT).await;
         server.vanish().await;
         crash.let_go();
         let mut newest = images.iter().map(newest_segment);
@@ -193,7 +194,7 @@ async fn crash_in_a_write(
         if let Some(changed) = changed.filter(|_| without.0 == with.0) {
             return (run, images, changed);
         }
-        // Nothing of the log was on its way: on to another step.
+        // No log write was in progress. Try again at another operation.
         disk = images.swap_remove(1);
         server = serve(&disk).await;
         run.moved(&server.url);
@@ -201,32 +202,33 @@ async fn crash_in_a_write(
     }
 }
 
-/// The image of one write torn at each of its bytes opens as if it had been whole or not been, and
-/// a run that goes on from one of them holds.
+/// A write that is torn at any byte is either complete or absent after recovery, and a run that
+/// continues from such an image keeps every guarantee.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tail_torn_at_any_byte_is_cut_whole() {
+async fn torn_write_is_recovered_atomically() {
     rounds("torn tail", async |seed| {
         let mut dice = Dice::new(seed, 2);
         let torn: Vec<_> = (0..TORN_MAX).map(Survival::Bytes).collect();
         let (run, images, _) = crash_in_a_write(seed, &mut dice, &torn).await;
         let chosen = usize::try_from(dice.below(images.len() as u64)).unwrap();
-        // Opening is a write of its own: the run goes on from an image nobody has looked at.
+        // Opening an image modifies it, so the run continues from an untouched copy.
         let copy = images[chosen].power_cut(Survival::Everything);
         let outcomes = tokio::task::spawn_blocking(move || {
-            let open = |image: &FaultyDisk| shown(&open(Arc::new(image.clone()), Room::default()));
+            let open =
+                |image: &FaultyDisk| visible_state(&open(Arc::new(image.clone()), Room::default()));
             let (without, with) = (open(&images[0]), open(&images[1]));
             let mut last = Vec::new();
             for (bytes, image) in images[2..].iter().enumerate() {
-                let content = image
+                let body = image
                     .names()
                     .iter()
                     .map(|name| image.content(name))
                     .collect();
-                if last == content {
+                if last == body {
                     // The write was shorter than this.
                     break;
                 }
-                last = content;
+                last = body;
                 let found = open(image);
                 assert!(
                     found == without || found == with,
@@ -245,32 +247,35 @@ async fn a_tail_torn_at_any_byte_is_cut_whole() {
     .await;
 }
 
-/// A flipped bit is refused, or it was of no meaning, or it is in the last write of a log that
-/// nobody closed, which is then cut: never is anything shown that was not written.
+/// A flipped bit is reported as corruption, or is harmless, or is in the last write of an unclosed
+/// log, which is then discarded. The store never returns data that was not written.
 ///
-/// What a cut leaves is taken from the image without that write, and not inferred from revisions:
-/// a grant of a lease or a compaction takes none, and the latter moves where the events begin.
+/// The expected state after a discard comes from the image without that write, not from revisions:
+/// lease grants and compactions use no revision, and a compaction moves the first event.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_is_never_served() {
     rounds("bit flips", async |seed| {
         let mut dice = Dice::new(seed, 3);
         let (run, images, changed) = crash_in_a_write(seed, &mut dice, &[]).await;
         let copy = images[1].power_cut(Survival::Everything);
-        let judged = tokio::task::spawn_blocking(move || {
+        let checked = tokio::task::spawn_blocking(move || {
             let image = |which: usize| images[which].power_cut(Survival::Everything);
             let [without, with] =
-                [0, 1].map(|which| shown(&open(Arc::new(image(which)), Room::default())));
+                [0, 1].map(|which| visible_state(&open(Arc::new(image(which)), Room::default())));
             let flipped = |name: &str, byte: usize, bit: u64| {
                 let damaged = image(1);
-                let mut content = damaged.content(name).unwrap();
-                content[byte] ^= 1 << bit;
-                damaged.put(name, content);
-                try_open(Arc::new(damaged), Room::default()).map(|store| shown(&store))
+                let mut body = damaged.content(name).unwrap();
+                body[byte] ^= 1 << bit;
+                damaged.put(name, body);
+                try_open(Arc::new(damaged), Room::default()).map(|store| visible_state(&store))
             };
             let (newest, _) = newest_segment(&images[1]);
-            // Chance seldom finds the last write.
+            // Random flips rarely hit the last write, so test it explicitly.
             let cut = flipped(&newest, changed, 0).unwrap();
-            assert!(cut == without, "seed {seed}: the last write is not cut");
+            assert!(
+                cut == without,
+                "seed {seed}: the last write was not discarded"
+            );
 
             let mut names = images[1].names();
             names.retain(|name| name != "sluice.lock");
@@ -294,8 +299,8 @@ async fn a_flipped_bit_is_never_served() {
             }
             (refused, same)
         });
-        let (refused, same) = judged.await.unwrap();
-        println!("bit flips seed={seed}: {refused} refused, {same} of no meaning, of {FLIPS}");
+        let (refused, same) = checked.await.unwrap();
+        println!("bit flips seed={seed}: {refused} refused, {same} harmless, of {FLIPS}");
         assert!(refused > 0);
         let server = serve(&copy).await;
         run.moved(&server.url);
@@ -305,14 +310,14 @@ async fn a_flipped_bit_is_never_served() {
     .await;
 }
 
-/// A sync that fails once ends all writing: what the disk made of it shows the next process.
+/// One failed write or sync stops all further writes. The next process recovers what is on disk.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_sync_acknowledges_nothing_more() {
+async fn failed_sync_stops_acknowledging_writes() {
     rounds("failed sync", async |seed| {
         let mut dice = Dice::new(seed, 4);
         let mut disk = FaultyDisk::new();
         let mut server = serve(&disk).await;
-        let run = Run::start(brisk(seed), &server.url);
+        let run = Run::start(fast(seed), &server.url);
         for round in 0..3 {
             wait(250).await;
             let skip = usize::try_from(dice.below(12)).unwrap();
@@ -324,9 +329,9 @@ async fn a_failed_sync_acknowledges_nothing_more() {
                     wait(5).await;
                 }
             };
-            tokio::time::timeout(PATIENCE, stopped).await.unwrap();
+            tokio::time::timeout(TIMEOUT, stopped).await.unwrap();
             drop(store);
-            // Reads go on, and nothing that was not durable shows.
+            // Reads continue, and must return only durable data.
             wait(150).await;
             let survival = if dice.chance(50) {
                 Survival::Nothing
@@ -348,15 +353,15 @@ async fn a_failed_sync_acknowledges_nothing_more() {
     .await;
 }
 
-/// Calls that were refused for want of space.
+/// Calls that failed because the store was full.
 fn refused(history: &History) -> Vec<&Call> {
     let full = |text: &str| text.ends_with("database space exceeded");
     let is_full = |call: &&Call| matches!(&call.outcome, Outcome::Refused(one) if full(&one.text));
     history.calls.iter().filter(is_full).collect()
 }
 
-/// Puts large values until one is taken, or until one is not.
-async fn put_until(client: &mut Client, taken: bool) {
+/// Puts large values until one is accepted (if `accepted`) or rejected (otherwise).
+async fn put_until(client: &mut Client, accepted: bool) {
     let puts = async {
         loop {
             let value = client.tape().large(4000);
@@ -366,18 +371,17 @@ async fn put_until(client: &mut Client, taken: bool) {
                 value,
                 ..Put::default()
             };
-            if client.ask(Request::Put(put)).await.is_some() == taken {
+            if client.ask(Request::Put(put)).await.is_some() == accepted {
                 return;
             }
         }
     };
-    let done = tokio::time::timeout(PATIENCE, puts).await;
-    assert!(done.is_ok(), "no put was answered so: taken={taken}");
+    let done = tokio::time::timeout(TIMEOUT, puts).await;
+    assert!(done.is_ok(), "no put ended with accepted={accepted}");
 }
 
-/// A disk without room refuses writes, and takes them again once there is some.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_and_then_goes_on() {
+async fn full_disk_rejects_writes_until_space_is_freed() {
     rounds("full disk", async |seed| {
         let disk = FaultyDisk::new();
         let server = serve(&disk).await;
@@ -401,20 +405,20 @@ async fn a_full_disk_refuses_and_then_goes_on() {
     .await;
 }
 
-/// Puts twice what there is room for, key by key: values that no compaction may let go, however
-/// fast it is beside a slow client.
+/// Writes twice the quota, each value under its own key, so that no compaction can free the space
+/// however slow this client is.
 async fn fill(client: &mut Client) {
-    for n in 0..2 * SMALL_QUOTA / FILLING {
+    for n in 0..2 * SMALL_QUOTA / FILL_VALUE_BYTES {
         let put = Put {
             key: format!("/filling/{n:03}"),
-            value: client.tape().large(FILLING),
+            value: client.tape().large(FILL_VALUE_BYTES),
             ..Put::default()
         };
         client.ask(Request::Put(put)).await;
     }
 }
 
-/// Deletes what filled the store and compacts the history of that.
+/// Deletes the keys of [`fill`] and compacts their history.
 async fn empty(run: &Run, client: &mut Client) {
     let delete = Delete {
         key: "/filling/".to_owned(),
@@ -428,24 +432,23 @@ async fn empty(run: &Run, client: &mut Client) {
             }
         }
     };
-    let deleted = tokio::time::timeout(PATIENCE, deleting).await;
-    let at = deleted.expect("a full store takes deletes");
-    // What the recorder has not seen must not go.
-    eventually("the recorder to see the delete", PATIENCE, async || {
+    let deleted = tokio::time::timeout(TIMEOUT, deleting).await;
+    let at = deleted.expect("a full store accepts deletes");
+    // Do not compact events that the recorder has not seen yet.
+    eventually("the recorder to see the delete", TIMEOUT, async || {
         let reach = run.tape.reach();
         (reach >= at)
             .then_some(())
             .ok_or(format!("{reach} of {at}"))
     })
     .await;
-    // Refused where the traffic's own compaction came first.
+    // This fails if the background traffic has already compacted further.
     client.ask(Request::Compact(at)).await;
 }
 
-/// Above the quota what puts is refused, and nothing else: deletions and compaction go on, and make
-/// room by themselves.
+/// Above the quota only puts are rejected. Deletes and compactions still work, and free space.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_quota_refuses_puts_alone() {
+async fn full_quota_rejects_only_puts() {
     rounds("full quota", async |seed| {
         let server = Here::start(
             Arc::new(FaultyDisk::new()),
@@ -479,13 +482,13 @@ async fn a_full_quota_refuses_puts_alone() {
     .await;
 }
 
-/// Slow and stuck: answers come late or not at all, and are right.
+/// On a slow or stalled disk, responses are late or missing, but never wrong.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_disk_is_only_slow() {
+async fn slow_disk_breaks_no_guarantee() {
     rounds("slow disk", async |seed| {
         let disk = FaultyDisk::new();
         let server = serve(&disk).await;
-        let run = Run::start(brisk(seed), &server.url);
+        let run = Run::start(fast(seed), &server.url);
         for millis in [10, 60, 400] {
             slow(&disk, Duration::from_millis(millis));
             wait(800).await;
@@ -500,7 +503,7 @@ async fn a_slow_disk_is_only_slow() {
 
 /// Many watches on one stream that is read slowly, while history is compacted behind them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_starved_stream_loses_nothing_in_silence() {
+async fn slow_watch_stream_loses_no_event_silently() {
     rounds("starved stream", async |seed| {
         let server = serve(&FaultyDisk::new()).await;
         let cast = Cast {

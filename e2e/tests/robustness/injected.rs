@@ -1,5 +1,5 @@
-//! The checker is checked: each known fault of such stores, brought back in a store of its own, is
-//! found, and by its right name; the same store without one is clean.
+//! Tests the checker. Each known bug, injected into its own store, must be reported as a violation
+//! of the right guarantee, and the same store without a bug must pass.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use Guarantee as G;
 
-/// A fault, whether a kill brings it out, and the names under which it may be found first.
+/// A fault, whether it needs a kill to show, and the guarantees that it should violate.
 type Row = (&'static str, bool, &'static [Guarantee]);
 
 const FAULTS: [Row; 26] = [
@@ -45,12 +45,12 @@ const FAULTS: [Row; 26] = [
     ("wrong-text", false, &[G::Refusals]),
 ];
 
-/// Runs until a fault must have been found: far more than any needs.
+/// The most runs per fault, far more than any needs.
 const ROUNDS: u64 = 10;
-/// Stores at a time.
-const ABREAST: usize = 4;
+/// Stores that run concurrently.
+const CONCURRENCY: usize = 4;
 
-/// The program that shows a fault.
+/// The example binary that serves a store with an injected fault.
 fn program() -> PathBuf {
     let built = sluice_e2e::sluice::binary();
     let path = built.parent().unwrap().join("examples/faulty");
@@ -90,15 +90,15 @@ async fn run(name: &str, is_killed: bool, seed: u64) -> Verdict {
     run.finish().await
 }
 
-/// Runs until the fault is found, and says how long that took.
-async fn find((name, is_killed, by): Row) -> Result<(), String> {
-    let began = Instant::now();
+/// Runs until the fault is detected, and prints how long that took.
+async fn find((name, is_killed, expected): Row) -> Result<(), String> {
+    let started = Instant::now();
     let mut reports = Vec::new();
     for seed in 1..=ROUNDS {
         let report = run(name, is_killed, seed).await.report;
         let broken: Vec<String> = report.broken().iter().map(ToString::to_string).collect();
-        if by.iter().any(|guarantee| report.has(*guarantee)) {
-            let took = began.elapsed();
+        if expected.iter().any(|guarantee| report.has(*guarantee)) {
+            let took = started.elapsed();
             println!(
                 "{name}: found in round {seed} after {took:.1?}: {}",
                 broken.join(" ")
@@ -108,19 +108,19 @@ async fn find((name, is_killed, by): Row) -> Result<(), String> {
         reports.push(broken.join(" "));
     }
     Err(format!(
-        "{name} was not found as {by:?} in {ROUNDS} rounds, but as {reports:?}"
+        "{name} was not found as {expected:?} in {ROUNDS} rounds, but as {reports:?}"
     ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "tests the checker against 26 broken stores: make robustness"]
-async fn every_known_fault_is_found_by_its_name() {
-    let turns = Arc::new(Semaphore::new(ABREAST));
+async fn checker_detects_every_injected_fault() {
+    let permits = Arc::new(Semaphore::new(CONCURRENCY));
     let mut searches = JoinSet::new();
     for row in FAULTS {
-        let turns = Arc::clone(&turns);
+        let permits = Arc::clone(&permits);
         searches.spawn(async move {
-            let _turn = turns.acquire_owned().await.unwrap();
+            let _permit = permits.acquire_owned().await.unwrap();
             find(row).await
         });
     }

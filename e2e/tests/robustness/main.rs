@@ -1,8 +1,7 @@
-//! The store under faults, judged by the history checker.
+//! The store under faults, verified by the history checker.
 //!
-//! Each test is one scenario. The gate runs each once, with a seed of its own, for some seconds in
-//! all; `make robustness SEED= SECONDS=` runs each again and again with seeds from SEED on, and
-//! keeps the history of a run that breaks a guarantee.
+//! Each test is one scenario. `make test` runs each once. `make robustness SEED= SECONDS=` repeats
+//! each with consecutive seeds, and keeps the history of a run that violates a guarantee.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 mod disk;

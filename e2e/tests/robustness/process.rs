@@ -1,4 +1,4 @@
-//! The real binary as a process that is killed without notice, or halted for a while.
+//! The real binary, killed or paused without warning.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use sluice_e2e::robust::server::There;
 use crate::rounds::rounds;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kills_at_random_points_take_nothing_away() {
+async fn kills_at_random_points_lose_nothing() {
     rounds("kills", async |seed| {
         let dir = tempfile::tempdir().unwrap();
         let mut dice = Dice::new(seed, 10);
@@ -30,9 +30,9 @@ async fn kills_at_random_points_take_nothing_away() {
     .await;
 }
 
-/// A process that is halted answers late, and what it says then is not from before.
+/// A paused process responds late, but never with stale data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_halted_process_is_only_late() {
+async fn paused_process_breaks_no_guarantee() {
     rounds("halts", async |seed| {
         let dir = tempfile::tempdir().unwrap();
         let mut dice = Dice::new(seed, 11);

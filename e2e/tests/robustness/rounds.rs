@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Scenarios that share the seconds of a long run.
+/// The number of scenarios that share the duration of a long run.
 const SCENARIOS: u32 = 13;
 
 fn number(name: &str) -> Option<u64> {
@@ -13,13 +13,13 @@ fn number(name: &str) -> Option<u64> {
     )
 }
 
-/// Whether this is a run for long, by `make robustness`.
+/// Whether this is a long run, by `make robustness`.
 pub(crate) fn is_long() -> bool {
     number("SLUICE_ROBUSTNESS_SECONDS").is_some_and(|seconds| seconds > 0)
 }
 
-/// Runs a scenario once, or with one seed after the other until its share of
-/// `SLUICE_ROBUSTNESS_SECONDS` is over.
+/// Runs a scenario once, or with consecutive seeds until it has used its share of
+/// `SLUICE_ROBUSTNESS_SECONDS`.
 pub(crate) async fn rounds<F, T>(name: &str, mut scenario: F)
 where
     F: FnMut(u64) -> T,
@@ -28,12 +28,12 @@ where
     let seed = number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1);
     let seconds = number("SLUICE_ROBUSTNESS_SECONDS").unwrap_or(0);
     let share = Duration::from_secs(seconds) / SCENARIOS;
-    let began = Instant::now();
+    let started = Instant::now();
     for seed in seed.. {
         scenario(seed).await;
-        if began.elapsed() >= share {
+        if started.elapsed() >= share {
             let rounds = seed - number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1) + 1;
-            println!("{name}: {rounds} rounds in {:?}", began.elapsed());
+            println!("{name}: {rounds} rounds in {:?}", started.elapsed());
             return;
         }
     }

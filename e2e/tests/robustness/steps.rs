@@ -1,7 +1,7 @@
-//! The real command line in a process that kills itself at each step of what it does to its data
-//! directory and of a commit, is started again and judged.
+//! The real command line, in a process that kills itself at each step of a commit or of a change to
+//! the data directory. It is then restarted and verified.
 //!
-//! The steps are those of the tables in the metastore's `DESIGN.md`, which names them.
+//! The tables in `metastore/DESIGN.md` name the steps.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -15,16 +15,16 @@ use sluice_e2e::robust::server::There;
 
 use crate::rounds::{is_long, rounds};
 
-/// Segments are an eighth of it: some large values fill one.
+/// A segment is an eighth of the quota, so a few large values fill one.
 const QUOTA: [&str; 2] = ["--quota-backend-bytes", "8388608"];
-/// More than a segment holds, so that it gets one of its own.
+/// A value of this size gets its own segment.
 const LARGER_THAN_A_SEGMENT: u64 = 1_200_000;
-/// A step that is reached at all is reached within a lease's life and a checkpoint.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Of a long run: kills at whatever is done to the directory.
-const ANYWHERE: u64 = 20;
+/// Any reachable step is reached within one lease lifetime and one checkpoint.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Additional kills at random disk operations, in a long run.
+const RANDOM_KILLS: u64 = 20;
 
-/// An empty directory becomes a store's: each kill leaves what the next start finds.
+/// Steps that initialize an empty directory. Each start continues from what the last kill left.
 const INIT: [&str; 7] = [
     "lock lock before",
     "lock lock after",
@@ -35,7 +35,7 @@ const INIT: [&str; 7] = [
     "sync names after",
 ];
 
-/// What the start after a kill does, once a process.
+/// Steps of recovery, which run once per process.
 const START: [&str; 6] = [
     "write lock half",
     "sync lock after",
@@ -45,9 +45,9 @@ const START: [&str; 6] = [
     "truncate segment after",
 ];
 
-/// What goes on while there are writes, again and again.
-const GOING_ON: [&str; 36] = [
-    // A commit; the first write to a segment is the start's.
+/// Steps that repeat while the store takes writes.
+const STEADY_STATE: [&str; 36] = [
+    // A commit. The `shown /` prefix skips the segment write during startup.
     "shown / write segment before",
     "shown / write segment half",
     "shown / write segment after",
@@ -55,7 +55,7 @@ const GOING_ON: [&str; 36] = [
     "durable",
     "shown",
     "answered",
-    // Going on in a new segment, with a spare and without.
+    // Rolling over to a new segment, with and without a spare file.
     "create new-segment after",
     "write new-segment half",
     "sync new-segment after",
@@ -67,7 +67,7 @@ const GOING_ON: [&str; 36] = [
     "rename spare after",
     "write new-spare half",
     "rename new-spare after",
-    // A checkpoint, and letting go what it stands for.
+    // A checkpoint, and removal of the files that it replaces.
     "checkpointing",
     "create new-checkpoint after",
     "write new-checkpoint half",
@@ -85,12 +85,12 @@ const GOING_ON: [&str; 36] = [
     "compacting / write segment half",
     "floor-durable",
     "sweeping",
-    // Ends of leases.
+    // Lease expiry.
     "expiring / write segment half",
     "expiring / shown",
 ];
 
-/// The ways of a restore, each into what the one before left.
+/// Steps of a restore. Each attempt runs in the directory that the previous one left.
 const RESTORE: [&str; 10] = [
     "lock lock after",
     "create marker after",
@@ -104,7 +104,7 @@ const RESTORE: [&str; 10] = [
     "remove marker before",
 ];
 
-/// The gateway's example of that name.
+/// The gateway's `mortal` example, which kills itself at the step in `SLUICE_DIE_AT`.
 fn mortal() -> PathBuf {
     let path = sluice_e2e::sluice::binary();
     let path = path.parent().unwrap().join("examples/mortal");
@@ -116,9 +116,8 @@ fn mortal() -> PathBuf {
     path
 }
 
-/// Waits for the server to die, and gives it all it needs to get there: values that fill segments,
-/// and checkpoints.
-async fn dies(server: &mut There, client: &mut Client, step: &str) {
+/// Fills segments and requests checkpoints until the server reaches `step` and dies.
+async fn write_until_dead(server: &mut There, client: &mut Client, step: &str) {
     let waiting = async {
         while !server.is_dead() {
             let put = Put {
@@ -130,19 +129,19 @@ async fn dies(server: &mut There, client: &mut Client, step: &str) {
             client.checkpoint().await;
         }
     };
-    let died = tokio::time::timeout(PATIENCE, waiting).await;
-    assert!(died.is_ok(), "{step} was not reached within {PATIENCE:?}");
+    let died = tokio::time::timeout(TIMEOUT, waiting).await;
+    assert!(died.is_ok(), "{step} was not reached within {TIMEOUT:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_killed_at_every_step_takes_nothing_away() {
+async fn kill_at_every_step_loses_nothing() {
     rounds("killed at every step", async |seed| {
         let dir = tempfile::tempdir().unwrap();
         let mut dice = Dice::new(seed, 12);
         let mut server = There::serve(dir.path(), mortal(), &QUOTA);
         for step in INIT {
             server.start_to_die(step, 0);
-            assert!(server.dies(PATIENCE).await, "{step} was not reached");
+            assert!(server.dies(TIMEOUT).await, "{step} was not reached");
         }
         server.start().await;
         let run = Run::start(Cast::new(seed), &server.url);
@@ -150,16 +149,16 @@ async fn a_process_killed_at_every_step_takes_nothing_away() {
         run.advance(20).await;
         server.kill();
         let mut all = START.map(|step| (step, 0)).to_vec();
-        for step in GOING_ON {
+        for step in STEADY_STATE {
             all.push((step, if is_long() { dice.below(4) } else { 0 }));
         }
-        for _ in 0..if is_long() { ANYWHERE } else { 0 } {
+        for _ in 0..if is_long() { RANDOM_KILLS } else { 0 } {
             all.push(("any", dice.below(80)));
         }
         for (step, passes) in &all {
             server.start_to_die(step, *passes);
             run.moved(&server.url);
-            dies(&mut server, &mut client, step).await;
+            write_until_dead(&mut server, &mut client, step).await;
         }
         server.start().await;
         run.moved(&server.url);
@@ -171,47 +170,51 @@ async fn a_process_killed_at_every_step_takes_nothing_away() {
     .await;
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     String::from_utf8_lossy(&[&out[..], &err[..]].concat()).into_owned()
 }
 
-/// `metastore ARGS` by the real binary, and whether that went well.
+/// Runs `sluice metastore ARGS`, and returns whether it succeeded and its output.
 fn metastore(args: &[&str]) -> (bool, String) {
     let output = sluice_e2e::sluice::run(&[&["metastore"], args].concat());
-    (output.status.success(), said(&output))
+    (output.status.success(), output_text(&output))
 }
 
-/// The number behind "digest".
-fn digest(told: &str) -> String {
-    let (_, rest) = told.split_once("digest ").unwrap();
+/// The number after "digest" in a command's output.
+fn digest(text: &str) -> String {
+    let (_, rest) = text.split_once("digest ").unwrap();
     rest.chars().take_while(char::is_ascii_digit).collect()
 }
 
-/// A restore that dies at a step.
+/// Runs a restore that kills itself at `step`.
 fn restore_dies(file: &str, data: &str, step: &str) {
     let mut command = Command::new(mortal());
     command.args(["metastore", "snapshot", "restore", file, "--data-dir", data]);
     let output = command.env("SLUICE_DIE_AT", step).output().unwrap();
     let is_killed = output.status.code().is_none();
-    assert!(is_killed, "{step} was not reached: {}", said(&output));
+    assert!(
+        is_killed,
+        "{step} was not reached: {}",
+        output_text(&output)
+    );
 }
 
-/// Saves what a server of the directory `data` shows, and ends it.
-async fn saved(dir: &Path, file: &Path) -> String {
+/// Starts a server in `dir`, saves a snapshot and kills it. Returns the output of the save.
+async fn save_snapshot(dir: &Path, file: &Path) -> String {
     let mut server = There::sluice(dir);
     server.start().await;
     let file = file.to_str().unwrap();
-    let (done, told) = metastore(&["snapshot", "save", "--endpoint", &server.url, file]);
-    assert!(done, "{told}");
+    let (done, text) = metastore(&["snapshot", "save", "--endpoint", &server.url, file]);
+    assert!(done, "{text}");
     server.kill();
-    told
+    text
 }
 
-/// Killed wherever, a restore is done again in the same place and is whole then; before that nobody
-/// opens what it left.
+/// A killed restore can be repeated in the same directory. Until it completes, the server refuses
+/// to open that directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_killed_at_every_step_is_done_again() {
+async fn restore_killed_at_any_step_can_be_repeated() {
     let home = tempfile::tempdir().unwrap();
     let mut server = There::sluice(home.path());
     server.start().await;
@@ -220,25 +223,25 @@ async fn a_restore_killed_at_every_step_is_done_again() {
     run.finish().await.hold("before a restore");
     server.kill();
     let file = home.path().join("saved.db");
-    let first = digest(&saved(home.path(), &file).await);
+    let first = digest(&save_snapshot(home.path(), &file).await);
     let file = file.to_str().unwrap();
 
     let elsewhere = tempfile::tempdir().unwrap();
     let data = elsewhere.path().join("data");
-    let place = data.to_str().unwrap();
+    let data_dir = data.to_str().unwrap();
     for step in RESTORE {
-        restore_dies(file, place, step);
+        restore_dies(file, data_dir, step);
         if data.join("import.unfinished").exists() {
             let url = ["--listen-client-urls", "http://127.0.0.1:0"];
-            let (_, text) = metastore(&[&["serve", "--data-dir", place], &url[..]].concat());
+            let (_, text) = metastore(&[&["serve", "--data-dir", data_dir], &url[..]].concat());
             assert!(text.contains("run it again"), "{step}: {text}");
         }
     }
-    // The last step of all, after which it is whole and not to be done again.
-    restore_dies(file, place, "remove marker after");
-    let (done, text) = metastore(&["snapshot", "restore", file, "--data-dir", place]);
+    // After this last step the restore is complete, and a repeat is refused.
+    restore_dies(file, data_dir, "remove marker after");
+    let (done, text) = metastore(&["snapshot", "restore", file, "--data-dir", data_dir]);
     assert!(!done && text.contains("is not empty"), "{text}");
     let copy = elsewhere.path().join("saved.db");
-    let second = saved(elsewhere.path(), &copy).await;
+    let second = save_snapshot(elsewhere.path(), &copy).await;
     assert_eq!(digest(&second), first, "{second}");
 }
