@@ -1,5 +1,5 @@
-//! etcd's own `benchmark` tool drives the store, plain and by TLS: everything asked for is answered,
-//! and nothing by an error. How fast is another question (`make bench`).
+//! etcd's `benchmark` tool against the store, with and without TLS: every request succeeds. `make
+//! bench` measures the speed.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -17,10 +17,10 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::binary;
 use tokio::net::TcpStream;
 
-/// Far above the second that any of them takes, for a machine that builds other things meanwhile.
+/// Each run takes about a second. The margin is for a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What the tool is told, and how many operations it must report, summary by summary.
+/// The tool's arguments, and the operation count that each of its summaries must report.
 const RUNS: [(&str, &[u64]); 7] = [
     (
         "put --total=300 --clients=10 --conns=2 --key-size=8 --val-size=256 \
@@ -35,12 +35,12 @@ const RUNS: [(&str, &[u64]); 7] = [
         "txn-put --total=200 --clients=10 --txn-ops=4 --key-space-size=100 --val-size=512",
         &[200],
     ),
-    // Reads and writes are told apart at random; only their sum is known.
+    // The split into reads and writes is random, so only their sum is known.
     (
         "txn-mixed key --total=300 --clients=10 --key-space-size=100 --rw-ratio=1",
         &[300],
     ),
-    // Twenty watches of one key made, then each of 15 puts seen by all of them.
+    // Twenty watches on one key are created, and each sees all 15 puts.
     (
         "watch --streams=4 --watch-per-stream=5 --put-total=15",
         &[20, 300],
@@ -77,7 +77,7 @@ async fn serve(dir: &Path, tls: Option<&Tls>) -> (Process, u16) {
             .arg(&tls.leaf.key),
     };
     let process = Process::start("store", dir, &mut command);
-    eventually("the store to take connections", LIMIT, || async {
+    eventually("the store to accept connections", LIMIT, || async {
         let connected = TcpStream::connect(("127.0.0.1", port)).await;
         connected.map(drop).map_err(|e| e.to_string())
     })
@@ -85,7 +85,7 @@ async fn serve(dir: &Path, tls: Option<&Tls>) -> (Process, u16) {
     (process, port)
 }
 
-/// One client of the store: its command with where the store is and how it shows itself.
+/// A client program, with the store's port and the TLS files to use.
 struct Client {
     program: PathBuf,
     port: u16,
@@ -110,7 +110,7 @@ impl Client {
 
     fn run(&self, dir: &Path, name: &str, args: &[&str]) -> String {
         let mut command = Command::new(&self.program);
-        // The tool dials bare addresses by TLS when it has certificates; etcdctl wants the scheme.
+        // With certificates, `benchmark` uses TLS for a bare address, but etcdctl needs the scheme.
         let scheme = match (name, self.certificates.is_empty()) {
             ("etcdctl", false) => "https://",
             _ => "",
@@ -122,15 +122,16 @@ impl Client {
         command.args(args);
         let mut process = Process::start(name, dir, &mut command);
         let status = process.wait_exit(LIMIT);
-        let said = std::fs::read_to_string(&process.log).unwrap();
-        assert!(status.success(), "{name} {args:?}: {status}\n{said}");
-        said
+        let output = std::fs::read_to_string(&process.log).unwrap();
+        assert!(status.success(), "{name} {args:?}: {status}\n{output}");
+        output
     }
 }
 
-/// How many operations each summary of the tool counts, from its histogram: `  0.0102 [17]  |***`.
-fn counted(said: &str) -> Vec<u64> {
-    said.split("Response time histogram:")
+/// The operation count of each summary, summed from histogram lines like `0.0102 [17] |***`.
+fn operation_counts(output: &str) -> Vec<u64> {
+    output
+        .split("Response time histogram:")
         .skip(1)
         .map(|summary| {
             summary
@@ -149,52 +150,52 @@ fn counted(said: &str) -> Vec<u64> {
         .collect()
 }
 
-async fn drives(parts: &Parts, dir: &Path, tls: Option<&Tls>) {
+async fn run_benchmarks(parts: &Parts, dir: &Path, tls: Option<&Tls>) {
     let (_store, port) = serve(dir, tls).await;
     let benchmark = Client::new(parts.path("benchmark"), port, tls);
     for (args, expected) in RUNS {
         let args: Vec<&str> = args.split_whitespace().collect();
         let name = args[0];
-        let said = benchmark.run(dir, name, &args);
-        let mut counts = counted(&said);
+        let output = benchmark.run(dir, name, &args);
+        let mut counts = operation_counts(&output);
         if name == "txn-mixed" {
-            assert_eq!(counts.len(), 2, "reads and writes: {said}");
+            assert_eq!(counts.len(), 2, "reads and writes: {output}");
             counts = vec![counts.iter().sum()];
         }
-        assert_eq!(counts, expected, "{args:?}: {said}");
-        assert!(!said.contains("Error distribution"), "{args:?}: {said}");
+        assert_eq!(counts, expected, "{args:?}: {output}");
+        assert!(!output.contains("Error distribution"), "{args:?}: {output}");
         if name == "put" {
             let etcdctl = Client::new(parts.path("etcdctl"), port, tls);
             let all = ["get", "--prefix", "--count-only", "--write-out=fields", ""];
-            let said = etcdctl.run(dir, "etcdctl", &all);
+            let output = etcdctl.run(dir, "etcdctl", &all);
             assert!(
-                said.contains("\"Count\" : 300\n") && said.contains("\"Revision\" : 301\n"),
-                "300 keys, each put once: {said}"
+                output.contains("\"Count\" : 300\n") && output.contains("\"Revision\" : 301\n"),
+                "300 keys, each put once: {output}"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn the_benchmark_tool_of_etcd_gets_every_answer() {
+async fn etcd_benchmark_tool_succeeds_without_tls() {
     let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
-    drives(&parts, dir.path(), None).await;
+    run_benchmarks(&parts, dir.path(), None).await;
 }
 
 #[tokio::test]
-async fn and_by_tls() {
+async fn etcd_benchmark_tool_succeeds_with_tls() {
     let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "etcd");
     let leaf = authority.issue("client", &[], &[]);
-    drives(&parts, dir.path(), Some(&Tls { authority, leaf })).await;
+    run_benchmarks(&parts, dir.path(), Some(&Tls { authority, leaf })).await;
 }
 
 #[test]
 fn a_summary_is_counted_by_its_histogram() {
-    let said = "Summary:\n  Total:\t1.0 secs.\n\nResponse time histogram:\n  0.0007 [1]\t|\n  \
+    let output = "Summary:\n  Total:\t1.0 secs.\n\nResponse time histogram:\n  0.0007 [1]\t|\n  \
                 0.0279 [100]\t|***\n\nLatency distribution:\n  10% in 0.0 secs.\n\
                 Response time histogram:\n  0.1 [7]\t|\n";
-    assert_eq!(counted(said), [101, 7]);
+    assert_eq!(operation_counts(output), [101, 7]);
 }

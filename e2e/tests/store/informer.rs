@@ -1,7 +1,7 @@
-//! client-go's own informers over a server that is killed under them: after any number of kill -9
-//! and restarts each informer's store is what a fresh list says, with streamed lists and without.
+//! client-go informers against a server that is killed repeatedly. Afterwards, each informer's
+//! cache equals a fresh list, with and without streamed lists.
 //!
-//! The informers, their writers and the comparison are `clients/informer`; this suite kills.
+//! `clients/informer` has the informers, the writers and the comparison. These tests do the kills.
 
 use std::time::{Duration, Instant};
 
@@ -15,15 +15,15 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::workload::{define_gadgets, ended_well, informer, make, written};
 
-/// How long anything that is waited for may take.
+/// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Writes of each client, and how many of them between two kills.
+/// Writes per client, in total and between two kills.
 const WRITES: usize = 3000;
 const BETWEEN_KILLS: usize = 700;
 const KILLS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
+async fn informers_match_a_fresh_list_after_kills() {
     let parts = Parts::require(&["informer"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
@@ -31,15 +31,15 @@ async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
     define_gadgets(&dev.client()).await;
     let modes = [("streamed", "true"), ("listed", "false")];
     let mut clients = Vec::new();
-    for (space, streams) in modes {
-        let object = json!({"metadata": {"name": space}});
+    for (namespace, streams) in modes {
+        let object = json!({"metadata": {"name": namespace}});
         make(&dev.client(), "/api/v1/namespaces", &object).await;
         let config = dev.dir.join("kubeconfig");
         clients.push(informer(
             &parts,
             home.path(),
             &config,
-            space,
+            namespace,
             streams,
             WRITES,
         ));
@@ -51,22 +51,26 @@ async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
         dev.end(rustix::process::Signal::KILL, LIMIT);
         dev.start().await;
     }
-    for (client, (space, _)) in clients.iter_mut().zip(modes) {
+    for (client, (namespace, _)) in clients.iter_mut().zip(modes) {
         let started = Instant::now();
-        let asked = ended_well(client);
+        let requests = ended_well(client);
         println!(
-            "{space}, {:?} after the last kill: {asked:?}",
+            "{namespace}, {:?} after the last kill: {requests:?}",
             started.elapsed()
         );
-        assert_eq!(asked.streamed > 0, space == "streamed", "{space}");
-        assert!(asked.failures > 0, "no kill was felt");
+        assert_eq!(
+            requests.streamed > 0,
+            namespace == "streamed",
+            "{namespace}"
+        );
+        assert!(requests.failures > 0, "no kill interrupted the client");
     }
 }
 
-/// After a drain informers go on from where they were. After a kill they come into step, too, but what
-/// client-go makes of a torn connection is its own affair: once in some thirty kills it listed again.
+/// After a drain, informers resume without a relist. After a kill they also sync, but may relist:
+/// client-go did so after about one in thirty kills.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_19_informers_do_not_list_again_after_a_drain() {
+async fn informers_do_not_relist_after_a_drain() {
     const INFORMERS: u64 = 3;
     let parts = Parts::require(&["informer", "kube-apiserver", "kubectl", "etcd"]);
     let home = tempfile::tempdir().unwrap();
@@ -80,7 +84,7 @@ async fn fault_19_informers_do_not_list_again_after_a_drain() {
     stack.start().await;
     let admin = stack.admin();
     define_gadgets(&admin).await;
-    // From its cache: a first list that failed would count as a second.
+    // Wait for the apiserver's watch cache, because a failed first list would count as a relist.
     eventually("gadgets to be watched", LIMIT, || async {
         let opened = Lines::open(&admin, "/apis/example.com/v1/gadgets?watch=1").await;
         opened.map(drop).map_err(|e| e.to_string())
@@ -89,26 +93,26 @@ async fn fault_19_informers_do_not_list_again_after_a_drain() {
     let config = stack
         .kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin))
         .config;
-    for (space, is_killed) in [("drained", false), ("killed", true)] {
+    for (namespace, is_killed) in [("drained", false), ("killed", true)] {
         make(
             &admin,
             "/api/v1/namespaces",
-            &json!({"metadata": {"name": space}}),
+            &json!({"metadata": {"name": namespace}}),
         )
         .await;
-        let mut client = informer(&parts, home.path(), &config, space, "true", WRITES);
+        let mut client = informer(&parts, home.path(), &config, namespace, "true", WRITES);
         written(&client, 100).await;
         if !is_killed {
             stack.stop_gateway(LIMIT);
         }
         stack.kill_and_restart_gateway();
         stack.gateway.ready().await;
-        let asked = ended_well(&mut client);
-        let again = asked.lists + asked.streamed - INFORMERS;
+        let requests = ended_well(&mut client);
+        let relists = requests.lists + requests.streamed - INFORMERS;
         assert!(
-            asked.watches + again >= INFORMERS,
-            "{space}: not felt: {asked:?}"
+            requests.watches + relists >= INFORMERS,
+            "{namespace}: no watch was interrupted: {requests:?}"
         );
-        assert!(is_killed || again == 0, "{space}: {asked:?}");
+        assert!(is_killed || relists == 0, "{namespace}: {requests:?}");
     }
 }

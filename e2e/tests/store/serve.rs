@@ -1,5 +1,5 @@
-//! The store alone: `sluice metastore serve` beside a real etcd under the same commands of a real
-//! etcdctl, and under a real kube-apiserver while it is killed.
+//! `sluice metastore serve` on its own: compared with a real etcd under the same etcdctl commands,
+//! and killed under a real kube-apiserver.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -24,9 +24,9 @@ use sluice_e2e::store::Store;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// What etcdctl said and how it ended.
+/// etcdctl's exit code and output.
 #[derive(Debug, PartialEq, Eq)]
-struct Said {
+struct EtcdctlOutput {
     code: Option<i32>,
     out: String,
     err: String,
@@ -56,10 +56,10 @@ impl Etcdctl<'_> {
         command
     }
 
-    /// Runs a command, with what is random or the place's own replaced by a word.
-    fn say(&mut self, args: &[&str], input: &str) -> Said {
+    /// Runs a command, and replaces random and server-specific values in its output.
+    fn run(&mut self, args: &[&str], input: &str) -> EtcdctlOutput {
         let input = match input {
-            // Above what a request may have, below what a client sends.
+            // Above the server's request size limit, but below the client's.
             "@large" => "x".repeat(1_600_000),
             "@ops" => {
                 let ops: String = (0..129).map(|n| format!("put many/{n} v\n")).collect();
@@ -83,31 +83,31 @@ impl Etcdctl<'_> {
             self.lease = id.split(' ').next().unwrap().to_owned();
         }
         let err = String::from_utf8_lossy(&output.stderr).into_owned();
-        // The client logs its retries; what it says at the end begins like this.
+        // Skip the client's retry logs, and keep the final error.
         let err: Vec<&str> = err
             .lines()
             .filter(|line| line.starts_with("Error"))
             .collect();
-        Said {
+        EtcdctlOutput {
             code: output.status.code(),
-            out: self.neutral(&out),
-            err: self.neutral(&err.join("\n")),
+            out: self.normalize(&out),
+            err: self.normalize(&err.join("\n")),
         }
     }
 
-    fn neutral(&self, text: &str) -> String {
+    fn normalize(&self, text: &str) -> String {
         let mut text = text.replace(&self.url, "URL");
         if !self.lease.is_empty() {
-            // A lease's number may be as short as any other: it is known by what stands around it.
+            // A lease ID can look like any other number, so match it with its context.
             let hex = &self.lease;
             let decimal = i64::from_str_radix(hex, 16).unwrap();
-            for (own, neutral) in [
+            for (own, placeholder) in [
                 (format!("lease {hex} "), "lease LEASE "),
                 (format!("\n{hex}\n"), "\nLEASE\n"),
                 (format!("\"lease\":{decimal}"), "\"lease\":LEASE"),
                 (format!("\"ID\" : {decimal}\n"), "\"ID\" : LEASE\n"),
             ] {
-                text = text.replace(&own, neutral);
+                text = text.replace(&own, placeholder);
             }
         }
         for name in [
@@ -127,7 +127,7 @@ impl Etcdctl<'_> {
     }
 }
 
-/// A member's line without what is its own: id and peer URL.
+/// Replaces the ID and the peer URL in each line of a member list.
 fn without_member(text: &str) -> String {
     let lines = text.split('\n').map(|line| {
         let mut columns: Vec<&str> = line.split(", ").collect();
@@ -153,7 +153,7 @@ fn without_number(text: &str, name: &str) -> String {
     out
 }
 
-/// Arguments and standard input; the same for both, in order.
+/// Arguments and standard input of the commands that run against both servers, in order.
 const SCRIPT: &[(&[&str], &str)] = &[
     (&["get", "nothing"], ""),
     (&["get", "nothing", "-w=json"], ""),
@@ -307,7 +307,7 @@ const SCRIPT: &[(&[&str], &str)] = &[
     (&["get", "--prefix", "", "-w=json"], ""),
 ];
 
-/// Commands that differ, and why. Nothing else may, and each of these does.
+/// Commands whose output must differ from etcd's, and why.
 const DIFFERENT: &[(&[&str], &str)] = &[
     (
         &["user", "add", "root:pw"],
@@ -316,26 +316,26 @@ const DIFFERENT: &[(&[&str], &str)] = &[
     (&["role", "add", "reader"], "no roles are kept"),
     (
         &["downgrade", "validate", "3.6"],
-        "there is one format on disk and no version to go back to",
+        "there is only one disk format, so nothing to downgrade to",
     ),
     (
         &["snapshot", "save", "DIR/snapshot"],
-        "the file is of the form of 3.6, which every etcdutl since then reads, and says so",
+        "the file uses the 3.6 format, which every later etcdutl reads, and reports that version",
     ),
     (
         &["endpoint", "hashkv"],
-        "the hash is over keys and latest versions, equal wherever the content is",
+        "the hash covers keys and latest versions, so equal contents give equal hashes",
     ),
 ];
 
-/// Last of all, since etcd waits for a second member from then on.
+/// Runs last, because etcd then waits for a second member.
 const MEMBER_ADD: (&[&str], &str) = (
     &["member", "add", "two", "--peer-urls=http://127.0.0.1:1"],
     "the store has one member",
 );
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_says_of_the_store_what_it_says_of_etcd() {
+async fn etcdctl_prints_the_same_for_the_store_and_for_etcd() {
     let parts = Parts::require(&["etcd", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
@@ -349,7 +349,7 @@ async fn etcdctl_says_of_the_store_what_it_says_of_etcd() {
         lease: String::new(),
     };
     let (mut theirs, mut ours) = (to(etcd.url.clone()), to(store.url()));
-    eventually("etcd to answer", LIMIT, || async {
+    eventually("etcd to respond", LIMIT, || async {
         let output = theirs.command(&["endpoint", "health"]).output().unwrap();
         output
             .status
@@ -358,34 +358,34 @@ async fn etcdctl_says_of_the_store_what_it_says_of_etcd() {
             .ok_or(format!("{output:?}"))
     })
     .await;
-    let mut faults = Vec::new();
+    let mut differences = Vec::new();
     for (args, input) in SCRIPT {
-        let (expected, got) = (theirs.say(args, input), ours.say(args, input));
+        let (expected, got) = (theirs.run(args, input), ours.run(args, input));
         if expected != got {
-            faults.push(format!(
+            differences.push(format!(
                 "{args:?} {input:?}\n  etcd:  {expected:?}\n  store: {got:?}"
             ));
         }
     }
     assert!(
-        faults.is_empty(),
+        differences.is_empty(),
         "{} of {} differ:\n{}",
-        faults.len(),
+        differences.len(),
         SCRIPT.len(),
-        faults.join("\n")
+        differences.join("\n")
     );
     for case in DIFFERENT {
-        differs(&mut theirs, &mut ours, *case);
+        assert_differs(&mut theirs, &mut ours, *case);
     }
     status_has_the_same_fields(&theirs, &ours);
     a_watch_prints_the_same_history(&theirs, &ours, dir.path()).await;
-    differs(&mut theirs, &mut ours, MEMBER_ADD);
+    assert_differs(&mut theirs, &mut ours, MEMBER_ADD);
 }
 
-fn differs(theirs: &mut Etcdctl<'_>, ours: &mut Etcdctl<'_>, (args, why): (&[&str], &str)) {
-    let (expected, got) = (theirs.say(args, ""), ours.say(args, ""));
+fn assert_differs(theirs: &mut Etcdctl<'_>, ours: &mut Etcdctl<'_>, (args, why): (&[&str], &str)) {
+    let (expected, got) = (theirs.run(args, ""), ours.run(args, ""));
     println!("{args:?} differs ({why}):\n  etcd:  {expected:?}\n  store: {got:?}");
-    assert_ne!(expected, got, "{args:?} differs no more");
+    assert_ne!(expected, got, "{args:?} no longer differs");
 }
 
 fn status_has_the_same_fields(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_>) {
@@ -419,7 +419,7 @@ fn status_has_the_same_fields(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_>) {
 }
 
 async fn a_watch_prints_the_same_history(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_>, dir: &Path) {
-    // From the first revision that is left, with values before the change.
+    // Start at the oldest revision after the compaction, and include previous values.
     let args = ["watch", "--prefix", "", "--rev=7", "--prev-kv"];
     let mut logs = Vec::new();
     for (name, of) in [("watch-etcd", theirs), ("watch-store", ours)] {
@@ -430,7 +430,7 @@ async fn a_watch_prints_the_same_history(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_
             .unwrap();
         assert!(done.status.success());
         let read = || std::fs::read_to_string(&watch.log).unwrap();
-        eventually("the watch to come to its end", LIMIT, || async {
+        eventually("the watch to print the last event", LIMIT, || async {
             read()
                 .contains("of the watch")
                 .then_some(())
@@ -440,11 +440,11 @@ async fn a_watch_prints_the_same_history(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_
         logs.push(read());
     }
     assert!(logs[0].lines().count() > 20, "{}", logs[0]);
-    assert_eq!(neutral_locks(&logs[0]), neutral_locks(&logs[1]));
+    assert_eq!(normalize_locks(&logs[0]), normalize_locks(&logs[1]));
 }
 
-/// A lock's key ends in its session's lease, which each side chose by itself.
-fn neutral_locks(log: &str) -> String {
+/// A lock's key ends with its session's lease ID, which differs between the servers.
+fn normalize_locks(log: &str) -> String {
     let lines = log
         .lines()
         .map(|line| line.split_once("mutex/").map_or(line, |_| "mutex/LEASE"));
@@ -452,7 +452,7 @@ fn neutral_locks(log: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_by_itself_fills_up_recovers_and_ends() {
+async fn store_enforces_its_quota_locks_its_directory_and_shuts_down() {
     let parts = Parts::require(&["etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::new(dir.path(), None);
@@ -463,26 +463,26 @@ async fn a_store_by_itself_fills_up_recovers_and_ends() {
         url: store.url(),
         lease: String::new(),
     };
-    a_full_store_says_it_in_the_words_of_etcd(&mut etcdctl).await;
-    a_second_one_says_who_holds_the_directory(&store, dir.path());
-    it_ends_with_a_watch_open(&mut store, &etcdctl, dir.path()).await;
+    full_store_returns_etcds_error(&mut etcdctl).await;
+    second_store_reports_the_lock_holder(&store, dir.path());
+    store_shuts_down_with_an_open_watch(&mut store, &etcdctl, dir.path()).await;
 }
 
-async fn a_full_store_says_it_in_the_words_of_etcd(etcdctl: &mut Etcdctl<'_>) {
+async fn full_store_returns_etcds_error(etcdctl: &mut Etcdctl<'_>) {
     let value = "x".repeat(1_000_000);
-    let ok = Said {
+    let ok = EtcdctlOutput {
         code: Some(0),
         out: "OK\n".to_owned(),
         err: String::new(),
     };
     let mut written = 0;
     let refusal = loop {
-        let said = etcdctl.say(&["put", &format!("full/{written}")], &value);
-        if said != ok {
-            break said;
+        let text = etcdctl.run(&["put", &format!("full/{written}")], &value);
+        if text != ok {
+            break text;
         }
         written += 1;
-        assert!(written < 20, "a quota of 8 MiB holds");
+        assert!(written < 20, "the quota of 8 MiB is not enforced");
     };
     assert_eq!(
         refusal.err,
@@ -491,18 +491,18 @@ async fn a_full_store_says_it_in_the_words_of_etcd(etcdctl: &mut Etcdctl<'_>) {
     assert!(written >= 4, "{written}");
     assert_eq!(
         etcdctl
-            .say(&["get", "full/0", "--print-value-only"], "")
+            .run(&["get", "full/0", "--print-value-only"], "")
             .out
             .trim_end(),
         value
     );
-    let deleted = etcdctl.say(&["del", "--prefix", "full/"], "");
+    let deleted = etcdctl.run(&["del", "--prefix", "full/"], "");
     assert_eq!(
         (deleted.code, deleted.out),
         (Some(0), format!("{written}\n"))
     );
     let revision = (written + 2).to_string();
-    assert_eq!(etcdctl.say(&["compaction", &revision], "").err, "");
+    assert_eq!(etcdctl.run(&["compaction", &revision], "").err, "");
     let etcdctl = &*etcdctl;
     eventually("puts after compaction", LIMIT, || async {
         let output = etcdctl.command(&["put", "after", "1"]).output().unwrap();
@@ -515,25 +515,25 @@ async fn a_full_store_says_it_in_the_words_of_etcd(etcdctl: &mut Etcdctl<'_>) {
     .await;
 }
 
-fn a_second_one_says_who_holds_the_directory(store: &Store, dir: &Path) {
+fn second_store_reports_the_lock_holder(store: &Store, dir: &Path) {
     let mut other = Store::new(dir, None);
     let output = other.command(&[]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let id = store.process.as_ref().unwrap().id().to_string();
-    assert!(said.contains("is held by") && said.contains(&id), "{said}");
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(text.contains("is held by") && text.contains(&id), "{text}");
+    assert_eq!(output.status.code(), Some(1), "{text}");
     other.port = store.port;
-    let said = String::from_utf8_lossy(&other.command(&[]).output().unwrap().stderr).into_owned();
+    let text = String::from_utf8_lossy(&other.command(&[]).output().unwrap().stderr).into_owned();
     assert!(
-        said.contains(&format!("127.0.0.1:{}", store.port)) && said.contains("in use"),
-        "{said}"
+        text.contains(&format!("127.0.0.1:{}", store.port)) && text.contains("in use"),
+        "{text}"
     );
 }
 
-async fn it_ends_with_a_watch_open(store: &mut Store, etcdctl: &Etcdctl<'_>, dir: &Path) {
+async fn store_shuts_down_with_an_open_watch(store: &mut Store, etcdctl: &Etcdctl<'_>, dir: &Path) {
     let watch = Process::start("watch", dir, &mut etcdctl.command(&["watch", "after"]));
     let read = || std::fs::read_to_string(&watch.log).unwrap();
-    eventually("the watch to be there", LIMIT, || async {
+    eventually("the watch to be established", LIMIT, || async {
         let output = etcdctl.command(&["put", "after", "2"]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         read()
@@ -558,7 +558,7 @@ async fn it_ends_with_a_watch_open(store: &mut Store, etcdctl: &Etcdctl<'_>, dir
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_real_apiserver_over_a_store_that_is_killed() {
+async fn a_real_apiserver_survives_store_kills() {
     let parts = Parts::require(&["kube-apiserver", "kubectl"]);
     let dir = tempfile::tempdir().unwrap();
     let own = Authority::new(dir.path(), "store-ca");
@@ -635,7 +635,7 @@ fn kubectl_works(kubectl: &Kubectl) {
     assert_eq!(all, "configmap/one\nconfigmap/two\ndeployment.apps/web\n");
     kubectl.ok(&["-n=shop", "delete", "configmap", "--all"]);
     kubectl.ok(&["-n=shop", "delete", "deployment", "web"]);
-    // No controller finishes a namespace here; its finalizer is taken by hand.
+    // No namespace controller runs here, so remove the finalizer by hand.
     kubectl.ok(&["delete", "namespace", "shop", "--wait=false"]);
     let finalized = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}, "spec": {"finalizers": []}});
     kubectl.ok_with(
@@ -653,15 +653,15 @@ const WATCHED: &str = "/api/v1/namespaces/default/configmaps";
 const VALUES: usize = 60;
 const KILL_AT: [usize; 2] = [20, 40];
 
-/// Each value is written once, whatever it takes; the watch shows each once and in order.
+/// Writes a sequence of values across store kills. The watch must deliver each once, in order.
 async fn a_watch_has_no_gap_over_kills(store: &mut Store, direct: &Client) {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "counted"}, "data": {"n": "start"}});
-    let answer = direct
+    let response = direct
         .once("POST", WATCHED, object.to_string())
         .await
         .unwrap();
-    assert_eq!(answer.status, 201);
-    let from = answer.json()["metadata"]["resourceVersion"]
+    assert_eq!(response.status, 201);
+    let from = response.json()["metadata"]["resourceVersion"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -672,11 +672,11 @@ async fn a_watch_has_no_gap_over_kills(store: &mut Store, direct: &Client) {
             store.kill_and_restart().await;
         }
         let patch = json!({"data": {"n": n.to_string()}}).to_string();
-        // Said again after an unknown outcome it changes nothing, so that it makes one event.
-        eventually("a write to be taken", LIMIT, || async {
+        // The patch is idempotent, so a retry after an unknown outcome adds no second event.
+        eventually("a write to succeed", LIMIT, || async {
             match direct.once("PATCH", &path, patch.clone()).await {
-                Ok(answer) if answer.status == 200 => Ok(()),
-                Ok(answer) => Err(String::from_utf8_lossy(&answer.body).into_owned()),
+                Ok(response) if response.status == 200 => Ok(()),
+                Ok(response) => Err(String::from_utf8_lossy(&response.body).into_owned()),
                 Err(e) => Err(e.to_string()),
             }
         })
@@ -695,7 +695,7 @@ async fn a_watch_has_no_gap_over_kills(store: &mut Store, direct: &Client) {
     assert_eq!(seen, expected, "each value once and in order");
 }
 
-/// The values shown, until the last, over as many sessions as it takes.
+/// Watches until the last value, resuming as needed. Returns the values and the session count.
 async fn watch(direct: Client, mut version: String) -> (Vec<String>, usize) {
     let (mut seen, mut sessions) = (Vec::new(), 0);
     let last = (VALUES - 1).to_string();

@@ -1,5 +1,5 @@
-//! Snapshots between Sluice and etcd's own tools, both ways, and `sluice metastore snapshot` when
-//! things go wrong.
+//! Snapshots exchanged with etcd's tools in both directions, and the errors of `sluice metastore
+//! snapshot`.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -33,7 +33,7 @@ fn path(path: &Path) -> &str {
 
 fn run(program: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(program);
-    // What this machine's own user has set must not matter.
+    // Ignore the developer's own etcdctl settings.
     for name in [
         "ETCDCTL_ENDPOINTS",
         "ETCDCTL_CACERT",
@@ -56,7 +56,7 @@ fn snapshot(args: &[&str]) -> Output {
     run(&binary(), &[&["metastore", "snapshot"], args].concat())
 }
 
-/// What it prints.
+/// Asserts success, and returns standard output.
 fn snapshot_ok(args: &[&str]) -> String {
     let output = snapshot(args);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
@@ -64,7 +64,7 @@ fn snapshot_ok(args: &[&str]) -> String {
     out
 }
 
-/// What it says no with.
+/// Asserts failure, and returns standard error.
 fn snapshot_refused(args: &[&str]) -> String {
     let output = snapshot(args);
     assert!(
@@ -75,9 +75,9 @@ fn snapshot_refused(args: &[&str]) -> String {
     text(&output.stderr)
 }
 
-/// The number behind "digest".
-fn digest(told: &str) -> u64 {
-    let (_, rest) = told.split_once("digest ").unwrap();
+/// The number after "digest" in a command's output.
+fn digest(output: &str) -> u64 {
+    let (_, rest) = output.split_once("digest ").unwrap();
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().unwrap()
 }
@@ -97,7 +97,7 @@ async fn serve(dir: &Path, data: &Path, more: &[&str]) -> Server {
         .arg(data)
         .args(more);
     let process = Process::start(&format!("sluice-{port}"), dir, &mut command);
-    eventually("sluice to take connections", LIMIT, || async {
+    eventually("sluice to accept connections", LIMIT, || async {
         let connected = TcpStream::connect(("127.0.0.1", port)).await;
         connected.map(drop).map_err(|e| e.to_string())
     })
@@ -105,7 +105,7 @@ async fn serve(dir: &Path, data: &Path, more: &[&str]) -> Server {
     Server { process, url }
 }
 
-/// etcdctl at one server.
+/// etcdctl for one server.
 struct Ctl<'a> {
     program: &'a Path,
     url: &'a str,
@@ -121,7 +121,7 @@ impl Ctl<'_> {
         serde_json::from_str(out.lines().next().unwrap()).unwrap()
     }
 
-    /// Keys with all that is known of them at a revision, 0 for now.
+    /// All keys with their metadata at `revision`, or at the current one if that is 0.
     fn keys(&self, revision: u64) -> Value {
         let revision = revision.to_string();
         self.json(&["get", "", "--prefix", "--rev", &revision])["kvs"].take()
@@ -139,21 +139,21 @@ impl Ctl<'_> {
     }
 
     fn hashkv(&self) -> u64 {
-        let answers = self.json(&["endpoint", "hashkv"]);
-        answers[0]["HashKV"]["hash"].as_u64().unwrap()
+        let responses = self.json(&["endpoint", "hashkv"]);
+        responses[0]["HashKV"]["hash"].as_u64().unwrap()
     }
 
-    /// What a read below the compacted revision is told.
+    /// Asserts that a read at `revision` fails as compacted, and returns the error.
     fn refusal_at(&self, revision: u64) -> String {
         let revision = revision.to_string();
         let args = ["--endpoints", self.url, "get", "x", "--rev", &revision];
-        let told = text(&run(self.program, &args).stderr);
-        assert!(told.contains("compacted"), "{told}");
-        told.lines().last().unwrap_or_default().to_owned()
+        let output = text(&run(self.program, &args).stderr);
+        assert!(output.contains("compacted"), "{output}");
+        output.lines().last().unwrap_or_default().to_owned()
     }
 
-    /// Keys put, changed, deleted, on a lease, large, several in one revision, and a past that is
-    /// compacted in part. Answers the compacted revision.
+    /// Writes puts, updates, deletes, a large value and a transaction, and compacts part of the
+    /// history. Returns the compact revision.
     fn fill(&self) -> u64 {
         let id = u64::from_str_radix(LEASE, 16).unwrap();
         assert_eq!(id, 0x1234);
@@ -161,13 +161,13 @@ impl Ctl<'_> {
             self.run(&["put", &format!("/k/{}", number % 5), &number.to_string()]);
         }
         self.run(&["del", "/k/3"]);
-        let floor = self.revision();
+        let compacted = self.revision();
         self.run(&["put", "/large", &"L".repeat(100_000)]);
         self.transaction("put /z first\nput /a second\ndel /k/4");
         self.run(&["del", "/k/", "--prefix"]);
         self.run(&["put", "/k/1", "again"]);
-        self.run(&["compaction", &floor.to_string()]);
-        floor
+        self.run(&["compaction", &compacted.to_string()]);
+        compacted
     }
 
     fn transaction(&self, then: &str) {
@@ -189,7 +189,7 @@ impl Ctl<'_> {
     }
 }
 
-/// Grants [`LEASE`], whose id no option of etcdctl can choose, and hangs a key on it.
+/// Grants [`LEASE`] and attaches a key. This uses gRPC, because etcdctl cannot choose a lease ID.
 async fn lease(url: &str, ctl: &Ctl<'_>) {
     use sluice_metastore::etcd::client::etcdserverpb as pb;
     let endpoint = tonic::transport::Endpoint::from_shared(url.to_owned()).unwrap();
@@ -222,7 +222,7 @@ async fn etcd_from(parts: &Parts, dir: &Path, file: &Path) -> Etcd {
     Etcd::start(parts, dir).await
 }
 
-/// What `etcdutl` and we say of one file is the same.
+/// Asserts that `etcdutl` and Sluice report the same status for a file, and returns it.
 fn same_status(etcdutl: &Path, file: &Path) -> Value {
     let theirs = ok(etcdutl, &["snapshot", "status", path(file), "-w", "json"]);
     let theirs: Value = serde_json::from_str(&theirs).unwrap();
@@ -235,7 +235,7 @@ fn same_status(etcdutl: &Path, file: &Path) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
+async fn sluice_snapshot_restores_into_etcd_and_sluice() {
     let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
@@ -244,24 +244,24 @@ async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
         program: parts.path("etcdctl"),
         url: &first.url,
     };
-    let floor = ctl.fill();
+    let compacted = ctl.fill();
     lease(&first.url, &ctl).await;
     let revision = ctl.revision();
 
     let (theirs, ours) = (at("theirs.db"), at("ours.db"));
     ctl.run(&["snapshot", "save", path(&theirs)]);
-    let told = snapshot_ok(&["save", "--endpoint", &first.url, path(&ours)]);
-    assert_eq!(digest(&told), ctl.hashkv());
+    let output = snapshot_ok(&["save", "--endpoint", &first.url, path(&ours)]);
+    assert_eq!(digest(&output), ctl.hashkv());
     assert!(std::fs::read(&theirs).unwrap() == std::fs::read(&ours).unwrap());
     let status = same_status(parts.path("etcdutl"), &ours);
     assert_eq!(status["revision"].as_u64(), Some(revision));
-    let told = snapshot_ok(&["verify", path(&ours)]);
-    assert!(told.contains("is whole"), "{told}");
-    assert_eq!(digest(&told), ctl.hashkv());
+    let output = snapshot_ok(&["verify", path(&ours)]);
+    assert!(output.contains("is whole"), "{output}");
+    assert_eq!(digest(&output), ctl.hashkv());
 
     let etcd = etcd_from(&parts, dir.path(), &ours).await;
-    let told = snapshot_ok(&["restore", path(&ours), "--data-dir", path(&at("second"))]);
-    assert_eq!(digest(&told), ctl.hashkv());
+    let output = snapshot_ok(&["restore", path(&ours), "--data-dir", path(&at("second"))]);
+    assert_eq!(digest(&output), ctl.hashkv());
     let second = serve(dir.path(), &at("second"), &[]).await;
     for url in [&etcd.url, &second.url] {
         let other = Ctl {
@@ -269,12 +269,12 @@ async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
             url,
         };
         assert_eq!(other.revision(), revision, "{url}");
-        for at in [0, floor, floor + 2, revision - 1] {
+        for at in [0, compacted, compacted + 2, revision - 1] {
             assert_eq!(other.keys(at), ctl.keys(at), "{url} at {at}");
         }
         assert_eq!(other.leased(), ctl.leased(), "{url}");
         assert!(!other.leased().as_array().unwrap().is_empty());
-        other.refusal_at(floor - 1);
+        other.refusal_at(compacted - 1);
     }
     let second = Ctl {
         program: parts.path("etcdctl"),
@@ -284,7 +284,7 @@ async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sluice_serves_what_an_etcd_saved() {
+async fn etcd_snapshot_restores_into_sluice() {
     let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
@@ -293,30 +293,30 @@ async fn a_sluice_serves_what_an_etcd_saved() {
         program: parts.path("etcdctl"),
         url: &etcd.url,
     };
-    let floor = ctl.fill();
+    let compacted = ctl.fill();
     lease(&etcd.url, &ctl).await;
     let revision = ctl.revision();
     let (file, ours) = (at("etcd.db"), at("ours.db"));
     ctl.run(&["snapshot", "save", path(&file)]);
     same_status(parts.path("etcdutl"), &file);
-    // Our own command at an etcd does as well.
+    // Sluice's `snapshot save` also works against etcd.
     snapshot_ok(&["save", "--endpoint", &etcd.url, path(&ours)]);
     same_status(parts.path("etcdutl"), &ours);
-    let told = snapshot_ok(&["restore", path(&file), "--data-dir", path(&at("data"))]);
+    let output = snapshot_ok(&["restore", path(&file), "--data-dir", path(&at("data"))]);
     let sluice = serve(dir.path(), &at("data"), &[]).await;
     let here = Ctl {
         program: parts.path("etcdctl"),
         url: &sluice.url,
     };
     assert_eq!(here.revision(), revision);
-    for at in [0, floor, floor + 2, revision - 1] {
+    for at in [0, compacted, compacted + 2, revision - 1] {
         assert_eq!(here.keys(at), ctl.keys(at), "at {at}");
     }
     assert_eq!(here.leased(), ctl.leased());
-    assert_eq!(here.hashkv(), digest(&told));
-    here.refusal_at(floor - 1);
+    assert_eq!(here.hashkv(), digest(&output));
+    here.refusal_at(compacted - 1);
 
-    // As it lies in the data directory of an etcd that is gone for good.
+    // The raw database file of a stopped etcd has no trailing hash.
     drop(etcd);
     let database = at("etcd/member/snap/db");
     let refused = snapshot_refused(&["verify", path(&database)]);
@@ -331,7 +331,7 @@ async fn a_sluice_serves_what_an_etcd_saved() {
         "1000",
         "--mark-compacted",
     ]);
-    assert_eq!(digest(&raised), digest(&told));
+    assert_eq!(digest(&raised), digest(&output));
     assert!(
         raised.contains(&format!("revision {}", revision + 1000)),
         "{raised}"
@@ -339,7 +339,7 @@ async fn a_sluice_serves_what_an_etcd_saved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
+async fn snapshot_commands_overwrite_nothing_and_leave_no_partial_file() {
     let parts = Parts::require(&["etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
@@ -356,7 +356,7 @@ async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
     let again = snapshot_refused(&["save", "--endpoint", &server.url, path(&file)]);
     assert!(again.contains("already exists"), "{again}");
 
-    // One on the schedule is taken at the start, since there was none.
+    // No scheduled snapshot exists yet, so one is taken at startup.
     eventually("a scheduled snapshot", LIMIT, || async {
         let names = names(&scheduled);
         match names.as_slice() {
@@ -367,25 +367,25 @@ async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
     .await;
     snapshot_ok(&["verify", path(&scheduled.join(&names(&scheduled)[0]))]);
 
-    // Damage is named, and nothing is made of it.
+    // Corruption is reported with its offset, and a restore creates nothing.
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[70_000] ^= 1;
     let damaged = at("damaged.db");
     std::fs::write(&damaged, &bytes).unwrap();
-    let told = snapshot_refused(&["verify", path(&damaged)]);
+    let output = snapshot_refused(&["verify", path(&damaged)]);
     assert!(
-        told.contains("offset=0: the ") && told.contains("bytes at this offset"),
-        "{told}"
+        output.contains("offset=0: the ") && output.contains("bytes at this offset"),
+        "{output}"
     );
     snapshot_refused(&["restore", path(&damaged), "--data-dir", path(&at("none"))]);
     assert!(!at("none").exists());
     let data = at("data");
-    let told = snapshot_refused(&["restore", path(&file), "--data-dir", path(&data)]);
-    assert!(told.contains("is not empty"), "{told}");
+    let output = snapshot_refused(&["restore", path(&file), "--data-dir", path(&data)]);
+    assert!(output.contains("is not empty"), "{output}");
 
     server.process.kill();
-    let told = snapshot_refused(&["save", "--endpoint", &server.url, path(&at("late.db"))]);
-    assert!(told.contains("cannot reach"), "{told}");
+    let output = snapshot_refused(&["save", "--endpoint", &server.url, path(&at("late.db"))]);
+    assert!(output.contains("cannot reach"), "{output}");
     let left: Vec<String> = names(dir.path());
     assert!(
         !left
@@ -401,7 +401,8 @@ fn names(dir: &Path) -> Vec<String> {
     paths.map(|name| path(&name).to_owned()).collect()
 }
 
-/// One leaf more than a branch holds, of which compaction takes a row.
+/// The snapshot has one leaf page more than fits in a branch page, and the compaction deletes a row
+/// from that leaf.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_compacts_the_last_leaf_of_our_snapshot() {
     let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
@@ -427,7 +428,7 @@ async fn an_etcd_compacts_the_last_leaf_of_our_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_holds_secrets_is_its_owners_alone() {
+async fn data_directories_and_snapshots_are_private_to_their_owner() {
     let dir = tempfile::tempdir().unwrap();
     let [served, restored, file] = ["a/served", "b/restored", "s.db"].map(|it| dir.path().join(it));
     let mut server = serve(dir.path(), &served, &[]).await;
@@ -438,8 +439,8 @@ async fn what_holds_secrets_is_its_owners_alone() {
         let inside = std::fs::read_dir(&folder)
             .unwrap()
             .map(|it| it.unwrap().path());
-        for made in inside.chain([folder, file.clone()]) {
-            assert_eq!(made.metadata().unwrap().mode() & 0o077, 0, "{made:?}");
+        for created in inside.chain([folder, file.clone()]) {
+            assert_eq!(created.metadata().unwrap().mode() & 0o077, 0, "{created:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use sluice_e2e::tikv::StandIn;
 use tikv_client::{TimestampExt as _, TransactionClient};
 
-use super::moving::{migrate, path, serve};
-use super::wire::Wire;
+use super::command::{migrate, path, serve};
+use super::etcd_client::EtcdClient;
 
 struct KubeBrain {
     client: TransactionClient,
@@ -65,7 +65,7 @@ async fn current_keys_keep_their_revisions_and_events_expire() {
         ("/registry/pods/a/updated", "new"),
         ("/registry/pods/a/recreated", "again"),
         ("/registry/pods/events/not-an-event", "tombstone"),
-        // Their rows are in another order than they are.
+        // The rows of these keys sort differently from the keys themselves.
         ("/registry/clusterroles/a", "1"),
         ("/registry/clusterroles/a b", "2"),
         ("/registry/clusterroles/a$", "3"),
@@ -91,13 +91,13 @@ async fn current_keys_keep_their_revisions_and_events_expire() {
     let data = dir.path().join("data");
     let command = ["--from-kubebrain", &tikv.url(), "--data-dir", path(&data)];
     let command = [&command[..], &["--prefix", "/registry/"]].concat();
-    let moved = migrate(&command).await.done();
-    assert!(moved.err.contains("skipped 1 keys"), "{}", moved.err);
+    let result = migrate(&command).await.done();
+    assert!(result.err.contains("skipped 1 keys"), "{}", result.err);
     migrate(&command).await.refused("not empty");
 
     let served = serve("sluice", &data).await;
-    let wire = Wire::connect(&served.url).await;
-    let (stored, revision) = wire.all().await;
+    let etcd_client = EtcdClient::connect(&served.url).await;
+    let (stored, revision) = etcd_client.all().await;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let found = stored
         .iter()
@@ -106,11 +106,14 @@ async fn current_keys_keep_their_revisions_and_events_expire() {
     for item in &stored {
         assert_eq!(item.lease != 0, item.value == "event", "{item:?}");
     }
-    let (ttl, attached) = wire.lease(3).await;
+    let (ttl, attached) = etcd_client.lease(3).await;
     assert!((3000..=3600).contains(&ttl) && attached.len() == 100);
     assert!(revision > deleted);
-    assert_eq!(wire.put("/registry/pods/a/new", "1").await, revision + 1);
-    let event = wire.events(revision + 1, 1).await.remove(0);
+    assert_eq!(
+        etcd_client.put("/registry/pods/a/new", "1").await,
+        revision + 1
+    );
+    let event = etcd_client.events(revision + 1, 1).await.remove(0);
     assert_eq!(event.kv.unwrap().key, "/registry/pods/a/new");
 }
 
@@ -141,9 +144,9 @@ async fn an_empty_damaged_or_changing_source_is_refused() {
         source.write("/registry/a", Some("3"));
         source.commit().await;
     };
-    let write = tokio::time::timeout(super::moving::LIMIT, write);
-    let (moved, _) = tokio::join!(migrate(&command), write);
-    moved.refused("Stop KubeBrain");
+    let write = tokio::time::timeout(super::command::LIMIT, write);
+    let (result, _) = tokio::join!(migrate(&command), write);
+    result.refused("Stop KubeBrain");
 
     tikv.crash();
     migrate(&command).await.refused("cannot reach the source");

@@ -1,4 +1,5 @@
-//! Into a live etcd or Sluice, by its API: keys and values the same, revisions never going back.
+//! Migration into a running etcd or Sluice, through its API. Keys and values are preserved, and
+//! revisions never decrease.
 
 use std::path::Path;
 
@@ -10,12 +11,12 @@ use sluice_metastore::etcd::client::mvccpb::KeyValue;
 use sluice_metastore::import::{Import, Standing};
 use sluice_metastore::{LeaseId, Record, Revision};
 
-use super::moving::{begin, migrate, path, serve, serve_with};
-use super::valve::Valve;
-use super::wire::{LEASE, TTL, Wire, fill};
+use super::command::{begin, migrate, path, serve, serve_with};
+use super::etcd_client::{EtcdClient, LEASE, TTL, fill};
+use super::pausing_proxy::PausingProxy;
 
-/// A data directory with one key, at a high revision.
-fn old(dir: &Path, revision: u64) {
+/// Creates a data directory with one key, at `revision`.
+fn create_store_at(dir: &Path, revision: u64) {
     let at = Revision::new(revision);
     let standing = Standing {
         revision: at,
@@ -36,57 +37,57 @@ fn pairs(kvs: &[KeyValue]) -> Vec<(Bytes, Bytes, i64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_goes_into_an_etcd_prefix_by_prefix() {
+async fn selected_prefixes_are_copied_from_a_data_directory_to_etcd() {
     let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let mut served = serve("source", &data).await;
-    let source = Wire::connect(&served.url).await;
+    let source = EtcdClient::connect(&served.url).await;
     let revision = fill(&source).await;
     let (all, _) = source.all().await;
     let leased = source.lease(LEASE).await.1;
-    served.process.terminate(super::moving::LIMIT);
+    served.process.terminate(super::command::LIMIT);
 
     let etcd = Etcd::start(&parts, dir.path()).await;
-    let target = Wire::connect(&etcd.url).await;
+    let target = EtcdClient::connect(&etcd.url).await;
     target.put("/other/mine", "stays").await;
     let args = ["--data-dir", path(&data), "--to", &etcd.url];
     let some = [&args[..], &["--prefix", "/registry/", "--prefix", "\u{1}"]].concat();
-    let moved = migrate(&some).await.done();
+    let result = migrate(&some).await.done();
     assert!(
-        moved.out.contains("on leases, compared one by one"),
+        result.out.contains("on leases, compared one by one"),
         "{}",
-        moved.out
+        result.out
     );
     let wanted: Vec<KeyValue> = all
         .iter()
         .filter(|kv| kv.key.starts_with(b"/registry/") || kv.key.starts_with(b"\x01"))
         .cloned()
         .collect();
-    let (held, at) = target.all().await;
+    let (stored, at) = target.all().await;
     assert!(at > revision, "{at} is not above the source's {revision}");
-    let (others, held): (Vec<_>, Vec<_>) = held
+    let (others, stored): (Vec<_>, Vec<_>) = stored
         .into_iter()
         .partition(|kv| kv.key.starts_with(b"/other/"));
-    assert_eq!(pairs(&held), pairs(&wanted));
+    assert_eq!(pairs(&stored), pairs(&wanted));
     assert!(
-        held.iter().all(|kv| kv.mod_revision > revision),
-        "older than a client knows"
+        stored.iter().all(|kv| kv.mod_revision > revision),
+        "a revision went backwards"
     );
     assert_eq!(others.len(), 1);
     let (left, keys) = target.lease(LEASE).await;
     assert_eq!(keys, leased);
     assert!(left > TTL - 120, "{left}");
 
-    // What is there is not written over unasked.
+    // Existing keys are replaced only with `--overwrite`.
     migrate(&some).await.refused("--overwrite");
     target.put("/registry/pods/2", "changed").await;
     target.put("/registry/zz", "not of the source").await;
     target.delete("/registry/a", "").await;
     let again = [&some[..], &["--overwrite"]].concat();
-    let moved = migrate(&again).await.done();
-    assert!(moved.err.contains("2 keys written"), "{}", moved.err);
-    assert!(moved.err.contains("1 deleted"), "{}", moved.err);
+    let result = migrate(&again).await.done();
+    assert!(result.err.contains("2 keys written"), "{}", result.err);
+    assert!(result.err.contains("1 deleted"), "{}", result.err);
     assert_eq!(
         pairs(&target.prefix("/registry/").await),
         pairs(&wanted)[1..]
@@ -94,21 +95,21 @@ async fn a_data_directory_goes_into_an_etcd_prefix_by_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_target_far_behind_is_raised_only_when_asked() {
+async fn target_far_behind_needs_the_pad_flag() {
     let dir = tempfile::tempdir().unwrap();
     let target = serve("target", &dir.path().join("target")).await;
     let far = dir.path().join("far");
-    old(&far, 1_000_000);
-    let moved = migrate(&["--data-dir", path(&far), "--to", &target.url]).await;
-    moved.refused("--pad");
-    moved.refused("999998 small writes");
+    create_store_at(&far, 1_000_000);
+    let result = migrate(&["--data-dir", path(&far), "--to", &target.url]).await;
+    result.refused("--pad");
+    result.refused("999998 small writes");
     let near = dir.path().join("near");
-    old(&near, 3000);
+    create_store_at(&near, 3000);
     let args = ["--data-dir", path(&near), "--to", &target.url];
-    // The refused one left no mark.
+    // The refused attempt left no marker behind.
     migrate(&args).await.done();
-    let (all, at) = Wire::connect(&target.url).await.all().await;
-    assert_eq!(all.len(), 1, "nothing of the move's own is left");
+    let (all, at) = EtcdClient::connect(&target.url).await.all().await;
+    assert_eq!(all.len(), 1, "no bookkeeping key is left");
     assert!(all[0].mod_revision > 3000 && at > 3000);
 }
 
@@ -118,11 +119,11 @@ async fn padding_stays_within_the_quota_of_an_etcd() {
     let dir = tempfile::tempdir().unwrap();
     // Uncompacted, the writes below take 4.8 MB.
     let etcd = Etcd::start_with(&parts, dir.path(), &["--quota-backend-bytes=3000000"]).await;
-    let target = Wire::connect(&etcd.url).await;
+    let target = EtcdClient::connect(&etcd.url).await;
     let first = target.put("/other/mine", "stays").await;
     for (revision, flag) in [(9_000, None), (50_000, Some("--pad"))] {
         let data = dir.path().join(revision.to_string());
-        old(&data, revision);
+        create_store_at(&data, revision);
         let mut args = vec!["--data-dir", path(&data), "--to", &etcd.url];
         args.extend(["--prefix", "/registry/", "--overwrite"]);
         args.extend(flag);
@@ -135,30 +136,30 @@ async fn padding_stays_within_the_quota_of_an_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_that_was_killed_goes_on_and_one_of_another_source_does_not() {
+async fn killed_copy_resumes_only_from_the_same_source() {
     let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
-    let source = Wire::connect(&etcd.url).await;
+    let source = EtcdClient::connect(&etcd.url).await;
     fill(&source).await;
     let target = serve("target", &dir.path().join("target")).await;
-    let valve = Valve::new(&etcd.url, 300_000).await;
-    let args = ["--from", &valve.url, "--to", &target.url];
-    let mut moving = begin("moving", dir.path(), &args);
-    valve.holds().await;
-    moving.kill();
-    // Meanwhile the source goes on, and forgets what was being read.
+    let proxy = PausingProxy::new(&etcd.url, 300_000).await;
+    let args = ["--from", &proxy.url, "--to", &target.url];
+    let mut migration = begin("moving", dir.path(), &args);
+    proxy.wait_until_paused().await;
+    migration.kill();
+    // Meanwhile the source changes, and compacts the revision that was being read.
     source.delete("/registry/pods/0", "/registry/pods/2").await;
     let revision = source.put("/registry/pods/new", "one").await;
     source.compact(revision).await;
     let foreign = dir.path().join("foreign");
-    old(&foreign, 5);
+    create_store_at(&foreign, 5);
     let other = migrate(&["--data-dir", path(&foreign), "--to", &target.url]).await;
     other.refused("unfinished copy of everything");
     let args = ["--from", &etcd.url, "--to", &target.url, "--resume"];
-    let moved = migrate(&args).await.done();
-    assert!(moved.err.contains("resuming"), "{}", moved.err);
-    let target = Wire::connect(&target.url).await;
+    let result = migrate(&args).await.done();
+    assert!(result.err.contains("resuming"), "{}", result.err);
+    let target = EtcdClient::connect(&target.url).await;
     let (all, at) = target.all().await;
     assert_eq!(pairs(&all), pairs(&source.all().await.0));
     assert!(at > revision);
@@ -166,7 +167,7 @@ async fn a_copy_that_was_killed_goes_on_and_one_of_another_source_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_sluice_goes_into_another_over_mutual_tls() {
+async fn copy_between_stores_works_over_mutual_tls() {
     let dir = tempfile::tempdir().unwrap();
     let (one, two) = (
         Authority::new(dir.path(), "one"),
@@ -205,7 +206,7 @@ async fn one_sluice_goes_into_another_over_mutual_tls() {
     )
     .await;
     let seed = dir.path().join("seed");
-    old(&seed, 50);
+    create_store_at(&seed, 50);
     let both = ["--cacert", ca1, "--cert", cert1, "--key", key1];
     let seeded = ["--data-dir", path(&seed), "--to", &from.url];
     migrate(&[&seeded[..], &both].concat()).await.done();
@@ -213,8 +214,8 @@ async fn one_sluice_goes_into_another_over_mutual_tls() {
     let wrong = migrate(&[&args[..], &both].concat()).await;
     wrong.refused("cannot reach the target");
     let own = ["--to-cacert", ca2, "--to-cert", cert2, "--to-key", key2];
-    let moved = migrate(&[&args[..], &both, &own].concat()).await.done();
-    assert!(moved.out.contains(": 1 keys"), "{}", moved.out);
+    let result = migrate(&[&args[..], &both, &own].concat()).await.done();
+    assert!(result.out.contains(": 1 keys"), "{}", result.out);
     let same = migrate(&[&["--from", &from.url, "--to", &from.url][..], &both].concat()).await;
     same.refused("--overwrite");
     let args = ["--from", &from.url, "--to", &from.url, "--overwrite"];
@@ -223,14 +224,14 @@ async fn one_sluice_goes_into_another_over_mutual_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_without_a_store_empties_no_target() {
+async fn directory_without_a_store_does_not_empty_the_target() {
     let dir = tempfile::tempdir().unwrap();
     let target = serve("target", &dir.path().join("target")).await;
-    let wire = Wire::connect(&target.url).await;
-    wire.put("/registry/kept", "v").await;
+    let etcd_client = EtcdClient::connect(&target.url).await;
+    etcd_client.put("/registry/kept", "v").await;
     let volume = dir.path().join("volume");
-    for made in [&volume, &volume.join("lost+found")] {
-        std::fs::create_dir(made).unwrap();
+    for dir_to_create in [&volume, &volume.join("lost+found")] {
+        std::fs::create_dir(dir_to_create).unwrap();
         let args = [
             "--data-dir",
             path(&volume),
@@ -239,6 +240,6 @@ async fn a_folder_without_a_store_empties_no_target() {
             "--overwrite",
         ];
         migrate(&args).await.refused("contains no store");
-        assert_eq!(wire.all().await.0.len(), 1);
+        assert_eq!(etcd_client.all().await.0.len(), 1);
     }
 }

@@ -1,16 +1,16 @@
-//! `sluice metastore migrate` between real etcds, Sluices and data directories: what arrives is what
-//! was there, though it is killed, overtaken by compaction, or the source is written to meanwhile.
+//! `sluice metastore migrate` between real etcd servers, Sluice servers and data directories. The
+//! copy equals the source despite kills, compactions and concurrent writes.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
     reason = "tests fail loudly"
 )]
 
+mod command;
+mod etcd_client;
 mod exact;
 #[cfg(feature = "tikv")]
 mod kubebrain;
 mod live;
-mod moving;
+mod pausing_proxy;
 mod plane;
-mod valve;
-mod wire;

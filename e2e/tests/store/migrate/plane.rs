@@ -1,27 +1,27 @@
-//! A real kube-apiserver whose etcd is moved away from under it.
+//! A real kube-apiserver before and after its etcd is migrated.
 
 use serde_json::{Value, json};
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::parts::Parts;
 
-use super::moving::{begin, path, says, serve};
+use super::command::{begin, path, serve, wait_for_log};
 
-const PLACE: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-async fn ask(server: &Apiserver, method: &str, path: &str, body: Value) -> Value {
+async fn request(server: &Apiserver, method: &str, path: &str, body: Value) -> Value {
     let body = if body.is_null() {
         String::new()
     } else {
         body.to_string()
     };
-    let answer = server.direct.once(method, path, body).await.unwrap();
+    let response = server.direct.once(method, path, body).await.unwrap();
     assert!(
-        answer.status.is_success(),
+        response.status.is_success(),
         "{method} {path}: {}",
-        answer.json()
+        response.json()
     );
-    answer.json()
+    response.json()
 }
 
 fn version(object: &Value) -> u64 {
@@ -30,7 +30,7 @@ fn version(object: &Value) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_apiserver_finds_every_object_at_the_resource_version_it_had() {
+async fn apiserver_sees_the_same_resource_versions_after_migration() {
     let parts = Parts::require(&["etcd", "kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
@@ -45,25 +45,25 @@ async fn an_apiserver_finds_every_object_at_the_resource_version_it_had() {
     server.ready().await;
     let data = dir.path().join("data");
     let args = ["--from", &etcd.url, "--data-dir", path(&data), "--follow"];
-    let mut moving = begin("moving", dir.path(), &args);
-    says(&moving, "caught up").await;
-    // Written while it follows.
+    let mut migration = begin("moving", dir.path(), &args);
+    wait_for_log(&migration, "caught up").await;
+    // These objects are written while the migration follows the source.
     for n in 0..20 {
         let object = json!({"metadata": {"name": format!("one-{n}")}, "data": {"n": "1"}});
-        ask(&server, "POST", PLACE, object).await;
+        request(&server, "POST", CONFIGMAPS, object).await;
     }
-    let known = ask(&server, "GET", &format!("{PLACE}/one-7"), Value::Null).await;
-    let listed = ask(&server, "GET", PLACE, Value::Null).await;
+    let known = request(&server, "GET", &format!("{CONFIGMAPS}/one-7"), Value::Null).await;
+    let listed = request(&server, "GET", CONFIGMAPS, Value::Null).await;
     server.terminate();
-    let status = moving.terminate(super::moving::LIMIT);
-    assert!(status.success(), "{}", moving.log_tail(40));
+    let status = migration.terminate(super::command::LIMIT);
+    assert!(status.success(), "{}", migration.log_tail(40));
 
     let served = serve("served", &data).await;
     let after = &storage(&served.url);
     let mut server = Apiserver::new("after", &parts, dir.path(), &pki, after, &[]);
     server.start();
     server.ready().await;
-    let again = ask(&server, "GET", PLACE, Value::Null).await;
+    let again = request(&server, "GET", CONFIGMAPS, Value::Null).await;
     assert!(
         version(&again) >= version(&listed),
         "resource versions went back"
@@ -78,18 +78,18 @@ async fn an_apiserver_finds_every_object_at_the_resource_version_it_had() {
     };
     assert_eq!(objects(&again).len(), 20);
     assert_eq!(objects(&again), objects(&listed));
-    // What a client read before the move, it can write after it.
+    // A resourceVersion from before the migration is still valid for an update.
     let mut changed = known.clone();
     changed["data"]["n"] = json!("2");
-    let written = ask(&server, "PUT", &format!("{PLACE}/one-7"), changed).await;
+    let written = request(&server, "PUT", &format!("{CONFIGMAPS}/one-7"), changed).await;
     assert!(version(&written) > version(&again));
-    // And whoever knew the list hears of it, from the store's own history.
+    // A watch from the list's resourceVersion sees that update.
     let watch = format!(
-        "{PLACE}?watch=1&timeoutSeconds=1&resourceVersion={}",
+        "{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={}",
         version(&again)
     );
-    let answer = server.direct.once("GET", &watch, "").await.unwrap();
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
+    let response = server.direct.once("GET", &watch, "").await.unwrap();
+    let text = String::from_utf8_lossy(&response.body).into_owned();
     assert!(
         text.contains("\"MODIFIED\"") && text.contains("one-7"),
         "{text}"

@@ -1,5 +1,5 @@
-//! What must go on while the store or a leader is killed: watches without a gap and without new
-//! lists, leases that do not lapse, and controllers that take over.
+//! Kills of the store and of a leader. Watches continue without a gap or a relist, leases do not
+//! expire, and a standby controller manager takes over.
 
 use std::time::Instant;
 
@@ -12,20 +12,20 @@ use sluice_e2e::workload::{ended_well, informer, written};
 use super::LIMIT;
 use super::work::running;
 
-/// Writes of each informer client, and how many of them before each kill.
+/// Writes per informer client.
 pub(crate) const WRITES: usize = 900;
 const KILLS: usize = 2;
 const BETWEEN_KILLS: usize = 300;
 
-/// As [`component::leaders`], by the first apiserver.
+/// [`component::leaders`], read from the first apiserver.
 pub(crate) async fn leaders(plane: &Plane) -> Vec<(String, u64)> {
     component::leaders(&plane.apiservers[0].direct).await
 }
 
-/// client-go's informers, streaming their lists and not, see every change over the kills; the
-/// apiservers' caches go on where they were, and every leader stays one.
-pub(crate) async fn the_store_is_killed_under_informers(parts: &Parts, plane: &mut Plane) {
-    let before = (leaders(plane).await, filled(plane).await);
+/// Informers with and without streamed lists see every change across the kills. The apiservers'
+/// watch caches resume, and no leader changes.
+pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut Plane) {
+    let before = (leaders(plane).await, cache_initializations(plane).await);
     let mut clients = Vec::new();
     for (n, streams) in ["true", "false"].into_iter().enumerate() {
         let space = format!("informed-{n}");
@@ -40,7 +40,7 @@ pub(crate) async fn the_store_is_killed_under_informers(parts: &Parts, plane: &m
         let started = Instant::now();
         plane.kill_store().await;
         let down = started.elapsed();
-        println!("the store took connections {down:?} after its kill");
+        println!("the store accepted connections {down:?} after the kill");
     }
     for client in &mut clients {
         println!("informers: {:?}", ended_well(client));
@@ -49,12 +49,16 @@ pub(crate) async fn the_store_is_killed_under_informers(parts: &Parts, plane: &m
     plane.kubectl[0].ok(&replicas);
     running(plane, "web:2", 5).await;
     assert_eq!(before.0, leaders(plane).await, "leaders");
-    caches_went_on(plane, &before.1).await;
-    assert_eq!(plane.ended(), Vec::<String>::new(), "parts that ended");
+    assert_caches_resumed(plane, &before.1).await;
+    assert_eq!(
+        plane.ended(),
+        Vec::<String>::new(),
+        "components that exited"
+    );
 }
 
-/// How often each apiserver filled its caches from the store: a watch that resumes is no reason to.
-pub(crate) async fn filled(plane: &Plane) -> Vec<f64> {
+/// How often each apiserver initialized its watch caches. A resumed watch does not add to this.
+pub(crate) async fn cache_initializations(plane: &Plane) -> Vec<f64> {
     let mut all = Vec::new();
     for apiserver in &plane.apiservers {
         for resource in ["pods", "configmaps", "leases", "gadgets"] {
@@ -66,19 +70,18 @@ pub(crate) async fn filled(plane: &Plane) -> Vec<f64> {
     all
 }
 
-/// What an apiserver says when the store no longer has what one of its watches asks to go on from.
+/// The apiserver's log message when a watch cannot resume because its revision was compacted.
 const OVERTAKEN: &str = "watch chan error: etcdserver: mvcc: required revision has been compacted";
 
-/// No cache was filled anew, but where compaction has overtaken its watch.
+/// Asserts that no watch cache was reinitialized, unless compaction overtook its watch.
 ///
-/// The watch of a kind that nobody writes knows of a revision by progress notices alone, each 5 s,
-/// and here the apiservers compact what is 8 s old. On a starved machine the store is away, and an
-/// apiserver does not come back to it, for longer than is between: then the cache has to be filled.
-/// An apiserver 1.35.4 that is stopped (SIGSTOP) for 9 s at a kill of its store fills its caches of
-/// pods, leases and secrets anew, on an etcd 3.7.3 with the same intervals as on this store, and the
-/// one beside it does not. With the usual 5 minutes (`long.rs`) there is no such case.
-async fn caches_went_on(plane: &Plane, before: &[f64]) {
-    let after = filled(plane).await;
+/// The watch of an idle resource advances only through progress notifications, every 5 s, and here
+/// the apiservers compact revisions that are 8 s old. On a starved machine an apiserver can take
+/// longer than the difference to reconnect, and must then relist. etcd 3.7.3 behaves the same with
+/// these intervals, if an apiserver (1.35.4) is paused for 9 s during the kill. With the default
+/// interval of five minutes (`long.rs`) this does not happen.
+async fn assert_caches_resumed(plane: &Plane, before: &[f64]) {
+    let after = cache_initializations(plane).await;
     let kinds = before.len() / plane.apiservers.len();
     let times = before.chunks(kinds).zip(after.chunks(kinds));
     for (apiserver, (before, after)) in plane.apiservers.iter().zip(times) {
@@ -92,7 +95,7 @@ async fn caches_went_on(plane: &Plane, before: &[f64]) {
     }
 }
 
-/// The other controller manager takes the lease over, and does the work.
+/// The second controller manager acquires the lease and reconciles.
 pub(crate) async fn another_manager_leads_when_the_first_is_killed(plane: &mut Plane) {
     let lease = ELECTIONS[0];
     let direct = plane.apiservers[0].direct.clone();

@@ -1,5 +1,5 @@
-//! Lists that must be as new as the newest write and come from an apiserver's cache all the same:
-//! what the store's progress notices are for.
+//! Consistent lists from an apiserver's watch cache, which depend on the store's progress
+//! notifications.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,11 +15,11 @@ use sluice_e2e::workload::make;
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LISTS: usize = 100;
 const READS: &str = "apiserver_watch_cache_consistent_read_total";
-/// Without a notice at once a list waits for the next one that the apiserver asks for: 100 ms. Held
-/// against lists that wait for nothing, taken in turn, so that a slow machine is no fault.
+/// Without an immediate notification, a list waits up to 100 ms for the apiserver to request one.
+/// This margin is relative to interleaved lists that do not wait, so a slow machine passes too.
 const WAIT_MAX: Duration = Duration::from_millis(60);
 
-/// Writes that concern no list, one after another, until told to stop.
+/// Background writes to a resource that is not listed, which keep the revision moving.
 pub(crate) struct Writers {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -32,8 +32,8 @@ impl Writers {
         let mut tasks = Vec::new();
         for n in 0..count {
             let secret = json!({"metadata": {"generateName": format!("written-{n}-")}});
-            let made = make(client, "/api/v1/namespaces/default/secrets", &secret).await;
-            let name = made["metadata"]["name"].as_str().unwrap();
+            let created = make(client, "/api/v1/namespaces/default/secrets", &secret).await;
+            let name = created["metadata"]["name"].as_str().unwrap();
             let path = format!("/api/v1/namespaces/default/secrets/{name}");
             let (stop, written) = (Arc::clone(&stop), Arc::clone(&written));
             tasks.push(tokio::spawn(write(client.clone(), path, stop, written)));
@@ -45,7 +45,7 @@ impl Writers {
         }
     }
 
-    /// How many writes were made.
+    /// Stops the writers, and returns the number of writes.
     pub(crate) async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -60,12 +60,13 @@ async fn write(client: Client, path: String, stop: Arc<AtomicBool>, written: Arc
     while !stop.load(Ordering::Relaxed) {
         let n = written.fetch_add(1, Ordering::Relaxed).to_string();
         let patch = json!({"metadata": {"annotations": {"n": n}}});
-        let answer = connection.send("PATCH", &path, patch.to_string()).await;
-        assert_eq!(answer.unwrap().status, 200);
+        let response = connection.send("PATCH", &path, patch.to_string()).await;
+        assert_eq!(response.unwrap().status, 200);
     }
 }
 
-/// Each list shows the write before it, by whichever apiserver, and none falls back to the store.
+/// Each list includes the previous write, made through the other apiserver, and none falls back to
+/// the store.
 pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &Plane) {
     let writers = Writers::start(&plane.apiservers[0].direct, 4).await;
     let pushed = "sluice_etcd_progress_pushed_total";
@@ -95,7 +96,7 @@ pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &Plane) {
     assert!(plane.store_metric(pushed).await > pushed_before);
 }
 
-/// Consistent reads of configmaps that the cache answered, and those that fell back to the store.
+/// Consistent reads of ConfigMaps that the cache served, and those that fell back to the store.
 async fn reads(apiserver: &Apiserver) -> (f64, f64) {
     let of = ["resource=\"configmaps\""];
     let fallback = [of[0], "fallback=\"true\""];
@@ -106,33 +107,33 @@ async fn reads(apiserver: &Apiserver) -> (f64, f64) {
     )
 }
 
-/// A write through one apiserver before each tenth list by the other; how long lists took, of the
-/// newest state and of whatever the cache held, each in order.
+/// Lists through one apiserver, with a write through the other before every tenth list. Returns the
+/// sorted latencies of consistent lists, and of lists with `resourceVersion=0`.
 async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Duration>) {
     let listing = lists.direct.http2().await.unwrap();
     let writing = writes.direct.http2().await.unwrap();
     let object = json!({"metadata": {"generateName": "newest-"}});
-    let made = make(&writes.direct, CONFIGMAPS, &object).await;
-    let name = made["metadata"]["name"].as_str().unwrap().to_owned();
+    let created = make(&writes.direct, CONFIGMAPS, &object).await;
+    let name = created["metadata"]["name"].as_str().unwrap().to_owned();
     let path = format!("{CONFIGMAPS}/{name}");
     let mut newest = String::new();
     let (mut times, mut any) = (Vec::new(), Vec::new());
     for n in 0..LISTS {
         if n % 10 == 0 {
             let patch = json!({"data": {"n": n.to_string()}}).to_string();
-            let answer = writing.send("PATCH", &path, patch).await.unwrap();
-            assert_eq!(answer.status, 200);
+            let response = writing.send("PATCH", &path, patch).await.unwrap();
+            assert_eq!(response.status, 200);
             newest = n.to_string();
         }
         let started = Instant::now();
         let path = format!("{CONFIGMAPS}?resourceVersion=0");
-        let answer = listing.send("GET", &path, "").await.unwrap();
+        let response = listing.send("GET", &path, "").await.unwrap();
         any.push(started.elapsed());
-        assert_eq!(answer.status, 200);
+        assert_eq!(response.status, 200);
         let started = Instant::now();
-        let answer = listing.send("GET", CONFIGMAPS, "").await.unwrap();
+        let response = listing.send("GET", CONFIGMAPS, "").await.unwrap();
         times.push(started.elapsed());
-        let list = answer.json();
+        let list = response.json();
         let items = list["items"].as_array().unwrap();
         let shown = items
             .iter()
@@ -140,7 +141,7 @@ async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Dur
         assert_eq!(
             shown.unwrap()["data"]["n"],
             newest.as_str(),
-            "a list is old"
+            "a list is stale"
         );
     }
     times.sort();
@@ -148,7 +149,7 @@ async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Dur
     (times, any)
 }
 
-/// A streamed list ends with the mark of its end, and goes on as a watch of what comes after.
+/// A streamed list ends with the `initial-events-end` bookmark, and continues as a watch.
 pub(crate) async fn lists_are_streamed(plane: &Plane) {
     for n in 0..plane.apiservers.len() {
         let (from, to) = (&plane.apiservers[n], &plane.apiservers[1 - n]);
@@ -160,7 +161,11 @@ pub(crate) async fn lists_are_streamed(plane: &Plane) {
         let mut lines = Lines::open(&from.direct, &path).await.unwrap();
         let mut listed = Vec::new();
         loop {
-            let line = lines.next().await.unwrap().expect("the mark of the end");
+            let line = lines
+                .next()
+                .await
+                .unwrap()
+                .expect("the initial-events-end bookmark");
             let event: Value = serde_json::from_str(&line).unwrap();
             let marks = &event["object"]["metadata"]["annotations"];
             match event["type"].as_str().unwrap() {

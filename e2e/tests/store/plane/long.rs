@@ -1,5 +1,5 @@
-//! The long tier: minutes of kills, an upgrade over three minor versions, and many nodes.
-//! `SLUICE_PLANE_SECONDS` sets the length of each test.
+//! The long tests: minutes of kills, an upgrade over three minor versions, and many nodes.
+//! `SLUICE_PLANE_SECONDS` sets the length of each.
 
 use std::time::{Duration, Instant};
 
@@ -11,30 +11,29 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::renewals::{Renewals, Seen};
 use sluice_e2e::workload::{ended_well, informer, make, written};
 
-use super::faults::{WRITES, filled, leaders};
+use super::faults::{WRITES, cache_initializations, leaders};
 use super::work::{nodes_become_ready, running};
 use super::{Clock, LIMIT, lists, options, parts, storage, work};
 
 const BETWEEN_KILLS: Duration = Duration::from_secs(20);
-/// As Kubernetes' own: a leader gives up when it could not renew for 4/5 of this.
+/// The Kubernetes default. A leader steps down if it cannot renew for 4/5 of this.
 const LEASE: Duration = Duration::from_secs(15);
 /// A node is lost when its lease was not renewed for this long.
 const NODE_LEASE: Duration = Duration::from_secs(40);
-/// Lists from an apiserver's cache, which answers while the store does not.
+/// Lists from an apiserver's watch cache, which work while the store is down.
 const CACHED: &str = "resourceVersion=0";
 /// Each apiserver compares its caches with the store every 5 to 7.5 minutes.
 const CHECKED_AFTER: Duration = Duration::from_mins(10);
-/// The oldest version comes first; the step to each is one minor version. Others by
-/// `SLUICE_PLANE_UPGRADE`.
+/// Oldest first, one minor version apart. `SLUICE_PLANE_UPGRADE` overrides this.
 const VERSIONS: &str = "1.35.4 1.36.2 1.37.2";
-/// How long each test goes on.
+/// The duration of each test.
 fn length() -> Duration {
     let text = std::env::var("SLUICE_PLANE_SECONDS").unwrap_or_else(|_| "180".to_owned());
     Duration::from_secs(text.parse().expect("a number of seconds"))
 }
 
-/// As an operator would set it up: an hour of events, five minutes of history.
-fn usual() -> PlaneOptions {
+/// Production settings: events last an hour, and history five minutes.
+fn production_options() -> PlaneOptions {
     PlaneOptions {
         apiserver_flags: Vec::new(),
         lease: LEASE,
@@ -44,22 +43,22 @@ fn usual() -> PlaneOptions {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
-async fn leases_hold_while_the_store_is_killed_each_20_seconds() {
+async fn leases_survive_a_store_kill_every_20_seconds() {
     let (length, parts) = (length(), parts(&[]));
     let home = tempfile::tempdir().unwrap();
-    let mut plane = Plane::new(&parts, home.path(), &usual());
+    let mut plane = Plane::new(&parts, home.path(), &production_options());
     plane.start().await;
     nodes_become_ready(&plane, 20).await;
     work::deployments_roll(&plane).await;
-    let before = (leaders(&plane).await, filled(&plane).await);
+    let before = (leaders(&plane).await, cache_initializations(&plane).await);
     let watched = Renewals::watch(&plane.apiservers[1].direct, CACHED);
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut kills, mut longest) = (0, Duration::ZERO);
-    while began.elapsed() < length {
+    while started.elapsed() < length {
         let killed = Instant::now();
         plane.kill_store().await;
         kills += 1;
-        takes_a_write(&plane.apiservers[0].direct, kills).await;
+        wait_for_write(&plane.apiservers[0].direct, kills).await;
         let without = killed.elapsed();
         longest = longest.max(without);
         let image = format!("web=web:{}", kills + 2);
@@ -69,24 +68,28 @@ async fn leases_hold_while_the_store_is_killed_each_20_seconds() {
     }
     let seen = watched.stop().await;
     println!(
-        "{kills} kills in {:?}, writes taken again after at most {longest:?}",
-        began.elapsed()
+        "{kills} kills in {:?}, writes accepted again after at most {longest:?}",
+        started.elapsed()
     );
     for (lease, renewed) in seen.of_leaders() {
         println!("{lease}: {renewed:?}");
         let worst = renewed.apart_max;
         assert!(renewed.count > 10 && worst < LEASE * 4 / 5, "{lease}");
     }
-    nodes_were_kept(&seen);
-    let after = (leaders(&plane).await, filled(&plane).await);
+    assert_nodes_stayed_ready(&seen);
+    let after = (leaders(&plane).await, cache_initializations(&plane).await);
     assert_eq!(before, after, "leaders, and times the caches were filled");
-    checks_found_nothing(&plane, length).await;
-    assert_eq!(plane.ended(), Vec::<String>::new(), "parts that ended");
+    assert_consistency_checks_pass(&plane, length).await;
+    assert_eq!(
+        plane.ended(),
+        Vec::<String>::new(),
+        "components that exited"
+    );
     storage::logs_are_clean(&plane);
 }
 
-/// No node's lease ran out, and none was not ready.
-fn nodes_were_kept(seen: &Seen) {
+/// Asserts that no node's lease expired, and that every node stayed ready.
+fn assert_nodes_stayed_ready(seen: &Seen) {
     let (count, worst) = (seen.of_nodes().len(), seen.nodes_apart_max());
     println!("{count} nodes' leases: at most {worst:?} apart");
     assert!(count > 0 && worst < NODE_LEASE, "a node's lease: {worst:?}");
@@ -97,19 +100,19 @@ fn nodes_were_kept(seen: &Seen) {
     );
 }
 
-/// Waits until a write is taken.
-async fn takes_a_write(client: &Client, n: usize) {
+/// Waits until a write succeeds.
+async fn wait_for_write(client: &Client, n: usize) {
     let path = "/api/v1/namespaces/default/configmaps";
     eventually("a write after the kill", LIMIT, || async {
         let object = json!({"metadata": {"generateName": format!("kill-{n}-")}}).to_string();
-        let answer = client.once("POST", path, object).await;
-        let status = answer.map_err(|e| e.to_string())?.status;
+        let response = client.once("POST", path, object).await;
+        let status = response.map_err(|e| e.to_string())?.status;
         (status == 201).then_some(()).ok_or(status.to_string())
     })
     .await;
 }
 
-async fn checks_found_nothing(plane: &Plane, length: Duration) {
+async fn assert_consistency_checks_pass(plane: &Plane, length: Duration) {
     for apiserver in &plane.apiservers {
         let metric = "apiserver_storage_consistency_checks_total";
         let good = apiserver.counter(metric, &["success"]).await;
@@ -140,28 +143,32 @@ async fn apiservers_are_upgraded_one_by_one_on_the_same_data() {
         all.push(rest.with(of));
     }
     let home = tempfile::tempdir().unwrap();
-    let mut plane = Plane::new(&all[0], home.path(), &usual());
+    let mut plane = Plane::new(&all[0], home.path(), &production_options());
     let mut clock = Clock::start();
     plane.start().await;
     work::nodes_become_ready(&plane, 3).await;
     work::deployments_roll(&plane).await;
-    work::custom_kinds_come(&plane).await;
-    let kept = kept(&plane);
+    work::create_custom_resources(&plane).await;
+    let gadgets = gadgets(&plane);
     check(&plane, versions[0]).await;
     clock.lap(versions[0]);
     for (version, parts) in versions.iter().zip(&all).skip(1) {
         upgrade(&mut plane, parts, version).await;
         check(&plane, version).await;
-        assert_eq!(self::kept(&plane), kept, "what was made before the upgrade");
+        assert_eq!(
+            self::gadgets(&plane),
+            gadgets,
+            "objects from before the upgrade"
+        );
         clock.lap(version);
     }
-    work::custom_kinds_go(&plane).await;
-    work::a_namespace_ends_with_all_in_it(&plane).await;
+    work::delete_custom_resources(&plane).await;
+    work::namespace_deletion_removes_its_objects(&plane).await;
     storage::logs_are_clean(&plane);
 }
 
-/// What users wrote at the first version, as the second apiserver shows it.
-fn kept(plane: &Plane) -> String {
+/// The objects created on the first version, as the second apiserver returns them.
+fn gadgets(plane: &Plane) -> String {
     let path =
         "-o=jsonpath={range .items[*]}{.metadata.name} {.metadata.uid} {.spec.size}{\"\\n\"}{end}";
     let gadgets = plane.kubectl[1].ok(&["get", "gadgets", path]);
@@ -169,8 +176,8 @@ fn kept(plane: &Plane) -> String {
     gadgets
 }
 
-/// One apiserver after the other, then those that must not be newer than they are. Informers whose
-/// apiserver goes away go on at the newer one and miss nothing.
+/// Upgrades the apiservers one at a time, and then the components that must not be newer than them.
+/// Informers resume on the upgraded apiserver and miss no event.
 async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
     for (n, streams) in (0..plane.apiservers.len()).zip(["true", "false"]) {
         let space = format!("upgraded-{n}-to-{}", version.replace('.', "-"));
@@ -182,13 +189,13 @@ async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
         plane.apiservers[n].change_version(parts);
         plane.apiservers[n].start();
         plane.apiservers[n].ready().await;
-        // Old and new side by side: what one writes the other shows at once.
+        // With mixed versions, each apiserver immediately sees the other's writes.
         let object = json!({"metadata": {"generateName": "beside-"}});
         let path = "/api/v1/namespaces/default/configmaps";
-        let made = make(&plane.apiservers[n].direct, path, &object).await;
-        let path = format!("{path}/{}", made["metadata"]["name"].as_str().unwrap());
+        let created = make(&plane.apiservers[n].direct, path, &object).await;
+        let path = format!("{path}/{}", created["metadata"]["name"].as_str().unwrap());
         let other = &plane.apiservers[1 - n].direct;
-        assert_eq!(other.once("GET", &path, "").await.unwrap().json(), made);
+        assert_eq!(other.once("GET", &path, "").await.unwrap().json(), created);
         println!("informers: {:?}", ended_well(&mut client));
     }
     for component in plane.managers.iter_mut().chain([&mut plane.scheduler]) {
@@ -200,24 +207,24 @@ async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
 
 async fn check(plane: &Plane, version: &str) {
     for apiserver in &plane.apiservers {
-        let answer = apiserver.direct.once("GET", "/version", "").await.unwrap();
-        assert_eq!(answer.json()["gitVersion"], format!("v{version}"));
+        let response = apiserver.direct.once("GET", "/version", "").await.unwrap();
+        assert_eq!(response.json()["gitVersion"], format!("v{version}"));
     }
     lists::lists_are_consistent_and_from_the_cache(plane).await;
     lists::lists_are_streamed(plane).await;
     let image = format!("web:{version}");
     plane.kubectl[1].ok(&["set", "image", "deployment/web", &format!("web={image}")]);
     running(plane, &image, 7).await;
-    storage::lists_come_by_a_stream_where_asked(plane).await;
+    storage::range_stream_is_used_by_version(plane).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
-async fn a_cluster_of_many_nodes_fits() {
+async fn store_memory_stays_bounded_with_many_nodes() {
     let (length, parts) = (length(), parts(&[]));
     let nodes = std::env::var("SLUICE_PLANE_NODES").map_or(500, |n| n.parse().unwrap());
     let home = tempfile::tempdir().unwrap();
-    let mut options = usual();
+    let mut options = production_options();
     options.managers = 1;
     let mut plane = Plane::new(&parts, home.path(), &options);
     let mut clock = Clock::start();
@@ -229,23 +236,27 @@ async fn a_cluster_of_many_nodes_fits() {
     running(&plane, "web:1", nodes * 2).await;
     clock.lap(&format!("{} pods run", nodes * 2));
     let watched = Renewals::watch(&plane.apiservers[1].direct, CACHED);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut before = sample(&plane).await;
-    while began.elapsed() < length {
+    while started.elapsed() < length {
         tokio::time::sleep(Duration::from_secs(20)).await;
         before = report(&plane, before).await;
     }
-    nodes_were_kept(&watched.stop().await);
+    assert_nodes_stayed_ready(&watched.stop().await);
     let peak = plane.store.process.as_ref().unwrap().usage().resident_max;
     assert!(peak < MEMORY_MAX, "the store took {} MiB", peak >> 20);
-    assert_eq!(plane.ended(), Vec::<String>::new(), "parts that ended");
+    assert_eq!(
+        plane.ended(),
+        Vec::<String>::new(),
+        "components that exited"
+    );
     storage::logs_are_clean(&plane);
 }
 
 /// A store of 500 nodes and 1000 pods with five minutes of lease renewals: some 40 MB of values.
 const MEMORY_MAX: u64 = 512 << 20;
 
-/// When, the revision, and the store's time on a processor.
+/// The time of a sample, the store's revision, and its CPU time.
 type Sample = (Instant, f64, Duration);
 
 async fn sample(plane: &Plane) -> Sample {

@@ -1,5 +1,5 @@
-//! What an apiserver asks of its store beside objects: leases for events, compaction, and a version
-//! that says what the store can do.
+//! What an apiserver needs from its store besides objects: leases for events, compaction, and
+//! feature detection by version.
 
 use std::time::{Duration, Instant};
 
@@ -12,67 +12,67 @@ use sluice_e2e::workload::make;
 use super::{COMPACTION, EVENT_TTL, LIMIT};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Long after the lease's own time: expiry is looked for about once a second, and machines are slow.
+/// A generous margin: the store checks for expired leases about once a second.
 const EXPIRY_MAX: Duration = Duration::from_secs(30);
 
-/// Writes what will be compacted in the end; answers its resource version.
-pub(crate) async fn begin(plane: &Plane) -> String {
+/// Creates an object whose revision will be compacted later, and returns its resourceVersion.
+pub(crate) async fn write_old_revision(plane: &Plane) -> String {
     let direct = &plane.apiservers[0].direct;
     let object = json!({"metadata": {"name": "old"}, "data": {"a": "first"}});
-    let made = make(direct, CONFIGMAPS, &object).await;
-    let old = made["metadata"]["resourceVersion"].as_str().unwrap();
-    // At first the revision can be read exactly as it was.
-    assert_eq!(exactly(plane, old).await.0, 200);
+    let created = make(direct, CONFIGMAPS, &object).await;
+    let old = created["metadata"]["resourceVersion"].as_str().unwrap();
+    // Before the compaction, this exact revision is readable.
+    assert_eq!(list_at(plane, old).await.0, 200);
     old.to_owned()
 }
 
-/// The list as it was at a version, by the other apiserver.
-async fn exactly(plane: &Plane, version: &str) -> (u16, Value) {
+/// Lists at exactly `version`, through the second apiserver.
+async fn list_at(plane: &Plane, version: &str) -> (u16, Value) {
     let path = format!("{CONFIGMAPS}?resourceVersion={version}&resourceVersionMatch=Exact");
-    let answer = plane.apiservers[1].direct.once("GET", &path, "").await;
-    let answer = answer.unwrap();
-    (answer.status.as_u16(), answer.json())
+    let response = plane.apiservers[1].direct.once("GET", &path, "").await;
+    let response = response.unwrap();
+    (response.status.as_u16(), response.json())
 }
 
-/// A key as etcdctl shows it, if it is there.
+/// A key as etcdctl prints it, if it exists.
 fn key(plane: &Plane, name: &str) -> Option<Value> {
-    let said = plane.etcdctl(&["get", name, "-w=json"]);
-    let all: Value = serde_json::from_str(&said).unwrap();
+    let output = plane.etcdctl(&["get", name, "-w=json"]);
+    let all: Value = serde_json::from_str(&output).unwrap();
     all["kvs"].get(0).cloned()
 }
 
-pub(crate) async fn events_go_with_their_lease(plane: &Plane) {
+pub(crate) async fn events_expire_with_their_lease(plane: &Plane) {
     let direct = &plane.apiservers[0].direct;
     let event = json!({"metadata": {"name": "seen"}, "reason": "Tested", "type": "Normal",
         "involvedObject": {"kind": "ConfigMap", "namespace": "default", "name": "old"}});
     let path = "/api/v1/namespaces/default/events";
-    // The lease is granted before the event is written and answered.
-    let asked = Instant::now();
+    // Start the clock first, because the lease is granted before the response.
+    let started = Instant::now();
     make(direct, path, &event).await;
     let stored = key(plane, "/registry/events/default/seen").expect("the event is stored");
     let lease = stored["lease"].as_i64().unwrap_or_default();
     assert_ne!(lease, 0, "{stored}");
     let path = format!("{path}/seen");
     eventually("the event to be gone", EVENT_TTL + EXPIRY_MAX, || async {
-        let answer = direct.once("GET", &path, "").await;
-        let status = answer.map_err(|e| e.to_string())?.status;
+        let response = direct.once("GET", &path, "").await;
+        let status = response.map_err(|e| e.to_string())?.status;
         (status == 404).then_some(()).ok_or(status.to_string())
     })
     .await;
-    let lived = asked.elapsed();
+    let lived = started.elapsed();
     println!("an event of {EVENT_TTL:?} was gone after {lived:?}");
     assert!(lived >= EVENT_TTL, "gone after {lived:?}");
     assert_eq!(key(plane, "/registry/events/default/seen"), None);
-    let said = plane.etcdctl(&["lease", "timetolive", &format!("{lease:x}")]);
-    assert!(said.contains("already expired"), "{said}");
+    let output = plane.etcdctl(&["lease", "timetolive", &format!("{lease:x}")]);
+    assert!(output.contains("already expired"), "{output}");
 }
 
-/// The apiservers claim a compaction in turn and make it; below it they say what clients relist on.
+/// The apiservers take turns to compact. Lists below the compact revision then get 410 Expired.
 pub(crate) async fn old_revisions_are_compacted(plane: &Plane, old: &str) {
     let old: f64 = old.parse().unwrap();
-    let floor = || plane.store_metric("etcd_debugging_mvcc_compact_revision");
+    let compact_revision = || plane.store_metric("etcd_debugging_mvcc_compact_revision");
     eventually("the old version to be compacted", LIMIT, || async {
-        let now = floor().await;
+        let now = compact_revision().await;
         (now > old).then_some(()).ok_or(format!("compacted: {now}"))
     })
     .await;
@@ -94,26 +94,26 @@ pub(crate) async fn old_revisions_are_compacted(plane: &Plane, old: &str) {
     let (claims, at) = claim();
     println!("{claims} claims with {COMPACTION:?} between, compacted up to {at}");
     eventually("the compaction that was claimed", LIMIT, || async {
-        let now = floor().await;
+        let now = compact_revision().await;
         (now >= at as f64).then_some(()).ok_or(format!("{now}"))
     })
     .await;
-    // Snapshots of its own an apiserver gives up when it hears of the compaction, each 15 s.
+    // An apiserver drops its cached snapshots only when it learns of the compaction, every 15 s.
     for version in [format!("{old}"), (at - 1).to_string()] {
         eventually("an old version to be refused", LIMIT, || async {
-            let (status, said) = exactly(plane, &version).await;
-            let refused = status == 410 && said["reason"] == "Expired";
+            let (status, output) = list_at(plane, &version).await;
+            let refused = status == 410 && output["reason"] == "Expired";
             refused.then_some(()).ok_or(format!("{version}: {status}"))
         })
         .await;
     }
 }
 
-/// From this minor version on an apiserver lists by a stream where the store can.
+/// The first minor version whose apiserver uses RangeStream, if the store supports it.
 const STREAMS_SINCE: u32 = 37;
 
-/// Lists come by RangeStream from the version on that asks for it, and from no older one.
-pub(crate) async fn lists_come_by_a_stream_where_asked(plane: &Plane) {
+/// The store serves RangeStream calls exactly if the apiserver's version uses them.
+pub(crate) async fn range_stream_is_used_by_version(plane: &Plane) {
     let direct = &plane.apiservers[0].direct;
     let version = direct.once("GET", "/version", "").await.unwrap().json();
     let minor: u32 = version["minor"].as_str().unwrap().parse().unwrap();
@@ -122,25 +122,25 @@ pub(crate) async fn lists_come_by_a_stream_where_asked(plane: &Plane) {
     assert_eq!(streams > 0.0, minor >= STREAMS_SINCE, "{streams} streams");
 }
 
-/// No apiserver found the store wanting, and nothing panicked.
+/// No apiserver logged a missing store feature or an inconsistency, and nothing panicked.
 pub(crate) fn logs_are_clean(plane: &Plane) {
-    let mut faults = Vec::new();
+    let mut problems = Vec::new();
     for apiserver in &plane.apiservers {
         let log = std::fs::read_to_string(apiserver.log()).unwrap();
-        // How every apiserver begins, so that an empty log is no clean one.
+        // Every apiserver logs this at startup, so an empty log cannot pass.
         assert!(log.contains("Serving securely"), "{log}");
         let bad = ["not supported", "panic", "data inconsistency", "DATA RACE"];
         let lines = log
             .lines()
             .filter(|line| bad.iter().any(|b| line.contains(b)));
-        faults.extend(lines.map(str::to_owned));
+        problems.extend(lines.map(str::to_owned));
     }
     let store = std::fs::read_to_string(plane.dir.join("store.log")).unwrap();
-    // Nobody was refused, and a client that leaves before it begins is not worth a line.
+    // A client that disconnects before its handshake must not be logged as refused.
     let bad = ["panic", "refused an etcd client"];
     let lines = store
         .lines()
         .filter(|line| bad.iter().any(|b| line.contains(b)));
-    faults.extend(lines.map(str::to_owned));
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    problems.extend(lines.map(str::to_owned));
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

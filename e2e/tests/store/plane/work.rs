@@ -1,5 +1,4 @@
-//! What users ask of a cluster and controllers do: nodes, deployments, jobs, custom kinds, and the
-//! end of a namespace.
+//! Ordinary cluster work: nodes, deployments, jobs, custom resources, and namespace deletion.
 
 use serde_json::json;
 use sluice_e2e::plane::Plane;
@@ -16,7 +15,7 @@ pub(crate) async fn nodes_become_ready(plane: &Plane, count: usize) {
     workload::nodes_become_ready(first, second, count).await;
 }
 
-/// Made through one apiserver and looked at through the other.
+/// Changes a deployment through one apiserver, and observes it through the other.
 pub(crate) async fn deployments_roll(plane: &Plane) {
     let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
     let create = [
@@ -39,7 +38,7 @@ pub(crate) async fn deployments_roll(plane: &Plane) {
     addresses(plane, "web", 7).await;
 }
 
-/// As [`workload::running`], by the second apiserver.
+/// [`workload::running`], read from the second apiserver.
 pub(crate) async fn running(plane: &Plane, image: &str, count: usize) {
     workload::running(&plane.apiservers[1].direct, image, count).await;
 }
@@ -49,8 +48,8 @@ async fn addresses(plane: &Plane, service: &str, count: usize) {
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D{service}"
     );
     eventually("a service's addresses", LIMIT, || async {
-        let answer = plane.apiservers[0].direct.once("GET", &path, "").await;
-        let list = answer.map_err(|e| e.to_string())?.json();
+        let response = plane.apiservers[0].direct.once("GET", &path, "").await;
+        let list = response.map_err(|e| e.to_string())?.json();
         let slices = list["items"].as_array().ok_or_else(|| list.to_string())?;
         let ends = slices.iter().filter_map(|s| s["endpoints"].as_array());
         let ready = ends.flatten().filter(|e| e["conditions"]["ready"] == true);
@@ -81,12 +80,12 @@ pub(crate) fn jobs_and_daemons_run(plane: &Plane) {
     ]);
 }
 
-pub(crate) async fn custom_kinds_come(plane: &Plane) {
+pub(crate) async fn create_custom_resources(plane: &Plane) {
     workload::define_gadgets(&plane.apiservers[0].direct).await;
     for apiserver in &plane.apiservers {
         eventually("the custom kind to be served", LIMIT, || async {
-            let answer = apiserver.direct.once("GET", GADGETS, "").await;
-            let status = answer.map_err(|e| e.to_string())?.status;
+            let response = apiserver.direct.once("GET", GADGETS, "").await;
+            let status = response.map_err(|e| e.to_string())?.status;
             (status == 200).then_some(()).ok_or(status.to_string())
         })
         .await;
@@ -98,8 +97,8 @@ pub(crate) async fn custom_kinds_come(plane: &Plane) {
     }
 }
 
-/// The definition's end takes its objects with it, out of the store.
-pub(crate) async fn custom_kinds_go(plane: &Plane) {
+/// Deleting the CRD removes its objects from the store.
+pub(crate) async fn delete_custom_resources(plane: &Plane) {
     let keys = || plane.etcdctl(&["get", "--prefix", "/registry/example.com/", "--keys-only"]);
     let before = keys();
     assert!(
@@ -108,12 +107,12 @@ pub(crate) async fn custom_kinds_go(plane: &Plane) {
     );
     plane.kubectl[1].ok(&["delete", "crd/gadgets.example.com", TIMEOUT]);
     assert_eq!(keys().trim(), "", "nothing of the kind is left");
-    let answer = plane.apiservers[1].direct.once("GET", GADGETS, "").await;
-    assert_eq!(answer.unwrap().status, 404);
+    let response = plane.apiservers[1].direct.once("GET", GADGETS, "").await;
+    assert_eq!(response.unwrap().status, 404);
 }
 
-/// A finalizer holds it up; when that is taken off, nothing of it is left in the store.
-pub(crate) async fn a_namespace_ends_with_all_in_it(plane: &Plane) {
+/// A finalizer delays the deletion. Once it is removed, no key of the namespace remains.
+pub(crate) async fn namespace_deletion_removes_its_objects(plane: &Plane) {
     let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
     first.ok(&["create", "namespace", "shop"]);
     first.ok(&[

@@ -1,4 +1,4 @@
-//! Three replicas under faults, with clients on all of them, judged by the history checker.
+//! Three replicas under faults, with clients on all of them, verified by the history checker.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@ use super::operate::{STABLE, http_get, unready};
 use super::{get, try_put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_is_executed_by_the_leader_or_nowhere_and_readiness_says_why() {
+async fn writes_fail_and_readiness_explains_a_wrong_leader_url() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::etcd(dir.path(), 1, &[]).await;
     let mut other = Replica::new(dir.path(), &engine, 0, &[STABLE]);

@@ -53,7 +53,7 @@ async fn postgres_default_grants_are_revoked_and_deliberate_ones_stay() {
     // A new table.
     journal(postgres, "owner").inspect().await.unwrap();
     assert_eq!(with_access(postgres), "owner");
-    // A later grant is meant, although it equals the default.
+    // A later grant is deliberate, although it equals the default.
     postgres.sql("GRANT ALL ON sluice_journal TO running");
     journal(postgres, "owner").inspect().await.unwrap();
     assert_eq!(with_access(postgres), "owner,running");

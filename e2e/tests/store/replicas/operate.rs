@@ -231,7 +231,7 @@ pub(super) async fn http_get(url: &str, path: &str) -> String {
 
 /// Waits until `/readyz` at `url` fails with this reason.
 pub(super) async fn unready(url: &str, reason: &str) {
-    eventually("a replica to say why it is not ready", LIMIT, || async {
+    eventually("a replica to report why it is not ready", LIMIT, || async {
         let connected = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await;
         connected.map_err(|it| it.to_string())?;
         let response = http_get(url, "/readyz").await;
@@ -360,13 +360,13 @@ async fn restore_into(engine: &Engine) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_takes_a_snapshot_of_the_embedded_engine() {
+async fn embedded_snapshot_restores_into_etcd() {
     let dir = tempfile::tempdir().unwrap();
     restore_into(&Engine::etcd(dir.path(), 1, &[]).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
-async fn postgres_takes_a_snapshot_of_the_embedded_engine() {
+async fn embedded_snapshot_restores_into_postgres() {
     restore_into(&Engine::postgres().await).await;
 }

@@ -23,7 +23,7 @@ fn head(version: u32) -> Bytes {
     format!("{version:400}").into()
 }
 
-/// Waits until this many sessions, apart from the one that asks, match `condition`.
+/// Waits until `count` sessions, apart from this query's own, match `condition`.
 async fn sessions(postgres: &Postgres, condition: &str, count: u32) {
     let query = format!(
         "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND {condition}"

@@ -252,7 +252,7 @@ async fn replicas_use_mutual_tls_to_etcd_and_to_the_leader() {
         })
         .await;
     }
-    // The follower takes up each renewed certificate without a restart.
+    // The follower loads each renewed certificate without a restart.
     unready(&probes, "Expired").await;
     issue_for_forwarding("reader", 3000);
     unready(&probes, "permission denied").await;

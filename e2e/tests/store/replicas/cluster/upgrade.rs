@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release, under traffic that the history checker judges.
+//! A rolling upgrade from the last release, under traffic that the history checker verifies.
 
 use std::path::{Path, PathBuf};
 

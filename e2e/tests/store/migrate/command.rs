@@ -1,4 +1,4 @@
-//! Runs `sluice metastore migrate`, and serves what it made.
+//! Runs `sluice metastore migrate`, and serves the resulting data directory.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,55 +11,53 @@ use tokio::net::TcpStream;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// How a move ended.
+/// The exit status and output of a migration.
 #[derive(Debug)]
-pub(crate) struct Moved {
+pub(crate) struct MigrateOutput {
     pub(crate) ok: bool,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Moved {
-    /// # Panics
-    /// When it failed or did not compare.
-    pub(crate) fn done(self) -> Moved {
+impl MigrateOutput {
+    /// Asserts that the migration succeeded and verified the copy.
+    pub(crate) fn done(self) -> MigrateOutput {
         assert!(self.ok, "{}\n{}", self.out, self.err);
         assert!(self.out.contains("both sides are the same"), "{}", self.out);
-        let has_begun_only = self.err.contains("comparing both: 0 %");
-        assert!(!has_begun_only, "{}", self.err);
+        let is_incomplete = self.err.contains("comparing both: 0 %");
+        assert!(!is_incomplete, "{}", self.err);
         self
     }
 
-    /// # Panics
-    /// When it did not fail, saying this.
+    /// Asserts that the migration failed with `word` in its error output.
     pub(crate) fn refused(&self, word: &str) {
         assert!(!self.ok && self.err.contains(word), "{word}: {self:?}");
     }
 }
 
-/// Runs it to its end.
-pub(crate) async fn migrate(args: &[&str]) -> Moved {
+/// Runs a migration to completion.
+pub(crate) async fn migrate(args: &[&str]) -> MigrateOutput {
     let mut command = tokio::process::Command::new(binary());
     command.args(["metastore", "migrate"]).args(args);
     let output = tokio::time::timeout(LIMIT, command.output()).await;
-    let output = output.expect("the move ends").unwrap();
-    Moved {
+    let output = output.expect("the migration finishes").unwrap();
+    MigrateOutput {
         ok: output.status.success(),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
 }
 
-/// Starts it; what it says goes to a log.
+/// Starts a migration in the background, with its output in a log.
 pub(crate) fn begin(name: &str, dir: &Path, args: &[&str]) -> Process {
     let mut command = Command::new(binary());
     command.args(["metastore", "migrate"]).args(args);
     Process::start(name, dir, &mut command)
 }
 
-/// Waits until it has said something.
-pub(crate) async fn says(process: &Process, word: &str) {
-    eventually(&format!("the move to say {word:?}"), LIMIT, || async {
+/// Waits until the process has logged `word`.
+pub(crate) async fn wait_for_log(process: &Process, word: &str) {
+    eventually(&format!("the migration to log {word:?}"), LIMIT, || async {
         let text = std::fs::read_to_string(&process.log).unwrap_or_default();
         if text.contains(word) {
             Ok(())
@@ -70,7 +68,7 @@ pub(crate) async fn says(process: &Process, word: &str) {
     .await;
 }
 
-/// A data directory served in plain text.
+/// A running `sluice metastore serve`.
 pub(crate) struct Served {
     pub(crate) process: Process,
     pub(crate) url: String,
@@ -91,8 +89,8 @@ pub(crate) async fn serve_with(name: &str, dir: &Path, more: &[&str], scheme: &s
         .args(more);
     let logs = dir.parent().unwrap();
     let process = Process::start(name, logs, &mut command);
-    // It listens before the store is read back: it answers once that is done.
-    eventually("the store to take connections", LIMIT, || async {
+    // The port opens before the store has loaded. Requests wait until it has.
+    eventually("the store to accept connections", LIMIT, || async {
         let connected = TcpStream::connect(("127.0.0.1", port)).await;
         connected.map(drop).map_err(|e| e.to_string())
     })

@@ -1,4 +1,4 @@
-//! An etcd's client, plainly generated, and what the tests fill a store with.
+//! A thin etcd gRPC client, and the test data for migrations.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use pb::lease_client::LeaseClient;
 use pb::request_op::Request as Op;
 use pb::watch_client::WatchClient;
 
-/// Far above what any step takes; only a fault runs into it.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Only a failing test reaches this timeout.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -22,12 +22,12 @@ pub(crate) fn text(text: &str) -> Bytes {
 
 /// A connection to an etcd or a Sluice.
 #[derive(Clone)]
-pub(crate) struct Wire(Channel);
+pub(crate) struct EtcdClient(Channel);
 
-impl Wire {
-    pub(crate) async fn connect(url: &str) -> Wire {
+impl EtcdClient {
+    pub(crate) async fn connect(url: &str) -> EtcdClient {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-        Wire(endpoint.connect().await.unwrap())
+        EtcdClient(endpoint.connect().await.unwrap())
     }
 
     fn kv(&self) -> KvClient<Channel> {
@@ -50,8 +50,8 @@ impl Wire {
             lease,
             ..Default::default()
         };
-        let answer = self.kv().put(request).await.unwrap().into_inner();
-        answer.header.unwrap().revision
+        let response = self.kv().put(request).await.unwrap().into_inner();
+        response.header.unwrap().revision
     }
 
     pub(crate) async fn delete(&self, key: &str, end: &str) -> i64 {
@@ -60,12 +60,12 @@ impl Wire {
             range_end: text(end),
             ..Default::default()
         };
-        let answer = self.kv().delete_range(request).await.unwrap().into_inner();
-        answer.header.unwrap().revision
+        let response = self.kv().delete_range(request).await.unwrap().into_inner();
+        response.header.unwrap().revision
     }
 
     /// Puts several keys in one revision, in this order.
-    pub(crate) async fn together(&self, keys: &[&str]) {
+    pub(crate) async fn put_together(&self, keys: &[&str]) {
         let puts = keys.iter().map(|key| pb::RequestOp {
             request: Some(Op::RequestPut(pb::PutRequest {
                 key: text(key),
@@ -88,7 +88,7 @@ impl Wire {
         self.kv().compact(request).await.unwrap();
     }
 
-    /// Everything, and the revision it stands at.
+    /// Every key, and the current revision.
     pub(crate) async fn all(&self) -> (Vec<KeyValue>, i64) {
         self.range("", 0).await.unwrap()
     }
@@ -97,7 +97,7 @@ impl Wire {
         self.range(prefix, 0).await.unwrap().0
     }
 
-    /// Keys from a prefix on at a revision.
+    /// The keys with `prefix` at `revision`, or at the current one if that is 0.
     pub(crate) async fn range(
         &self,
         prefix: &str,
@@ -116,8 +116,8 @@ impl Wire {
             revision,
             ..Default::default()
         };
-        let answer = self.kv().range(request).await?.into_inner();
-        Ok((answer.kvs, answer.header.unwrap().revision))
+        let response = self.kv().range(request).await?.into_inner();
+        Ok((response.kvs, response.header.unwrap().revision))
     }
 
     pub(crate) async fn grant(&self, id: i64, ttl: i64) {
@@ -126,17 +126,17 @@ impl Wire {
         client.lease_grant(request).await.unwrap();
     }
 
-    /// What is left of a lease, and its keys.
+    /// A lease's remaining TTL and its keys.
     pub(crate) async fn lease(&self, id: i64) -> (i64, Vec<Bytes>) {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         let mut client = LeaseClient::new(self.0.clone());
-        let answer = client.lease_time_to_live(request).await.unwrap();
-        let mut answer = answer.into_inner();
-        answer.keys.sort();
-        (answer.ttl, answer.keys)
+        let response = client.lease_time_to_live(request).await.unwrap();
+        let mut response = response.into_inner();
+        response.keys.sort();
+        (response.ttl, response.keys)
     }
 
-    /// So many events from a revision on.
+    /// At least `count` events, starting at revision `start`.
     pub(crate) async fn events(&self, start: i64, count: usize) -> Vec<Event> {
         let create = pb::WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
@@ -149,13 +149,13 @@ impl Wire {
         };
         let requests = stream::iter([create]).chain(stream::pending());
         let mut client = WatchClient::new(self.0.clone());
-        let mut answers = client.watch(requests).await.unwrap().into_inner();
+        let mut responses = client.watch(requests).await.unwrap().into_inner();
         let mut events = Vec::new();
         while events.len() < count {
-            let answer = tokio::time::timeout(PATIENCE, answers.message()).await;
-            let answer = answer.expect("an event").unwrap().unwrap();
-            assert!(!answer.canceled, "{answer:?}");
-            events.extend(answer.events);
+            let response = tokio::time::timeout(TIMEOUT, responses.message()).await;
+            let response = response.expect("an event").unwrap().unwrap();
+            assert!(!response.canceled, "{response:?}");
+            events.extend(response.events);
         }
         events
     }
@@ -166,33 +166,39 @@ pub(crate) const LEASE: i64 = 0x1234_5678;
 pub(crate) const BARE_LEASE: i64 = 77;
 pub(crate) const TTL: i64 = 4000;
 
-/// Fills a store with whatever a key can be: born, changed, gone, born again, binary, large, on a
-/// lease, several in one revision; compacted in between. The last revision deletes five keys.
-pub(crate) async fn fill(wire: &Wire) -> i64 {
-    wire.grant(LEASE, TTL).await;
-    wire.grant(BARE_LEASE, TTL).await;
+/// Fills a store with keys that are created, updated, deleted, recreated, binary, large, leased, or
+/// written in one transaction, with a compaction in between. Returns the last revision, which
+/// deletes five keys.
+pub(crate) async fn fill(etcd_client: &EtcdClient) -> i64 {
+    etcd_client.grant(LEASE, TTL).await;
+    etcd_client.grant(BARE_LEASE, TTL).await;
     for n in 0..400 {
         let key = format!("/registry/pods/{}", n % 150);
-        wire.put(key, vec![b'v'; 3000 + n]).await;
+        etcd_client.put(key, vec![b'v'; 3000 + n]).await;
         if n % 10 == 0 {
             let key = format!("/registry/events/{n}");
-            wire.put_on(key, "event", LEASE).await;
+            etcd_client.put_on(key, "event", LEASE).await;
         }
         if n % 40 == 39 {
-            wire.delete("/registry/pods/1", "/registry/pods/10").await;
-            wire.together(&["/registry/z", "/registry/a", "/other/key"])
+            etcd_client
+                .delete("/registry/pods/1", "/registry/pods/10")
+                .await;
+            etcd_client
+                .put_together(&["/registry/z", "/registry/a", "/other/key"])
                 .await;
         }
         if n == 200 {
-            let (_, revision) = wire.all().await;
-            wire.compact(revision - 20).await;
+            let (_, revision) = etcd_client.all().await;
+            etcd_client.compact(revision - 20).await;
         }
     }
-    wire.put(vec![0xff, 0xff, 0], vec![0, 0xff]).await;
-    wire.put(vec![1], "").await;
-    wire.put("/registry/large", vec![b'l'; 1 << 20]).await;
+    etcd_client.put(vec![0xff, 0xff, 0], vec![0, 0xff]).await;
+    etcd_client.put(vec![1], "").await;
+    etcd_client
+        .put("/registry/large", vec![b'l'; 1 << 20])
+        .await;
     for n in 0..5 {
-        wire.put(format!("/gone/{n}"), "soon").await;
+        etcd_client.put(format!("/gone/{n}"), "soon").await;
     }
-    wire.delete("/gone/", "/gone0").await
+    etcd_client.delete("/gone/", "/gone0").await
 }

@@ -1,26 +1,26 @@
-//! A TCP proxy that lets so many bytes of the answers pass and then holds, until it is told to go on:
-//! whoever reads through it is surely in the middle of it then.
+//! A TCP proxy that pauses after a number of response bytes, so that a test can act while a client
+//! is certain to be in the middle of a read.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// See the module. It ends with the test's runtime.
-pub(crate) struct Valve {
+/// A running proxy. It stops with the test's runtime.
+pub(crate) struct PausingProxy {
     pub(crate) url: String,
-    /// Bytes that may pass, of all connections together.
+    /// Response bytes that may pass, over all connections.
     allowed: watch::Sender<u64>,
     passed: watch::Sender<u64>,
 }
 
-impl Valve {
-    /// In front of an `http://` URL.
-    pub(crate) async fn new(url: &str, bytes: u64) -> Valve {
+impl PausingProxy {
+    /// Proxies an `http://` URL, and pauses after `bytes`.
+    pub(crate) async fn new(url: &str, bytes: u64) -> PausingProxy {
         let target = url.strip_prefix("http://").unwrap().to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (allowed, passed) = (watch::Sender::new(bytes), watch::Sender::new(0));
-        let (may, did) = (allowed.clone(), passed.clone());
+        let (may, counter) = (allowed.clone(), passed.clone());
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let server = TcpStream::connect(&target).await.unwrap();
@@ -29,25 +29,30 @@ impl Valve {
                 tokio::spawn(async move {
                     let _ended = tokio::io::copy(&mut from_client, &mut to_server).await;
                 });
-                tokio::spawn(pass(from_server, to_client, may.subscribe(), did.clone()));
+                tokio::spawn(pass(
+                    from_server,
+                    to_client,
+                    may.subscribe(),
+                    counter.clone(),
+                ));
             }
         });
-        Valve {
+        PausingProxy {
             url,
             allowed,
             passed,
         }
     }
 
-    /// Waits until it holds.
-    pub(crate) async fn holds(&self) {
+    /// Waits until the proxy has paused.
+    pub(crate) async fn wait_until_paused(&self) {
         let allowed = *self.allowed.borrow();
         let mut passed = self.passed.subscribe();
         let held = passed.wait_for(|passed| *passed >= allowed);
         let limit = std::time::Duration::from_secs(60);
         tokio::time::timeout(limit, held)
             .await
-            .expect("the valve's bytes to be read")
+            .expect("the client to read up to the pause")
             .unwrap();
     }
 
