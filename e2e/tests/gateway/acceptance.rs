@@ -1,5 +1,5 @@
-//! The one acceptance: a real client writes 2,000 objects through a gateway that is killed every
-//! ten seconds, in front of two real kube-apiservers that store in that same gateway.
+//! The acceptance test: a real client writes 2,000 objects through a gateway that is killed every
+//! ten seconds. The same process is also the store of the two real kube-apiservers behind it.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -18,7 +18,7 @@ use sluice_e2e::process::Process;
 use sluice_e2e::stack::{Stack, StackOptions};
 
 const OBJECTS: usize = 2000;
-const STANDING: usize = 20;
+const KEPT_OBJECTS: usize = 20;
 const SPREAD: Duration = Duration::from_secs(120);
 const KILL_EVERY: Duration = Duration::from_secs(10);
 
@@ -33,9 +33,9 @@ struct Write {
     settled: bool,
 }
 
-/// What the client's watch was shown.
+/// An event that the client's watch received.
 #[derive(Debug, Deserialize)]
-struct Seen {
+struct WatchEvent {
     #[serde(rename = "type")]
     kind: String,
     name: String,
@@ -52,7 +52,7 @@ async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
     let mut stack = Stack::new(&parts, dir.path(), &StackOptions::default());
     stack.start().await;
     let kubectl = stack.kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin));
-    let before = shares(&stack).await;
+    let before = write_counts(&stack).await;
 
     let (writes, events) = (
         dir.path().join("writes.jsonl"),
@@ -80,7 +80,7 @@ async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
     stack.gateway.ready().await;
 
     let writes: Vec<Write> = read_lines(&writes);
-    let events: Vec<Seen> = read_lines(&events);
+    let events: Vec<WatchEvent> = read_lines(&events);
     let sessions = events.last().map_or(0, |e| e.session);
     println!(
         "{kills} kills, {} known writes ({} settled later), {} events over {sessions} watch sessions",
@@ -88,18 +88,15 @@ async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
         writes.iter().filter(|w| w.settled).count(),
         events.len()
     );
-    assert!(
-        sessions > 1,
-        "no watch was ever cut: the kills did not reach it"
-    );
-    every_object_went_its_way(&writes);
+    assert!(sessions > 1, "no kill interrupted the watch");
+    every_object_had_its_full_lifecycle(&writes);
     no_version_is_given_twice(&writes, &events);
     the_watch_saw_each_change_once_and_in_order(&writes, &events);
     the_end_state_is_what_was_acknowledged(&stack, &writes).await;
     both_apiservers_served(&stack, &before).await;
 }
 
-/// Kills and restarts the gateway each ten seconds for two minutes, or until the client ends.
+/// Kills and restarts the gateway every ten seconds for two minutes, or until the client exits.
 async fn kill_while(stack: &mut Stack, client: &mut Process) -> usize {
     let started = Instant::now();
     let mut kills = 0;
@@ -118,24 +115,24 @@ fn read_lines<T: for<'a> Deserialize<'a>>(path: &Path) -> Vec<T> {
         .collect()
 }
 
-/// Each object was created, changed and deleted, each known once.
-fn every_object_went_its_way(writes: &[Write]) {
-    let mut ways: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+/// Each object was created, updated and deleted exactly once.
+fn every_object_had_its_full_lifecycle(writes: &[Write]) {
+    let mut operations: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for write in writes {
-        ways.entry(&write.name).or_default().push(&write.op);
+        operations.entry(&write.name).or_default().push(&write.op);
     }
-    let whole = ways
+    let complete = operations
         .iter()
         .filter(|(name, ops)| name.starts_with("loop-") && **ops == ["create", "update", "delete"])
         .count();
     assert_eq!(
-        whole, OBJECTS,
+        complete, OBJECTS,
         "objects that were created, changed and deleted"
     );
 }
 
-/// Dense revisions: no two changes have one version, in answers or in events.
-fn no_version_is_given_twice(writes: &[Write], events: &[Seen]) {
+/// No two changes share a resourceVersion, in responses or in events.
+fn no_version_is_given_twice(writes: &[Write], events: &[WatchEvent]) {
     let mut given: BTreeMap<&str, &str> = BTreeMap::new();
     for write in writes.iter().filter(|w| !w.rv.is_empty()) {
         if let Some(other) = given.insert(&write.rv, &write.name) {
@@ -145,27 +142,32 @@ fn no_version_is_given_twice(writes: &[Write], events: &[Seen]) {
             );
         }
     }
-    let shown: BTreeSet<&str> = events.iter().map(|e| e.rv.as_str()).collect();
-    assert_eq!(shown.len(), events.len(), "a version was shown twice");
+    let delivered: BTreeSet<&str> = events.iter().map(|e| e.rv.as_str()).collect();
+    assert_eq!(
+        delivered.len(),
+        events.len(),
+        "a version was delivered twice"
+    );
 }
 
-/// Reliable, unique, ordered, resumable: over all sessions, the watch is one gapless history.
-fn the_watch_saw_each_change_once_and_in_order(writes: &[Write], events: &[Seen]) {
+/// Across all sessions, the watch delivers one history without gaps or duplicates.
+fn the_watch_saw_each_change_once_and_in_order(writes: &[Write], events: &[WatchEvent]) {
     let mut last = 0;
     for event in events {
         let version: u64 = event.rv.parse().unwrap();
         assert!(
             version > last,
-            "ordered: {version} ({}) was shown after {last}",
+            "ordered: {version} ({}) was delivered after {last}",
             event.name
         );
         last = version;
     }
-    let by_version: BTreeMap<&str, &Seen> = events.iter().map(|e| (e.rv.as_str(), e)).collect();
+    let by_version: BTreeMap<&str, &WatchEvent> =
+        events.iter().map(|e| (e.rv.as_str(), e)).collect();
     for write in writes.iter().filter(|w| !w.rv.is_empty()) {
         let event = by_version
             .get(write.rv.as_str())
-            .unwrap_or_else(|| panic!("reliable: {write:?} was acknowledged and never shown"));
+            .unwrap_or_else(|| panic!("reliable: {write:?} was acknowledged and never delivered"));
         let kind = if write.op == "create" {
             "ADDED"
         } else {
@@ -176,29 +178,32 @@ fn the_watch_saw_each_change_once_and_in_order(writes: &[Write], events: &[Seen]
             (write.name.as_str(), kind)
         );
     }
-    let mut lives: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
+    let mut histories: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for event in events {
-        lives
+        histories
             .entry(&event.name)
             .or_default()
             .push((&event.kind, &event.value));
     }
-    for (name, life) in lives.iter().filter(|(name, _)| name.starts_with("loop-")) {
+    for (name, history) in histories
+        .iter()
+        .filter(|(name, _)| name.starts_with("loop-"))
+    {
         let expected = [("ADDED", "1"), ("MODIFIED", "2"), ("DELETED", "2")];
-        assert_eq!(life, &expected, "unique: the life of {name} as shown");
+        assert_eq!(history, &expected, "unique: the events of {name}");
     }
 }
 
-/// Every acknowledged write is there: what stands is what was left standing, at its last version.
+/// Exactly the objects that were not deleted exist, each at its last acknowledged version.
 async fn the_end_state_is_what_was_acknowledged(stack: &Stack, writes: &[Write]) {
     let path = "/api/v1/namespaces/default/configmaps";
     let list = stack.admin().once("GET", path, "").await.unwrap().json();
-    let mut standing: BTreeMap<String, String> = BTreeMap::new();
+    let mut existing: BTreeMap<String, String> = BTreeMap::new();
     for item in list["items"].as_array().unwrap() {
         let name = item["metadata"]["name"].as_str().unwrap();
         if name != "kube-root-ca.crt" {
             let version = item["metadata"]["resourceVersion"].as_str().unwrap();
-            standing.insert(name.to_owned(), version.to_owned());
+            existing.insert(name.to_owned(), version.to_owned());
         }
     }
     let mut expected: BTreeMap<String, String> = BTreeMap::new();
@@ -209,12 +214,12 @@ async fn the_end_state_is_what_was_acknowledged(stack: &Stack, writes: &[Write])
             expected.insert(write.name.clone(), write.rv.clone());
         }
     }
-    assert_eq!(expected.len(), STANDING + 1);
-    assert_eq!(standing, expected);
+    assert_eq!(expected.len(), KEPT_OBJECTS + 1);
+    assert_eq!(existing, expected);
 }
 
-/// How many writes of ConfigMaps each apiserver has served, by its own count.
-async fn shares(stack: &Stack) -> Vec<f64> {
+/// Each apiserver's own count of ConfigMap writes.
+async fn write_counts(stack: &Stack) -> Vec<f64> {
     let mut all = Vec::new();
     for apiserver in &stack.apiservers {
         let mut sum = 0.0;
@@ -228,7 +233,7 @@ async fn shares(stack: &Stack) -> Vec<f64> {
 }
 
 async fn both_apiservers_served(stack: &Stack, before: &[f64]) {
-    let after = shares(stack).await;
+    let after = write_counts(stack).await;
     let served: Vec<f64> = after.iter().zip(before).map(|(a, b)| a - b).collect();
     let total: f64 = served.iter().sum();
     println!("writes served by each apiserver: {served:?}");

@@ -1,8 +1,6 @@
-//! All-in-one as a newcomer has it: `sluice run --dev` and a real kubectl on the kubeconfig that it
-//! wrote.
+//! The first-run experience: `sluice run --dev`, and a real kubectl with the generated kubeconfig.
 //!
-//! One process serves all cases of the first test; each case is a function that says what it shows
-//! and keeps to names of its own.
+//! One process serves all cases of the first test. Each case is a function with its own objects.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 mod clients;
@@ -20,7 +18,7 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::binary;
 
-/// The drain budget that the development file gives.
+/// The drain timeout in the development configuration.
 const DRAIN: Duration = Duration::from_secs(10);
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -67,7 +65,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_and_a_real_kubectl() {
+async fn kubectl_works_against_the_dev_server() {
     let parts = Parts::require(&["kubectl", "etcdctl"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
@@ -83,17 +81,17 @@ async fn a_newcomer_and_a_real_kubectl() {
     );
     let kubectl = dev.kubectl(&parts);
 
-    objects_are_made_in_all_the_ways_kubectl_has(&kubectl);
-    lists_are_shown_in_all_forms(&kubectl);
+    typed_create_commands_work(&kubectl);
+    lists_print_in_every_format(&kubectl);
     apply_creates_then_changes_then_leaves_alone(&kubectl);
     a_deployment_is_applied_patched_and_scaled(&kubectl);
     labels_annotations_replace_and_patches(&kubectl);
-    what_is_not_served_says_so(&kubectl);
+    unsupported_operations_return_clear_errors(&kubectl);
     deletion_waits_for_finalizers(&kubectl, &dev);
-    a_namespace_goes_with_what_is_in_it(&kubectl);
-    the_api_is_described(&kubectl);
-    who_may_do_what(&kubectl);
-    a_kind_of_ones_own(&kubectl);
+    namespace_deletion_removes_its_objects(&kubectl);
+    discovery_and_explain_work(&kubectl);
+    rbac_and_impersonation_work(&kubectl);
+    custom_resources_work(&kubectl);
     events_and_leases(&kubectl);
     clients::kubectl_applies_lists(&kubectl);
     clients::kubectl_names_a_kind_that_is_not_served(&kubectl);
@@ -103,21 +101,21 @@ async fn a_newcomer_and_a_real_kubectl() {
     an_operator_trips_and_resets_a_breaker(&dev, &kubectl).await;
 }
 
-/// What kubectl said when it failed, as it has to.
+/// Asserts that kubectl fails, and returns its standard error.
 fn fails(kubectl: &Kubectl, args: &[&str]) -> String {
     let output = kubectl.run(args);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{args:?} should fail: {output:?}");
-    said
+    text
 }
 
-fn says(text: &str, wanted: &[&str]) {
+fn assert_contains(text: &str, wanted: &[&str]) {
     for want in wanted {
         assert!(text.contains(want), "{want:?} is not in:\n{text}");
     }
 }
 
-fn objects_are_made_in_all_the_ways_kubectl_has(kubectl: &Kubectl) {
+fn typed_create_commands_work(kubectl: &Kubectl) {
     let typed: [&[&str]; 13] = [
         &["namespace", "typed"],
         &["configmap", "typed", "--from-literal=a=b"],
@@ -139,8 +137,8 @@ fn objects_are_made_in_all_the_ways_kubectl_has(kubectl: &Kubectl) {
         &["priorityclass", "typed", "--value=7"],
     ];
     for form in typed {
-        let said = kubectl.ok(&[&["create"], form].concat());
-        says(&said, &["typed created"]);
+        let output = kubectl.ok(&[&["create"], form].concat());
+        assert_contains(&output, &["typed created"]);
     }
     kubectl.ok(&["run", "typed", "--image=web:1", "--labels=app=typed"]);
     assert_eq!(
@@ -153,19 +151,19 @@ fn objects_are_made_in_all_the_ways_kubectl_has(kubectl: &Kubectl) {
     );
     let path = "-o=jsonpath={.spec.replicas} {.spec.template.spec.containers[0].image}";
     assert_eq!(kubectl.ok(&["get", "deployment", "typed", path]), "2 web:1");
-    // A second one is a conflict that names it; a dry run leaves nothing.
-    let said = fails(kubectl, &["create", "configmap", "typed"]);
-    says(&said, &["configmaps \"typed\" already exists"]);
+    // A duplicate is a conflict that names the object, and a dry run stores nothing.
+    let output = fails(kubectl, &["create", "configmap", "typed"]);
+    assert_contains(&output, &["configmaps \"typed\" already exists"]);
     kubectl.ok(&["create", "configmap", "dry", "--dry-run=server"]);
-    says(
+    assert_contains(
         &fails(kubectl, &["get", "configmap", "dry"]),
         &["NotFound", "\"dry\" not found"],
     );
-    let said = fails(kubectl, &["-n=nowhere", "create", "configmap", "lost"]);
-    says(&said, &["namespaces \"nowhere\" not found"]);
+    let output = fails(kubectl, &["-n=nowhere", "create", "configmap", "lost"]);
+    assert_contains(&output, &["namespaces \"nowhere\" not found"]);
 }
 
-fn lists_are_shown_in_all_forms(kubectl: &Kubectl) {
+fn lists_print_in_every_format(kubectl: &Kubectl) {
     for n in 0..5 {
         let label = if n % 2 == 0 { "even" } else { "odd" };
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
@@ -173,7 +171,7 @@ fn lists_are_shown_in_all_forms(kubectl: &Kubectl) {
         kubectl.ok_with(&["create", "-f=-"], &object.to_string());
     }
     let get = |args: &[&str]| kubectl.ok(&[&["-n=typed", "get", "configmaps"], args].concat());
-    says(&get(&[]), &["NAME", "DATA", "AGE", "row-4"]);
+    assert_contains(&get(&[]), &["NAME", "DATA", "AGE", "row-4"]);
     assert_eq!(get(&["--chunk-size=2", "-o=name"]).lines().count(), 5);
     assert_eq!(
         get(&["-l=half=even", "-o=jsonpath={.items[*].metadata.name}"]),
@@ -184,7 +182,7 @@ fn lists_are_shown_in_all_forms(kubectl: &Kubectl) {
         get(&["--field-selector=metadata.name=row-3", "-o=name"]),
         "configmap/row-3\n"
     );
-    says(
+    assert_contains(
         &get(&["row-1", "-o=yaml"]),
         &["name: row-1", "half: odd", "uid: "],
     );
@@ -196,23 +194,23 @@ fn lists_are_shown_in_all_forms(kubectl: &Kubectl) {
             .len(),
         5
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["get", "pods", "-o=wide"]),
         &["READY", "NODE", "Pending"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["get", "deployments", "-o=wide"]),
         &["CONTAINERS", "web:1", "0/2"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["get", "namespaces", "--show-labels"]),
         &["STATUS", "Active"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["get", "configmaps", "-A"]),
         &["NAMESPACE", "row-0"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["describe", "deployment", "typed"]),
         &["Replicas:", "2 desired"],
     );
@@ -220,25 +218,25 @@ fn lists_are_shown_in_all_forms(kubectl: &Kubectl) {
 
 fn apply_creates_then_changes_then_leaves_alone(kubectl: &Kubectl) {
     let apply = |text: &str| kubectl.ok_with(&["apply", "-f=-"], text);
-    says(&apply(CONFIGMAP), &["configmap/applied created"]);
+    assert_contains(&apply(CONFIGMAP), &["configmap/applied created"]);
     let changed = CONFIGMAP
         .replace("red", "blue")
         .replace(", size: small", "");
-    says(&apply(&changed), &["configmap/applied configured"]);
+    assert_contains(&apply(&changed), &["configmap/applied configured"]);
     let data = kubectl.ok(&["get", "configmap", "applied", "-o=jsonpath={.data}"]);
     assert_eq!(
         data, r#"{"colour":"blue"}"#,
-        "what is gone from the file goes"
+        "a key that was removed from the file is deleted"
     );
-    says(&apply(&changed), &["configmap/applied unchanged"]);
+    assert_contains(&apply(&changed), &["configmap/applied unchanged"]);
 }
 
 fn a_deployment_is_applied_patched_and_scaled(kubectl: &Kubectl) {
     let apply = |text: &str| kubectl.ok_with(&["apply", "-f=-"], text);
-    says(&apply(DEPLOYMENT), &["deployment.apps/web created"]);
-    // Somebody else scales; the file says nothing new about it.
+    assert_contains(&apply(DEPLOYMENT), &["deployment.apps/web created"]);
+    // Another client scales the deployment, and the next apply omits `replicas`.
     kubectl.ok(&["scale", "deployment", "web", "--replicas=4"]);
-    says(
+    assert_contains(
         &apply(
             &DEPLOYMENT
                 .replace("web:1", "web:2")
@@ -272,7 +270,7 @@ fn a_deployment_is_applied_patched_and_scaled(kubectl: &Kubectl) {
 fn labels_annotations_replace_and_patches(kubectl: &Kubectl) {
     kubectl.ok(&["create", "configmap", "one", "--from-literal=a=1"]);
     kubectl.ok(&["label", "configmap", "one", "tier=first"]);
-    says(
+    assert_contains(
         &fails(kubectl, &["label", "configmap", "one", "tier=second"]),
         &["--overwrite"],
     );
@@ -294,7 +292,7 @@ fn labels_annotations_replace_and_patches(kubectl: &Kubectl) {
     let data = "-o=jsonpath={.data} {.metadata.annotations.note}";
     let now = kubectl.ok(&["get", "configmap", "one", data]);
     assert_eq!(now, r#"{"b":"2","c":"3","d":"4"} kept"#);
-    let said = fails(
+    let output = fails(
         kubectl,
         &[
             "patch",
@@ -305,14 +303,14 @@ fn labels_annotations_replace_and_patches(kubectl: &Kubectl) {
             r#"[{"op":"test","path":"/data/b","value":"9"}]"#,
         ],
     );
-    says(&said, &["/data/b"]);
-    // Replace by a version that is no longer the newest is a conflict; by the newest it goes.
+    assert_contains(&output, &["/data/b"]);
+    // A replace with a stale resourceVersion is a conflict. With the current one it succeeds.
     let stale = kubectl.ok(&["get", "configmap", "one", "-o=json"]);
     patch("merge", r#"{"data":{"e":"5"}}"#);
     let file = kubectl.config.with_file_name("stale.json");
     std::fs::write(&file, &stale).unwrap();
-    let said = fails(kubectl, &["replace", "-f", file.to_str().unwrap()]);
-    says(&said, &["Conflict", "the object has been modified"]);
+    let output = fails(kubectl, &["replace", "-f", file.to_str().unwrap()]);
+    assert_contains(&output, &["Conflict", "the object has been modified"]);
     let fresh = kubectl.ok(&["get", "configmap", "one", "-o=json"]);
     kubectl.ok_with(&["replace", "-f=-"], &fresh.replace("\"5\"", "\"6\""));
     assert_eq!(
@@ -321,29 +319,29 @@ fn labels_annotations_replace_and_patches(kubectl: &Kubectl) {
     );
 }
 
-fn what_is_not_served_says_so(kubectl: &Kubectl) {
+fn unsupported_operations_return_clear_errors(kubectl: &Kubectl) {
     let file = kubectl.config.with_file_name("applied.yaml");
     std::fs::write(&file, CONFIGMAP).unwrap();
     let file = file.to_str().unwrap();
-    let said = fails(kubectl, &["apply", "--server-side", "-f", file]);
-    says(
-        &said,
+    let output = fails(kubectl, &["apply", "--server-side", "-f", file]);
+    assert_contains(
+        &output,
         &[
             "server-side apply is not supported",
             "without --server-side",
             "Helm 4 with --server-side=false",
         ],
     );
-    // No kubelet runs anything here.
+    // There is no kubelet, so these must fail with a short message.
     for args in [&["logs", "typed"][..], &["exec", "typed", "--", "ls"]] {
-        let said = fails(kubectl, args);
-        println!("{args:?}: {said}");
-        assert!(!said.contains("panic") && said.len() < 600, "{said}");
+        let output = fails(kubectl, args);
+        println!("{args:?}: {output}");
+        assert!(!output.contains("panic") && output.len() < 600, "{output}");
     }
-    let said = fails(kubectl, &["get", "gizmos"]);
-    says(&said, &["doesn't have a resource type \"gizmos\""]);
-    let said = fails(kubectl, &["create", "configmap", "Not_A_Name"]);
-    says(&said, &["Not_A_Name"]);
+    let output = fails(kubectl, &["get", "gizmos"]);
+    assert_contains(&output, &["doesn't have a resource type \"gizmos\""]);
+    let output = fails(kubectl, &["create", "configmap", "Not_A_Name"]);
+    assert_contains(&output, &["Not_A_Name"]);
 }
 
 fn deletion_waits_for_finalizers(kubectl: &Kubectl, dev: &Dev) {
@@ -358,7 +356,10 @@ fn deletion_waits_for_finalizers(kubectl: &Kubectl, dev: &Dev) {
         "--for=jsonpath={.metadata.deletionTimestamp}",
         "--timeout=60s",
     ]);
-    assert!(!deleting.has_ended(), "it is still held");
+    assert!(
+        !deleting.has_ended(),
+        "the finalizer still blocks the deletion"
+    );
     kubectl.ok(&[
         "patch",
         "configmap",
@@ -372,7 +373,7 @@ fn deletion_waits_for_finalizers(kubectl: &Kubectl, dev: &Dev) {
         "{}",
         deleting.log_tail(5)
     );
-    says(
+    assert_contains(
         &fails(kubectl, &["get", "configmap", "held"]),
         &["not found"],
     );
@@ -380,34 +381,34 @@ fn deletion_waits_for_finalizers(kubectl: &Kubectl, dev: &Dev) {
     kubectl.ok(&["delete", "configmap", "none", "--ignore-not-found"]);
 }
 
-fn a_namespace_goes_with_what_is_in_it(kubectl: &Kubectl) {
+fn namespace_deletion_removes_its_objects(kubectl: &Kubectl) {
     kubectl.ok(&["-n=typed", "create", "secret", "generic", "s"]);
     kubectl.ok(&["delete", "namespace", "typed", "--wait", "--timeout=60s"]);
-    says(
+    assert_contains(
         &fails(kubectl, &["get", "namespace", "typed"]),
         &["not found"],
     );
-    // Made anew it is empty.
+    // A recreated namespace is empty.
     kubectl.ok(&["create", "namespace", "typed"]);
     assert_eq!(
         kubectl.ok(&["-n=typed", "get", "configmaps,secrets", "-o=name"]),
         ""
     );
-    let said = fails(kubectl, &["delete", "namespace", "default"]);
-    says(&said, &["Forbidden"]);
+    let output = fails(kubectl, &["delete", "namespace", "default"]);
+    assert_contains(&output, &["Forbidden"]);
 }
 
-fn the_api_is_described(kubectl: &Kubectl) {
-    says(
+fn discovery_and_explain_work(kubectl: &Kubectl) {
+    assert_contains(
         &kubectl.ok(&["version"]),
         &["Server Version: v1.36", "sluice"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["api-versions"]),
         &["apps/v1\n", "\nv1\n", "rbac.authorization.k8s.io/v1"],
     );
     let resources = kubectl.ok(&["api-resources", "-o=wide"]);
-    says(
+    assert_contains(
         &resources,
         &[
             "configmaps",
@@ -418,15 +419,15 @@ fn the_api_is_described(kubectl: &Kubectl) {
             "patch",
         ],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["explain", "deployment.metadata"]),
         &["KIND:       Deployment", "ObjectMeta"],
     );
-    says(&kubectl.ok(&["cluster-info"]), &["is running at"]);
+    assert_contains(&kubectl.ok(&["cluster-info"]), &["is running at"]);
     assert_eq!(kubectl.ok(&["get", "--raw", "/readyz"]), "ok");
 }
 
-fn who_may_do_what(kubectl: &Kubectl) {
+fn rbac_and_impersonation_work(kubectl: &Kubectl) {
     let me = kubectl.ok(&[
         "auth",
         "whoami",
@@ -443,9 +444,9 @@ fn who_may_do_what(kubectl: &Kubectl) {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     assert_eq!(can_i("default"), "no");
-    let said = fails(kubectl, &["get", "configmaps", "--as=jane"]);
-    says(
-        &said,
+    let text = fails(kubectl, &["get", "configmaps", "--as=jane"]);
+    assert_contains(
+        &text,
         &[
             "Forbidden",
             "User \"jane\" cannot list resource \"configmaps\" in API group \"\" in the namespace \"default\"",
@@ -462,7 +463,7 @@ fn who_may_do_what(kubectl: &Kubectl) {
     assert_eq!(
         can_i("kube-system"),
         "no",
-        "a RoleBinding ends at its namespace"
+        "a RoleBinding applies only to its namespace"
     );
     kubectl.ok(&[
         "create",
@@ -478,11 +479,11 @@ fn who_may_do_what(kubectl: &Kubectl) {
         "-o=jsonpath={.status.userInfo.username}",
     ];
     assert_eq!(kubectl.ok(&whoami), "jane");
-    says(
+    assert_contains(
         &kubectl.ok(&["auth", "can-i", "--list", "--as=jane", "--as-group=dev"]),
         &["configmaps"],
     );
-    // Who may hand out roles may still not hand out what it does not hold.
+    // A user who may create bindings still cannot grant permissions that it lacks.
     kubectl.ok(&[
         "create",
         "rolebinding",
@@ -492,17 +493,17 @@ fn who_may_do_what(kubectl: &Kubectl) {
     ]);
     let bind = ["create", "rolebinding", "more", "--user=jane", "--as=ada"];
     kubectl.ok(&[&bind[..], &["--clusterrole=view", "--dry-run=server"]].concat());
-    let said = fails(
+    let text = fails(
         kubectl,
         &[&bind[..], &["--clusterrole=cluster-admin"]].concat(),
     );
-    says(
-        &said,
+    assert_contains(
+        &text,
         &["attempting to grant RBAC permissions not currently held"],
     );
 }
 
-fn a_kind_of_ones_own(kubectl: &Kubectl) {
+fn custom_resources_work(kubectl: &Kubectl) {
     kubectl.ok_with(&["create", "-f=-"], WIDGETS);
     kubectl.ok(&[
         "wait",
@@ -515,19 +516,19 @@ fn a_kind_of_ones_own(kubectl: &Kubectl) {
             "apiVersion: example.com/v1\nkind: Widget\nmetadata: {{ name: w }}\nspec: {{ size: {size} }}\n"
         )
     };
-    says(
+    assert_contains(
         &kubectl.ok_with(&["apply", "-f=-"], &widget("3")),
         &["widget.example.com/w created"],
     );
-    says(
+    assert_contains(
         &kubectl.ok_with(&["apply", "-f=-"], &widget("4")),
         &["configured"],
     );
-    says(&kubectl.ok(&["get", "wd"]), &["NAME", "SIZE", "4"]);
+    assert_contains(&kubectl.ok(&["get", "wd"]), &["NAME", "SIZE", "4"]);
     let file = kubectl.config.with_file_name("widget.yaml");
     std::fs::write(&file, widget("big")).unwrap();
-    let said = fails(kubectl, &["apply", "-f", file.to_str().unwrap()]);
-    says(&said, &["invalid", "spec.size", "integer"]);
+    let output = fails(kubectl, &["apply", "-f", file.to_str().unwrap()]);
+    assert_contains(&output, &["invalid", "spec.size", "integer"]);
     kubectl.ok(&[
         "patch",
         "widget",
@@ -540,11 +541,11 @@ fn a_kind_of_ones_own(kubectl: &Kubectl) {
         kubectl.ok(&["get", "widget", "w", "-o=jsonpath={.spec.size}"]),
         "5"
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["explain", "widget.spec.size"]),
         &["<integer>", "how large"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["api-resources", "--api-group=example.com"]),
         &["widgets", "wd"],
     );
@@ -565,11 +566,11 @@ fn events_and_leases(kubectl: &Kubectl) {
         "reason": "Tested", "message": "it happened", "type": "Normal", "count": 1,
         "firstTimestamp": "2026-01-01T00:00:00Z", "lastTimestamp": "2026-01-01T00:00:00Z"});
     kubectl.ok_with(&["create", "-f=-"], &event.to_string());
-    says(
+    assert_contains(
         &kubectl.ok(&["get", "events"]),
         &["LAST SEEN", "Tested", "configmap/one", "it happened"],
     );
-    says(
+    assert_contains(
         &kubectl.ok(&["events", "--for=configmap/one"]),
         &["it happened"],
     );
@@ -584,7 +585,7 @@ fn events_and_leases(kubectl: &Kubectl) {
         "-p",
         r#"{"spec":{"holderIdentity":"you"}}"#,
     ]);
-    says(&kubectl.ok(&["get", "leases"]), &["HOLDER", "you"]);
+    assert_contains(&kubectl.ok(&["get", "leases"]), &["HOLDER", "you"]);
 }
 
 async fn kubectl_watches(kubectl: &Kubectl, dev: &Dev) {
@@ -638,11 +639,11 @@ fn watch_path(version: u64) -> String {
     )
 }
 
-/// Changes the watched object `count` times and hands back the versions, in order.
+/// Patches the watched object `count` times, and returns the resourceVersions in order.
 fn change(kubectl: &Kubectl, count: usize) -> Vec<u64> {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     let one = |_| {
-        // A patch that changes nothing makes no version.
+        // A patch that changes nothing would get no new resourceVersion.
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let patch = format!(r#"{{"data":{{"n":"{n}"}}}}"#);
         let version = "-o=jsonpath={.metadata.resourceVersion}";
@@ -654,8 +655,8 @@ fn change(kubectl: &Kubectl, count: usize) -> Vec<u64> {
             version,
             "-p",
         ];
-        let said = kubectl.ok(&[&args[..], &[&patch]].concat());
-        said.parse().unwrap()
+        let output = kubectl.ok(&[&args[..], &[&patch]].concat());
+        output.parse().unwrap()
     };
     (0..count).map(one).collect()
 }
@@ -667,7 +668,7 @@ async fn a_watch_resumes_where_it_was(kubectl: &Kubectl, dev: &Dev) {
         .ok_with(&["create", "-f=-", version], &object.to_string())
         .parse()
         .unwrap();
-    let made = change(kubectl, 4);
+    let created = change(kubectl, 4);
     let mut watch = Lines::open(&dev.client(), &watch_path(start))
         .await
         .unwrap();
@@ -682,7 +683,11 @@ async fn a_watch_resumes_where_it_was(kubectl: &Kubectl, dev: &Dev) {
         assert_eq!((kind.as_str(), name.as_str()), ("MODIFIED", "watched"));
         seen.push(version);
     }
-    assert_eq!(seen, [made, more].concat(), "each change once and in order");
+    assert_eq!(
+        seen,
+        [created, more].concat(),
+        "each change once and in order"
+    );
 }
 
 fn etcdctl_reads_the_same_store(parts: &Parts, dev: &Dev, kubectl: &Kubectl) {
@@ -708,7 +713,7 @@ fn etcdctl_reads_the_same_store(parts: &Parts, dev: &Dev, kubectl: &Kubectl) {
         ],
     );
     let keys = String::from_utf8_lossy(&keys.stdout).into_owned();
-    says(&keys, &["/registry/core/configmaps/default/applied\n"]);
+    assert_contains(&keys, &["/registry/core/configmaps/default/applied\n"]);
     let object = run(
         "etcd-client",
         &[
@@ -719,7 +724,7 @@ fn etcdctl_reads_the_same_store(parts: &Parts, dev: &Dev, kubectl: &Kubectl) {
     );
     let object: Value = serde_json::from_slice(&object.stdout).unwrap();
     assert_eq!(object.pointer("/data/colour"), Some(&json!("blue")));
-    // One revision: what the API calls version is the store's revision of the key.
+    // The resourceVersion is the key's revision in the store.
     let fields = run(
         "etcd-client",
         &[
@@ -735,10 +740,10 @@ fn etcdctl_reads_the_same_store(parts: &Parts, dev: &Dev, kubectl: &Kubectl) {
         "applied",
         "-o=jsonpath={.metadata.resourceVersion}",
     ]);
-    says(&fields, &[&format!("\"ModRevision\" : {version}\n")]);
+    assert_contains(&fields, &[&format!("\"ModRevision\" : {version}\n")]);
 }
 
-/// With the certificates that are the command's defaults beside a development directory.
+/// The command finds its certificates in `.sluice` by default.
 async fn an_operator_trips_and_resets_a_breaker(dev: &Dev, kubectl: &Kubectl) {
     let breaker = |args: &[&str]| {
         let output = Command::new(binary())
@@ -758,11 +763,11 @@ async fn an_operator_trips_and_resets_a_breaker(dev: &Dev, kubectl: &Kubectl) {
         "jane",
         "--reason=too much of a good thing",
     ]);
-    says(
+    assert_contains(
         &breaker(&["list"]),
         &["client", "jane", "too much of a good thing"],
     );
-    // kubectl would wait and ask again, as Retry-After says: the answer itself is looked at.
+    // kubectl would retry after Retry-After, so check the raw response.
     let connection = dev.client().http2().await.unwrap();
     let as_jane = || {
         let request = dev
@@ -773,18 +778,18 @@ async fn an_operator_trips_and_resets_a_breaker(dev: &Dev, kubectl: &Kubectl) {
             .header("impersonate-group", "dev");
         connection.exchange(request.body(Full::default()).unwrap())
     };
-    let answer = as_jane().await.unwrap();
-    assert_eq!(answer.status, 429, "{answer:?}");
-    assert!(answer.headers.contains_key("retry-after"));
-    says(&answer.json().to_string(), &["too much of a good thing"]);
-    // Others go on, and so does jane once she is let in again.
+    let response = as_jane().await.unwrap();
+    assert_eq!(response.status, 429, "{response:?}");
+    assert!(response.headers.contains_key("retry-after"));
+    assert_contains(&response.json().to_string(), &["too much of a good thing"]);
+    // Other users are unaffected, and jane is served again after the reset.
     kubectl.ok(&["get", "configmaps"]);
     breaker(&["reset", "client", "jane"]);
     assert_eq!(as_jane().await.unwrap().status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_ends_in_good_order_and_finds_its_data_again() {
+async fn dev_server_shuts_down_cleanly_and_keeps_its_data() {
     let parts = Parts::require(&["kubectl"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
@@ -793,8 +798,8 @@ async fn it_ends_in_good_order_and_finds_its_data_again() {
     kubectl.ok(&["create", "configmap", "kept", "--from-literal=a=b"]);
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "watched", "labels": {"watched": ""}}});
     kubectl.ok_with(&["create", "-f=-"], &object.to_string());
-    a_second_one_on_the_directory_says_who_holds_it(&dev);
-    says(&kubectl.ok(&["get", "configmap", "kept"]), &["kept"]);
+    second_server_reports_the_lock_holder(&dev);
+    assert_contains(&kubectl.ok(&["get", "configmap", "kept"]), &["kept"]);
 
     let mut last = change(&kubectl, 1).remove(0);
     for signal in [rustix::process::Signal::TERM, rustix::process::Signal::INT] {
@@ -811,7 +816,7 @@ async fn it_ends_in_good_order_and_finds_its_data_again() {
         assert_eq!(code, Some(0), "{signal:?}");
         assert!(
             started.elapsed() < DRAIN + Duration::from_secs(5),
-            "the drain kept to its budget"
+            "the drain stays within its timeout"
         );
         let end = watch.next().await;
         assert!(
@@ -824,7 +829,7 @@ async fn it_ends_in_good_order_and_finds_its_data_again() {
             kubectl.ok(&["get", "configmap", "kept", "-o=jsonpath={.data.a}"]),
             "b"
         );
-        // The watch goes on over the restart: the next change is the next event.
+        // A watch resumes across the restart without a gap.
         let next = change(&kubectl, 1).remove(0);
         let mut watch = Lines::open(&dev.client(), &watch_path(last)).await.unwrap();
         assert_eq!(watch.event().await.2, next);
@@ -832,15 +837,15 @@ async fn it_ends_in_good_order_and_finds_its_data_again() {
     }
 }
 
-/// It must also leave the files of the one that runs as they are: kubectl goes on working.
-fn a_second_one_on_the_directory_says_who_holds_it(dev: &Dev) {
+/// The second process must also leave the running one's files unchanged.
+fn second_server_reports_the_lock_holder(dev: &Dev) {
     let before = std::fs::read(dev.dir.join("kubeconfig")).unwrap();
     let output = dev.another().command().output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{text}");
     let id = dev.id().to_string();
-    says(&said, &["sluice: ", &dev.dir.display().to_string(), &id]);
-    assert!(!said.contains("panicked"), "{said}");
+    assert_contains(&text, &["sluice: ", &dev.dir.display().to_string(), &id]);
+    assert!(!text.contains("panicked"), "{text}");
     assert_eq!(std::fs::read(dev.dir.join("kubeconfig")).unwrap(), before);
 }
 
@@ -848,10 +853,9 @@ const OBJECTS: usize = 200;
 const SPREAD: Duration = Duration::from_secs(20);
 const KILLS: usize = 3;
 
-/// client-go's reflector and writes with retries, as controllers use them, while the one process
-/// behind them is killed.
+/// client-go's reflector and retried writes, as controllers use them, while the server is killed.
 #[tokio::test(flavor = "multi_thread")]
-async fn controllers_go_on_over_kills() {
+async fn controller_clients_lose_nothing_across_kills() {
     let parts = Parts::require(&["loop"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
@@ -869,14 +873,14 @@ async fn controllers_go_on_over_kills() {
         .arg(&events);
     let mut client = Process::start("loop", home.path(), &mut command);
     for kill in 1..=KILLS {
-        // Kills are spread over the writes by what has been written.
+        // Time the kills by the number of writes, so that they spread over the run on any machine.
         let due = OBJECTS * 3 * kill / (KILLS + 1);
-        eventually("the client to be that far", LIMIT, || async {
-            let far = read_lines(&writes).len();
-            if far >= due {
+        eventually("the client to make progress", LIMIT, || async {
+            let written = read_lines(&writes).len();
+            if written >= due {
                 Ok(())
             } else {
-                Err(format!("{far} of {due}"))
+                Err(format!("{written} of {due}"))
             }
         })
         .await;
@@ -905,12 +909,20 @@ async fn controllers_go_on_over_kills() {
     let lost: Vec<String> = known
         .filter(|rv| versions.binary_search(&rv.parse().unwrap()).is_err())
         .collect();
-    assert_eq!(lost, Vec::<String>::new(), "acknowledged and never shown");
+    assert_eq!(
+        lost,
+        Vec::<String>::new(),
+        "acknowledged but never delivered"
+    );
     for n in 0..OBJECTS {
         let name = format!("loop-{n:05}");
         let of = events.iter().filter(|e| text(e, "name") == name);
-        let life: Vec<String> = of.map(|e| text(e, "type")).collect();
-        assert_eq!(life, ["ADDED", "MODIFIED", "DELETED"], "the life of {name}");
+        let history: Vec<String> = of.map(|e| text(e, "type")).collect();
+        assert_eq!(
+            history,
+            ["ADDED", "MODIFIED", "DELETED"],
+            "the events of {name}"
+        );
     }
 }
 

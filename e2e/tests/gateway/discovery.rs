@@ -1,9 +1,9 @@
-//! A gateway that is told by real kube-apiservers which they are: each writes itself into the slice
-//! `kubernetes` when it starts, and out of it when it ends.
+//! Endpoint discovery from real kube-apiservers. Each adds itself to the `kubernetes` EndpointSlice
+//! at startup, and removes itself at shutdown.
 //!
-//! No EndpointSlice may name a loopback address, so these name addresses that nobody has, and the
-//! written one serves: what is shown is how soon the gateway knows. A slice has one port for all, so
-//! the second apiserver has the first one's, on another address.
+//! An EndpointSlice cannot contain loopback addresses, so the apiservers advertise unreachable ones
+//! and the static endpoint serves the requests. The test checks how soon the gateway learns of a
+//! change. A slice has one port, so the second apiserver binds the same port on another address.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,7 +23,7 @@ const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices
 const ADDRESSES: [&str; 2] = ["198.51.100.1", "198.51.100.2"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn apiservers_that_come_and_go_are_known_within_a_second() {
+async fn added_and_removed_apiservers_are_discovered_within_a_second() {
     let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
@@ -44,10 +44,10 @@ async fn apiservers_that_come_and_go_are_known_within_a_second() {
     stack.apiservers[0].start();
     stack.apiservers[0].ready().await;
     stack.gateway.ready().await;
-    told(&stack, &ADDRESSES[..1]).await;
+    wait_for_slice(&stack, &ADDRESSES[..1]).await;
     let rules = stack.rules.join("cluster.yaml");
     let text = std::fs::read_to_string(&rules).unwrap();
-    // Asked for, changes would be an hour late.
+    // The polling intervals are about an hour, so only a watch can deliver a change in time.
     let discover = |interval| {
         let discovery = format!("  discovery:\n    kubernetes: {{ interval: {interval} }}\n");
         std::fs::write(&rules, format!("{text}{discovery}")).unwrap();
@@ -56,42 +56,42 @@ async fn apiservers_that_come_and_go_are_known_within_a_second() {
     bind(direct).await;
     grant(direct, &["get"]).await;
     discover("59m");
-    knows(&stack, &ADDRESSES[..1], LIMIT).await;
-    logged(&stack, r#"lacks the verb \"list\""#).await;
+    wait_for_discovery(&stack, &ADDRESSES[..1], LIMIT).await;
+    wait_for_log(&stack, r#"lacks the verb \"list\""#).await;
     grant(direct, &["get", "list"]).await;
     discover("58m");
-    logged(&stack, r#"lacks the verb \"watch\""#).await;
+    wait_for_log(&stack, r#"lacks the verb \"watch\""#).await;
     grant(direct, &["get", "list", "watch"]).await;
     discover("1h");
-    watching(&stack).await;
+    wait_for_watch(&stack).await;
 
     stack.apiservers[1].start();
-    told(&stack, &ADDRESSES).await;
-    knows(&stack, &ADDRESSES, Duration::from_secs(1)).await;
+    wait_for_slice(&stack, &ADDRESSES).await;
+    wait_for_discovery(&stack, &ADDRESSES, Duration::from_secs(1)).await;
 
     let process = stack.apiservers[1].process().unwrap();
     process.signal(rustix::process::Signal::TERM);
-    told(&stack, &ADDRESSES[..1]).await;
-    knows(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
+    wait_for_slice(&stack, &ADDRESSES[..1]).await;
+    wait_for_discovery(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
 
-    // Nobody to ask is no reason to know nobody.
+    // The gateway keeps the last known endpoints while no apiserver is reachable.
     stack.apiservers[1].kill();
     stack.apiservers[0].kill();
     let admin = &stack.gateway.admin;
-    eventually("the gateway to know of the outage", LIMIT, || async {
+    eventually("the gateway to detect the outage", LIMIT, || async {
         match admin.once("GET", "/readyz", "").await {
             Ok(answer) if answer.status != 200 => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
     .await;
-    knows(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
+    wait_for_discovery(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
 }
 
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
 
-/// Gives the gateway's user the role, as yet without rules.
+/// Binds the gateway's user to a role that has no rules yet.
 async fn bind(direct: &Client) {
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",
@@ -104,12 +104,12 @@ async fn bind(direct: &Client) {
         "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": GATEWAY}],
     });
     for (path, object) in [(ROLES, role), (BINDINGS, binding)] {
-        let made = direct.once("POST", path, object.to_string()).await;
-        assert_eq!(made.unwrap().status, 201);
+        let created = direct.once("POST", path, object.to_string()).await;
+        assert_eq!(created.unwrap().status, 201);
     }
 }
 
-/// Gives the role of `docs/load-balancing.md` these verbs, and waits until they hold.
+/// Gives these verbs to the role from `docs/load-balancing.md`, and waits until they apply.
 async fn grant(direct: &Client, verbs: &[&str]) {
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",
@@ -120,8 +120,8 @@ async fn grant(direct: &Client, verbs: &[&str]) {
         }],
     });
     let path = format!("{ROLES}/sluice-discovery");
-    let made = direct.once("PUT", &path, role.to_string()).await;
-    assert_eq!(made.unwrap().status, 200);
+    let created = direct.once("PUT", &path, role.to_string()).await;
+    assert_eq!(created.unwrap().status, 200);
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
         "spec": {"user": GATEWAY, "resourceAttributes": {
@@ -130,40 +130,40 @@ async fn grant(direct: &Client, verbs: &[&str]) {
         }},
     });
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-    eventually("the right", LIMIT, || async {
-        let answer = direct.once("POST", path, review.to_string()).await;
-        let answer = answer.map_err(|e| e.to_string())?.json();
-        match answer["status"]["allowed"] == true {
+    eventually("the permission to apply", LIMIT, || async {
+        let response = direct.once("POST", path, review.to_string()).await;
+        let response = response.map_err(|e| e.to_string())?.json();
+        match response["status"]["allowed"] == true {
             true => Ok(()),
-            false => Err(answer.to_string()),
+            false => Err(response.to_string()),
         }
     })
     .await;
 }
 
-/// Waits until the gateway's log says this.
-async fn logged(stack: &Stack, text: &str) {
+/// Waits until the gateway's log contains `text`.
+async fn wait_for_log(stack: &Stack, text: &str) {
     let log = stack.dir.join("sluice.log");
     eventually(text, LIMIT, || async {
-        let said = std::fs::read_to_string(&log).unwrap_or_default();
-        said.contains(text).then_some(()).ok_or(said)
+        let output = std::fs::read_to_string(&log).unwrap_or_default();
+        output.contains(text).then_some(()).ok_or(output)
     })
     .await;
 }
 
-/// Waits until the slice has these.
-async fn told(stack: &Stack, addresses: &[&str]) {
+/// Waits until the EndpointSlice has exactly these addresses.
+async fn wait_for_slice(stack: &Stack, addresses: &[&str]) {
     let direct = &stack.apiservers[0].direct;
     eventually("the slice", LIMIT, || async {
-        let answer = direct.once("GET", SLICE, "").await;
-        let slice = answer.map_err(|e| e.to_string())?.json();
+        let response = direct.once("GET", SLICE, "").await;
+        let slice = response.map_err(|e| e.to_string())?.json();
         let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();
-        let mut there: Vec<&str> = endpoints
+        let mut listed: Vec<&str> = endpoints
             .iter()
             .filter_map(|it| it["addresses"][0].as_str())
             .collect();
-        there.sort_unstable();
-        match there == addresses {
+        listed.sort_unstable();
+        match listed == addresses {
             true => Ok(()),
             false => Err(slice.to_string()),
         }
@@ -171,9 +171,9 @@ async fn told(stack: &Stack, addresses: &[&str]) {
     .await;
 }
 
-/// Waits until the gateway has these and no other of their kind.
-async fn knows(stack: &Stack, addresses: &[&str], limit: Duration) {
-    let began = Instant::now();
+/// Waits until the gateway has discovered exactly these addresses.
+async fn wait_for_discovery(stack: &Stack, addresses: &[&str], limit: Duration) {
+    let started = Instant::now();
     loop {
         let urls = endpoints(stack).await;
         let found: Vec<&str> = urls
@@ -188,15 +188,15 @@ async fn knows(stack: &Stack, addresses: &[&str], limit: Duration) {
             })
             .collect();
         if found == expected {
-            println!("known {:?} after the slice said so", began.elapsed());
+            println!("discovered {:?} after the slice changed", started.elapsed());
             return;
         }
-        assert!(began.elapsed() < limit, "{urls:?}");
+        assert!(started.elapsed() < limit, "{urls:?}");
     }
 }
 
-/// Waits until the gateway holds its watch, which is the only long one here.
-async fn watching(stack: &Stack) {
+/// Waits until the gateway's watch is open. It is the only long-running request here.
+async fn wait_for_watch(stack: &Stack) {
     eventually("the watch", LIMIT, || async {
         let all = endpoints(stack).await;
         match all.iter().any(|(_, long)| *long > 0) {
@@ -209,8 +209,8 @@ async fn watching(stack: &Stack) {
 
 async fn endpoints(stack: &Stack) -> Vec<(String, u64)> {
     let admin = &stack.gateway.admin;
-    let answer = admin.once("GET", "/admin/v1/endpoints", "").await.unwrap();
-    let all = answer.json()["items"].as_array().cloned().unwrap();
+    let response = admin.once("GET", "/admin/v1/endpoints", "").await.unwrap();
+    let all = response.json()["items"].as_array().cloned().unwrap();
     let one = |it: &serde_json::Value| {
         let url = it["endpoint"].as_str().unwrap().to_owned();
         (url, it["longRunning"].as_u64().unwrap())

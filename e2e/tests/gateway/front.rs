@@ -1,8 +1,7 @@
-//! A gateway in front of two real kube-apiservers on a real etcd: who comes in and as whom, how
-//! requests are spread, and what clients notice when things behind the gateway or it itself change.
+//! A gateway in front of two real kube-apiservers on a real etcd: authentication, load balancing,
+//! limits, reloads and apiserver outages.
 //!
-//! The parts take seconds to start, so one test starts them once and walks through the cases; each
-//! case is a function that says what it shows.
+//! The cluster takes seconds to start, so one test starts it once and runs each case as a function.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -50,13 +49,12 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Held by the test that runs. What one counts, another's kube-apiservers would falsify: while they
-/// start, one of two equal apiservers stands still for as long as hundreds of requests take, and the
-/// other has them, as it should.
+/// Serializes these tests. While another test's apiservers start, one apiserver here can stall for
+/// hundreds of requests, which would skew the counts.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
-/// Of the 95 groups those about what a gateway has most to do with: who somebody is, on whose behalf,
-/// large answers of known length, watches that have to arrive at once.
+/// Of the suite's 95 groups, those that a gateway affects most: authentication, impersonation,
+/// large responses of known length, and watch latency.
 const FEW_GROUPS: &str =
     "^run_(swagger|impersonation|exec_credentials|kubectl_auth_whoami|assert_short_name)_tests$";
 
@@ -77,10 +75,10 @@ fn a_few_groups_of_kubernetes_own_kubectl_suite() {
         .env("RUN", FEW_GROUPS)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
+    let message = String::from_utf8_lossy(&output.stderr);
     let text = std::fs::read_to_string(&summary).unwrap();
-    assert!(output.status.success(), "{said}");
-    assert_eq!(text, "kubectl-certificate\t5\t0\t0\t0\n", "{said}");
+    assert!(output.status.success(), "{message}");
+    assert_eq!(text, "kubectl-certificate\t5\t0\t0\t0\n", "{message}");
     let log = dir.path().join("kubectl-certificate/stack/sluice.log");
     sluice::without_panic(&log);
 }
@@ -102,28 +100,28 @@ async fn real_apiservers_behind_one_front() {
     stack.start().await;
     grant_dev(&stack).await;
 
-    a29_certificates_and_tokens_name_their_users(&stack).await;
+    certificates_and_tokens_authenticate_their_users(&stack).await;
     a_bad_credential_is_401_and_none_is_401(&stack).await;
-    a_strangers_certificate_does_not_fail_the_handshake(&stack).await;
-    a_service_account_is_whom_the_apiserver_says(&stack).await;
-    impersonation_is_authorised_and_written_down(&stack, &parts).await;
+    untrusted_certificate_does_not_fail_the_handshake(&stack).await;
+    service_account_identity_matches_the_apiserver(&stack).await;
+    impersonation_is_authorized(&stack, &parts).await;
     identity_headers_of_clients_do_not_survive(&stack).await;
     users_of_one_connection_are_never_mixed_up(&stack).await;
     kubectl_works_by_certificate_and_by_token(&stack, &parts);
     ten_thousand_requests_of_one_connection_are_spread(&stack).await;
     one_user_is_limited_and_another_is_not(&stack).await;
     rules_reload_under_load_without_a_failed_request(&stack).await;
-    a_tripped_breaker_refuses_and_a_ramp_lets_in(&stack).await;
+    tripped_breaker_rejects_until_its_ramp_ends(&stack).await;
     an_apiserver_dies_and_returns_without_a_failed_get(&mut stack).await;
     an_outage_of_all_apiservers_is_503_and_not_401(&mut stack).await;
-    the_audit_says_who_did_what(&stack);
-    metrics_and_profiles_count_it(&stack).await;
+    audit_records_users_and_outcomes(&stack);
+    metrics_and_profiles_count_the_requests(&stack).await;
 }
 
-/// With a front proxy's certificate users travel in `X-Remote-*`, and the gateway asks its own
-/// questions as a user of its own, who needs the usual role of those that ask.
+/// In front proxy mode, users are passed in `X-Remote-*`. The gateway sends its reviews as its own
+/// user, which needs `system:auth-delegator`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_front_proxy_carries_users_and_asks_as_itself() {
+async fn front_proxy_mode_forwards_users_and_reviews_as_the_gateway() {
     let _alone = MACHINE.lock().await;
     let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
@@ -142,9 +140,9 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
     let endpoints = endpoints.await.unwrap().json().to_string();
     assert!(endpoints.contains(r#""probe":"ready""#), "{endpoints}");
     let alice = stack.client(None).with_token("alice-token");
-    // Not allowed to ask yet: an outage, and no verdict on the token.
-    let unasked = alice.once("GET", CONFIGMAPS, "").await.unwrap();
-    assert_eq!(unasked.status, 503);
+    // The gateway may not create TokenReviews yet. That is an outage, not an invalid token.
+    let unreviewed = alice.once("GET", CONFIGMAPS, "").await.unwrap();
+    assert_eq!(unreviewed.status, 503);
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "sluice"},
@@ -175,18 +173,18 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
             r#"{"apiVersion":"authentication.k8s.io/v1","kind":"SelfSubjectReview"}"#,
         ))
         .unwrap();
-    let answer = alice
+    let response = alice
         .http2()
         .await
         .unwrap()
         .exchange(request)
         .await
         .unwrap();
-    assert_eq!(answer.json()["status"]["userInfo"]["username"], "bob");
+    assert_eq!(response.json()["status"]["userInfo"]["username"], "bob");
 }
 
-/// Callers' tokens are judged by the apiserver itself, `--as` with them; the gateway's own certificate,
-/// which may do everything, is never shown beside one.
+/// The apiserver itself authenticates tokens and `--as`. The gateway's privileged certificate is
+/// never presented together with a caller's token.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_pass_through_to_a_real_apiserver() {
     let _alone = MACHINE.lock().await;
@@ -206,7 +204,7 @@ async fn tokens_pass_through_to_a_real_apiserver() {
     assert_eq!(whoami(&alice).await["uid"], "uid-alice");
     assert_eq!(alice.once("GET", CONFIGMAPS, "").await.unwrap().status, 403);
     grant_dev(&stack).await;
-    eventually("her role to count", LIMIT, || async {
+    eventually("the role binding to apply", LIMIT, || async {
         let status = alice.once("GET", CONFIGMAPS, "").await.unwrap().status;
         (status == 200).then_some(()).ok_or(status.to_string())
     })
@@ -217,7 +215,7 @@ async fn tokens_pass_through_to_a_real_apiserver() {
     a_bad_credential_is_401_and_none_is_401(&stack).await;
 }
 
-/// What the group `dev` may do, and that alice may be bob.
+/// Lets the group `dev` manage ConfigMaps and impersonate bob.
 async fn grant_dev(stack: &Stack) {
     let admin = stack.apiservers[0].direct.http2().await.unwrap();
     let role = json!({
@@ -239,24 +237,24 @@ async fn grant_dev(stack: &Stack) {
     });
     let base = "/apis/rbac.authorization.k8s.io/v1";
     for (kind, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
-        let answer = admin
+        let response = admin
             .send("POST", &format!("{base}/{kind}"), object.to_string())
             .await;
-        assert_eq!(answer.unwrap().status, 201);
+        assert_eq!(response.unwrap().status, 201);
     }
     let act = json!({"verb": "impersonate", "resource": "users", "name": "bob"});
     until_allowed(stack, json!({"groups": ["dev"], "resourceAttributes": act})).await;
 }
 
-/// The authorizer learns of a binding a moment after its creation, and the gateway remembers a denial.
+/// The authorizer sees a new binding only after a moment, and the gateway would cache a denial.
 async fn until_allowed(stack: &Stack, spec: Value) {
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
     let review = json!({"spec": spec}).to_string();
-    eventually("the binding to count", LIMIT, || async {
+    eventually("the binding to apply", LIMIT, || async {
         let direct = &stack.apiservers[0].direct;
-        let answer = direct.once("POST", path, review.clone()).await.unwrap();
-        let is_allowed = answer.json()["status"]["allowed"] == true;
-        is_allowed.then_some(()).ok_or(format!("{answer:?}"))
+        let response = direct.once("POST", path, review.clone()).await.unwrap();
+        let is_allowed = response.json()["status"]["allowed"] == true;
+        is_allowed.then_some(()).ok_or(format!("{response:?}"))
     })
     .await;
 }
@@ -264,17 +262,17 @@ async fn until_allowed(stack: &Stack, spec: Value) {
 async fn whoami(client: &Client) -> Value {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let answer = client.once("POST", path, review.to_string()).await.unwrap();
+    let response = client.once("POST", path, review.to_string()).await.unwrap();
     assert_eq!(
-        answer.status,
+        response.status,
         201,
         "{}",
-        String::from_utf8_lossy(&answer.body)
+        String::from_utf8_lossy(&response.body)
     );
-    answer.json()["status"]["userInfo"].clone()
+    response.json()["status"]["userInfo"].clone()
 }
 
-async fn a29_certificates_and_tokens_name_their_users(stack: &Stack) {
+async fn certificates_and_tokens_authenticate_their_users(stack: &Stack) {
     let admin = whoami(&stack.admin()).await;
     assert_eq!(admin["username"], "admin");
     assert!(
@@ -302,21 +300,21 @@ async fn a29_certificates_and_tokens_name_their_users(stack: &Stack) {
 
 async fn a_bad_credential_is_401_and_none_is_401(stack: &Stack) {
     for client in [stack.client(None).with_token("wrong"), stack.client(None)] {
-        let answer = client.once("GET", CONFIGMAPS, "").await.unwrap();
-        assert_eq!(answer.status, 401);
-        assert_eq!(answer.json()["reason"], "Unauthorized");
-        assert_eq!(answer.headers["x-sluice-origin"], "authn");
+        let response = client.once("GET", CONFIGMAPS, "").await.unwrap();
+        assert_eq!(response.status, 401);
+        assert_eq!(response.json()["reason"], "Unauthorized");
+        assert_eq!(response.headers["x-sluice-origin"], "authn");
     }
 }
 
-/// A certificate of an authority that nobody here knows is a 401, and a token beside it counts.
-async fn a_strangers_certificate_does_not_fail_the_handshake(stack: &Stack) {
-    let stranger = Authority::new(&stack.dir, "stranger-ca");
-    let stranger = stranger.issue("intruder", &["system:masters"], &[]);
-    let client = stack.client(Some(&stranger));
-    let answer = client.once("GET", CONFIGMAPS, "").await.unwrap();
-    assert_eq!(answer.status, 401);
-    assert_eq!(answer.headers["x-sluice-origin"], "authn");
+/// A certificate from an unknown CA gives 401, unless the request also has a valid token.
+async fn untrusted_certificate_does_not_fail_the_handshake(stack: &Stack) {
+    let untrusted = Authority::new(&stack.dir, "stranger-ca");
+    let untrusted = untrusted.issue("intruder", &["system:masters"], &[]);
+    let client = stack.client(Some(&untrusted));
+    let response = client.once("GET", CONFIGMAPS, "").await.unwrap();
+    assert_eq!(response.status, 401);
+    assert_eq!(response.headers["x-sluice-origin"], "authn");
     let alice = whoami(&client.with_token("alice-token")).await;
     assert_eq!(alice["username"], "alice");
 }
@@ -330,24 +328,27 @@ async fn tokenreviews(stack: &Stack) -> f64 {
     all
 }
 
-/// A29: a service account's token, judged by its signature, is the same user as without the
-/// gateway, uid and extras included; and forged ones are no question to the apiservers.
-async fn a_service_account_is_whom_the_apiserver_says(stack: &Stack) {
+/// A locally verified service account token gives the same user as the apiserver does, including
+/// uid and extras. Forged tokens cause no TokenReview.
+async fn service_account_identity_matches_the_apiserver(stack: &Stack) {
     let base = "/api/v1/namespaces/default/serviceaccounts";
     let admin = stack.admin();
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
-    let made = admin.once("POST", base, account.to_string()).await.unwrap();
-    assert_eq!(made.status, 201);
-    let ask = json!({
+    let created = admin.once("POST", base, account.to_string()).await.unwrap();
+    assert_eq!(created.status, 201);
+    let token_request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"expirationSeconds": 3600},
     });
     let path = format!("{base}/robot/token");
-    let made = admin.once("POST", &path, ask.to_string()).await.unwrap();
-    assert_eq!(made.status, 201);
-    let made = made.json();
-    let token = made["status"]["token"].as_str().unwrap();
+    let created = admin
+        .once("POST", &path, token_request.to_string())
+        .await
+        .unwrap();
+    assert_eq!(created.status, 201);
+    let created = created.json();
+    let token = created["status"]["token"].as_str().unwrap();
     let port = stack.apiservers[0].port;
     let direct = Client::new(port, &stack.pki.authority.ca, None).with_token(token);
     let through = whoami(&stack.client(None).with_token(token)).await;
@@ -374,7 +375,7 @@ async fn a_service_account_is_whom_the_apiserver_says(stack: &Stack) {
     assert!((tokenreviews(stack).await - before).abs() < 0.5);
 }
 
-async fn impersonation_is_authorised_and_written_down(stack: &Stack, parts: &Parts) {
+async fn impersonation_is_authorized(stack: &Stack, parts: &Parts) {
     let alice = stack.kubectl(parts, "alice", &Credential::Token("alice-token"));
     let as_bob = alice.ok(&[
         "auth",
@@ -424,7 +425,7 @@ async fn identity_headers_of_clients_do_not_survive(stack: &Stack) {
 
 async fn users_of_one_connection_are_never_mixed_up(stack: &Stack) {
     let connection = stack.client(None).http2().await.unwrap();
-    let mut asked = tokio::task::JoinSet::new();
+    let mut requests = tokio::task::JoinSet::new();
     for (token, name, _) in TOKENS.iter().cycle().take(100) {
         let request = stack
             .client(None)
@@ -432,12 +433,12 @@ async fn users_of_one_connection_are_never_mixed_up(stack: &Stack) {
             .request("GET", "/api/v1/secrets")
             .body(http_body_util::Full::default());
         let connection = connection.clone();
-        asked.spawn(async move { (name, connection.exchange(request.unwrap()).await) });
+        requests.spawn(async move { (name, connection.exchange(request.unwrap()).await) });
     }
-    for (name, answer) in asked.join_all().await {
-        let said = answer.unwrap().json()["message"].take();
+    for (name, response) in requests.join_all().await {
+        let output = response.unwrap().json()["message"].take();
         let user = format!("User \"{name}\" cannot list");
-        assert!(said.as_str().unwrap().contains(&user), "{name}: {said}");
+        assert!(output.as_str().unwrap().contains(&user), "{name}: {output}");
     }
 }
 
@@ -484,8 +485,8 @@ async fn ten_thousand_requests_of_one_connection_are_spread(stack: &Stack) {
         let (connection, path) = (connection.clone(), path.clone());
         workers.spawn(async move {
             for _ in 0..REQUESTS / AT_ONCE {
-                let answer = connection.send("GET", &path, "").await.unwrap();
-                assert_eq!(answer.status, 404);
+                let response = connection.send("GET", &path, "").await.unwrap();
+                assert_eq!(response.status, 404);
             }
         });
     }
@@ -521,20 +522,20 @@ async fn one_user_is_limited_and_another_is_not(stack: &Stack) {
         .unwrap();
     let mut refused = 0;
     for _ in 0..10 {
-        let answer = alice.send("GET", CONFIGMAPS, "").await.unwrap();
-        if answer.status == 429 {
+        let response = alice.send("GET", CONFIGMAPS, "").await.unwrap();
+        if response.status == 429 {
             refused += 1;
-            let wait: u32 = answer.headers["retry-after"]
+            let wait: u32 = response.headers["retry-after"]
                 .to_str()
                 .unwrap()
                 .parse()
                 .unwrap();
             assert!(wait >= 1);
-            let status = answer.json();
+            let status = response.json();
             assert_eq!(status["reason"], "TooManyRequests");
             assert!(status.to_string().contains("alice-is-noisy"), "{status}");
         } else {
-            assert_eq!(answer.status, 200);
+            assert_eq!(response.status, 200);
         }
         assert_eq!(bob.send("GET", CONFIGMAPS, "").await.unwrap().status, 200);
     }
@@ -546,14 +547,14 @@ async fn one_user_is_limited_and_another_is_not(stack: &Stack) {
 }
 
 async fn generation(stack: &Stack) -> u64 {
-    let answer = stack
+    let response = stack
         .gateway
         .admin
         .once("GET", "/admin/v1/config", "")
         .await
         .unwrap();
-    assert_eq!(answer.status, 200);
-    answer.json()["generation"].as_u64().unwrap()
+    assert_eq!(response.status, 200);
+    response.json()["generation"].as_u64().unwrap()
 }
 
 async fn rules_reload_under_load_without_a_failed_request(stack: &Stack) {
@@ -567,27 +568,27 @@ async fn rules_reload_under_load_without_a_failed_request(stack: &Stack) {
             RULES.replace("burst: 3", &format!("burst: {}", 4 + round)),
         )
         .unwrap();
-        let answer = stack
+        let response = stack
             .gateway
             .admin
             .once("POST", "/admin/v1/reload", "")
             .await
             .unwrap();
-        assert!(answer.status.is_success(), "{:?}", answer.json());
+        assert!(response.status.is_success(), "{:?}", response.json());
         assert!(generation(stack).await > before);
         load.more(50).await;
     }
-    // A broken file changes nothing, and is said with its place.
+    // An invalid file changes nothing, and the error names the file and the field.
     let good = generation(stack).await;
     std::fs::write(&file, RULES.replace("perSecond: 1", "perSecnd: 1")).unwrap();
-    let answer = stack
+    let response = stack
         .gateway
         .admin
         .once("POST", "/admin/v1/reload", "")
         .await
         .unwrap();
-    assert!(!answer.status.is_success());
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
+    assert!(!response.status.is_success());
+    let text = String::from_utf8_lossy(&response.body).into_owned();
     assert!(
         text.contains("limits.yaml") && text.contains("perSecnd"),
         "{text}"
@@ -598,7 +599,7 @@ async fn rules_reload_under_load_without_a_failed_request(stack: &Stack) {
     load.end("reloads under load").await;
 }
 
-async fn a_tripped_breaker_refuses_and_a_ramp_lets_in(stack: &Stack) {
+async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
     let bob = stack
         .client(None)
         .with_token("bob-token")
@@ -609,20 +610,20 @@ async fn a_tripped_breaker_refuses_and_a_ramp_lets_in(stack: &Stack) {
     let change = |verb: &str, body: Value| {
         let (admin, path) = (admin.clone(), format!("/admin/v1/breakers/{verb}"));
         async move {
-            let answer = admin.send("POST", &path, body.to_string()).await.unwrap();
-            assert!(answer.status.is_success(), "{path}: {}", answer.json());
+            let response = admin.send("POST", &path, body.to_string()).await.unwrap();
+            assert!(response.status.is_success(), "{path}: {}", response.json());
         }
     };
     let client = json!({"scope": "client", "name": "bob", "reason": "a test of the breaker"});
     change("trip", client).await;
-    let answer = bob.send("GET", CONFIGMAPS, "").await.unwrap();
+    let response = bob.send("GET", CONFIGMAPS, "").await.unwrap();
     assert!(
-        [429, 503].contains(&answer.status.as_u16()),
+        [429, 503].contains(&response.status.as_u16()),
         "{}",
-        answer.status
+        response.status
     );
     assert!(
-        answer.json()["message"]
+        response.json()["message"]
             .as_str()
             .unwrap()
             .contains("a test of the breaker")
@@ -649,7 +650,7 @@ async fn a_tripped_breaker_refuses_and_a_ramp_lets_in(stack: &Stack) {
     )
     .await;
     let started = Instant::now();
-    let (mut let_in, mut kept_out) = (0, 0);
+    let (mut admitted, mut rejected) = (0, 0);
     while started.elapsed() < Duration::from_secs(1) {
         match bob
             .send("GET", CONFIGMAPS, "")
@@ -658,12 +659,12 @@ async fn a_tripped_breaker_refuses_and_a_ramp_lets_in(stack: &Stack) {
             .status
             .as_u16()
         {
-            200 => let_in += 1,
-            _ => kept_out += 1,
+            200 => admitted += 1,
+            _ => rejected += 1,
         }
     }
-    println!("within the first half of a ramp from 50 %: {let_in} in, {kept_out} out");
-    assert!(let_in > 0 && kept_out > 0);
+    println!("within the first half of a ramp from 50 %: {admitted} in, {rejected} out");
+    assert!(admitted > 0 && rejected > 0);
     eventually("the ramp to end", Duration::from_secs(10), || async {
         for _ in 0..20 {
             let status = bob.send("GET", CONFIGMAPS, "").await.unwrap().status;
@@ -684,7 +685,7 @@ async fn an_apiserver_dies_and_returns_without_a_failed_get(stack: &mut Stack) {
     stack.apiservers[0].start();
     stack.apiservers[0].ready().await;
     let before = served_lists(stack).await;
-    // Back in the pool: it is given requests again.
+    // The restarted apiserver receives requests again.
     let served = &stack.apiservers[0];
     eventually(
         "the returned apiserver to be used",
@@ -714,16 +715,16 @@ async fn an_outage_of_all_apiservers_is_503_and_not_401(stack: &mut Stack) {
     for apiserver in &mut stack.apiservers {
         apiserver.kill();
     }
-    // A token never seen before cannot be judged now, and must not be called wrong.
+    // An uncached token cannot be verified now, and must not be reported as invalid.
     for client in [stack.client(None).with_token("never-seen"), stack.admin()] {
-        let answer = client.once("GET", CONFIGMAPS, "").await.unwrap();
+        let response = client.once("GET", CONFIGMAPS, "").await.unwrap();
         assert_eq!(
-            answer.status,
+            response.status,
             503,
             "{}",
-            String::from_utf8_lossy(&answer.body)
+            String::from_utf8_lossy(&response.body)
         );
-        assert!(answer.headers.contains_key("retry-after"));
+        assert!(response.headers.contains_key("retry-after"));
     }
     let is_seen = || async {
         stack
@@ -743,14 +744,17 @@ async fn an_outage_of_all_apiservers_is_503_and_not_401(stack: &mut Stack) {
     for apiserver in &mut stack.apiservers {
         apiserver.start();
     }
-    // Until they have read their roles they forbid her everything.
+    // A starting apiserver returns 403 until it has loaded its roles. Clients must not see that.
     let jane = stack.client(Some(&stack.pki.authority.issue("jane", &["dev"], &[])));
-    let (jane, began) = (jane.http2().await.unwrap(), Instant::now());
+    let (jane, started) = (jane.http2().await.unwrap(), Instant::now());
     loop {
-        let answer = jane.send("GET", CONFIGMAPS, "").await.unwrap();
-        assert!(![401, 403].contains(&answer.status.as_u16()), "{answer:?}");
-        assert!(began.elapsed() < LIMIT, "{answer:?}");
-        if answer.status == 200 {
+        let response = jane.send("GET", CONFIGMAPS, "").await.unwrap();
+        assert!(
+            ![401, 403].contains(&response.status.as_u16()),
+            "{response:?}"
+        );
+        assert!(started.elapsed() < LIMIT, "{response:?}");
+        if response.status == 200 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -761,7 +765,7 @@ async fn an_outage_of_all_apiservers_is_503_and_not_401(stack: &mut Stack) {
     stack.gateway.ready().await;
 }
 
-fn the_audit_says_who_did_what(stack: &Stack) {
+fn audit_records_users_and_outcomes(stack: &Stack) {
     let text = std::fs::read_to_string(&stack.audit).unwrap();
     let events: Vec<Value> = text
         .lines()
@@ -788,21 +792,21 @@ fn the_audit_says_who_did_what(stack: &Stack) {
     find("an operator tripping a breaker", &|e| {
         e["user"]["username"] == "operator" && e["requestURI"].as_str().unwrap().contains("trip")
     });
-    find("an endpoint that answered", &|e| {
+    find("an endpoint that responded", &|e| {
         e["annotations"]["sluice.io/endpoint"]
             .as_str()
             .is_some_and(|u| u.contains("https://"))
     });
     for secret in ["alice-token", "bob-token"] {
-        assert!(!text.contains(secret), "the audit holds a token");
+        assert!(!text.contains(secret), "the audit contains a token");
     }
     let log = std::fs::read_to_string(stack.dir.join("sluice.log")).unwrap();
     for secret in ["alice-token", "bob-token"] {
-        assert!(!log.contains(secret), "the log holds a token");
+        assert!(!log.contains(secret), "the log contains a token");
     }
 }
 
-async fn metrics_and_profiles_count_it(stack: &Stack) {
+async fn metrics_and_profiles_count_the_requests(stack: &Stack) {
     let metrics = stack
         .gateway
         .admin

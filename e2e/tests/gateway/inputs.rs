@@ -1,5 +1,5 @@
-//! Bad input to the real binary: each is answered with a text that says what and where, nothing is
-//! lost, and nothing panics.
+//! Bad input to the real binary. Each case gets an error that says what is wrong and where, no data
+//! is lost, and nothing panics.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -27,27 +27,27 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 const LIMIT: Duration = Duration::from_secs(60);
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn says(text: &str, wanted: &[&str]) {
+fn assert_contains(text: &str, wanted: &[&str]) {
     for want in wanted {
         assert!(text.contains(want), "{want:?} is not in:\n{text}");
     }
 }
 
-/// An answer of the gateway's own making: a Status with this code that says these things.
-fn is_status(answer: &Answer, code: u16, wanted: &[&str]) {
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
-    assert_eq!(answer.status.as_u16(), code, "{text}");
-    let status = answer.json();
+/// Asserts a `Status` response with this code, whose message contains each of `wanted`.
+fn assert_status(response: &Answer, code: u16, wanted: &[&str]) {
+    let text = String::from_utf8_lossy(&response.body).into_owned();
+    assert_eq!(response.status.as_u16(), code, "{text}");
+    let status = response.json();
     assert_eq!(
         (&status["kind"], &status["code"]),
         (&json!("Status"), &json!(code)),
         "{text}"
     );
-    says(status["message"].as_str().unwrap_or_default(), wanted);
+    assert_contains(status["message"].as_str().unwrap_or_default(), wanted);
 }
 
 /// `file:line:column` of the first `needle` in the text.
-fn place(file: &str, text: &str, needle: &str) -> String {
+fn position(file: &str, text: &str, needle: &str) -> String {
     let at = text.find(needle).unwrap();
     let line = text[..at].matches('\n').count() + 1;
     let column = at - text[..at].rfind('\n').map_or(0, |n| n + 1) + 1;
@@ -67,10 +67,10 @@ spec:
 ";
 
 #[test]
-fn a_fault_in_a_file_is_named_with_its_place_and_what_to_write() {
+fn configuration_errors_have_a_position_and_a_suggestion() {
     let site = Site::make();
     let good = site.all_in_one();
-    // (what is written, by what it is replaced, where the fault is, what is said of it)
+    // (original text, replacement, text at the error's position, expected messages)
     let rows: [(&str, &str, &str, &[&str]); 8] = [
         ("admin:\n", "admin: [\n", "", &[]),
         (
@@ -128,29 +128,29 @@ fn a_fault_in_a_file_is_named_with_its_place_and_what_to_write() {
         let at = if needle.is_empty() {
             "sluice.yaml:".to_owned()
         } else {
-            place("sluice.yaml", &text, needle)
+            position("sluice.yaml", &text, needle)
         };
         for command in ["check", "run"] {
-            let said = site.fails(&[command, "--config", "sluice.yaml"]);
-            says(&said, &[&at]);
-            says(&said, wanted);
+            let output = site.fails(&[command, "--config", "sluice.yaml"]);
+            assert_contains(&output, &[&at]);
+            assert_contains(&output, wanted);
         }
     }
     assert!(
         !site.path("data").exists(),
-        "a file with a fault makes nothing"
+        "an invalid configuration creates no data directory"
     );
-    let said = site.fails(&["run", "--config", "nowhere.yaml"]);
-    says(&said, &["nowhere.yaml", "No such file"]);
-    let said = site.fails(&["run", "--config", "rules"]);
-    says(&said, &["rules"]);
-    // Files that are there and hold the wrong thing.
+    let output = site.fails(&["run", "--config", "nowhere.yaml"]);
+    assert_contains(&output, &["nowhere.yaml", "No such file"]);
+    let output = site.fails(&["run", "--config", "rules"]);
+    assert_contains(&output, &["rules"]);
+    // Both files exist, but the key does not match the certificate.
     site.write(
         "sluice.yaml",
         &good.replacen("keyFile: sluice.key", "keyFile: operator.key", 1),
     );
     for command in ["check", "run"] {
-        says(&site.fails(&[command, "--config", "sluice.yaml"]), &["key"]);
+        assert_contains(&site.fails(&[command, "--config", "sluice.yaml"]), &["key"]);
     }
 }
 
@@ -180,25 +180,25 @@ fn rules_are_checked_as_files_and_as_a_folder() {
         let at = if needle.is_empty() {
             "limits.yaml:".to_owned()
         } else {
-            place("limits.yaml", &text, needle)
+            position("limits.yaml", &text, needle)
         };
         for args in [
             &["rules", "lint", "rules"][..],
             &["check", "--config", "sluice.yaml"],
             &["run", "--config", "sluice.yaml"],
         ] {
-            let said = site.fails(args);
-            says(&said, &[&at]);
-            says(&said, wanted);
+            let message = site.fails(args);
+            assert_contains(&message, &[&at]);
+            assert_contains(&message, wanted);
         }
     }
-    // The faults of several files are told at once.
+    // Errors in several files are reported together.
     site.write("rules/limits.yaml", &RULES.replace("perSecond", "perSecnd"));
     site.write("rules/more.yaml", &RULES.replace("verbs", "vrbs"));
-    let said = site.fails(&["rules", "lint", "rules"]);
-    says(&said, &["perSecnd", "vrbs", "2 errors"]);
+    let message = site.fails(&["rules", "lint", "rules"]);
+    assert_contains(&message, &["perSecnd", "vrbs", "2 errors"]);
     std::fs::remove_file(site.path("rules/more.yaml")).unwrap();
-    says(&site.fails(&["rules", "lint", "nowhere"]), &["nowhere"]);
+    assert_contains(&site.fails(&["rules", "lint", "nowhere"]), &["nowhere"]);
     site.write("rules/limits.yaml", RULES);
     for args in [
         &["rules", "lint", "rules"][..],
@@ -210,7 +210,7 @@ fn rules_are_checked_as_files_and_as_a_folder() {
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
-        says(&String::from_utf8_lossy(&output.stdout), &["ok", "1 rule"]);
+        assert_contains(&String::from_utf8_lossy(&output.stdout), &["ok", "1 rule"]);
     }
 }
 
@@ -219,15 +219,18 @@ fn a_taken_port_is_named() {
     let site = Site::make();
     for port in site.ports {
         let taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let said = site.refused();
-        says(&said, &[&format!("127.0.0.1:{port}"), "in use"]);
+        let output = site.refused();
+        assert_contains(&output, &[&format!("127.0.0.1:{port}"), "in use"]);
         let served = format!("is served address=127.0.0.1:{port}");
-        assert!(!said.contains(&served), "it said that it serves: {said}");
+        assert!(
+            !output.contains(&served),
+            "it logged that it serves: {output}"
+        );
         drop(taken);
     }
 }
 
-/// The store's segment that holds the first keys.
+/// The store's oldest log segment.
 fn segment(data: &Path) -> PathBuf {
     let mut found: Vec<PathBuf> = std::fs::read_dir(data)
         .unwrap()
@@ -239,10 +242,10 @@ fn segment(data: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_that_is_none_is_left_alone() {
+async fn invalid_data_directory_is_refused_and_left_unchanged() {
     let site = Site::make();
     site.write("data", "a file");
-    says(
+    assert_contains(
         &site.refused(),
         &["metastore", "data directory data,", "must be a directory"],
     );
@@ -251,7 +254,7 @@ async fn a_data_directory_that_is_none_is_left_alone() {
 
     std::fs::create_dir(site.path("data")).unwrap();
     site.write("data/thesis.txt", "mine");
-    says(
+    assert_contains(
         &site.refused(),
         &["not a data directory", "thesis.txt", "empty directory"],
     );
@@ -259,17 +262,18 @@ async fn a_data_directory_that_is_none_is_left_alone() {
     assert_eq!(names, 1, "nothing was added");
     std::fs::remove_file(site.path("data/thesis.txt")).unwrap();
 
-    // A damaged byte in the middle: no start, nothing thrown away; with the byte mended all is there.
+    // A corrupt byte in the log stops the start and discards nothing. Restoring it recovers all
+    // data.
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kept"}});
-    let answer = site
+    let response = site
         .user()
         .once("POST", CONFIGMAPS, object.to_string())
         .await
         .unwrap();
-    assert_eq!(answer.status, 201);
+    assert_eq!(response.status, 201);
     gateway.kill();
     let file = segment(&site.path("data"));
     let good = std::fs::read(&file).unwrap();
@@ -282,7 +286,7 @@ async fn a_data_directory_that_is_none_is_left_alone() {
     bad[at + 3] ^= 0x20;
     std::fs::write(&file, &bad).unwrap();
     let name = file.file_name().unwrap().to_str().unwrap();
-    says(
+    assert_contains(
         &site.refused(),
         &["damaged", name, "nothing was changed", "backup"],
     );
@@ -293,16 +297,16 @@ async fn a_data_directory_that_is_none_is_left_alone() {
     std::fs::write(&file, &good).unwrap();
     gateway.start();
     gateway.ready().await;
-    let answer = site
+    let response = site
         .user()
         .once("GET", &format!("{CONFIGMAPS}/kept"), "")
         .await
         .unwrap();
-    assert_eq!(answer.status, 200);
+    assert_eq!(response.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_that_do_not_hold() {
+async fn invalid_certificates_are_rejected_and_explained() {
     let site = Site::make();
     let mut gateway = site.gateway();
     gateway.start();
@@ -315,16 +319,16 @@ async fn certificates_that_do_not_hold() {
             .status,
         200
     );
-    is_status(
+    assert_status(
         &site.client(None).once("GET", CONFIGMAPS, "").await.unwrap(),
         401,
         &["Unauthorized"],
     );
-    // A client that trusts another authority does not go on.
+    // A client that trusts another CA aborts the handshake.
     let other = Authority::new(site.dir.path(), "other");
-    let stranger = Client::new(site.ports[0], &other.ca, Some(&site.admin));
-    says(
-        &stranger
+    let distrustful = Client::new(site.ports[0], &other.ca, Some(&site.admin));
+    assert_contains(
+        &distrustful
             .once("GET", CONFIGMAPS, "")
             .await
             .unwrap_err()
@@ -354,10 +358,10 @@ async fn certificates_that_do_not_hold() {
         ),
     ];
     for (what, leaf) in &leaves {
-        // Refused within the handshake, or as a request.
+        // Either the handshake fails, or the request gets 401.
         match site.client(Some(leaf)).once("GET", CONFIGMAPS, "").await {
             Err(e) => println!("a client certificate {what}: {e}"),
-            Ok(answer) => is_status(&answer, 401, &[]),
+            Ok(response) => assert_status(&response, 401, &[]),
         }
     }
     assert_eq!(
@@ -368,14 +372,14 @@ async fn certificates_that_do_not_hold() {
             .status,
         200
     );
-    // Operators are known by another authority than users.
+    // The admin listener trusts a different CA than the main listener.
     let intruder = Client::new(site.ports[1], &site.own.ca, Some(&site.admin));
-    let answer = intruder.once("GET", "/admin/v1/config", "").await;
-    assert!(answer.is_err() || answer.is_ok_and(|a| [401, 403].contains(&a.status.as_u16())));
-    operators_are_told_why_they_are_not_let_in(&site);
+    let response = intruder.once("GET", "/admin/v1/config", "").await;
+    assert!(response.is_err() || response.is_ok_and(|a| [401, 403].contains(&a.status.as_u16())));
+    admin_client_errors_name_the_cause(&site);
     gateway.kill();
 
-    // The gateway's own has expired: it is told before anybody is refused, and holds nothing up.
+    // An expired serving certificate gives a warning, but does not stop `check` or the start.
     let _ = site
         .own
         .issue_with("sluice", &[], &[], validity(2000, 2001));
@@ -385,11 +389,11 @@ async fn certificates_that_do_not_hold() {
         .current_dir(site.dir.path());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let told = [
+    let expected = [
         "note: listen.tls.certFile",
         "sluice.crt has expired at Jan  1",
     ];
-    says(&String::from_utf8_lossy(&output.stdout), &told);
+    assert_contains(&String::from_utf8_lossy(&output.stdout), &expected);
     gateway.start();
     eventually("a refusal by the client", LIMIT, || async {
         let refusal = site
@@ -406,25 +410,25 @@ async fn certificates_that_do_not_hold() {
     })
     .await;
     let log = std::fs::read_to_string(site.path("sluice.log")).unwrap();
-    says(
+    assert_contains(
         &log,
         &["WARN", "listen.tls.certFile", "sluice.crt has expired"],
     );
 }
 
-fn operators_are_told_why_they_are_not_let_in(site: &Site) {
+fn admin_client_errors_name_the_cause(site: &Site) {
     let server = format!("https://127.0.0.1:{}", site.ports[1]);
-    let nobody = format!("https://127.0.0.1:{}", ports::free());
-    // (server, its authority, the operator's certificate, what is said)
+    let unreachable = format!("https://127.0.0.1:{}", ports::free());
+    // (server, server CA, client certificate, expected messages)
     let rows: [(&str, &str, &str, &[&str]); 5] = [
-        (&nobody, "own", "operator", &[&nobody, "refused"]),
+        (&unreachable, "own", "operator", &[&unreachable, "refused"]),
         (&server, "users", "operator", &["certificate"]),
         (&server, "own", "admin", &[]),
         (&server, "own", "nowhere", &["nowhere.crt", "No such file"]),
         ("ftp://x", "own", "operator", &["ftp://x"]),
     ];
     for (server, authority, operator, wanted) in rows {
-        let said = site.fails(&[
+        let output = site.fails(&[
             "breaker",
             "list",
             &format!("--server={server}"),
@@ -432,21 +436,21 @@ fn operators_are_told_why_they_are_not_let_in(site: &Site) {
             &format!("--client-certificate={operator}.crt"),
             &format!("--client-key={operator}.key"),
         ]);
-        println!("{server} {authority} {operator}: {said}");
-        says(&said, wanted);
+        println!("{server} {authority} {operator}: {output}");
+        assert_contains(&output, wanted);
     }
 }
 
-async fn ask(admin: &Client, path: &str) -> (u16, String) {
-    let answer = admin.once("GET", path, "").await.unwrap();
+async fn admin_get(admin: &Client, path: &str) -> (u16, String) {
+    let response = admin.once("GET", path, "").await.unwrap();
     (
-        answer.status.as_u16(),
-        String::from_utf8_lossy(&answer.body).into_owned(),
+        response.status.as_u16(),
+        String::from_utf8_lossy(&response.body).into_owned(),
     )
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upstream_that_is_down_or_not_trusted() {
+async fn unreachable_or_untrusted_upstream_gives_503_and_a_reason() {
     let site = Site::make();
     site.write("sluice.yaml", &site.front());
     let upstream = ports::free();
@@ -454,12 +458,12 @@ async fn an_upstream_that_is_down_or_not_trusted() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.live().await;
-    an_upstream_that_is_down_is_503_until_it_comes(&site, &gateway.admin, upstream).await;
-    an_upstream_that_is_not_trusted_says_why(&site, &gateway.admin, upstream).await;
-    a_reload_with_a_fault_changes_nothing(&site, &gateway.admin).await;
+    down_upstream_gives_503_until_it_starts(&site, &gateway.admin, upstream).await;
+    untrusted_upstream_is_reported(&site, &gateway.admin, upstream).await;
+    invalid_reload_changes_nothing(&site, &gateway.admin).await;
 }
 
-fn tell(
+fn respond_as(
     name: &'static str,
 ) -> impl Fn(Request<hyper::body::Incoming>) -> std::future::Ready<fake::Answer> {
     move |_| std::future::ready(fake::answer(200, format!("{{\"served\":\"{name}\"}}")))
@@ -467,40 +471,40 @@ fn tell(
 
 async fn serves(site: &Site) {
     eventually("the upstream to be used", LIMIT, || async {
-        let answer = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
-        let text = format!("{answer:?}");
-        (answer.status == 200).then_some(()).ok_or(text)
+        let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+        let text = format!("{response:?}");
+        (response.status == 200).then_some(()).ok_or(text)
     })
     .await;
 }
 
-async fn an_upstream_that_is_down_is_503_until_it_comes(site: &Site, admin: &Client, port: u16) {
-    let (status, text) = ask(admin, "/readyz?verbose").await;
+async fn down_upstream_gives_503_until_it_starts(site: &Site, admin: &Client, port: u16) {
+    let (status, text) = admin_get(admin, "/readyz?verbose").await;
     assert_eq!(status, 500, "{text}");
-    says(&text, &["clusters", "main"]);
-    let answer = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
-    is_status(&answer, 503, &["no upstream can be reached"]);
-    assert!(answer.headers.contains_key("retry-after"));
-    let up = Fake::start(port, &serving(site), tell("main")).await;
+    assert_contains(&text, &["clusters", "main"]);
+    let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+    assert_status(&response, 503, &["no upstream can be reached"]);
+    assert!(response.headers.contains_key("retry-after"));
+    let up = Fake::start(port, &serving(site), respond_as("main")).await;
     serves(site).await;
     eventually("readiness", LIMIT, || async {
-        let (status, text) = ask(admin, "/readyz").await;
+        let (status, text) = admin_get(admin, "/readyz").await;
         (status == 200).then_some(()).ok_or(text)
     })
     .await;
     up.stop().await;
 }
 
-/// The certificate that `own` signed.
+/// An upstream certificate from the CA that the cluster trusts.
 fn serving(site: &Site) -> Leaf {
     site.own.issue("upstream", &[], &[])
 }
 
-async fn an_upstream_that_is_not_trusted_says_why(site: &Site, admin: &Client, port: u16) {
+async fn untrusted_upstream_is_reported(site: &Site, admin: &Client, port: u16) {
     let _up = Fake::start(
         port,
         &site.users.issue("impostor", &[], &[]),
-        tell("impostor"),
+        respond_as("impostor"),
     )
     .await;
     eventually("the cause to be shown", LIMIT, || async {
@@ -509,21 +513,21 @@ async fn an_upstream_that_is_not_trusted_says_why(site: &Site, admin: &Client, p
             .await
             .unwrap()
             .json();
-        let fault = view["items"][0]["probeFault"].as_str().unwrap_or_default();
-        (fault.contains("certificate"))
+        let error = view["items"][0]["probeFault"].as_str().unwrap_or_default();
+        (error.contains("certificate"))
             .then_some(())
             .ok_or(view.to_string())
     })
     .await;
-    let answer = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
-    is_status(&answer, 503, &["no upstream can be reached"]);
-    // The right authority is named in the file: it serves without a restart.
+    let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+    assert_status(&response, 503, &["no upstream can be reached"]);
+    // After the CA is corrected, a reload is enough.
     site.cluster("main", port, "users.crt", "  default: true\n");
-    let answer = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
-    assert!(answer.status.is_success(), "{}", answer.json());
+    let response = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
+    assert!(response.status.is_success(), "{}", response.json());
     serves(site).await;
-    // Requests may find it before the next probe does.
-    eventually("the cause to be forgotten", LIMIT, || async {
+    // A request can succeed before the next probe clears the error.
+    eventually("the probe error to be cleared", LIMIT, || async {
         let view = admin
             .once("GET", "/admin/v1/endpoints", "")
             .await
@@ -535,13 +539,13 @@ async fn an_upstream_that_is_not_trusted_says_why(site: &Site, admin: &Client, p
             .ok_or(view.to_string())
     })
     .await;
-    says(
+    assert_contains(
         &std::fs::read_to_string(site.path("sluice.log")).unwrap(),
         &["certificate"],
     );
 }
 
-async fn a_reload_with_a_fault_changes_nothing(site: &Site, admin: &Client) {
+async fn invalid_reload_changes_nothing(site: &Site, admin: &Client) {
     let good = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
     let generation = admin
         .once("GET", "/admin/v1/config", "")
@@ -551,10 +555,10 @@ async fn a_reload_with_a_fault_changes_nothing(site: &Site, admin: &Client) {
         .clone();
     let text = good.replace("endpoints", "endpoint");
     site.write("rules/main.yaml", &text);
-    let answer = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
-    assert!(!answer.status.is_success());
-    let said = String::from_utf8_lossy(&answer.body).into_owned();
-    says(&said, &["main.yaml:5:3", "did you mean `endpoints`?"]);
+    let response = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
+    assert!(!response.status.is_success());
+    let output = String::from_utf8_lossy(&response.body).into_owned();
+    assert_contains(&output, &["main.yaml:5:3", "did you mean `endpoints`?"]);
     let view = admin
         .once("GET", "/admin/v1/config", "")
         .await
@@ -565,12 +569,12 @@ async fn a_reload_with_a_fault_changes_nothing(site: &Site, admin: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_hosts_find_their_cluster_or_none() {
+async fn host_names_select_a_cluster_or_get_421() {
     let site = Site::make();
     site.write("sluice.yaml", &site.front());
     let leaf = serving(&site);
-    let a = Fake::start(0, &leaf, tell("a")).await;
-    let b = Fake::start(0, &leaf, tell("b")).await;
+    let a = Fake::start(0, &leaf, respond_as("a")).await;
+    let b = Fake::start(0, &leaf, respond_as("b")).await;
     site.cluster("a", a.port, "own.crt", "  hosts: [a.test]\n");
     site.cluster("b", b.port, "own.crt", "  hosts: [b.test]\n");
     let mut gateway = site.gateway();
@@ -578,66 +582,69 @@ async fn a21_hosts_find_their_cluster_or_none() {
     gateway.ready().await;
     let named = |name: &str| site.user().with_server_name(name);
     for name in ["a", "b"] {
-        let answer = named(&format!("{name}.test"))
+        let response = named(&format!("{name}.test"))
             .once("GET", CONFIGMAPS, "")
             .await
             .unwrap();
-        assert_eq!(answer.json()["served"], name);
+        assert_eq!(response.json()["served"], name);
     }
     for name in ["c.test", "127.0.0.1"] {
-        let answer = named(name).once("GET", CONFIGMAPS, "").await.unwrap();
-        is_status(&answer, 421, &[name, "UpstreamCluster"]);
-        let answer = named(name).once("GET", "/metrics", "").await.unwrap();
-        assert_eq!(answer.status, 421, "the gateway's own are on another port");
+        let response = named(name).once("GET", CONFIGMAPS, "").await.unwrap();
+        assert_status(&response, 421, &[name, "UpstreamCluster"]);
+        let response = named(name).once("GET", "/metrics", "").await.unwrap();
+        assert_eq!(
+            response.status, 421,
+            "the gateway's metrics are on the admin port"
+        );
     }
     let connection = named("a.test").http2().await.unwrap();
     let request = named("b.test")
         .request("GET", CONFIGMAPS)
         .body(Full::<Bytes>::default())
         .unwrap();
-    is_status(
+    assert_status(
         &connection.exchange(request).await.unwrap(),
         421,
         &["b.test"],
     );
-    // With a default, whoever names no cluster is sent there.
+    // With a default cluster, unknown host names go there.
     site.cluster(
         "a",
         a.port,
         "own.crt",
         "  hosts: [a.test]\n  default: true\n",
     );
-    let answer = gateway
+    let response = gateway
         .admin
         .once("POST", "/admin/v1/reload", "")
         .await
         .unwrap();
-    assert!(answer.status.is_success(), "{}", answer.json());
+    assert!(response.status.is_success(), "{}", response.json());
     for (name, served) in [("c.test", "a"), ("127.0.0.1", "a"), ("b.test", "b")] {
-        let answer = named(name).once("GET", CONFIGMAPS, "").await.unwrap();
-        assert_eq!(answer.json()["served"], served, "{name}");
+        let response = named(name).once("GET", CONFIGMAPS, "").await.unwrap();
+        assert_eq!(response.json()["served"], served, "{name}");
     }
 }
 
-/// Sends these bytes on an HTTP/1.1 connection and reads the first line of the answer.
+/// Sends raw bytes over HTTP/1.1, and returns the first line of the response.
 async fn raw(client: &Client, request: &[u8]) -> String {
     let mut stream = client.connect_tls("http/1.1").await.unwrap();
-    // A server that has read enough may answer and close before all is sent.
+    // The server may respond and close before everything is sent.
     let _ = stream.write_all(request).await;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut buffer = [0; 4096];
     let reading = async {
         while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-            answer.extend_from_slice(&buffer[..count]);
-            if answer.contains(&b'\n') {
+            response.extend_from_slice(&buffer[..count]);
+            if response.contains(&b'\n') {
                 return;
             }
         }
     };
     tokio::time::timeout(LIMIT, reading)
         .await
-        .expect("an answer or the end");
-    String::from_utf8_lossy(&answer)
+        .expect("a response or the end of the connection");
+    String::from_utf8_lossy(&response)
         .lines()
         .next()
         .unwrap_or_default()
@@ -645,7 +652,7 @@ async fn raw(client: &Client, request: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_cannot_be_read_or_are_too_large() {
+async fn malformed_and_oversized_requests_are_rejected() {
     let site = Site::make();
     let mut gateway = site.gateway();
     gateway.start();
@@ -675,7 +682,7 @@ async fn requests_that_cannot_be_read_or_are_too_large() {
         assert!(line.is_empty() || line.contains(" 4"), "{what}: {line}");
     }
     let large = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": {"a": "x".repeat(4 << 20)}});
-    is_status(
+    assert_status(
         &user
             .once("POST", CONFIGMAPS, large.to_string())
             .await
@@ -684,16 +691,16 @@ async fn requests_that_cannot_be_read_or_are_too_large() {
         &[],
     );
     let large = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": {"a": "x".repeat(2 << 20)}});
-    let answer = user
+    let response = user
         .once("POST", CONFIGMAPS, large.to_string())
         .await
         .unwrap();
     println!(
         "an object of 2 MiB: {} {}",
-        answer.status,
-        answer.json()["message"]
+        response.status,
+        response.json()["message"]
     );
-    assert!(answer.status.is_success() || answer.json()["kind"] == "Status");
+    assert!(response.status.is_success() || response.json()["kind"] == "Status");
     let bodies: [(&str, u16, &[&str]); 5] = [
         ("{", 400, &[]),
         (
@@ -714,7 +721,7 @@ async fn requests_that_cannot_be_read_or_are_too_large() {
         (r#"{"apiVersion":"v1","kind":"ConfigMap"}"#, 422, &["name"]),
     ];
     for (body, code, wanted) in bodies {
-        is_status(
+        assert_status(
             &user.once("POST", CONFIGMAPS, body).await.unwrap(),
             code,
             wanted,
@@ -726,24 +733,24 @@ async fn requests_that_cannot_be_read_or_are_too_large() {
     assert!(!log.contains("panicked"), "{log}");
 }
 
-/// Writes objects of almost a MiB until one is refused; hands back how many and the refusal.
+/// Writes objects of almost 1 MiB until one is rejected. Returns the count and the rejection.
 async fn fill(user: &Client, stem: &str, most: usize) -> (usize, Answer) {
     let connection = user.http2().await.unwrap();
     for n in 0..most {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": format!("{stem}-{n}")}, "data": {"a": "x".repeat(1_000_000)}});
-        let answer = connection
+        let response = connection
             .send("POST", CONFIGMAPS, object.to_string())
             .await
             .unwrap();
-        if answer.status != 201 {
-            return (n, answer);
+        if response.status != 201 {
+            return (n, response);
         }
     }
-    panic!("{most} objects were taken");
+    panic!("{most} objects were accepted");
 }
 
-/// Takes a tmpfs away with the test.
+/// A tmpfs mount, unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -773,7 +780,7 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
     gateway.start();
     gateway.ready().await;
     let user = site.user();
-    // Something else takes most of the room, and gives it back later.
+    // Another file takes much of the space, and is deleted later.
     let filler = site.path("data/sluice.filler");
     std::fs::write(&filler, vec![7; 80 << 20]).unwrap();
     let (written, refusal) = fill(&user, "full", 250).await;
@@ -786,25 +793,25 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
         refusal.status.is_server_error() || refusal.status == 507,
         "{refusal:?}"
     );
-    is_status(&refusal, refusal.status.as_u16(), &[]);
-    // Reading goes on, the process lives, and nothing acknowledged is gone.
+    assert_status(&refusal, refusal.status.as_u16(), &[]);
+    // Reads still work, and no acknowledged write is lost.
     let list = user
         .once("GET", &format!("{CONFIGMAPS}?limit=500"), "")
         .await
         .unwrap();
     assert_eq!(list.json()["items"].as_array().unwrap().len(), written);
-    let (status, text) = ask(&gateway.admin, "/livez?verbose").await;
+    let (status, text) = admin_get(&gateway.admin, "/livez?verbose").await;
     println!("livez of a full disk: {status} {text}");
     std::fs::remove_file(&filler).unwrap();
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}});
     eventually("writes after the disk has room again", LIMIT, || async {
-        let answer = user
+        let response = user
             .once("POST", CONFIGMAPS, object.to_string())
             .await
             .unwrap();
-        (answer.status == 201)
+        (response.status == 201)
             .then_some(())
-            .ok_or(format!("{answer:?}"))
+            .ok_or(format!("{response:?}"))
     })
     .await;
     gateway.kill();
@@ -839,7 +846,7 @@ async fn a_full_quota_refuses_writes_and_lets_deletes_through() {
         refusal.json()["message"]
     );
     assert!(written >= 4, "{written}");
-    is_status(&refusal, 507, &["no space left", "compact", "quota"]);
+    assert_status(&refusal, 507, &["no space left", "compact", "quota"]);
     assert_eq!(
         user.once("GET", &format!("{CONFIGMAPS}/full-0"), "")
             .await
@@ -848,28 +855,28 @@ async fn a_full_quota_refuses_writes_and_lets_deletes_through() {
         200
     );
     for n in 0..written {
-        let answer = user
+        let response = user
             .once("DELETE", &format!("{CONFIGMAPS}/full-{n}"), "")
             .await
             .unwrap();
         assert_eq!(
-            answer.status,
+            response.status,
             200,
             "{}",
-            String::from_utf8_lossy(&answer.body)
+            String::from_utf8_lossy(&response.body)
         );
     }
-    // What was deleted is history until that is let go, which the store does by itself when space is
-    // short: nobody has to compact it.
+    // Deleted objects use space until they are compacted. The store does that by itself when it is
+    // short of space.
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}});
     eventually("writes after objects were deleted", LIMIT, || async {
-        let answer = user
+        let response = user
             .once("POST", CONFIGMAPS, object.to_string())
             .await
             .unwrap();
-        (answer.status == 201)
+        (response.status == 201)
             .then_some(())
-            .ok_or(format!("{answer:?}"))
+            .ok_or(format!("{response:?}"))
     })
     .await;
 }

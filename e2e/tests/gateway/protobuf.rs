@@ -1,6 +1,6 @@
-//! What the gateway's reader of protobuf bodies is made of and held against is what Kubernetes' own
-//! types and encoders say: both are written anew and compared with what is committed. Its refusals
-//! in protobuf say to their decoder what they say in JSON.
+//! Regenerates the protobuf field table and fixtures from Kubernetes' own types, and compares them
+//! with the committed files. Also checks that Kubernetes' decoder reads the gateway's protobuf
+//! errors as their JSON equivalents.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::process::Command;
 
 use sluice_e2e::parts::Parts;
 
-const REMEDY: &str = "write it anew: see e2e/clients/protobuf/main.go";
+const REMEDY: &str = "regenerate it: see e2e/clients/protobuf/main.go";
 
 /// Every file of a folder, by name.
 fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -55,7 +55,7 @@ fn table_and_fixtures_are_those_of_kubernetes_own_types() {
 }
 
 #[test]
-fn a_refusal_in_protobuf_tells_a_go_client_all_of_it() {
+fn protobuf_errors_decode_to_their_json_equivalents() {
     let parts = Parts::require(&["protobuf"]);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/core/fixtures/status");
     let names: Vec<_> = files(&folder).into_keys().collect();

@@ -1,5 +1,5 @@
-//! Three gateways under one global rate, meeting at a store of ours and at a real etcd, which are
-//! killed and stopped under them. The arithmetic is held in simulated time by `ratelimit`'s tests.
+//! Three gateways share one global rate limit through a Sluice store or a real etcd, which is then
+//! killed or paused. `ratelimit`'s tests cover the arithmetic in simulated time.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -34,7 +34,7 @@ spec:
 
 const IN_TOUCH: &str = "sluice_global_limits_in_touch";
 
-/// Within this a replica keeps to its share.
+/// A replica falls back to its own share within this time after it loses the store.
 const FALLBACK_MAX: Duration = Duration::from_secs(1);
 
 struct Replica {
@@ -43,7 +43,7 @@ struct Replica {
     _upstream: Fake,
 }
 
-/// `store` is what `globalLimits` says beside their number.
+/// Starts three replicas. `store` is the rest of `globalLimits`, after `replicas`.
 async fn three(store: &str) -> Vec<Replica> {
     let mut all = Vec::new();
     for _ in 0..3 {
@@ -66,11 +66,11 @@ async fn three(store: &str) -> Vec<Replica> {
     all
 }
 
-/// In memory where that can be had: a disk that stalls for a second rightly ends a replica's touch.
+/// Prefers `/dev/shm`, because a disk stall of one second would make the replicas fall back.
 fn store_folder() -> tempfile::TempDir {
-    let has_room =
+    let has_space =
         rustix::fs::statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize > 1 << 30);
-    if has_room {
+    if has_space {
         tempfile::tempdir_in("/dev/shm")
     } else {
         tempfile::tempdir()
@@ -78,12 +78,16 @@ fn store_folder() -> tempfile::TempDir {
     .unwrap()
 }
 
-async fn until_in_touch(all: &[Replica]) {
+async fn wait_until_connected(all: &[Replica]) {
     for one in all {
-        eventually("a replica in touch", Duration::from_secs(60), || async {
-            let is = one.gateway.metric(IN_TOUCH).await > 0.5;
-            is.then_some(()).ok_or("it is alone".to_owned())
-        })
+        eventually(
+            "a replica to reach the store",
+            Duration::from_secs(60),
+            || async {
+                let is = one.gateway.metric(IN_TOUCH).await > 0.5;
+                is.then_some(()).ok_or("not connected".to_owned())
+            },
+        )
         .await;
     }
 }
@@ -96,25 +100,25 @@ struct Offered {
 }
 
 impl Offered {
-    /// A rate and a burst of a second's worth were admitted. A busy machine may admit less, but a
-    /// replica that ignored the others would admit three times as much.
+    /// Asserts that `rate`, plus a burst of one second, was admitted. A busy machine may admit
+    /// less, but a replica that ignored the others would admit three times as much.
     #[track_caller]
-    fn was_held_to(&self, rate: f64) {
-        let due = rate * (self.took.as_secs_f64() + 1.0);
+    fn assert_limited_to(&self, rate: f64) {
+        let expected = rate * (self.took.as_secs_f64() + 1.0);
         let admitted = f64::from(self.admitted);
         let offered = f64::from(self.admitted + self.refused);
         assert!(self.admitted > 0, "{self:?}");
-        assert!(self.refused > 0 || offered < due * 1.2, "{self:?}");
-        assert!(admitted < due * 2.0, "{due:.0} due: {self:?}");
+        assert!(self.refused > 0 || offered < expected * 1.2, "{self:?}");
+        assert!(admitted < expected * 2.0, "{expected:.0} due: {self:?}");
         at_most(
             "deviation from the rate",
-            (admitted - due).abs() / due,
+            (admitted - expected).abs() / expected,
             0.05,
         );
     }
 }
 
-/// A user asks these replicas in turn, at most so often a second.
+/// Sends one user's requests to these replicas in turn, at most `per_second` per second.
 async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Offered {
     let mut connections = Vec::new();
     for Replica { site, .. } in at {
@@ -123,18 +127,18 @@ async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Off
     }
     let mut ticks = interval(Duration::from_secs(1) / per_second);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (began, mut offered) = (Instant::now(), Offered::default());
+    let (started, mut offered) = (Instant::now(), Offered::default());
     for connection in connections.iter().cycle() {
         ticks.tick().await;
-        let answer = connection.send("GET", "/api/v1/pods", "").await.unwrap();
-        if answer.status == 200 {
+        let response = connection.send("GET", "/api/v1/pods", "").await.unwrap();
+        if response.status == 200 {
             offered.admitted += 1;
         } else {
-            assert_eq!(answer.status, 429);
-            assert!(answer.json().to_string().contains("over all replicas"));
+            assert_eq!(response.status, 429);
+            assert!(response.json().to_string().contains("over all replicas"));
             offered.refused += 1;
         }
-        offered.took = began.elapsed();
+        offered.took = started.elapsed();
         if offered.took.as_secs() >= seconds {
             break;
         }
@@ -142,37 +146,37 @@ async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Off
     offered
 }
 
-async fn the_sum_is_the_rate(all: &[Replica]) {
-    until_in_touch(all).await;
+async fn replicas_admit_the_rate_together(all: &[Replica]) {
+    wait_until_connected(all).await;
     let seconds = if is_full() { 15 } else { 6 };
     let (alice, bob) = tokio::join!(
         offer(all, "alice", 1_000, seconds),
         offer(all, "bob", 50, seconds)
     );
-    alice.was_held_to(100.0);
+    alice.assert_limited_to(100.0);
     assert_eq!(bob.refused, 0, "{bob:?}");
 }
 
-async fn each_keeps_to_its_share(all: &[Replica]) {
+async fn each_replica_falls_back_to_its_share(all: &[Replica]) {
     sleep(FALLBACK_MAX).await;
     for one in all {
         assert!(one.gateway.metric(IN_TOUCH).await < 0.5);
     }
     offer(&all[..1], "carol", 500, 4)
         .await
-        .was_held_to(100.0 / 3.0);
+        .assert_limited_to(100.0 / 3.0);
 }
 
 async fn one_replica_has_the_whole_rate(all: &[Replica]) {
-    until_in_touch(all).await;
+    wait_until_connected(all).await;
     let dave = offer(&all[..1], "dave", 500, 4).await;
-    dave.was_held_to(100.0);
+    dave.assert_limited_to(100.0);
     let one_share = 100.0 / 3.0 * (dave.took.as_secs_f64() + 1.0);
     assert!(f64::from(dave.admitted) > one_share, "{dave:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a15_three_replicas_admit_one_rate_and_outlive_their_store() {
+async fn replicas_share_one_rate_and_survive_a_store_kill() {
     let dir = store_folder();
     let authority = Authority::new(dir.path(), "store-ca");
     let serving = authority.issue("store", &[], &[]);
@@ -180,26 +184,26 @@ async fn a15_three_replicas_admit_one_rate_and_outlive_their_store() {
     let mut store = Store::new(dir.path(), Some((authority.ca.clone(), serving)));
     let (url, ca, cert, key) = (store.url(), &authority.ca, &own.cert, &own.key);
     let tls = format!("{{ caFile: {ca:?}, certFile: {cert:?}, keyFile: {key:?} }}");
-    // They are ready before there is a store.
+    // The replicas become ready without the store.
     let all = three(&format!("endpoints: [{url:?}], tls: {tls}")).await;
     store.start(&[]).await;
-    the_sum_is_the_rate(&all).await;
+    replicas_admit_the_rate_together(&all).await;
     store.process.take().unwrap().kill();
-    each_keeps_to_its_share(&all).await;
+    each_replica_falls_back_to_its_share(&all).await;
     store.start(&[]).await;
     one_replica_has_the_whole_rate(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a15_replicas_meet_at_an_etcd_and_outlive_its_silence() {
+async fn replicas_share_one_rate_and_survive_an_etcd_pause() {
     let parts = Parts::require(&["etcd"]);
     let dir = store_folder();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let gone = format!("http://127.0.0.1:{}", ports::free());
     let all = three(&format!("endpoints: [{gone:?}, {:?}]", etcd.url)).await;
-    the_sum_is_the_rate(&all).await;
+    replicas_admit_the_rate_together(&all).await;
     etcd.process.signal(Signal::STOP);
-    each_keeps_to_its_share(&all).await;
+    each_replica_falls_back_to_its_share(&all).await;
     etcd.process.signal(Signal::CONT);
     one_replica_has_the_whole_rate(&all).await;
 }

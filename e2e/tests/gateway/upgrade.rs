@@ -1,6 +1,6 @@
-//! Tunnels and streams through the real binary: exec, attach and port-forward by SPDY and by
-//! WebSocket, followed logs and watches, in front of a scripted kube-apiserver that hands out its
-//! bytes one by one. Real clients, a real one and commands that run are in `exec`.
+//! Tunnels and streams through the real binary: exec, attach and port-forward over SPDY and
+//! WebSocket, followed logs, and watches. A fake kube-apiserver sends each piece when the test
+//! tells it to. `exec` has the tests with real clients and a real apiserver.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -27,7 +27,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Method, protocol, and the header that chooses a version of the channel protocol, with a version.
+/// Method, upgrade protocol, and the name and value of the header that selects the subprotocol.
 const PROTOCOLS: [(&str, &str, &str, &str); 2] = [
     (
         "POST",
@@ -43,28 +43,30 @@ const PROTOCOLS: [(&str, &str, &str, &str); 2] = [
     ),
 ];
 
-/// What the scripted kube-apiserver is told while it runs.
-struct Told {
-    /// Upgrades that it may answer with 101.
+/// Controls the fake kube-apiserver while it runs.
+struct UpstreamControl {
+    /// Each permit allows one 101 response.
     may_upgrade: Semaphore,
-    /// The bytes of the next streamed answer.
+    /// The body of the next streamed response.
     streamed: Mutex<Option<mpsc::UnboundedReceiver<Bytes>>>,
 }
 
-async fn script(told: Arc<Told>, request: Request<Incoming>) -> Answer {
+async fn script(control: Arc<UpstreamControl>, request: Request<Incoming>) -> Answer {
     let path = request.uri().path().to_owned();
     if path.contains("/pods/refused/") {
-        let mut answer = fake::answer(403, r#"{"kind":"Status","code":403,"message":"not you"}"#);
-        answer.headers_mut().insert("x-more", "1".parse().unwrap());
-        return answer;
+        let mut response = fake::answer(403, r#"{"kind":"Status","code":403,"message":"not you"}"#);
+        response
+            .headers_mut()
+            .insert("x-more", "1".parse().unwrap());
+        return response;
     }
     if request.headers().contains_key("upgrade") {
-        told.may_upgrade.acquire().await.unwrap().forget();
+        control.may_upgrade.acquire().await.unwrap().forget();
         return accept(request);
     }
-    match told.streamed.lock().take() {
+    match control.streamed.lock().take() {
         Some(bytes) => Response::new(Streamed(bytes).boxed()),
-        // As a kube-apiserver that is asked to exec without an upgrade.
+        // What a real kube-apiserver returns for an exec without an upgrade.
         None => fake::answer(
             400,
             r#"{"kind":"Status","message":"Upgrade request required"}"#,
@@ -72,9 +74,10 @@ async fn script(told: Arc<Told>, request: Request<Incoming>) -> Answer {
     }
 }
 
-/// Says 101 and answers each piece in upper case; when the client has ended, says bye and ends.
+/// Responds with 101 and echoes the input in upper case. At the client's EOF, sends `bye` and
+/// closes.
 fn accept(mut request: Request<Incoming>) -> Answer {
-    let mut answer = Response::builder()
+    let mut response = Response::builder()
         .status(101)
         .header("connection", "Upgrade");
     for name in [
@@ -83,7 +86,7 @@ fn accept(mut request: Request<Incoming>) -> Answer {
         "sec-websocket-protocol",
     ] {
         if let Some(value) = request.headers().get(name) {
-            answer = answer.header(name, value);
+            response = response.header(name, value);
         }
     }
     tokio::spawn(async move {
@@ -99,11 +102,11 @@ fn accept(mut request: Request<Incoming>) -> Answer {
         let _ = tunnel.write_all(b"bye").await;
         let _ = tunnel.shutdown().await;
     });
-    answer.body(Full::default().boxed()).unwrap()
+    response.body(Full::default().boxed()).unwrap()
 }
 
-/// A request for a tunnel, with headers by which a client might pose as somebody else.
-fn asking(
+/// An upgrade request with spoofed identity headers.
+fn upgrade_request(
     client: &Client,
     path: &str,
     (method, protocol, header, version): (&str, &str, &str, &str),
@@ -126,9 +129,12 @@ fn asking(
 async fn open(site: &Site, path: &str, row: (&str, &str, &str, &str)) -> TokioIo<Upgraded> {
     let user = site.user();
     let mut sender = user.http1().await.unwrap();
-    let answer = sender.send_request(asking(&user, path, row)).await.unwrap();
-    assert_eq!(answer.status(), 101);
-    TokioIo::new(hyper::upgrade::on(answer).await.unwrap())
+    let response = sender
+        .send_request(upgrade_request(&user, path, row))
+        .await
+        .unwrap();
+    assert_eq!(response.status(), 101);
+    TokioIo::new(hyper::upgrade::on(response).await.unwrap())
 }
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -136,32 +142,32 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     done.unwrap_or_else(|_| panic!("waited {LIMIT:?} for {what}"))
 }
 
-/// Sends a piece and reads its answer before the next is sent: nothing waits for more.
-async fn talk(tunnel: &mut TokioIo<Upgraded>, pieces: usize) {
+/// Waits for each piece's echo before it sends the next, which fails if the gateway buffers.
+async fn assert_echo(tunnel: &mut TokioIo<Upgraded>, pieces: usize) {
     for n in 0..pieces {
         let piece = format!("piece {n} ");
         tunnel.write_all(piece.as_bytes()).await.unwrap();
         tunnel.flush().await.unwrap();
-        let mut answer = vec![0; piece.len()];
-        within("the answer to a piece", tunnel.read_exact(&mut answer))
+        let mut response = vec![0; piece.len()];
+        within("the echo of a piece", tunnel.read_exact(&mut response))
             .await
             .unwrap();
-        assert_eq!(answer, piece.to_ascii_uppercase().as_bytes());
+        assert_eq!(response, piece.to_ascii_uppercase().as_bytes());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tunnels_and_streams_through_the_front() {
+async fn tunnels_and_streams_pass_through_the_gateway() {
     let site = Site::make();
     site.write("sluice.yaml", &site.front());
-    let told = Arc::new(Told {
+    let control = Arc::new(UpstreamControl {
         may_upgrade: Semaphore::new(0),
         streamed: Mutex::default(),
     });
     let serving = site.own.issue("upstream", &[], &[]);
-    let telling = Arc::clone(&told);
+    let shared = Arc::clone(&control);
     let upstream = Fake::start(0, &serving, move |request| {
-        script(Arc::clone(&telling), request)
+        script(Arc::clone(&shared), request)
     })
     .await;
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
@@ -169,17 +175,17 @@ async fn tunnels_and_streams_through_the_front() {
     gateway.start();
     gateway.ready().await;
 
-    it_switches_only_after_the_upstream_has(&site, &upstream, &told).await;
-    bytes_pass_both_ways_at_once_and_half_closed(&site, &told).await;
+    upgrade_waits_for_the_upstream(&site, &upstream, &control).await;
+    bytes_pass_both_ways_at_once_and_half_closed(&site, &control).await;
     a_refusal_passes_as_it_is(&site).await;
     over_http2_there_is_no_upgrade(&site, &upstream).await;
-    lines_of_a_followed_log_come_one_by_one(&site, &told).await;
-    events_of_a_watch_come_one_by_one(&site, &told).await;
-    a_large_stream_does_not_hold_up_another_one(&site, &told).await;
-    the_drain_ends_tunnels(&site, &told, &mut gateway).await;
+    lines_of_a_followed_log_come_one_by_one(&site, &control).await;
+    events_of_a_watch_come_one_by_one(&site, &control).await;
+    a_large_stream_does_not_hold_up_another_one(&site, &control).await;
+    the_drain_ends_tunnels(&site, &control, &mut gateway).await;
 }
 
-async fn it_switches_only_after_the_upstream_has(site: &Site, upstream: &Fake, told: &Told) {
+async fn upgrade_waits_for_the_upstream(site: &Site, upstream: &Fake, control: &UpstreamControl) {
     for what in [
         "exec?command=sh&stdin=true",
         "attach?stdin=true",
@@ -190,7 +196,7 @@ async fn it_switches_only_after_the_upstream_has(site: &Site, upstream: &Fake, t
             let before = upstream.seen().len();
             let user = site.user();
             let mut sender = user.http1().await.unwrap();
-            let mut asked = Box::pin(sender.send_request(asking(&user, &path, row)));
+            let mut pending = Box::pin(sender.send_request(upgrade_request(&user, &path, row)));
             let arrived = eventually("the request to arrive", LIMIT, || async {
                 if upstream.seen().len() > before {
                     Ok(())
@@ -200,18 +206,18 @@ async fn it_switches_only_after_the_upstream_has(site: &Site, upstream: &Fake, t
             });
             tokio::select! {
                 biased;
-                early = &mut asked => panic!("answered before the upstream was: {early:?}"),
+                early = &mut pending => panic!("the gateway responded before the upstream: {early:?}"),
                 () = arrived => {}
             }
-            told.may_upgrade.add_permits(1);
-            let answer = within("the answer", asked).await.unwrap();
+            control.may_upgrade.add_permits(1);
+            let response = within("the response", pending).await.unwrap();
             assert_eq!(
-                (answer.status().as_u16(), &answer.headers()["upgrade"]),
+                (response.status().as_u16(), &response.headers()["upgrade"]),
                 (101, &row.1.parse().unwrap())
             );
-            assert_eq!(answer.headers()[row.2], row.3);
-            let mut tunnel = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
-            talk(&mut tunnel, 3).await;
+            assert_eq!(response.headers()[row.2], row.3);
+            let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+            assert_echo(&mut tunnel, 3).await;
 
             let seen = upstream.seen().pop().unwrap();
             assert_eq!(seen.uri, path, "byte for byte");
@@ -234,16 +240,16 @@ async fn it_switches_only_after_the_upstream_has(site: &Site, upstream: &Fake, t
     }
 }
 
-async fn bytes_pass_both_ways_at_once_and_half_closed(site: &Site, told: &Told) {
+async fn bytes_pass_both_ways_at_once_and_half_closed(site: &Site, control: &UpstreamControl) {
     for row in PROTOCOLS {
-        told.may_upgrade.add_permits(1);
+        control.may_upgrade.add_permits(1);
         let tunnel = open(site, "/api/v1/namespaces/n/pods/p/exec?command=cat", row).await;
         let (mut read, mut write) = tokio::io::split(tunnel);
         let sent: Vec<u8> = b"abcdefghijklmnop".repeat(64 * 1024);
         let expected = [&sent.to_ascii_uppercase()[..], b"bye"].concat();
         let writing = async {
             write.write_all(&sent).await.unwrap();
-            // Half-closed: what the other side still has to say must come.
+            // After a half-close, the remaining response bytes must still arrive.
             write.shutdown().await.unwrap();
         };
         let mut echoed = Vec::new();
@@ -262,19 +268,19 @@ async fn a_refusal_passes_as_it_is(site: &Site) {
     for row in PROTOCOLS {
         let user = site.user();
         let mut sender = user.http1().await.unwrap();
-        let request = asking(&user, "/api/v1/namespaces/n/pods/refused/exec", row);
-        let answer = within("the refusal", sender.send_request(request))
+        let request = upgrade_request(&user, "/api/v1/namespaces/n/pods/refused/exec", row);
+        let response = within("the refusal", sender.send_request(request))
             .await
             .unwrap();
         assert_eq!(
-            (answer.status().as_u16(), &answer.headers()["x-more"]),
+            (response.status().as_u16(), &response.headers()["x-more"]),
             (403, &"1".parse().unwrap())
         );
         assert!(
-            !answer.headers().contains_key("x-sluice-origin"),
-            "it is the upstream's answer"
+            !response.headers().contains_key("x-sluice-origin"),
+            "the response comes from the upstream"
         );
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(
             &body[..],
             br#"{"kind":"Status","code":403,"message":"not you"}"#
@@ -282,7 +288,7 @@ async fn a_refusal_passes_as_it_is(site: &Site) {
     }
 }
 
-/// HTTP/2 has no upgrade: the word goes no further, and the upstream says what it misses.
+/// HTTP/2 has no upgrades. The header is dropped, and the upstream's error is returned.
 async fn over_http2_there_is_no_upgrade(site: &Site, upstream: &Fake) {
     let user = site.user();
     let connection = user.http2().await.unwrap();
@@ -291,27 +297,31 @@ async fn over_http2_there_is_no_upgrade(site: &Site, upstream: &Fake) {
         .header("upgrade", "SPDY/3.1")
         .body(Full::default())
         .unwrap();
-    let answer = within("a refusal", connection.exchange(request))
+    let response = within("a refusal", connection.exchange(request))
         .await
         .unwrap();
-    assert_eq!(answer.status, 400, "{answer:?}");
+    assert_eq!(response.status, 400, "{response:?}");
     let seen = upstream.seen().pop().unwrap();
     assert!(!seen.headers.contains_key("upgrade"), "{seen:?}");
 }
 
-/// A stream whose pieces the test hands out.
-async fn stream(site: &Site, told: &Told, path: &str) -> (mpsc::UnboundedSender<Bytes>, Lines) {
+/// Opens a stream whose body the test supplies through the returned sender.
+async fn stream(
+    site: &Site,
+    control: &UpstreamControl,
+    path: &str,
+) -> (mpsc::UnboundedSender<Bytes>, Lines) {
     let (send, receive) = mpsc::unbounded_channel();
-    *told.streamed.lock() = Some(receive);
-    let lines = within("the head of a stream", Lines::open(&site.user(), path))
+    *control.streamed.lock() = Some(receive);
+    let lines = within("the headers of a stream", Lines::open(&site.user(), path))
         .await
         .unwrap();
     (send, lines)
 }
 
-async fn lines_of_a_followed_log_come_one_by_one(site: &Site, told: &Told) {
+async fn lines_of_a_followed_log_come_one_by_one(site: &Site, control: &UpstreamControl) {
     let path = "/api/v1/namespaces/n/pods/p/log?follow=true";
-    let (send, mut lines) = stream(site, told, path).await;
+    let (send, mut lines) = stream(site, control, path).await;
     let mut slowest = Duration::ZERO;
     for n in 0..50 {
         let line = format!("line {n}");
@@ -325,14 +335,14 @@ async fn lines_of_a_followed_log_come_one_by_one(site: &Site, told: &Told) {
     assert_eq!(lines.next().await.unwrap(), None);
 }
 
-async fn events_of_a_watch_come_one_by_one(site: &Site, told: &Told) {
+async fn events_of_a_watch_come_one_by_one(site: &Site, control: &UpstreamControl) {
     let path = "/api/v1/namespaces/n/configmaps?watch=1&resourceVersion=1";
-    let (send, mut lines) = stream(site, told, path).await;
+    let (send, mut lines) = stream(site, control, path).await;
     for version in 2..30_u64 {
         let event = format!(
             r#"{{"type":"ADDED","object":{{"metadata":{{"name":"a","resourceVersion":"{version}"}}}}}}"#
         );
-        // In two pieces: the first alone is no event, and the second completes it at once.
+        // Split the event, to check that its second part is forwarded without delay.
         let (first, second) = event.split_at(20);
         send.send(first.to_owned().into()).unwrap();
         send.send(format!("{second}\n").into()).unwrap();
@@ -345,14 +355,14 @@ async fn events_of_a_watch_come_one_by_one(site: &Site, told: &Told) {
     assert_eq!(lines.next().await.unwrap(), None);
 }
 
-/// One client does not read a large log; another's lines still come.
-async fn a_large_stream_does_not_hold_up_another_one(site: &Site, told: &Told) {
+/// One client does not read a large log. Another's lines must still arrive.
+async fn a_large_stream_does_not_hold_up_another_one(site: &Site, control: &UpstreamControl) {
     let path = "/api/v1/namespaces/n/pods/p/log?follow=true";
-    let (flood, unread) = stream(site, told, path).await;
+    let (flood, unread) = stream(site, control, path).await;
     for _ in 0..256 {
         flood.send(Bytes::from(vec![b'x'; 64 * 1024])).unwrap();
     }
-    let (send, mut lines) = stream(site, told, path).await;
+    let (send, mut lines) = stream(site, control, path).await;
     for n in 0..20 {
         send.send(format!("line {n}\n").into()).unwrap();
         assert_eq!(lines.next().await.unwrap(), Some(format!("line {n}")));
@@ -362,22 +372,22 @@ async fn a_large_stream_does_not_hold_up_another_one(site: &Site, told: &Told) {
 
 async fn the_drain_ends_tunnels(
     site: &Site,
-    told: &Told,
+    control: &UpstreamControl,
     gateway: &mut sluice_e2e::sluice::Gateway,
 ) {
-    told.may_upgrade.add_permits(1);
+    control.may_upgrade.add_permits(1);
     let mut tunnel = open(
         site,
         "/api/v1/namespaces/n/pods/p/exec?command=sh",
         PROTOCOLS[1],
     )
     .await;
-    talk(&mut tunnel, 1).await;
+    assert_echo(&mut tunnel, 1).await;
     let started = Instant::now();
     let process = gateway.process().unwrap();
     process.signal(rustix::process::Signal::TERM);
     let mut rest = Vec::new();
-    // Its end may be a proper one or not; it has to come.
+    // The tunnel must close, cleanly or not.
     let _ = within("the tunnel's end", tunnel.read_to_end(&mut rest)).await;
     let status = process.wait_exit(LIMIT);
     println!(
@@ -387,6 +397,6 @@ async fn the_drain_ends_tunnels(
     assert_eq!(status.code(), Some(0));
     assert!(
         started.elapsed() < Duration::from_secs(2 + 5),
-        "within the drain's budget"
+        "the drain stays within its timeout"
     );
 }

@@ -1,4 +1,4 @@
-//! What the gateway's audit says: who came, to which apiserver they were sent, and how it ended.
+//! Summarizes the gateway's audit log: callers, apiservers and response codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::cluster::Cluster;
 
-/// Callers that a control plane has, each under its own name.
+/// The users that a control plane must appear as.
 const CALLERS: [&str; 10] = [
     "admin",
     "kwok",
@@ -21,45 +21,45 @@ const CALLERS: [&str; 10] = [
     "system:serviceaccount:kube-system:root-ca-cert-publisher",
 ];
 
-/// Of an even share. Requests are spread by what apiservers have in flight and how slow they are.
+/// The minimum fraction of an even share. Balancing also depends on load and latency.
 const SHARE_MIN: f64 = 0.75;
 
-/// Lines of the audit from one moment to another.
+/// Counts over a section of the audit log.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct AuditSummary {
     users: BTreeSet<String>,
-    /// Requests that were no watches, by apiserver.
+    /// Requests other than watches, by apiserver.
     pub(crate) endpoints: BTreeMap<String, usize>,
-    /// By code.
+    /// Requests by status code.
     codes: BTreeMap<u64, usize>,
-    /// Users, verbs and resources of answers of 401, 403 and 5xx.
+    /// Responses with 401, 403 or 5xx, by user, verb and resource.
     bad: BTreeMap<String, usize>,
     lists: usize,
 }
 
-/// How long the file is.
+/// The current length of the audit log, for [`since`].
 pub(crate) fn now(cluster: &Cluster<'_>) -> u64 {
     std::fs::metadata(&cluster.stack.audit).unwrap().len()
 }
 
-/// All that was written after the file was `from` bytes long.
-pub(crate) fn since(cluster: &Cluster<'_>, from: u64) -> Said {
+/// Summarizes the events after byte offset `from`.
+pub(crate) fn since(cluster: &Cluster<'_>, from: u64) -> AuditSummary {
     let mut file = std::fs::File::open(&cluster.stack.audit).unwrap();
     file.seek(SeekFrom::Start(from)).unwrap();
     let mut text = String::new();
     file.read_to_string(&mut text).unwrap();
-    let mut said = Said::default();
-    // Both ends may lie within a line.
+    let mut summary = AuditSummary::default();
+    // The first and the last line may be partial.
     for event in text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
     {
-        said.note(&event);
+        summary.note(&event);
     }
-    said
+    summary
 }
 
-impl Said {
+impl AuditSummary {
     fn note(&mut self, event: &Value) {
         let text = |pointer: &str| event.pointer(pointer).and_then(Value::as_str);
         let (user, verb) = (text("/user/username"), text("/verb").unwrap_or_default());
@@ -86,8 +86,8 @@ impl Said {
         }
     }
 
-    /// Every apiserver had its part.
-    pub(crate) fn is_even(&self, apiservers: usize) {
+    /// Asserts that every apiserver got a fair share of the requests.
+    pub(crate) fn assert_even_spread(&self, apiservers: usize) {
         println!("requests by apiserver: {:?}", self.endpoints);
         assert_eq!(self.endpoints.len(), apiservers);
         let all: usize = self.endpoints.values().sum();
@@ -96,8 +96,8 @@ impl Said {
         assert!(least as f64 > even * SHARE_MIN, "{:?}", self.endpoints);
     }
 
-    /// Everybody was there, and nobody who is not one of the cluster's.
-    pub(crate) fn names_everybody(&self) {
+    /// Asserts that every expected user appears, and no user from outside the control plane.
+    pub(crate) fn assert_expected_users(&self) {
         println!("{} lists; by code: {:?}", self.lists, self.codes);
         for (line, count) in &self.bad {
             println!("{count:>5} {line}");

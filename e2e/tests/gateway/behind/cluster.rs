@@ -1,4 +1,4 @@
-//! The cluster: a gateway, apiservers behind it, and the parts of a control plane before it.
+//! A gateway with apiservers behind it, and control plane components as its clients.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,31 +11,31 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{GATEWAY, Stack, StackOptions, Store};
 
-/// How long anything that is waited for may take.
+/// The timeout of every wait.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
-/// As Kubernetes' own: a leader gives up when it could not renew for 4/5 of this.
+/// The Kubernetes default. A leader steps down if it cannot renew for 4/5 of this.
 pub(crate) const LEASE: Duration = Duration::from_secs(15);
-/// What a controller manager and a scheduler allow themselves: as released, 20 a second, a rollout
-/// of 200 pods would wait for nothing but that.
+/// The client rate limit of the controller manager and the scheduler. The default of 20 per second
+/// would dominate a rollout of 200 pods.
 const QPS: u32 = 200;
 
 /// How a cluster is set up.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Form<'a> {
+pub(crate) struct ClusterOptions<'a> {
     pub(crate) apiservers: usize,
     /// `impersonate` or `frontProxy`.
     pub(crate) identity: &'a str,
     /// Whether apiservers store in a real etcd rather than in the gateway's own store.
     pub(crate) etcd: bool,
-    /// Further lines of the cluster's `spec.clients`.
+    /// Additional lines for the cluster's `spec.clients`.
     pub(crate) clients: &'a str,
-    /// Another version's parts, of which the last apiserver is.
+    /// If set, the last apiserver runs this other version.
     pub(crate) newer: Option<&'a Parts>,
 }
 
-impl Default for Form<'_> {
+impl Default for ClusterOptions<'_> {
     fn default() -> Self {
-        Form {
+        ClusterOptions {
             apiservers: 2,
             identity: "impersonate",
             etcd: false,
@@ -45,22 +45,26 @@ impl Default for Form<'_> {
     }
 }
 
-/// All of it.
+/// A running cluster.
 pub(crate) struct Cluster<'a> {
     pub(crate) parts: &'a Parts,
     pub(crate) stack: Stack,
-    /// The administrator, through the gateway.
+    /// An administrator's client, through the gateway.
     pub(crate) front: Client,
-    /// The same with a real kubectl.
+    /// A real kubectl for the same user.
     pub(crate) kubectl: Kubectl,
     components: Vec<Component>,
     _etcd: Option<Etcd>,
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts all of it; the controller manager and the scheduler lead.
-    pub(crate) async fn start(parts: &'a Parts, home: &Path, form: &Form<'_>) -> Cluster<'a> {
-        let etcd = match form.etcd {
+    /// Starts everything, and waits until the controller manager and the scheduler are elected.
+    pub(crate) async fn start(
+        parts: &'a Parts,
+        home: &Path,
+        setup: &ClusterOptions<'_>,
+    ) -> Cluster<'a> {
+        let etcd = match setup.etcd {
             true => Some(Etcd::start(parts, home).await),
             false => None,
         };
@@ -68,14 +72,14 @@ impl<'a> Cluster<'a> {
             store: etcd
                 .as_ref()
                 .map_or(Store::Own, |etcd| Store::Etcd(etcd.url.clone())),
-            apiservers: form.apiservers,
-            identity: form.identity,
+            apiservers: setup.apiservers,
+            identity: setup.identity,
             groups: &[],
-            clients: form.clients,
+            clients: setup.clients,
             ..StackOptions::default()
         };
         let mut stack = Stack::new(parts, home, &options);
-        if let (Some(newer), Some(last)) = (form.newer, stack.apiservers.last_mut()) {
+        if let (Some(newer), Some(last)) = (setup.newer, stack.apiservers.last_mut()) {
             last.change_version(newer);
         }
         stack.start().await;
@@ -90,7 +94,7 @@ impl<'a> Cluster<'a> {
             port: stack.front,
             ca: &stack.front_ca,
         };
-        grant(&kit.kubectl(kit.direct(&stack.apiservers[0])), form);
+        grant(&kit.kubectl(kit.direct(&stack.apiservers[0])), setup);
         let mut components = vec![
             kit.manager(0, gateway),
             kit.scheduler(gateway),
@@ -116,7 +120,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Ends an apiserver with SIGKILL, starts it again at once and waits until it is ready.
+    /// Kills an apiserver with SIGKILL, restarts it and waits until it is ready.
     pub(crate) async fn kill(&mut self, n: usize) {
         let killed = Instant::now();
         self.stack.apiservers[n].kill();
@@ -128,7 +132,7 @@ impl<'a> Cluster<'a> {
         );
     }
 
-    /// The names of parts that ended by themselves.
+    /// The components that have exited unexpectedly.
     pub(crate) fn ended(&mut self) -> Vec<String> {
         let mut ended = Vec::new();
         for component in &mut self.components {
@@ -147,18 +151,18 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// The rights that `docs/identity.md` names, and none beside them.
-fn grant(direct: &Kubectl, form: &Form<'_>) {
-    let user = match form.identity {
+/// Grants exactly the permissions that `docs/identity.md` lists.
+fn grant(direct: &Kubectl, setup: &ClusterOptions<'_>) {
+    let user = match setup.identity {
         "frontProxy" => "system:sluice",
         _ => GATEWAY,
     };
     bind(direct, "system:auth-delegator", user);
-    if form.clients.contains("serviceAccounts") {
+    if setup.clients.contains("serviceAccounts") {
         bind(direct, "system:service-account-issuer-discovery", user);
     }
-    if form.identity == "impersonate" {
-        // As it stands there: what is written down works.
+    if setup.identity == "impersonate" {
+        // Use the role from the page itself, so that the documentation is tested.
         let page = include_str!("../../../../docs/identity.md");
         let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("yaml\n"));
         let role = blocks.find(|block| block.contains("name: sluice-impersonates"));

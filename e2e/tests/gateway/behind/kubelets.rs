@@ -1,6 +1,5 @@
-//! What kubelets do and kwok does not: ask again. kwok takes a broken connection or a 5xx for the
-//! last word on a pod, with a gateway before the apiserver or without one, and looks at the pod
-//! again when something of it changes. So what stays as it is gets an annotation.
+//! Adds the retries that kubelets have and kwok lacks. After a broken connection or a 5xx, with or
+//! without a gateway, kwok ignores a pod until it changes. So this annotates stuck pods.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,15 +9,15 @@ use sluice_e2e::client::Client;
 use tokio::task::JoinHandle;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-/// A pod that has been on its way from one look to the next is one that kwok has given up.
-const LOOK: Duration = Duration::from_secs(10);
+/// A pod that is pending at two consecutive checks counts as stuck.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Ends with this value.
+/// The background task. It stops on drop.
 pub(crate) struct Kubelets(JoinHandle<()>);
 
 impl Kubelets {
-    pub(crate) fn ask_again(front: &Client) -> Kubelets {
-        Kubelets(tokio::spawn(ask_again(front.clone())))
+    pub(crate) fn retry_stuck_pods(front: &Client) -> Kubelets {
+        Kubelets(tokio::spawn(retry_stuck_pods(front.clone())))
     }
 }
 
@@ -28,23 +27,23 @@ impl Drop for Kubelets {
     }
 }
 
-async fn ask_again(front: Client) {
+async fn retry_stuck_pods(front: Client) {
     let mut before = BTreeSet::new();
-    for look in 0.. {
-        tokio::time::sleep(LOOK).await;
-        let Ok(answer) = front.once("GET", PODS, "").await else {
+    for check in 0.. {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Ok(response) = front.once("GET", PODS, "").await else {
             continue;
         };
-        let list = answer.json();
+        let list = response.json();
         let pods = list["items"].as_array().into_iter().flatten();
-        let now: BTreeSet<String> = pods.filter(|pod| is_on_its_way(pod)).map(name).collect();
-        let given_up: Vec<&String> = now.intersection(&before).collect();
-        if !given_up.is_empty() {
-            println!("{} pods are asked for again", given_up.len());
+        let now: BTreeSet<String> = pods.filter(|pod| is_pending(pod)).map(name).collect();
+        let stuck: Vec<&String> = now.intersection(&before).collect();
+        if !stuck.is_empty() {
+            println!("{} stuck pods are annotated", stuck.len());
         }
-        for pod in given_up {
-            let mark = json!({"metadata": {"annotations": {"look": look.to_string()}}});
-            // One that has gone meanwhile needs nothing; another is asked for at the next look.
+        for pod in stuck {
+            let mark = json!({"metadata": {"annotations": {"look": check.to_string()}}});
+            // Ignore errors: a deleted pod needs nothing, and the next check retries the others.
             let _ = front
                 .once("PATCH", &format!("{PODS}/{pod}"), mark.to_string())
                 .await;
@@ -53,11 +52,11 @@ async fn ask_again(front: Client) {
     }
 }
 
-/// A kubelet has something to do about it.
-fn is_on_its_way(pod: &Value) -> bool {
+/// Whether the pod is waiting for its kubelet to start or stop it.
+fn is_pending(pod: &Value) -> bool {
     let is_bound = pod["spec"]["nodeName"].is_string();
-    let is_going = pod["metadata"]["deletionTimestamp"].is_string();
-    is_bound && (is_going || pod["status"]["phase"] != "Running")
+    let is_terminating = pod["metadata"]["deletionTimestamp"].is_string();
+    is_bound && (is_terminating || pod["status"]["phase"] != "Running")
 }
 
 fn name(pod: &Value) -> String {

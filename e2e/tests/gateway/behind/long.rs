@@ -1,21 +1,20 @@
-//! The long tier: an apiserver killed each 20 seconds in turn, front proxies' headers, and
-//! apiservers of two versions side by side.
-//! `SLUICE_PLANE_SECONDS` sets the length of each test.
+//! The long tests: apiservers killed in turn every 20 seconds, front proxy mode, and apiservers of
+//! mixed versions. `SLUICE_PLANE_SECONDS` sets the length of each.
 
 use std::time::Duration;
 
 use sluice_e2e::parts::Parts;
 
-use super::cluster::{Cluster, Form};
+use super::cluster::{Cluster, ClusterOptions};
 use super::{PARTS, rounds};
 
-/// Apiservers may differ by one minor version while a cluster is upgraded; the others are of the
-/// older one, since no client may be newer than an apiserver. Others by `SLUICE_PLANE_MIXED`.
+/// Apiservers may differ by one minor version during an upgrade. The other components run the older
+/// one, as no client may be newer than an apiserver. `SLUICE_PLANE_MIXED` overrides this.
 const MIXED: &str = "1.35.4+1.36.2 1.36.2+1.37.2";
-/// A round takes this long at least.
+/// The minimum length of a round, in seconds.
 const ROUND: u64 = 20;
 
-/// How long each test goes on.
+/// The duration of each test.
 fn length() -> Duration {
     let text = std::env::var("SLUICE_PLANE_SECONDS").unwrap_or_else(|_| "180".to_owned());
     Duration::from_secs(text.parse().expect("a number of seconds"))
@@ -26,32 +25,32 @@ fn length() -> Duration {
 async fn three_apiservers_are_killed_in_turn_each_20_seconds() {
     let (length, parts) = (length(), Parts::require(&PARTS));
     let home = tempfile::tempdir().unwrap();
-    let form = Form {
+    let setup = ClusterOptions {
         apiservers: 3,
-        ..Form::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start(&parts, home.path(), &form).await;
+    let mut cluster = Cluster::start(&parts, home.path(), &setup).await;
     let kills = usize::try_from(length.as_secs() / ROUND).unwrap().max(3);
     let victims: Vec<usize> = (0..kills).map(|n| n % 3).collect();
-    // One that is back for less than a minute may know less of the past than a client asks for:
-    // some lists are made anew, and nothing is missed.
+    // An apiserver that restarted less than a minute ago may lack the history that a watch needs.
+    // Relists are therefore allowed here, but no event may be missed.
     rounds::all(&mut cluster, &victims).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
-async fn a_front_proxy_and_an_etcd_do_as_well() {
+async fn control_plane_runs_with_a_front_proxy_and_etcd() {
     let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
-    let form = Form {
+    let setup = ClusterOptions {
         identity: "frontProxy",
         etcd: true,
         clients: "    serviceAccounts:\n      issuers: [\"https://kubernetes.default.svc\"]\n",
-        ..Form::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start(&parts, home.path(), &form).await;
+    let mut cluster = Cluster::start(&parts, home.path(), &setup).await;
     let lists = rounds::all(&mut cluster, &[1, 1]).await;
-    assert_eq!(lists, 0, "lists that informers had to make anew");
+    assert_eq!(lists, 0, "relists by informers");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,12 +66,12 @@ async fn apiservers_of_two_versions_serve_one_cluster() {
         println!("apiservers of {pair}");
         let parts = rest.with(of);
         let home = tempfile::tempdir().unwrap();
-        let form = Form {
+        let setup = ClusterOptions {
             newer: Some(&newer),
-            ..Form::default()
+            ..ClusterOptions::default()
         };
-        let mut cluster = Cluster::start(&parts, home.path(), &form).await;
+        let mut cluster = Cluster::start(&parts, home.path(), &setup).await;
         let lists = rounds::all(&mut cluster, &[0, 0, 1, 1]).await;
-        println!("{pair}: {lists} lists anew");
+        println!("{pair}: {lists} relists");
     }
 }

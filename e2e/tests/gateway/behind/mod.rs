@@ -1,9 +1,9 @@
-//! A whole control plane that knows nothing but the gateway: a controller manager, a scheduler and
-//! 50 nodes reach real kube-apiservers through it alone, and go on while those are killed.
+//! A control plane that connects only to the gateway. A controller manager, a scheduler and 50
+//! nodes keep working while the real kube-apiservers behind it are killed.
 //!
-//! Kubeconfigs name the gateway, certificates and tokens are the cluster's own, and the gateway's
-//! user has no right but those that `docs/identity.md` names. The gate runs the first test; those
-//! of `long.rs` are ignored, and run by `make conformance PART=plane`.
+//! Certificates and tokens are the cluster's own, and the gateway's user has only the permissions
+//! in `docs/identity.md`. `make test` runs the test in this file, and `make conformance PART=plane`
+//! those in `long.rs`.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -12,16 +12,16 @@
 
 mod audit;
 mod cluster;
-mod kept;
 mod kubelets;
 mod long;
 mod rounds;
+mod stability;
 
 use sluice_e2e::parts::Parts;
 
-use self::cluster::{Cluster, Form};
+use self::cluster::{Cluster, ClusterOptions};
 
-/// What a cluster is made of; an etcd where the store is none of ours.
+/// The programs of a cluster. etcd is used only if [`ClusterOptions::etcd`] is set.
 const PARTS: [&str; 7] = [
     "kube-apiserver",
     "kubectl",
@@ -33,11 +33,11 @@ const PARTS: [&str; 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_control_plane_lives_behind_the_gateway() {
+async fn control_plane_runs_behind_the_gateway() {
     let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(&parts, home.path(), &Form::default()).await;
-    // The same one twice: the other's watch caches know the past, so that nobody has to list anew.
+    let mut cluster = Cluster::start(&parts, home.path(), &ClusterOptions::default()).await;
+    // Kill the same apiserver twice. The other keeps its watch history, so no informer must relist.
     let lists = rounds::all(&mut cluster, &[0, 0]).await;
-    assert_eq!(lists, 0, "lists that informers had to make anew");
+    assert_eq!(lists, 0, "relists by informers");
 }

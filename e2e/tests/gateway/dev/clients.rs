@@ -8,7 +8,7 @@ use sluice_e2e::process::eventually;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use super::{LIMIT, fails, read_lines, says};
+use super::{LIMIT, assert_contains, fails, read_lines};
 
 /// kubectl validates a List itself, against OpenAPI v2.
 pub(super) fn kubectl_applies_lists(kubectl: &Kubectl) {
@@ -23,11 +23,11 @@ pub(super) fn kubectl_applies_lists(kubectl: &Kubectl) {
     };
     let apply = |input: &str| kubectl.ok_with(&["apply", "-f=-"], input);
     let created = ["pod/listed created", "k8s.io/listed created"];
-    says(&apply(&list("web:1")), &created);
-    says(&apply(&list("web:2")), &["pod/listed configured"]);
+    assert_contains(&apply(&list("web:1")), &created);
+    assert_contains(&apply(&list("web:2")), &["pod/listed configured"]);
 
     let exported = kubectl.ok(&["get", "pods,roles", "-l=listed", "-o=yaml"]);
-    says(&exported, &["kind: List", "image: web:2"]);
+    assert_contains(&exported, &["kind: List", "image: web:2"]);
     apply(&exported.replace("image: web:2", "image: web:3"));
     let image = "-o=jsonpath={.spec.containers[0].image}";
     assert_eq!(kubectl.ok(&["get", "pod", "listed", image]), "web:3");
@@ -44,7 +44,7 @@ pub(super) fn kubectl_names_a_kind_that_is_not_served(kubectl: &Kubectl) {
         std::fs::write(&file, object.to_string()).unwrap();
         let error = fails(kubectl, &["apply", "-f", file.to_str().unwrap()]);
         let expected = format!("no matches for kind {kind:?} in version {version:?}");
-        says(&error, &[&expected]);
+        assert_contains(&error, &[&expected]);
     }
 }
 

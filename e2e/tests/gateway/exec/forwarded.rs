@@ -1,4 +1,4 @@
-//! Ports and logs.
+//! `kubectl port-forward` and `kubectl logs -f`.
 
 use std::io::Write as _;
 
@@ -12,10 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::commands::noise;
+use super::fixture::{Fixture, POD, Variant};
 use super::session::{Session, within};
-use super::stage::{POD, Stage, Way};
 
-/// An HTTP server that answers with what it is sent.
+/// An HTTP server that echoes request bodies.
 pub(crate) struct Echo {
     port: u16,
     serving: JoinHandle<()>,
@@ -46,17 +46,17 @@ impl Drop for Echo {
     }
 }
 
-/// A port of the pod at a port of this machine.
+/// A running `kubectl port-forward` and its local port.
 pub(crate) struct Forwarded {
     pub(crate) session: Session,
     port: u16,
 }
 
 impl Forwarded {
-    pub(crate) async fn start(way: &Way, echo: &Echo) -> Forwarded {
+    pub(crate) async fn start(variant: &Variant, echo: &Echo) -> Forwarded {
         let ports = format!(":{}", echo.port);
         let address = "--address=127.0.0.1";
-        let command = way.command(&["port-forward", address, POD, &ports]);
+        let command = variant.command(&["port-forward", address, POD, &ports]);
         let mut session = Session::start(command);
         let line = session.line().await;
         // Forwarding from 127.0.0.1:1 -> 2
@@ -65,7 +65,7 @@ impl Forwarded {
         Forwarded { session, port }
     }
 
-    /// A connection through it.
+    /// Opens an HTTP connection through the forwarded port.
     pub(crate) async fn connect(&self) -> http1::SendRequest<Full<Bytes>> {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
@@ -74,28 +74,28 @@ impl Forwarded {
     }
 }
 
-/// Sends content and has it back.
-pub(crate) async fn exchange(sender: &mut http1::SendRequest<Full<Bytes>>, content: &Bytes) {
+/// Sends a body, and asserts that it is echoed unchanged.
+pub(crate) async fn exchange(sender: &mut http1::SendRequest<Full<Bytes>>, payload: &Bytes) {
     let request = Request::post("/").header("host", "pod");
-    let request = request.body(Full::new(content.clone())).unwrap();
-    let answer = within("an answer", sender.send_request(request))
+    let request = request.body(Full::new(payload.clone())).unwrap();
+    let response = within("a response", sender.send_request(request))
         .await
         .unwrap();
-    let body = within("its content", answer.into_body().collect()).await;
-    assert!(body.unwrap().to_bytes() == content, "not what was sent");
+    let body = within("the response body", response.into_body().collect()).await;
+    assert!(body.unwrap().to_bytes() == payload, "not what was sent");
 }
 
-pub(crate) async fn a_forwarded_port_carries_http(stage: &Stage) {
+pub(crate) async fn a_forwarded_port_carries_http(fixture: &Fixture) {
     let echo = Echo::start().await;
-    let content = Bytes::from(noise(1 << 20));
-    for way in &stage.ways {
-        let forwarded = Forwarded::start(way, &echo).await;
+    let body = Bytes::from(noise(1 << 20));
+    for variant in &fixture.variants {
+        let forwarded = Forwarded::start(variant, &echo).await;
         let mut at_once = tokio::task::JoinSet::new();
         for _ in 0..4 {
-            let (mut sender, content) = (forwarded.connect().await, content.clone());
+            let (mut sender, body) = (forwarded.connect().await, body.clone());
             at_once.spawn(async move {
-                exchange(&mut sender, &content).await;
-                exchange(&mut sender, &content).await;
+                exchange(&mut sender, &body).await;
+                exchange(&mut sender, &body).await;
             });
         }
         at_once.join_all().await;
@@ -106,10 +106,10 @@ pub(crate) async fn a_forwarded_port_carries_http(stage: &Stage) {
 pub(crate) struct Log(std::fs::File);
 
 impl Log {
-    pub(crate) fn of(stage: &Stage) -> Log {
+    pub(crate) fn of(fixture: &Fixture) -> Log {
         let mut options = std::fs::File::options();
         let file = options.create(true).append(true);
-        Log(file.open(stage.path(&format!("{POD}.log"))).unwrap())
+        Log(file.open(fixture.path(&format!("{POD}.log"))).unwrap())
     }
 
     pub(crate) fn add(&mut self, line: &str) {
@@ -117,19 +117,19 @@ impl Log {
     }
 }
 
-pub(crate) async fn a_log_is_followed_line_by_line(stage: &Stage) {
-    let mut log = Log::of(stage);
+pub(crate) async fn a_log_is_followed_line_by_line(fixture: &Fixture) {
+    let mut log = Log::of(fixture);
     log.add("the beginning");
-    for (n, way) in stage.ways.iter().enumerate() {
-        let mut session = Session::start(way.command(&["logs", "-f", POD]));
-        assert_eq!(session.line().await, "the beginning", "{}", way.name);
+    for (n, variant) in fixture.variants.iter().enumerate() {
+        let mut session = Session::start(variant.command(&["logs", "-f", POD]));
+        assert_eq!(session.line().await, "the beginning", "{}", variant.name);
         for before in 0..n * 20 {
             assert_eq!(session.line().await, format!("line {before}"));
         }
         for line in n * 20..(n + 1) * 20 {
             let line = format!("line {line}");
             log.add(&line);
-            assert_eq!(session.line().await, line, "{}", way.name);
+            assert_eq!(session.line().await, line, "{}", variant.name);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http_body_util::{BodyExt as _, Full};
 use sluice_e2e::process::eventually;
 
+use super::fixture::{Fixture, POD};
 use super::session::run;
-use super::stage::{POD, Stage};
 
 const RULES: &str = "\
 apiVersion: sluice.io/v1alpha1
@@ -27,19 +27,19 @@ const STREAMING: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_apply_to_exec_and_streaming_lists() {
-    let mut stage = Stage::start().await;
-    std::fs::write(stage.stack.rules.join("limits.yaml"), RULES).unwrap();
-    let admin = &stage.stack.gateway.admin;
+    let mut fixture = Fixture::start().await;
+    std::fs::write(fixture.stack.rules.join("limits.yaml"), RULES).unwrap();
+    let admin = &fixture.stack.gateway.admin;
     let reloaded = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
     assert!(reloaded.status.is_success(), "{}", reloaded.json());
 
-    for way in stage.protocols() {
-        let (code, _, errors) = run(way.command(&["exec", POD, "--", "true"]), None).await;
-        assert_eq!(code, Some(1), "{}: {errors}", way.name);
-        assert!(errors.contains("r/no-exec"), "{}: {errors}", way.name);
+    for variant in fixture.protocols() {
+        let (code, _, errors) = run(variant.command(&["exec", POD, "--", "true"]), None).await;
+        assert_eq!(code, Some(1), "{}: {errors}", variant.name);
+        assert!(errors.contains("r/no-exec"), "{}: {errors}", variant.name);
     }
 
-    let client = stage.stack.admin();
+    let client = fixture.stack.admin();
     let connection = client.http2().await.unwrap();
     let open = async |resource: &str, accept: &str| {
         let request = client.request("GET", &format!("/api/v1/{resource}?{STREAMING}"));
@@ -62,7 +62,7 @@ async fn rules_apply_to_exec_and_streaming_lists() {
         watches.push(body);
     }
 
-    let log = stage.stack.gateway.process().unwrap().log.clone();
+    let log = fixture.stack.gateway.process().unwrap().log.clone();
     let warning = "rule r/unknown names resource `gadgets`, which API discovery does not list";
     eventually("the warning", Duration::from_secs(30), || async {
         let text = std::fs::read_to_string(&log).unwrap();

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use sluice_e2e::kubectl::Credential;
 use sluice_e2e::sluice::binary;
 
-use super::stage::{POD, Stage};
+use super::fixture::{Fixture, POD};
 
-/// The pod shares this machine's network, so its admin port is that of the stage's gateway.
-pub(crate) fn admin_commands_find_the_pods_of_a_service(stage: &Stage) {
-    let stack = &stage.stack;
+/// The pod shares this machine's network, so its admin port is that of the fixture's gateway.
+pub(crate) fn admin_commands_find_the_pods_of_a_service(fixture: &Fixture) {
+    let stack = &fixture.stack;
     let kubectl = stack.kubectl(
-        &stage.parts,
+        &fixture.parts,
         "laptop",
         &Credential::Certificate(&stack.pki.admin),
     );
@@ -35,7 +35,7 @@ pub(crate) fn admin_commands_find_the_pods_of_a_service(stage: &Stage) {
             .args(line.split(' '))
             .current_dir(&stack.dir)
             .env_clear();
-        command.env("PATH", stage.parts.path("kubectl").parent().unwrap());
+        command.env("PATH", fixture.parts.path("kubectl").parent().unwrap());
         command
             .env("HOME", &stack.dir)
             .env("KUBECONFIG", &kubectl.config);

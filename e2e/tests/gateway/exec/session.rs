@@ -1,4 +1,4 @@
-//! A command that is talked to while it runs.
+//! An interactive child process.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
-/// Only reached when what is waited for does not come.
+/// Only a failing test reaches this timeout.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// Waits with a bound.
+/// Awaits `future`, and panics after [`LIMIT`].
 pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(LIMIT, future).await;
     done.unwrap_or_else(|_| panic!("waited {LIMIT:?} for {what}"))
 }
 
-/// A running command; killed with this value.
+/// A running command. It is killed on drop.
 pub(crate) struct Session {
     child: Child,
     input: Option<ChildStdin>,
@@ -27,7 +27,7 @@ pub(crate) struct Session {
     reading: JoinHandle<()>,
 }
 
-/// How a session has ended.
+/// A session's exit code and standard error.
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) code: Option<i32>,
@@ -60,13 +60,13 @@ impl Session {
         }
     }
 
-    pub(crate) async fn say(&mut self, text: &str) {
+    pub(crate) async fn send(&mut self, text: &str) {
         let input = self.input.as_mut().unwrap();
         input.write_all(text.as_bytes()).await.unwrap();
         input.flush().await.unwrap();
     }
 
-    /// The next line, less the carriage return of a terminal.
+    /// The next line of output, without a terminal's carriage return.
     pub(crate) async fn line(&mut self) -> String {
         let line = within("a line", self.output.next_line()).await.unwrap();
         let errors = || String::from_utf8_lossy(&self.errors.lock()).into_owned();
@@ -74,18 +74,18 @@ impl Session {
         line.trim_end_matches('\r').to_owned()
     }
 
-    /// Says a line and hears it again.
-    pub(crate) async fn talk(&mut self, word: &str) {
-        self.say(&format!("{word}\n")).await;
+    /// Sends a line, and expects its echo.
+    pub(crate) async fn assert_echo(&mut self, word: &str) {
+        self.send(&format!("{word}\n")).await;
         assert_eq!(self.line().await, format!("heard {word}"));
     }
 
-    /// Says no more.
+    /// Closes the command's standard input.
     pub(crate) fn close(&mut self) {
         drop(self.input.take());
     }
 
-    /// Waits until there is nothing more to hear, and the command has ended.
+    /// Discards the remaining output, and waits for the command to exit.
     pub(crate) async fn end(mut self) -> End {
         while within("the end of the output", self.output.next_line())
             .await
@@ -102,7 +102,7 @@ impl Session {
     }
 }
 
-/// Runs a command to its end with this input; its code, output and errors.
+/// Runs a command with this input. Returns its exit code, standard output and standard error.
 pub(crate) async fn run(
     command: std::process::Command,
     input: Option<Vec<u8>>,
@@ -117,7 +117,7 @@ pub(crate) async fn run(
     let stdin = child.stdin.take();
     let writing = async {
         if let (Some(mut stdin), Some(input)) = (stdin, input) {
-            // Refused when the command has ended before, which its code says.
+            // This fails if the command exits early, which its exit code then shows.
             let _ = stdin.write_all(&input).await;
         }
     };

@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use super::fixture::{Fixture, POD};
 use super::session::{Session, run};
-use super::stage::{POD, Stage};
 
 /// kubectl reads 4 KiB at a time, and sends a WINDOW_UPDATE for each read.
-pub(crate) async fn a_log_of_100_mb_arrives_whole(stage: &Stage) {
+pub(crate) async fn a_log_of_100_mb_arrives_whole(fixture: &Fixture) {
     let log = format!("{}\n", "x".repeat(999)).repeat(100_000);
-    std::fs::write(stage.path("pod.log"), &log).unwrap();
-    let (code, output, errors) = run(stage.ways[0].command(&["logs", POD]), None).await;
+    std::fs::write(fixture.path("pod.log"), &log).unwrap();
+    let (code, output, errors) = run(fixture.variants[0].command(&["logs", POD]), None).await;
     assert_eq!((code, output.len()), (Some(0), log.len()), "{errors}");
-    std::fs::write(stage.path("pod.log"), "").unwrap();
+    std::fs::write(fixture.path("pod.log"), "").unwrap();
 }
 
-pub(crate) async fn a_write_and_a_log_survive_a_pause_of_the_apiserver(stage: &mut Stage) {
-    let mut log = std::fs::File::create(stage.path("pod.log")).unwrap();
+pub(crate) async fn a_write_and_a_log_survive_a_pause_of_the_apiserver(fixture: &mut Fixture) {
+    let mut log = std::fs::File::create(fixture.path("pod.log")).unwrap();
     writeln!(log, "before").unwrap();
-    let mut follower = Session::start(stage.ways[0].command(&["logs", "-f", POD]));
+    let mut follower = Session::start(fixture.variants[0].command(&["logs", "-f", POD]));
     assert_eq!(follower.line().await, "before");
-    let client = stage.stack.admin().http2().await.unwrap();
-    let apiserver = stage.stack.apiservers[0].process().unwrap();
+    let client = fixture.stack.admin().http2().await.unwrap();
+    let apiserver = fixture.stack.apiservers[0].process().unwrap();
     apiserver.signal(Signal::STOP);
     let body = r#"{"metadata":{"name":"written-in-a-pause"}}"#;
     let write = client.send("POST", "/api/v1/namespaces/default/configmaps", body);

@@ -1,33 +1,33 @@
-//! A terminal in a pod, from a terminal of this machine.
+//! `kubectl exec -it` from a pseudo-terminal.
 
 use std::process::Command;
 
 use sluice_e2e::process::eventually;
 use std::time::Duration;
 
+use super::fixture::{Fixture, POD};
 use super::session::Session;
-use super::stage::{POD, Stage};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Waits for the client's size, and says the one it has from time to time; then for another one, then
-/// to be interrupted.
+/// Waits for the client's terminal size (and prints the current one now and then), then for a
+/// resize, and then for an interrupt.
 const INNER: &str = r#"
 trap 'echo interrupted; exit 5' INT
 i=0; until [ "$(stty size)" = "33 77" ]; do i=$((i+1)); [ $((i % 100)) = 0 ] && echo "size $(stty size)"; sleep 0.05; done; echo first
 until [ "$(stty size)" = "44 99" ]; do sleep 0.05; done; echo second
 while :; do sleep 0.05; done"#;
 
-pub(crate) async fn a_terminal_has_its_size_and_its_interrupt(stage: &Stage) {
-    // Gives a command a terminal; of util-linux.
+pub(crate) async fn terminal_resize_and_interrupt_are_forwarded(fixture: &Fixture) {
+    // `script` runs a command in a pseudo-terminal.
     let found = Command::new("script").arg("--version").output();
     found.expect("this test needs `script` from util-linux");
-    let inner = stage.path("inner.sh");
+    let inner = fixture.path("inner.sh");
     std::fs::write(&inner, INNER).unwrap();
-    for (n, way) in stage.protocols().iter().enumerate() {
-        let resized = stage.path(&format!("resize-{n}"));
-        // A shell cannot trap what was ignored when it began, as interrupts are by everything that
-        // was started in the background: a gate may be.
+    for (n, variant) in fixture.protocols().iter().enumerate() {
+        let resized = fixture.path(&format!("resize-{n}"));
+        // A shell cannot trap a signal that was ignored at its start, and SIGINT is ignored if the
+        // tests run as a background job.
         let shell = ["env", "--default-signal=INT", "sh"];
         let args = [
             &["exec", "-it", POD, "--"],
@@ -35,13 +35,13 @@ pub(crate) async fn a_terminal_has_its_size_and_its_interrupt(stage: &Stage) {
             &[inner.to_str().unwrap()],
         ]
         .concat();
-        let kubectl = way.command(&args);
+        let kubectl = variant.command(&args);
         let outer = format!(
             "stty rows 33 cols 77; \
              (until [ -e {} ]; do sleep 0.05; done; stty rows 44 cols 99 </dev/tty) & \
              exec {} {}",
             resized.display(),
-            stage.parts.path("kubectl").display(),
+            fixture.parts.path("kubectl").display(),
             args.join(" "),
         );
         let mut command = Command::new("script");
@@ -51,24 +51,29 @@ pub(crate) async fn a_terminal_has_its_size_and_its_interrupt(stage: &Stage) {
         let mut session = Session::start(command);
         let mut line = session.line().await;
         while line.starts_with("size") {
-            println!("{}: {line}", way.name);
+            println!("{}: {line}", variant.name);
             line = session.line().await;
         }
-        assert_eq!(line, "first", "{}", way.name);
+        assert_eq!(line, "first", "{}", variant.name);
         std::fs::write(&resized, "").unwrap();
-        assert_eq!(session.line().await, "second", "{}", way.name);
-        session.say("\u{3}").await;
+        assert_eq!(session.line().await, "second", "{}", variant.name);
+        session.send("\u{3}").await;
         let mut heard = session.line().await;
         if heard.starts_with("^C") {
             heard = heard.split_off(2); // the terminal's own echo
         }
-        assert_eq!(heard, "interrupted", "{}", way.name);
+        assert_eq!(heard, "interrupted", "{}", variant.name);
         let end = session.end().await;
-        assert_eq!(end.code, Some(5), "{}: {}", way.name, end.errors);
+        assert_eq!(end.code, Some(5), "{}: {}", variant.name, end.errors);
     }
     let metrics = || async {
-        let answer = stage.stack.gateway.admin.once("GET", "/metrics", "").await;
-        let text = String::from_utf8_lossy(&answer.map_err(|e| e.to_string())?.body).into_owned();
+        let response = fixture
+            .stack
+            .gateway
+            .admin
+            .once("GET", "/metrics", "")
+            .await;
+        let text = String::from_utf8_lossy(&response.map_err(|e| e.to_string())?.body).into_owned();
         let open = text
             .lines()
             .find(|line| line.starts_with("sluice_tunnels_open"));

@@ -1,5 +1,5 @@
-//! What must not have happened whatever was killed: a lease that ran out, another leader, a node
-//! that was not ready, a part that ended.
+//! Checks that across all kills no lease expired, no leader changed, no node became unready, and no
+//! component exited.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use super::cluster::{Cluster, LEASE};
 /// A node is lost when its lease was not renewed for this long.
 const NODE_LEASE: Duration = Duration::from_secs(40);
 
-/// What is looked at from a moment on.
-pub(crate) struct Kept {
+/// The leaders at the start, and a watch on all lease renewals since.
+pub(crate) struct StabilityMonitor {
     leaders: Vec<(String, u64)>,
     renewals: Renewals,
     nodes: usize,
 }
 
-impl Kept {
-    /// Begins to look; all nodes are ready.
-    pub(crate) async fn watch(cluster: &Cluster<'_>, nodes: usize) -> Kept {
-        Kept {
+impl StabilityMonitor {
+    /// Starts monitoring. All nodes must be ready.
+    pub(crate) async fn watch(cluster: &Cluster<'_>, nodes: usize) -> StabilityMonitor {
+        StabilityMonitor {
             leaders: leaders(&cluster.front).await,
-            // As new as the newest write, by whichever apiserver.
+            // No `resourceVersion`, so that the lists are consistent on every apiserver.
             renewals: Renewals::watch(&cluster.front, ""),
             nodes,
         }
     }
 
-    /// Ends.
+    /// Stops monitoring, and asserts that nothing was disrupted.
     pub(crate) async fn check(self, cluster: &mut Cluster<'_>) {
         let seen: Seen = self.renewals.stop().await;
         for (lease, renewed) in seen.of_leaders() {
@@ -44,7 +44,7 @@ impl Kept {
         let none = Vec::<String>::new();
         assert_eq!(seen.unready, none, "nodes that were not ready");
         assert_eq!(leaders(&cluster.front).await, self.leaders, "leaders");
-        assert_eq!(cluster.ended(), none, "parts that ended");
+        assert_eq!(cluster.ended(), none, "components that exited");
         let log = std::fs::read_to_string(cluster.stack.dir.join("sluice.log")).unwrap();
         assert!(!log.contains("panic"), "{log}");
     }

@@ -1,4 +1,4 @@
-//! An etcd, a kube-apiserver, a nodelet with one running pod, and a gateway before them.
+//! An etcd, a kube-apiserver, a nodelet with one running pod, and a gateway in front.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,23 +16,23 @@ pub(crate) const POD: &str = "pod";
 
 const TOKENS: &[(&str, &str, &[&str])] = &[("alice-token", "alice", &["system:masters"])];
 
-/// What a tunnel is made of.
+/// The protocol of a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// `v5.channel.k8s.io` for commands, SPDY within it for ports.
+    /// `v5.channel.k8s.io` for commands, and SPDY over WebSocket for port forwarding.
     WebSocket,
-    /// As kubectl has always done it.
+    /// kubectl's original protocol.
     Spdy,
 }
 
-/// A user's kubectl that speaks one of the protocols.
-pub(crate) struct Way {
+/// A kubectl with one credential and one protocol.
+pub(crate) struct Variant {
     pub(crate) name: String,
     kubectl: Kubectl,
     pub(crate) protocol: Protocol,
 }
 
-impl Way {
+impl Variant {
     /// A command, not yet started.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.kubectl.command(args);
@@ -44,19 +44,19 @@ impl Way {
     }
 }
 
-/// All of it; it ends with this value.
-pub(crate) struct Stage {
+/// The running cluster. It stops on drop.
+pub(crate) struct Fixture {
     pub(crate) stack: Stack,
     pub(crate) parts: Parts,
     /// Both protocols, by certificate and by token.
-    pub(crate) ways: Vec<Way>,
+    pub(crate) variants: Vec<Variant>,
     _nodelet: Process,
     _etcd: Etcd,
     dir: tempfile::TempDir,
 }
 
-impl Stage {
-    pub(crate) async fn start() -> Stage {
+impl Fixture {
+    pub(crate) async fn start() -> Fixture {
         let mut parts = Parts::require(&["kube-apiserver", "kubectl", "etcd", "nodelet"]);
         if let Ok(version) = std::env::var("SLUICE_EXEC_KUBECTL") {
             parts = parts.with(Parts::require_kubernetes(&version, &["kubectl"]));
@@ -87,32 +87,32 @@ impl Stage {
         let admin = stack.kubectl(&parts, "admin", &admin);
         let alice = stack.kubectl(&parts, "alice", &Credential::Token("alice-token"));
         run_a_pod(&admin, port);
-        let mut ways = Vec::new();
+        let mut variants = Vec::new();
         for (who, kubectl) in [("certificate", admin), ("token", alice)] {
             for protocol in [Protocol::WebSocket, Protocol::Spdy] {
-                ways.push(Way {
+                variants.push(Variant {
                     name: format!("{protocol:?} by {who}"),
                     kubectl: kubectl.clone(),
                     protocol,
                 });
             }
         }
-        Stage {
+        Fixture {
             stack,
             parts,
-            ways,
+            variants,
             _nodelet: nodelet,
             _etcd: etcd,
             dir,
         }
     }
 
-    /// One way for each protocol.
-    pub(crate) fn protocols(&self) -> &[Way] {
-        &self.ways[..2]
+    /// One variant for each protocol.
+    pub(crate) fn protocols(&self) -> &[Variant] {
+        &self.variants[..2]
     }
 
-    /// A path below the stage's folder; the pod's log is `pod.log`.
+    /// A path in the fixture's directory. The pod's log is `pod.log`.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
