@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use sluice_e2e::load::{Ask, Load};
+use sluice_e2e::load::{Load, LoadRequest};
 use sluice_e2e::site::Site;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
@@ -72,7 +72,7 @@ async fn handover_of_a_large_store_fails_no_request() {
     fill(etcd.clone(), keys).await;
 
     let reads = Load::start(&site.user(), CONFIGMAPS);
-    let writes = Load::asking(&site.user(), 2, Ask::made_configmap);
+    let writes = Load::with_requests(&site.user(), 2, LoadRequest::create_configmap);
     writes.more(20).await;
     let started = Instant::now();
     gateway.hand_over(TIMEOUT).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use sluice_e2e::lines::Lines;
-use sluice_e2e::load::{Ask, Load};
+use sluice_e2e::load::{Load, LoadRequest};
 use tokio::task::JoinSet;
 
 use crate::rig::{Front, SLOW, WATCH, benchmark, full};
@@ -38,7 +38,7 @@ async fn leases_are_renewed_during_a_burst_of_lists() {
         connection.send("GET", &lease, "").await.unwrap();
         connections.push(connection);
     }
-    let renewals = Load::asking(&user, 1, |node| Ask {
+    let renewals = Load::with_requests(&user, 1, |node| LoadRequest {
         method: "PUT",
         path: format!("{LEASES}/node-{}", node % 5_000),
         body: "{}".to_owned(),

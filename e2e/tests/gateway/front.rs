@@ -80,7 +80,7 @@ fn a_few_groups_of_kubernetes_own_kubectl_suite() {
     assert!(output.status.success(), "{message}");
     assert_eq!(text, "kubectl-certificate\t5\t0\t0\t0\n", "{message}");
     let log = dir.path().join("kubectl-certificate/stack/sluice.log");
-    sluice::without_panic(&log);
+    sluice::assert_no_panic(&log);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,7 +28,7 @@ fn start_activated(site: &Site, variables: &str, sockets: [OwnedFd; 2]) -> Proce
     command.args(["-c", &script]).arg(binary());
     command.arg(site.path("sluice.yaml"));
     command.stdin(first).stdout(second);
-    Process::start_given("sluice", site.dir.path(), &mut command)
+    Process::start_with_stdio("sluice", site.dir.path(), &mut command)
 }
 
 fn listening(port: u16) -> OwnedFd {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use sluice_e2e::kubectl::Credential;
 use sluice_e2e::lines::Lines;
-use sluice_e2e::load::{Ask, Load};
+use sluice_e2e::load::{Load, LoadRequest};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::site::Site;
@@ -117,7 +117,7 @@ async fn handover_of_the_data_directory_fails_no_request() {
     gateway.start();
     gateway.ready().await;
     let reads = Load::start(&site.user(), CONFIGMAPS);
-    let writes = Load::asking(&site.user(), 2, Ask::made_configmap);
+    let writes = Load::with_requests(&site.user(), 2, LoadRequest::create_configmap);
     writes.more(20).await;
     let mut versions = Vec::new();
     let path = format!("{CONFIGMAPS}?watch=1&resourceVersion=1");
@@ -190,12 +190,12 @@ async fn an_apiserver_on_the_store_is_unaffected_by_a_handover() {
     let mut stack = Stack::new(&parts, dir.path(), &options);
     stack.start().await;
     let admin = stack.admin();
-    let reads = Load::asking(&admin, 2, |_| Ask {
+    let reads = Load::with_requests(&admin, 2, |_| LoadRequest {
         method: "GET",
         path: CONFIGMAPS.to_owned(),
         body: String::new(),
     });
-    let writes = Load::asking(&admin, 2, Ask::made_configmap);
+    let writes = Load::with_requests(&admin, 2, LoadRequest::create_configmap);
     writes.more(20).await;
     for _ in 0..2 {
         stack.gateway.hand_over(TIMEOUT).await;

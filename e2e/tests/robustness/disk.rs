@@ -9,9 +9,9 @@ use sluice_e2e::history::{Call, Delete, History, Outcome, Put, Request};
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::client::Client;
 use sluice_e2e::robust::crash::{Crash, slow};
-use sluice_e2e::robust::dice::Dice;
-use sluice_e2e::robust::run::{Cast, Run};
-use sluice_e2e::robust::server::{Here, Room, open, try_open};
+use sluice_e2e::robust::rng::SeededRng;
+use sluice_e2e::robust::run::{Run, RunOptions};
+use sluice_e2e::robust::server::{InProcessServer, StoreLimits, open, try_open};
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, On, Survival};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::Range;
@@ -42,22 +42,22 @@ async fn wait(millis: u64) {
     tokio::time::sleep(Duration::from_millis(millis)).await;
 }
 
-async fn serve(disk: &FaultyDisk) -> Here {
-    Here::start(Arc::new(disk.clone()), Room::default()).await
+async fn serve(disk: &FaultyDisk) -> InProcessServer {
+    InProcessServer::start(Arc::new(disk.clone()), StoreLimits::default()).await
 }
 
 /// Traffic without large values, for tests that open a disk image many times.
-fn small(seed: u64) -> Cast {
-    Cast {
+fn small(seed: u64) -> RunOptions {
+    RunOptions {
         large_every: 0,
         ..fast(seed)
     }
 }
 
-fn fast(seed: u64) -> Cast {
-    Cast {
+fn fast(seed: u64) -> RunOptions {
+    RunOptions {
         pace: Duration::from_millis(2),
-        ..Cast::new(seed)
+        ..RunOptions::new(seed)
     }
 }
 
@@ -65,10 +65,10 @@ fn fast(seed: u64) -> Cast {
 async fn without_faults_every_guarantee_holds() {
     rounds("without faults", async |seed| {
         let server = serve(&FaultyDisk::new()).await;
-        let run = Run::start(Cast::new(seed), &server.url);
+        let run = Run::start(RunOptions::new(seed), &server.url);
         wait(3000).await;
         run.advance(20).await;
-        let counts = run.finish().await.hold("without faults");
+        let counts = run.finish().await.assert_clean("without faults");
         assert!(counts.compactions > 0 && counts.notices > 0, "{counts:?}");
         server.close().await;
     })
@@ -79,29 +79,29 @@ async fn without_faults_every_guarantee_holds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_at_every_disk_operation_loses_nothing() {
     rounds("crash at every step", async |seed| {
-        let mut dice = Dice::new(seed, 1);
+        let mut rng = SeededRng::new(seed, 1);
         let mut disk = FaultyDisk::new();
         let mut server = serve(&disk).await;
         let run = Run::start(fast(seed), &server.url);
         wait(300).await;
         for step in 0..CRASHES {
-            let survival = match dice.below(4) {
+            let survival = match rng.below(4) {
                 0 => Survival::Nothing,
                 1 => Survival::Everything,
-                2 => Survival::Bytes(usize::try_from(dice.below(600)).unwrap()),
-                _ => Survival::Sectors(dice.draw()),
+                2 => Survival::Bytes(usize::try_from(rng.below(600)).unwrap()),
+                _ => Survival::Sectors(rng.draw()),
             };
             let mut crash = Crash::after(&disk, step, vec![survival]);
             let image = crash.images(TIMEOUT).await.pop().unwrap();
-            server.vanish().await;
-            crash.let_go();
+            server.abort().await;
+            crash.release();
             disk = image;
             server = serve(&disk).await;
             run.moved(&server.url);
             run.probe_floor().await;
         }
         run.advance(20).await;
-        let counts = run.finish().await.hold("crash at every step");
+        let counts = run.finish().await.assert_clean("crash at every step");
         assert!(counts.restarts == 40, "{counts:?}");
         server.close().await;
     })
@@ -136,27 +136,27 @@ fn visible_state(store: &Store) -> (u64, String, Vec<String>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn evicted_values_are_read_back_correctly() {
     rounds("cold values", async |seed| {
-        let room = Room {
+        let room = StoreLimits {
             memory_bytes: Some(SMALL_MEMORY),
-            ..Room::default()
+            ..StoreLimits::default()
         };
-        let mut dice = Dice::new(seed, 5);
+        let mut rng = SeededRng::new(seed, 5);
         let mut disk = FaultyDisk::new();
-        let mut server = Here::start(Arc::new(disk.clone()), room).await;
+        let mut server = InProcessServer::start(Arc::new(disk.clone()), room).await;
         let run = Run::start(fast(seed), &server.url);
         for _ in 0..6 {
             run.advance(40).await;
-            let mut crash = Crash::after(&disk, dice.below(40), vec![Survival::Nothing]);
+            let mut crash = Crash::after(&disk, rng.below(40), vec![Survival::Nothing]);
             let image = crash.images(TIMEOUT).await.pop().unwrap();
-            server.vanish().await;
-            crash.let_go();
+            server.abort().await;
+            crash.release();
             disk = image;
-            server = Here::start(Arc::new(disk.clone()), room).await;
+            server = InProcessServer::start(Arc::new(disk.clone()), room).await;
             run.moved(&server.url);
             run.probe_floor().await;
         }
         run.advance(40).await;
-        run.finish().await.hold("cold values");
+        run.finish().await.assert_clean("cold values");
         server.close().await;
     })
     .await;
@@ -174,7 +174,7 @@ fn newest_segment(disk: &FaultyDisk) -> (String, Vec<u8>) {
 /// write, with it, and one for each of `more`), and the offset of the write's first changed byte.
 async fn crash_in_a_write(
     seed: u64,
-    dice: &mut Dice,
+    rng: &mut SeededRng,
     more: &[Survival],
 ) -> (Run, Vec<FaultyDisk>, usize) {
     let mut disk = FaultyDisk::new();
@@ -184,10 +184,10 @@ async fn crash_in_a_write(
     run.advance(WARM_UP_WRITES).await;
     loop {
         let survivals = [&[Survival::Nothing, Survival::Everything], more].concat();
-        let mut crash = Crash::after(&disk, dice.below(20), survivals);
+        let mut crash = Crash::after(&disk, rng.below(20), survivals);
         let mut images = crash.images(TIMEOUT).await;
-        server.vanish().await;
-        crash.let_go();
+        server.abort().await;
+        crash.release();
         let mut newest = images.iter().map(newest_segment);
         let (without, with) = (newest.next().unwrap(), newest.next().unwrap());
         let changed = without.1.iter().zip(&with.1).position(|(a, b)| a != b);
@@ -207,15 +207,16 @@ async fn crash_in_a_write(
 #[tokio::test(flavor = "multi_thread")]
 async fn torn_write_is_recovered_atomically() {
     rounds("torn tail", async |seed| {
-        let mut dice = Dice::new(seed, 2);
+        let mut rng = SeededRng::new(seed, 2);
         let torn: Vec<_> = (0..TORN_MAX).map(Survival::Bytes).collect();
-        let (run, images, _) = crash_in_a_write(seed, &mut dice, &torn).await;
-        let chosen = usize::try_from(dice.below(images.len() as u64)).unwrap();
+        let (run, images, _) = crash_in_a_write(seed, &mut rng, &torn).await;
+        let chosen = usize::try_from(rng.below(images.len() as u64)).unwrap();
         // Opening an image modifies it, so the run continues from an untouched copy.
         let copy = images[chosen].power_cut(Survival::Everything);
         let outcomes = tokio::task::spawn_blocking(move || {
-            let open =
-                |image: &FaultyDisk| visible_state(&open(Arc::new(image.clone()), Room::default()));
+            let open = |image: &FaultyDisk| {
+                visible_state(&open(Arc::new(image.clone()), StoreLimits::default()))
+            };
             let (without, with) = (open(&images[0]), open(&images[1]));
             let mut last = Vec::new();
             for (bytes, image) in images[2..].iter().enumerate() {
@@ -241,7 +242,7 @@ async fn torn_write_is_recovered_atomically() {
         let server = serve(&copy).await;
         run.moved(&server.url);
         wait(200).await;
-        run.finish().await.hold("torn tail");
+        run.finish().await.assert_clean("torn tail");
         server.close().await;
     })
     .await;
@@ -255,19 +256,20 @@ async fn torn_write_is_recovered_atomically() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_is_never_served() {
     rounds("bit flips", async |seed| {
-        let mut dice = Dice::new(seed, 3);
-        let (run, images, changed) = crash_in_a_write(seed, &mut dice, &[]).await;
+        let mut rng = SeededRng::new(seed, 3);
+        let (run, images, changed) = crash_in_a_write(seed, &mut rng, &[]).await;
         let copy = images[1].power_cut(Survival::Everything);
         let checked = tokio::task::spawn_blocking(move || {
             let image = |which: usize| images[which].power_cut(Survival::Everything);
-            let [without, with] =
-                [0, 1].map(|which| visible_state(&open(Arc::new(image(which)), Room::default())));
+            let [without, with] = [0, 1]
+                .map(|which| visible_state(&open(Arc::new(image(which)), StoreLimits::default())));
             let flipped = |name: &str, byte: usize, bit: u64| {
                 let damaged = image(1);
                 let mut body = damaged.content(name).unwrap();
                 body[byte] ^= 1 << bit;
                 damaged.put(name, body);
-                try_open(Arc::new(damaged), Room::default()).map(|store| visible_state(&store))
+                try_open(Arc::new(damaged), StoreLimits::default())
+                    .map(|store| visible_state(&store))
             };
             let (newest, _) = newest_segment(&images[1]);
             // Random flips rarely hit the last write, so test it explicitly.
@@ -281,10 +283,10 @@ async fn a_flipped_bit_is_never_served() {
             names.retain(|name| name != "sluice.lock");
             let (mut refused, mut same) = (0, 0);
             for _ in 0..FLIPS {
-                let name = dice.pick(&names).unwrap();
+                let name = rng.pick(&names).unwrap();
                 let bytes = images[1].content(name).unwrap().len();
-                let byte = usize::try_from(dice.below(bytes as u64)).unwrap();
-                match flipped(name, byte, dice.below(8)) {
+                let byte = usize::try_from(rng.below(bytes as u64)).unwrap();
+                match flipped(name, byte, rng.below(8)) {
                     Err(error) => {
                         assert_eq!(error.kind(), StoreError::Corrupt, "{error}");
                         refused += 1;
@@ -304,7 +306,7 @@ async fn a_flipped_bit_is_never_served() {
         assert!(refused > 0);
         let server = serve(&copy).await;
         run.moved(&server.url);
-        run.finish().await.hold("bit flips");
+        run.finish().await.assert_clean("bit flips");
         server.close().await;
     })
     .await;
@@ -314,13 +316,13 @@ async fn a_flipped_bit_is_never_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_sync_stops_acknowledging_writes() {
     rounds("failed sync", async |seed| {
-        let mut dice = Dice::new(seed, 4);
+        let mut rng = SeededRng::new(seed, 4);
         let mut disk = FaultyDisk::new();
         let mut server = serve(&disk).await;
         let run = Run::start(fast(seed), &server.url);
         for round in 0..3 {
             wait(250).await;
-            let skip = usize::try_from(dice.below(12)).unwrap();
+            let skip = usize::try_from(rng.below(12)).unwrap();
             let on = if round == 1 { On::Write } else { On::Sync };
             disk.fail(on, ".log", skip, ErrorKind::Other);
             let store = server.store.clone();
@@ -333,20 +335,20 @@ async fn failed_sync_stops_acknowledging_writes() {
             drop(store);
             // Reads continue, and must return only durable data.
             wait(150).await;
-            let survival = if dice.chance(50) {
+            let survival = if rng.chance(50) {
                 Survival::Nothing
             } else {
-                Survival::Sectors(dice.draw())
+                Survival::Sectors(rng.draw())
             };
             let image = disk.power_cut(survival);
-            server.vanish().await;
+            server.abort().await;
             disk = image;
             server = serve(&disk).await;
             run.moved(&server.url);
             run.probe_floor().await;
         }
         run.advance(20).await;
-        let counts = run.finish().await.hold("failed sync");
+        let counts = run.finish().await.assert_clean("failed sync");
         assert!(counts.unknown > 0, "{counts:?}");
         server.close().await;
     })
@@ -398,7 +400,7 @@ async fn full_disk_rejects_writes_until_space_is_freed() {
             put_until(&mut client, true).await;
         }
         let verdict = run.finish().await;
-        verdict.hold("full disk");
+        verdict.assert_clean("full disk");
         assert!(refused(&verdict.history).len() >= 2);
         server.close().await;
     })
@@ -450,11 +452,11 @@ async fn empty(run: &Run, client: &mut Client) {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_quota_rejects_only_puts() {
     rounds("full quota", async |seed| {
-        let server = Here::start(
+        let server = InProcessServer::start(
             Arc::new(FaultyDisk::new()),
-            Room {
+            StoreLimits {
                 quota_bytes: SMALL_QUOTA,
-                ..Room::default()
+                ..StoreLimits::default()
             },
         )
         .await;
@@ -467,7 +469,7 @@ async fn full_quota_rejects_only_puts() {
             put_until(&mut client, true).await;
         }
         let verdict = run.finish().await;
-        verdict.hold("full quota");
+        verdict.assert_clean("full quota");
         let refused = refused(&verdict.history);
         assert!(refused.len() >= ROUNDS, "{}", refused.len());
         let wrong = refused.iter().find(|call| {
@@ -495,7 +497,7 @@ async fn slow_disk_breaks_no_guarantee() {
         }
         disk.observe(None);
         run.advance(20).await;
-        run.finish().await.hold("slow disk");
+        run.finish().await.assert_clean("slow disk");
         server.close().await;
     })
     .await;
@@ -506,19 +508,19 @@ async fn slow_disk_breaks_no_guarantee() {
 async fn slow_watch_stream_loses_no_event_silently() {
     rounds("starved stream", async |seed| {
         let server = serve(&FaultyDisk::new()).await;
-        let cast = Cast {
+        let cast = RunOptions {
             crowd: 120,
             newcomers: 120,
             large_every: 0,
             kubernetes: 1,
             leases: 1,
             etcd: 8,
-            ..Cast::new(seed)
+            ..RunOptions::new(seed)
         };
         let run = Run::start(cast, &server.url);
         wait(1500).await;
         run.advance(20).await;
-        let counts = run.finish().await.hold("starved stream");
+        let counts = run.finish().await.assert_clean("starved stream");
         assert!(counts.events > 1000, "{counts:?}");
         server.close().await;
     })

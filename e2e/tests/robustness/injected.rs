@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::history::Guarantee;
-use sluice_e2e::robust::run::{Cast, Run, Verdict};
-use sluice_e2e::robust::server::There;
+use sluice_e2e::robust::run::{Run, RunOptions, Verdict};
+use sluice_e2e::robust::server::ChildServer;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -70,12 +70,12 @@ async fn run(name: &str, is_killed: bool, seed: u64) -> Verdict {
         let all = ["--data-dir", &data, "--listen", &address, "--fault", name];
         all.map(str::to_owned).to_vec()
     };
-    let mut server = There::program(dir.path(), program(), arguments);
+    let mut server = ChildServer::program(dir.path(), program(), arguments);
     server.start().await;
-    let cast = Cast {
+    let cast = RunOptions {
         pace: Duration::from_millis(3),
         crowd: if name == "slow-stream-loses" { 80 } else { 0 },
-        ..Cast::new(seed)
+        ..RunOptions::new(seed)
     };
     let run = Run::start(cast, &server.url);
     tokio::time::sleep(Duration::from_millis(1000)).await;
@@ -134,7 +134,7 @@ async fn checker_detects_every_injected_fault() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_store_without_a_fault_is_clean() {
     for is_killed in [false, true] {
-        let counts = run("none", is_killed, 1).await.hold("no fault");
+        let counts = run("none", is_killed, 1).await.assert_clean("no fault");
         assert!(counts.writes > 0, "{counts:?}");
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sluice_e2e::robust::dice::Dice;
-use sluice_e2e::robust::run::{Cast, Run};
-use sluice_e2e::robust::server::There;
+use sluice_e2e::robust::rng::SeededRng;
+use sluice_e2e::robust::run::{Run, RunOptions};
+use sluice_e2e::robust::server::ChildServer;
 
 use crate::rounds::rounds;
 
@@ -12,19 +12,19 @@ use crate::rounds::rounds;
 async fn kills_at_random_points_lose_nothing() {
     rounds("kills", async |seed| {
         let dir = tempfile::tempdir().unwrap();
-        let mut dice = Dice::new(seed, 10);
-        let mut server = There::sluice(dir.path());
+        let mut rng = SeededRng::new(seed, 10);
+        let mut server = ChildServer::sluice(dir.path());
         server.start().await;
-        let run = Run::start(Cast::new(seed), &server.url);
+        let run = Run::start(RunOptions::new(seed), &server.url);
         for _ in 0..6 {
-            tokio::time::sleep(Duration::from_millis(150 + dice.below(500))).await;
+            tokio::time::sleep(Duration::from_millis(150 + rng.below(500))).await;
             server.kill();
             server.start().await;
             run.moved(&server.url);
             run.probe_floor().await;
         }
         run.advance(20).await;
-        let counts = run.finish().await.hold("kills");
+        let counts = run.finish().await.assert_clean("kills");
         assert!(counts.restarts == 6, "{counts:?}");
     })
     .await;
@@ -35,19 +35,19 @@ async fn kills_at_random_points_lose_nothing() {
 async fn paused_process_breaks_no_guarantee() {
     rounds("halts", async |seed| {
         let dir = tempfile::tempdir().unwrap();
-        let mut dice = Dice::new(seed, 11);
-        let mut server = There::sluice(dir.path());
+        let mut rng = SeededRng::new(seed, 11);
+        let mut server = ChildServer::sluice(dir.path());
         server.start().await;
-        let run = Run::start(Cast::new(seed), &server.url);
+        let run = Run::start(RunOptions::new(seed), &server.url);
         for _ in 0..3 {
-            tokio::time::sleep(Duration::from_millis(200 + dice.below(200))).await;
+            tokio::time::sleep(Duration::from_millis(200 + rng.below(200))).await;
             server
-                .halt(Duration::from_millis(300 + dice.below(900)))
+                .halt(Duration::from_millis(300 + rng.below(900)))
                 .await;
             run.moved(&server.url);
         }
         run.advance(20).await;
-        run.finish().await.hold("halts");
+        run.finish().await.assert_clean("halts");
     })
     .await;
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use sluice_e2e::history::{Put, Request};
 use sluice_e2e::robust::client::Client;
-use sluice_e2e::robust::dice::Dice;
-use sluice_e2e::robust::run::{Cast, Run};
-use sluice_e2e::robust::server::There;
+use sluice_e2e::robust::rng::SeededRng;
+use sluice_e2e::robust::run::{Run, RunOptions};
+use sluice_e2e::robust::server::ChildServer;
 
 use crate::rounds::{is_long, rounds};
 
@@ -117,7 +117,7 @@ fn mortal() -> PathBuf {
 }
 
 /// Fills segments and requests checkpoints until the server reaches `step` and dies.
-async fn write_until_dead(server: &mut There, client: &mut Client, step: &str) {
+async fn write_until_dead(server: &mut ChildServer, client: &mut Client, step: &str) {
     let waiting = async {
         while !server.is_dead() {
             let put = Put {
@@ -137,26 +137,26 @@ async fn write_until_dead(server: &mut There, client: &mut Client, step: &str) {
 async fn kill_at_every_step_loses_nothing() {
     rounds("killed at every step", async |seed| {
         let dir = tempfile::tempdir().unwrap();
-        let mut dice = Dice::new(seed, 12);
-        let mut server = There::serve(dir.path(), mortal(), &QUOTA);
+        let mut rng = SeededRng::new(seed, 12);
+        let mut server = ChildServer::serve(dir.path(), mortal(), &QUOTA);
         for step in INIT {
-            server.start_to_die(step, 0);
+            server.start_with_crash_point(step, 0);
             assert!(server.dies(TIMEOUT).await, "{step} was not reached");
         }
         server.start().await;
-        let run = Run::start(Cast::new(seed), &server.url);
+        let run = Run::start(RunOptions::new(seed), &server.url);
         let mut client = run.client();
         run.advance(20).await;
         server.kill();
         let mut all = START.map(|step| (step, 0)).to_vec();
         for step in STEADY_STATE {
-            all.push((step, if is_long() { dice.below(4) } else { 0 }));
+            all.push((step, if is_long() { rng.below(4) } else { 0 }));
         }
         for _ in 0..if is_long() { RANDOM_KILLS } else { 0 } {
-            all.push(("any", dice.below(80)));
+            all.push(("any", rng.below(80)));
         }
         for (step, passes) in &all {
-            server.start_to_die(step, *passes);
+            server.start_with_crash_point(step, *passes);
             run.moved(&server.url);
             write_until_dead(&mut server, &mut client, step).await;
         }
@@ -164,7 +164,7 @@ async fn kill_at_every_step_loses_nothing() {
         run.moved(&server.url);
         run.probe_floor().await;
         run.advance(20).await;
-        let counts = run.finish().await.hold("killed at every step");
+        let counts = run.finish().await.assert_clean("killed at every step");
         assert!(counts.restarts > all.len(), "{counts:?}");
     })
     .await;
@@ -202,7 +202,7 @@ fn restore_dies(file: &str, data: &str, step: &str) {
 
 /// Starts a server in `dir`, saves a snapshot and kills it. Returns the output of the save.
 async fn save_snapshot(dir: &Path, file: &Path) -> String {
-    let mut server = There::sluice(dir);
+    let mut server = ChildServer::sluice(dir);
     server.start().await;
     let file = file.to_str().unwrap();
     let (done, text) = metastore(&["snapshot", "save", "--endpoint", &server.url, file]);
@@ -216,11 +216,11 @@ async fn save_snapshot(dir: &Path, file: &Path) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_killed_at_any_step_can_be_repeated() {
     let home = tempfile::tempdir().unwrap();
-    let mut server = There::sluice(home.path());
+    let mut server = ChildServer::sluice(home.path());
     server.start().await;
-    let run = Run::start(Cast::new(1), &server.url);
+    let run = Run::start(RunOptions::new(1), &server.url);
     run.advance(200).await;
-    run.finish().await.hold("before a restore");
+    run.finish().await.assert_clean("before a restore");
     server.kill();
     let file = home.path().join("saved.db");
     let first = digest(&save_snapshot(home.path(), &file).await);

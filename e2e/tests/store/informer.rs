@@ -13,7 +13,7 @@ use sluice_e2e::lines::Lines;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
-use sluice_e2e::workload::{define_gadgets, ended_well, informer, make, written};
+use sluice_e2e::workload::{define_gadgets, informer, make, wait_for_informer, written};
 
 /// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -53,7 +53,7 @@ async fn informers_match_a_fresh_list_after_kills() {
     }
     for (client, (namespace, _)) in clients.iter_mut().zip(modes) {
         let started = Instant::now();
-        let requests = ended_well(client);
+        let requests = wait_for_informer(client);
         println!(
             "{namespace}, {:?} after the last kill: {requests:?}",
             started.elapsed()
@@ -107,7 +107,7 @@ async fn informers_do_not_relist_after_a_drain() {
         }
         stack.kill_and_restart_gateway();
         stack.gateway.ready().await;
-        let requests = ended_well(&mut client);
+        let requests = wait_for_informer(&mut client);
         let relists = requests.lists + requests.streamed - INFORMERS;
         assert!(
             requests.watches + relists >= INFORMERS,

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::client::Client;
-use sluice_e2e::component::{Component, Kit, Server, holder};
+use sluice_e2e::component::{Component, ComponentFactory, Server, holder};
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::kubectl::Kubectl;
 use sluice_e2e::parts::Parts;
@@ -83,7 +83,7 @@ impl<'a> Cluster<'a> {
             last.change_version(newer);
         }
         stack.start().await;
-        let kit = Kit {
+        let kit = ComponentFactory {
             parts,
             dir: home,
             pki: &stack.pki,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use sluice_e2e::client::Client;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::workload::{
-    define_gadgets, ended_well, informer, nodes_become_ready, running, written,
+    define_gadgets, informer, nodes_become_ready, running, wait_for_informer, written,
 };
 
 use super::audit;
@@ -86,7 +86,7 @@ async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize)
     cluster.kill(victim).await;
     let mut lists = 0;
     for client in &mut clients {
-        let requests = ended_well(client);
+        let requests = wait_for_informer(client);
         println!("informers: {requests:?}");
         lists += requests.lists + requests.streamed - INFORMERS;
     }

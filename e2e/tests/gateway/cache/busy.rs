@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::cluster::{Cluster, Reads};
 use super::objects::{Kind, MUTABLE, Selection};
@@ -57,12 +57,15 @@ pub(super) async fn reads_and_watches(cluster: &Cluster, kind: &'static Kind, se
     }
     let readers = async {
         let readers = feeds.iter().zip(1..);
-        let readers = readers.map(|(reads, n)| read(reads, Dice::new(seed, n), progress));
+        let readers = readers.map(|(reads, n)| read(reads, SeededRng::new(seed, n), progress));
         let streams = join_all(readers).await;
         progress.readers_done.set(true);
         streams
     };
-    let (streams, ()) = tokio::join!(readers, write(cluster, kind, Dice::new(seed, 0), progress));
+    let (streams, ()) = tokio::join!(
+        readers,
+        write(cluster, kind, SeededRng::new(seed, 0), progress)
+    );
 
     let mut types = BTreeMap::<String, usize>::new();
     for (reads, mut live) in watches {
@@ -117,21 +120,21 @@ async fn assert_rest(watch: &mut Watch, mut version: u64, expected: &[Event]) {
     }
 }
 
-async fn write(cluster: &Cluster, kind: &Kind, mut dice: Dice, progress: &Progress) {
+async fn write(cluster: &Cluster, kind: &Kind, mut rng: SeededRng, progress: &Progress) {
     let mut exists = [true; MUTABLE];
     let mut writes = 0;
     while writes < WRITES_MIN || !progress.readers_done.get() {
-        let n = usize::try_from(dice.below(MUTABLE as u64)).unwrap();
+        let n = usize::try_from(rng.below(MUTABLE as u64)).unwrap();
         if !exists[n] {
             let version = kind.create(cluster, n, json!({})).await;
             progress.acknowledged.set(version);
             exists[n] = true;
-        } else if dice.chance(20) {
+        } else if rng.chance(20) {
             cluster.delete(&kind.path(n)).await;
             exists[n] = false;
         } else {
             // A patch that changes nothing returns the object's old version.
-            let version = kind.change(cluster, n, &mut dice).await;
+            let version = kind.change(cluster, n, &mut rng).await;
             progress
                 .acknowledged
                 .set(version.max(progress.acknowledged.get()));
@@ -149,16 +152,20 @@ async fn write(cluster: &Cluster, kind: &Kind, mut dice: Dice, progress: &Progre
 }
 
 /// Returns the streaming lists that it opened, each with the version of its initial events.
-async fn read(reads: &Reads, mut dice: Dice, progress: &Progress) -> Vec<(Selection, u64, Watch)> {
+async fn read(
+    reads: &Reads,
+    mut rng: SeededRng,
+    progress: &Progress,
+) -> Vec<(Selection, u64, Watch)> {
     let selections = reads.kind.selections();
     let mut streams = Vec::new();
     for round in 0..ROUNDS {
         // The first rounds read everything, so that every form meets a list that can be cached.
-        let selection = dice.pick(&selections[..if round < 3 { 1 } else { selections.len() }]);
+        let selection = rng.pick(&selections[..if round < 3 { 1 } else { selections.len() }]);
         let selection = selection.unwrap();
-        read_lists(reads, selection, dice.chance(50), progress).await;
+        read_lists(reads, selection, rng.chance(50), progress).await;
 
-        let limit = 3 + dice.below(6);
+        let limit = 3 + rng.below(6);
         for (form, cached) in assert_pages(reads, selection, limit, round % 2 == 0).await {
             progress.count(form, cached);
         }

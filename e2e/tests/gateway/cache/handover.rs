@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::cluster::{Cluster, LIMIT, RESOURCES, Reads};
 use super::objects::PODS;
@@ -76,9 +76,9 @@ pub(super) async fn streaming_lists(cluster: &Cluster, seed: u64) {
         opened
     };
     let writer = async {
-        let mut dice = Dice::new(seed, 7);
+        let mut rng = SeededRng::new(seed, 7);
         while !is_open.get() {
-            PODS.change(cluster, 0, &mut dice).await;
+            PODS.change(cluster, 0, &mut rng).await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -1,7 +1,7 @@
 //! The kinds under test, their objects, and the selections that the checks read.
 
 use serde_json::{Value, json};
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::cluster::{Cluster, Reads};
 use super::wire::Encoding;
@@ -192,8 +192,8 @@ impl Kind {
     }
 
     /// Changes a label or a selectable field of `o-N`, and returns its version.
-    pub(super) async fn change(&self, cluster: &Cluster, n: usize, dice: &mut Dice) -> u64 {
-        let mut pick = |values: Value| dice.pick(values.as_array().unwrap()).unwrap().clone();
+    pub(super) async fn change(&self, cluster: &Cluster, n: usize, rng: &mut SeededRng) -> u64 {
+        let mut pick = |values: Value| rng.pick(values.as_array().unwrap()).unwrap().clone();
         let (color, size) = (
             pick(json!(["red", "blue", "", null])),
             pick(json!(["1", "2", null])),
@@ -203,15 +203,15 @@ impl Kind {
             pick(json!([true, false])),
         );
         let (path, patch) = match self.kind {
-            "Pod" if dice.chance(30) => (
+            "Pod" if rng.chance(30) => (
                 self.path(n) + "/status",
                 json!({"status": {"phase": phase}}),
             ),
-            "Node" if dice.chance(30) => (self.path(n), json!({"spec": {"unschedulable": flag}})),
+            "Node" if rng.chance(30) => (self.path(n), json!({"spec": {"unschedulable": flag}})),
             _ => {
                 let note = format!(
                     "<\"resourceVersion\":\"{}\"> \u{e9}\u{2028}",
-                    dice.below(1000)
+                    rng.below(1000)
                 );
                 let labels = json!({"color": color, "size": size});
                 (
@@ -257,13 +257,11 @@ pub(super) async fn populate(cluster: &Cluster) {
             .await;
     }
     define_widgets(cluster).await;
-    let mut dice = Dice::new(0, 0);
+    let mut rng = SeededRng::new(0, 0);
     for kind in KINDS {
         for n in 0..MUTABLE + LARGE {
             let words = if n < MUTABLE { 1 } else { 2200 };
-            let padding: String = (0..words)
-                .map(|_| format!("{:016x}", dice.draw()))
-                .collect();
+            let padding: String = (0..words).map(|_| format!("{:016x}", rng.draw())).collect();
             kind.create(cluster, n, json!({"padding": padding})).await;
         }
     }

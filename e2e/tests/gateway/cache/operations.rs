@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sluice_e2e::process::eventually;
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::authorization::{ALL_PODS, PODS_OF_A};
 use super::cluster::{Cluster, LIMIT, RESOURCES, write_policy};
@@ -36,10 +36,10 @@ pub(super) async fn verification(cluster: &Cluster) {
         }
     };
     let writes = async {
-        let mut dice = Dice::new(1, 0);
+        let mut rng = SeededRng::new(1, 0);
         loop {
             for kind in KINDS {
-                kind.change(cluster, 2, &mut dice).await;
+                kind.change(cluster, 2, &mut rng).await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -1,7 +1,7 @@
 //! The same random updates of two Deployments: one protected and through the gateway, one direct.
 //! Set `SEED` to try others.
 
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::requests::{field, protobuf, send};
 use super::*;
@@ -148,7 +148,7 @@ async fn stored(rig: &Rig, name: &str) -> Value {
 
 pub(super) async fn allowed_updates_end_as_they_do_directly(rig: &Rig) {
     let seed = std::env::var("SEED").map_or(1, |it| it.parse().unwrap());
-    let mut dice = Dice::new(seed, 0);
+    let mut rng = SeededRng::new(seed, 0);
     let direct = rig.stack.apiservers.first().unwrap().direct.clone();
     let admin = Credential::Certificate(&rig.stack.pki.admin);
     let ways = [
@@ -180,22 +180,22 @@ pub(super) async fn allowed_updates_end_as_they_do_directly(rig: &Rig) {
         }
         // The first round has every form once, without a reason to fail.
         let first_round = FORMS.get(number).copied();
-        step.form = first_round.unwrap_or(*dice.pick(FORMS).unwrap());
+        step.form = first_round.unwrap_or(*rng.pick(FORMS).unwrap());
         step.query = match step.form.2 {
             APPLY => "fieldManager=a&force=true",
             _ => "fieldManager=a",
         };
-        step.replicas += u8::from(dice.chance(50));
+        step.replicas += u8::from(rng.chance(50));
         if first_round.is_none() {
-            step.note = dice.pick(NOTES).unwrap();
-            step.version = if dice.chance(10) { "1" } else { "" };
+            step.note = rng.pick(NOTES).unwrap();
+            step.version = if rng.chance(10) { "1" } else { "" };
             let queries = [
                 step.query,
                 step.query,
                 "fieldManager=b",
                 "fieldManager=b&dryRun=All",
             ];
-            step.query = dice.pick(&queries).unwrap();
+            step.query = rng.pick(&queries).unwrap();
         }
     }
     assert!(

@@ -13,7 +13,7 @@ use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::ports;
 use sluice_e2e::process::{Process, eventually};
-use sluice_e2e::sluice::without_panic;
+use sluice_e2e::sluice::assert_no_panic;
 use sluice_e2e::store::Store;
 
 use super::{AGENT, LIMIT, Reader, set_up_node, until_listed};
@@ -143,7 +143,7 @@ async fn roll_out_works_in_order() {
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 
     comparisons::both_faults_are_reported(&reader, &traffic, &admin, &client).await;
-    without_panic(&dir.join("gateway.log"));
+    assert_no_panic(&dir.join("gateway.log"));
 }
 
 /// Runs the traffic, and returns how many of its reads the cache would have served.

@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::{Client, Http2};
-use sluice_e2e::component::{self, Component, ELECTIONS, Kit, Server};
+use sluice_e2e::component::{self, Component, ComponentFactory, ELECTIONS, Server};
 use sluice_e2e::kubectl::{Credential, Kubectl};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
-use sluice_e2e::sluice::{Gateway, binary, without_panic};
+use sluice_e2e::sluice::{Gateway, assert_no_panic, binary};
 use sluice_e2e::store::Store;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -276,12 +276,12 @@ impl Cluster {
         for controller in &mut self.controllers {
             assert!(!controller.has_ended(), "{} has exited", controller.name);
         }
-        without_panic(&self.dir.path().join("sluice.log"));
+        assert_no_panic(&self.dir.path().join("sluice.log"));
     }
 }
 
-fn kit<'a>(parts: &'a Parts, dir: &'a Path, pki: &'a ClusterPki) -> Kit<'a> {
-    Kit {
+fn kit<'a>(parts: &'a Parts, dir: &'a Path, pki: &'a ClusterPki) -> ComponentFactory<'a> {
+    ComponentFactory {
         parts,
         dir,
         pki,
@@ -305,7 +305,12 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
 }
 
 /// Follows the steps that `init` prints.
-async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16, is_observing: bool) -> Gateway {
+async fn start_gateway(
+    kit: &ComponentFactory<'_>,
+    direct: &Kubectl,
+    port: u16,
+    is_observing: bool,
+) -> Gateway {
     let (site, admin_port) = (kit.dir.join("site"), ports::free());
     let authority = &kit.pki.authority;
     std::fs::write(kit.dir.join("ca.key"), authority.key_pem()).unwrap();
@@ -337,7 +342,7 @@ async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16, is_observing:
     gateway
 }
 
-fn start_controllers(kit: &Kit<'_>, server: Server<'_>) -> [Component; 2] {
+fn start_controllers(kit: &ComponentFactory<'_>, server: Server<'_>) -> [Component; 2] {
     let mut manager = kit.manager(0, server);
     manager.add_flag("--node-monitor-period=1s");
     manager.add_flag(&format!("--node-monitor-grace-period={GRACE:?}"));
@@ -359,7 +364,11 @@ pub(super) struct Kubelet {
 }
 
 impl Kubelet {
-    async fn register(kit: &Kit<'_>, server: Server<'_>, node: &'static str) -> Kubelet {
+    async fn register(
+        kit: &ComponentFactory<'_>,
+        server: Server<'_>,
+        node: &'static str,
+    ) -> Kubelet {
         let user = format!("system:node:{node}");
         let leaf = kit.pki.authority.issue(&user, &["system:nodes"], &[]);
         let client = Client::new(server.port, server.ca, Some(&leaf));

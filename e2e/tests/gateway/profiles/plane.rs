@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 use sluice_e2e::workload::nodes_become_ready;
 
 use super::{rejected, requests, sluice, sluice_json, write};
@@ -66,10 +66,10 @@ fn order_and_copies_change_no_report(lines: &[&str], rules_dir: &str) {
     };
     let expected = reports(&write(dir.path(), "original.log", &lines.concat()));
     for seed in 1..=2 {
-        let mut dice = Dice::new(seed, 0);
-        let copies = lines.iter().filter(|_| dice.chance(25));
+        let mut rng = SeededRng::new(seed, 0);
+        let copies = lines.iter().filter(|_| rng.chance(25));
         let mut mixed: Vec<&str> = lines.iter().chain(copies).copied().collect();
-        mixed.sort_by_cached_key(|_| dice.draw());
+        mixed.sort_by_cached_key(|_| rng.draw());
         for (number, part) in mixed.chunks(mixed.len() / 7 + 1).enumerate() {
             write(dir.path(), &format!("{seed}/{number}.log"), &part.concat());
         }

@@ -7,7 +7,7 @@ use sluice_e2e::component::{self, ELECTIONS, holder};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::plane::Plane;
 use sluice_e2e::process::eventually;
-use sluice_e2e::workload::{ended_well, informer, written};
+use sluice_e2e::workload::{informer, wait_for_informer, written};
 
 use super::LIMIT;
 use super::work::running;
@@ -43,7 +43,7 @@ pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut Pla
         println!("the store accepted connections {down:?} after the kill");
     }
     for client in &mut clients {
-        println!("informers: {:?}", ended_well(client));
+        println!("informers: {:?}", wait_for_informer(client));
     }
     let replicas = ["scale", "deployment/web", "--replicas=5"];
     plane.kubectl[0].ok(&replicas);

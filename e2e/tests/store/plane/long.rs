@@ -9,7 +9,7 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
 use sluice_e2e::process::eventually;
 use sluice_e2e::renewals::{Renewals, Seen};
-use sluice_e2e::workload::{ended_well, informer, make, written};
+use sluice_e2e::workload::{informer, make, wait_for_informer, written};
 
 use super::faults::{WRITES, cache_initializations, leaders};
 use super::work::{nodes_become_ready, running};
@@ -196,7 +196,7 @@ async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
         let path = format!("{path}/{}", created["metadata"]["name"].as_str().unwrap());
         let other = &plane.apiservers[1 - n].direct;
         assert_eq!(other.once("GET", &path, "").await.unwrap().json(), created);
-        println!("informers: {:?}", ended_well(&mut client));
+        println!("informers: {:?}", wait_for_informer(&mut client));
     }
     for component in plane.managers.iter_mut().chain([&mut plane.scheduler]) {
         component.kill();

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::Client;
-use sluice_e2e::component::Kit;
+use sluice_e2e::component::ComponentFactory;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, in_namespace, three};
@@ -66,7 +66,7 @@ async fn cluster(dir: &Path, mut engine: Engine) {
         apiserver.ready().await;
     }
     let (parts, pki, lease) = (&parts, &pki, Duration::from_secs(60));
-    let kit = Kit {
+    let kit = ComponentFactory {
         parts,
         dir,
         pki,

@@ -61,7 +61,7 @@ async fn scenario(parent: &Path, engine: &mut Engine, seed: u64) {
         .arg(dir.join("work"))
         .stdin(input)
         .stdout(std::fs::File::create(&report).unwrap());
-    let mut process = Process::start_given("robustness", &dir, &mut command);
+    let mut process = Process::start_with_stdio("robustness", &dir, &mut command);
     for fault in Fault::ALL {
         advance(&replicas[0], 30).await;
         fault

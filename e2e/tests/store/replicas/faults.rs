@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use sluice_e2e::history::{Put, Request};
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, in_namespace, leader, status, three};
-use sluice_e2e::robust::run::{Cast, Run};
+use sluice_e2e::robust::run::{Run, RunOptions};
 
 /// Short, so that elections take little time, and small, so that there are many checkpoints.
 pub(super) const FLAGS: [&str; 3] = [
@@ -109,7 +109,7 @@ async fn scenario(dir: &Path, engine: &mut Engine, faults: &[Fault], seed: u64) 
     let store = format!("--engine-store=seed-{seed}");
     let mut replicas = three(dir, engine, &[&FLAGS[..], &[&store]].concat()).await;
     let urls: Vec<&str> = replicas.iter().map(|it| it.url.as_str()).collect();
-    let run = Run::start_on(Cast::new(seed), &urls);
+    let run = Run::start_on(RunOptions::new(seed), &urls);
     for fault in faults {
         advance(&replicas[0], 40).await;
         fault
@@ -134,13 +134,13 @@ async fn scenario(dir: &Path, engine: &mut Engine, faults: &[Fault], seed: u64) 
     let counts = run
         .finish()
         .await
-        .hold(&format!("replicas on {}", engine.name()));
+        .assert_clean(&format!("replicas on {}", engine.name()));
     assert!(
         counts.writes > 40 && counts.events > counts.writes,
         "{counts:?}"
     );
     for replica in &replicas {
-        sluice_e2e::sluice::without_panic(&replica.process.as_ref().unwrap().log);
+        sluice_e2e::sluice::assert_no_panic(&replica.process.as_ref().unwrap().log);
     }
 }
 
@@ -230,7 +230,7 @@ async fn postgres_with_a_promoted_standby() {
     let endpoints = format!("--engine-endpoints={}", primary.url(&hosts));
     let replicas = three(dir.path(), &engine, &[&FLAGS[..], &[&endpoints]].concat()).await;
     let urls: Vec<&str> = replicas.iter().map(|it| it.url.as_str()).collect();
-    let run = Run::start_on(Cast::new(1), &urls);
+    let run = Run::start_on(RunOptions::new(1), &urls);
     advance(&replicas[0], 60).await;
     engine.crash();
     assert_eq!(standby.sql("SELECT pg_promote()"), "t");
@@ -239,6 +239,6 @@ async fn postgres_with_a_promoted_standby() {
         replica.ready().await;
         advance(replica, 30).await;
     }
-    let counts = run.finish().await.hold("a PostgreSQL failover");
+    let counts = run.finish().await.assert_clean("a PostgreSQL failover");
     assert!(counts.writes > 40, "{counts:?}");
 }

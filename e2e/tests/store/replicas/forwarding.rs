@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use sluice_e2e::robust::replicas::{Engine, Replica};
-use sluice_e2e::robust::server::There;
+use sluice_e2e::robust::server::ChildServer;
 
 use super::operate::{STABLE, http_get, unready};
 use super::{get, try_put};
@@ -13,7 +13,7 @@ async fn writes_fail_and_readiness_explains_a_wrong_leader_url() {
     let engine = Engine::etcd(dir.path(), 1, &[]).await;
     let mut other = Replica::new(dir.path(), &engine, 0, &[STABLE]);
     other.start().await;
-    let mut embedded = There::sluice(dir.path());
+    let mut embedded = ChildServer::sluice(dir.path());
     embedded.start().await;
     let (etcd, nobody) = (
         engine.endpoints(0),

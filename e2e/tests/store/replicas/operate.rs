@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, channel, leader, status, three};
-use sluice_e2e::robust::server::There;
+use sluice_e2e::robust::server::ChildServer;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Streaming};
@@ -317,7 +317,7 @@ async fn a_store_is_removed_only_when_named_confirmed_and_stopped_and_then_canno
 
 async fn restore_into(engine: &Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let mut embedded = There::sluice(dir.path());
+    let mut embedded = ChildServer::sluice(dir.path());
     embedded.start().await;
     let old = put(&embedded.url, "key", "old").await;
     put(&embedded.url, "key", "new").await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::super::authorization::{PODS_OF_A, pod_rules};
 use super::super::cluster::{Cluster, RBAC, User};
@@ -64,12 +64,12 @@ const BINDINGS: u64 = 4;
 const ROUNDS: usize = 4;
 const READS: usize = 700;
 
-fn pick<T: Copy>(dice: &mut Dice, of: &[T]) -> T {
-    *dice.pick(of).unwrap()
+fn pick<T: Copy>(rng: &mut SeededRng, of: &[T]) -> T {
+    *rng.pick(of).unwrap()
 }
 
-fn some<T>(dice: &mut Dice, most: u64, mut make: impl FnMut(&mut Dice) -> T) -> Vec<T> {
-    (0..=dice.below(most)).map(|_| make(dice)).collect()
+fn some<T>(rng: &mut SeededRng, most: u64, mut make: impl FnMut(&mut SeededRng) -> T) -> Vec<T> {
+    (0..=rng.below(most)).map(|_| make(rng)).collect()
 }
 
 fn collection(group: &str, plural: &str, namespace: &str) -> String {
@@ -83,34 +83,34 @@ fn collection(group: &str, plural: &str, namespace: &str) -> String {
     }
 }
 
-fn random_path(dice: &mut Dice) -> String {
+fn random_path(rng: &mut SeededRng) -> String {
     // Pods and nodes have the most rules.
-    let among = pick(dice, &[2, RESOURCES.len(), RESOURCES.len()]);
-    let (group, plural, is_namespaced) = pick(dice, &RESOURCES[..among]);
-    let is_get = dice.chance(30);
-    let has_namespace = is_namespaced && (is_get || dice.chance(70));
+    let among = pick(rng, &[2, RESOURCES.len(), RESOURCES.len()]);
+    let (group, plural, is_namespaced) = pick(rng, &RESOURCES[..among]);
+    let is_get = rng.chance(30);
+    let has_namespace = is_namespaced && (is_get || rng.chance(70));
     let namespace = if has_namespace {
-        pick(dice, &NAMESPACES)
+        pick(rng, &NAMESPACES)
     } else {
         ""
     };
-    let (path, name) = (collection(group, plural, namespace), pick(dice, &NAMES));
+    let (path, name) = (collection(group, plural, namespace), pick(rng, &NAMES));
     if is_get {
         return format!("{path}/{name}?resourceVersion=0");
     }
-    let fields = match dice.below(6) {
+    let fields = match rng.below(6) {
         0..4 if ["pods", "resourceslices"].contains(&plural) => {
-            pick(dice, &NODE_SELECTORS).to_owned()
+            pick(rng, &NODE_SELECTORS).to_owned()
         }
         0 | 1 | 4 => format!(
             "metadata.name{}{name}",
-            pick(dice, &["%3D", "%3D%3D", "!%3D"])
+            pick(rng, &["%3D", "%3D%3D", "!%3D"])
         ),
         2 if is_namespaced => "metadata.namespace%3Da".to_owned(),
         _ => String::new(),
     };
-    let labels = pick(dice, &["", "", "app", "spec.nodeName%3Dn0"]);
-    let watch = if dice.chance(30) {
+    let labels = pick(rng, &["", "", "app", "spec.nodeName%3Dn0"]);
+    let watch = if rng.chance(30) {
         "&watch=1&timeoutSeconds=1"
     } else {
         ""
@@ -118,33 +118,33 @@ fn random_path(dice: &mut Dice) -> String {
     format!("{path}?resourceVersion=0&fieldSelector={fields}&labelSelector={labels}{watch}")
 }
 
-fn random_rule(dice: &mut Dice) -> Value {
-    let resources = some(dice, 4, |dice| pick(dice, &RESOURCES));
+fn random_rule(rng: &mut SeededRng) -> Value {
+    let resources = some(rng, 4, |rng| pick(rng, &RESOURCES));
     let mut groups: Vec<_> = resources.iter().map(|it| it.0).collect();
     let mut plurals: Vec<_> = resources.iter().map(|it| it.1).collect();
-    groups[0] = pick(dice, &[groups[0], groups[0], "*", "apps"]);
+    groups[0] = pick(rng, &[groups[0], groups[0], "*", "apps"]);
     plurals[0] = pick(
-        dice,
+        rng,
         &[
             plurals[0], "pods", "*", "pods/*", "*/status", "pods/log", "Pods",
         ],
     );
-    let verbs = some(dice, 3, |dice| {
-        pick(dice, &["get", "list", "watch", "*", "create", "LIST"])
+    let verbs = some(rng, 3, |rng| {
+        pick(rng, &["get", "list", "watch", "*", "create", "LIST"])
     });
-    let mut names = some(dice, 2, |dice| pick(dice, &["n0", "n1", "a", "*", ""]));
-    if dice.chance(70) {
+    let mut names = some(rng, 2, |rng| pick(rng, &["n0", "n1", "a", "*", ""]));
+    if rng.chance(70) {
         names.clear();
     }
     json!({"apiGroups": groups, "resources": plurals, "verbs": verbs, "resourceNames": names})
 }
 
-fn random_subject(dice: &mut Dice, namespace: &str) -> Value {
-    match dice.below(5) {
-        0 | 1 => json!({"kind": "User", "name": pick(dice, &USERS).0}),
-        2 => json!({"kind": "Group", "name": pick(dice, &GROUPS)}),
+fn random_subject(rng: &mut SeededRng, namespace: &str) -> Value {
+    match rng.below(5) {
+        0 | 1 => json!({"kind": "User", "name": pick(rng, &USERS).0}),
+        2 => json!({"kind": "Group", "name": pick(rng, &GROUPS)}),
         3 if !namespace.is_empty() => json!({"kind": "ServiceAccount", "name": "bot"}),
-        _ => json!({"kind": "ServiceAccount", "name": "bot", "namespace": pick(dice, &NAMESPACES)}),
+        _ => json!({"kind": "ServiceAccount", "name": "bot", "namespace": pick(rng, &NAMESPACES)}),
     }
 }
 
@@ -157,28 +157,28 @@ struct Slot {
 }
 
 impl Slot {
-    fn random_object(&self, dice: &mut Dice) -> Value {
+    fn random_object(&self, rng: &mut SeededRng) -> Value {
         let metadata = json!({"name": self.name});
         if !self.is_binding {
-            let mut role = json!({"metadata": metadata, "rules": some(dice, 3, random_rule)});
+            let mut role = json!({"metadata": metadata, "rules": some(rng, 3, random_rule)});
             // No controller runs, so an aggregated role has only its own rules.
-            if self.namespace.is_empty() && dice.chance(30) {
+            if self.namespace.is_empty() && rng.chance(30) {
                 let selector =
                     json!({"matchLabels": {"kubernetes.io/bootstrapping": "rbac-defaults"}});
                 role["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
             }
             return role;
         }
-        let is_local = !self.namespace.is_empty() && dice.chance(50);
+        let is_local = !self.namespace.is_empty() && rng.chance(50);
         let kind = if is_local { "Role" } else { "ClusterRole" };
-        let new = json!({"kind": kind, "name": format!("role-{}", dice.below(ROLES))});
+        let new = json!({"kind": kind, "name": format!("role-{}", rng.below(ROLES))});
         // The reference cannot change.
         let role = self.object.as_ref().map_or(new, |it| it["roleRef"].clone());
-        let subjects = some(dice, 3, |dice| random_subject(dice, self.namespace));
+        let subjects = some(rng, 3, |rng| random_subject(rng, self.namespace));
         json!({"metadata": metadata, "roleRef": role, "subjects": subjects})
     }
 
-    async fn change(&mut self, cluster: &Cluster, dice: &mut Dice) {
+    async fn change(&mut self, cluster: &Cluster, rng: &mut SeededRng) {
         let suffix = if self.is_binding { "bindings" } else { "s" };
         let collection = match self.namespace {
             "" => format!("{RBAC}/clusterrole{suffix}"),
@@ -186,9 +186,9 @@ impl Slot {
         };
         let (path, object) = (
             format!("{collection}/{}", self.name),
-            self.random_object(dice),
+            self.random_object(rng),
         );
-        match (self.object.is_some(), dice.below(5)) {
+        match (self.object.is_some(), rng.below(5)) {
             (false, 1..) => _ = cluster.write("POST", &collection, &object).await,
             (true, 0) => {
                 self.object = None;
@@ -217,7 +217,7 @@ pub(super) struct Tally {
 }
 
 pub(super) struct Differential {
-    dice: Dice,
+    rng: SeededRng,
     users: Vec<User>,
     slots: Vec<Slot>,
     reads: Vec<Read>,
@@ -257,16 +257,16 @@ impl Differential {
                 object: None,
             }));
         }
-        let mut dice = Dice::new(seed, 0);
+        let mut rng = SeededRng::new(seed, 0);
         let reads = (0..READS).map(|_| Read {
             // The two real nodes read more than others.
-            user: pick(&mut dice, &[0, 1, 2, 3, 4, 5, 6, 6, 6, 7, 7, 8, 9, 10]),
-            path: random_path(&mut dice),
+            user: pick(&mut rng, &[0, 1, 2, 3, 4, 5, 6, 6, 6, 7, 7, 8, 9, 10]),
+            path: random_path(&mut rng),
             was_allowed: false,
         });
         let reads = reads.collect();
         let mut differential = Differential {
-            dice,
+            rng,
             users: Vec::new(),
             slots,
             reads,
@@ -292,7 +292,7 @@ impl Differential {
         let (mut revoked, mut allowed, mut local) = (0, 0, 0);
         for round in 0..ROUNDS {
             for slot in &mut self.slots {
-                slot.change(cluster, &mut self.dice).await;
+                slot.change(cluster, &mut self.rng).await;
             }
             let changed = Instant::now();
             settle(cluster, round).await;

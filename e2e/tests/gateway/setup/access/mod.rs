@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
-use sluice_e2e::robust::dice::Dice;
+use sluice_e2e::robust::rng::SeededRng;
 
 use super::nodes::{LIMIT, contains};
 use super::plane::{Plane, Site};
@@ -27,34 +27,34 @@ const SERVER_CA: &str = "--ca-cert cluster-ca.crt --ca-key cluster-ca.key";
 async fn the_gateway_grants_what_the_apiserver_grants() {
     let seed = std::env::var("SLUICE_ACCESS_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");
-    let mut dice = Dice::new(seed, 0);
+    let mut rng = SeededRng::new(seed, 0);
     let (mut plane, old_ca) = start().await;
     let site = set_up(&plane).await;
     let callers = callers::create(&plane, &site, &old_ca).await;
     until_cached(&plane, &site, &callers).await;
-    let before = compare_all(&callers, &mut dice).await;
+    let before = compare_all(&callers, &mut rng).await;
     trail::check(&plane, &site, &callers).await;
     failing_reviews::check(&plane, &site).await;
 
     let mut changes = Change::ALL.to_vec();
-    changes.sort_by_cached_key(|_| dice.draw());
+    changes.sort_by_cached_key(|_| rng.draw());
     let webhook = changes::start_webhook(&plane).await;
     for batch in changes.chunks(3) {
         eprintln!("changes: {batch:?}");
         let mut needs_restart = false;
         for change in batch {
             needs_restart |= change.make(&mut plane, &webhook);
-            warm(&callers, &mut dice, Duration::from_millis(200)).await;
+            warm(&callers, &mut rng, Duration::from_millis(200)).await;
         }
         if needs_restart {
             restart(&mut plane, &site, &callers).await;
         }
-        warm(&callers, &mut dice, SETTLED_AFTER).await;
-        compare_all(&callers, &mut dice).await;
+        warm(&callers, &mut rng, SETTLED_AFTER).await;
+        compare_all(&callers, &mut rng).await;
     }
 
     // Each change must have taken something away, or the comparison shows nothing about it.
-    let after = compare_all(&callers, &mut dice).await;
+    let after = compare_all(&callers, &mut rng).await;
     for change in Change::ALL {
         let count = |allowed: &[&str]| allowed.iter().filter(|it| **it == change.victim()).count();
         assert!(count(&after) < count(&before), "{change:?}");
@@ -118,11 +118,11 @@ async fn cache_status(site: &Site) -> serde_json::Value {
 }
 
 /// Sends every caller's every request both ways. Returns the caller of each one that was allowed.
-async fn compare_all(callers: &[Caller], dice: &mut Dice) -> Vec<&'static str> {
+async fn compare_all(callers: &[Caller], rng: &mut SeededRng) -> Vec<&'static str> {
     let all = callers.iter().flat_map(|it| PATHS.map(|path| (it, path)));
     let mut requests: Vec<_> = all.collect();
     // Cached reads come first, because a 401 to a forwarded request would end a token at once.
-    requests.sort_by_cached_key(|(_, path)| (*path != CACHED, dice.draw()));
+    requests.sort_by_cached_key(|(_, path)| (*path != CACHED, rng.draw()));
     let (mut allowed, mut differences) = (Vec::new(), Vec::new());
     for (caller, path) in requests {
         let through = caller.through_gateway(path).await;
@@ -141,10 +141,10 @@ async fn compare_all(callers: &[Caller], dice: &mut Dice) -> Vec<&'static str> {
 }
 
 /// Keeps the gateway's caches of tokens and reviews as fresh as a client can.
-async fn warm(callers: &[Caller], dice: &mut Dice, time: Duration) {
+async fn warm(callers: &[Caller], rng: &mut SeededRng, time: Duration) {
     let until = Instant::now() + time;
     while Instant::now() < until {
-        dice.pick(callers).unwrap().through_gateway(CACHED).await;
+        rng.pick(callers).unwrap().through_gateway(CACHED).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use sluice_e2e::robust::replicas::{Engine, Replica, leader};
-use sluice_e2e::robust::run::{Cast, Run};
+use sluice_e2e::robust::run::{Run, RunOptions};
 
 use crate::replicas::faults::{FLAGS, advance};
 use crate::replicas::operate::etcdctl;
@@ -33,7 +33,7 @@ async fn rolling_upgrade(dir: &Path, engine: &Engine) {
     }
     let urls: Vec<String> = replicas.iter().map(|it| it.url.clone()).collect();
     let run = Run::start_on(
-        Cast::new(1),
+        RunOptions::new(1),
         &urls.iter().map(String::as_str).collect::<Vec<_>>(),
     );
     advance(&replicas[0], 60).await;
@@ -56,12 +56,12 @@ async fn rolling_upgrade(dir: &Path, engine: &Engine) {
     let counts = run
         .finish()
         .await
-        .hold(&format!("a rolling upgrade on {}", engine.name()));
+        .assert_clean(&format!("a rolling upgrade on {}", engine.name()));
     assert!(counts.writes > 40, "{counts:?}");
     put(&urls[0], "key", "value").await;
     assert_eq!(get(&urls[1], "key").await, "value");
     for replica in &replicas {
-        sluice_e2e::sluice::without_panic(&replica.process.as_ref().unwrap().log);
+        sluice_e2e::sluice::assert_no_panic(&replica.process.as_ref().unwrap().log);
     }
 }
 
