@@ -1,5 +1,57 @@
 //! The paths and conventions of earlier releases.
 
+use std::time::Duration;
+
+use http::HeaderMap;
+use sluice_core::identity::UserInfo;
+use sluice_core::net::material::Material;
+use sluice_core::request::RequestInfo;
+
+use crate::authn::jwt::{LocalResult, LocalTokens};
+use crate::authn::{ClientAuthority, ClientAuthorityError, Reauthorizer, TokenDigest};
+
+// Re-exports rather than type aliases, through which enum variants cannot be imported.
+pub use crate::authn::jwt::{KeySetError as KeysFault, LocalResult as Local};
+pub use crate::authn::{
+    Caller as Verdict, ImpersonationHandling as Acting, Reauthorizer as Rights,
+    ReauthorizerOptions as RightsOptions,
+};
+
+impl ClientAuthority {
+    /// The former name of [`ClientAuthority::load_with_crls`].
+    ///
+    /// # Errors
+    /// The certificates or the lists are unreadable or invalid.
+    #[deprecated(note = "use `load_with_crls`")]
+    pub fn revoking(
+        from: &Material,
+        lists: Option<&Material>,
+    ) -> Result<Self, ClientAuthorityError> {
+        Self::load_with_crls(from, lists)
+    }
+}
+
+impl LocalTokens {
+    /// The former name of [`LocalTokens::verify`].
+    #[deprecated(note = "use `verify`")]
+    pub async fn judge(&self, token: &str, digest: TokenDigest, wall: Duration) -> LocalResult {
+        self.verify(token, digest, wall).await
+    }
+}
+
+impl Reauthorizer {
+    /// The former name of [`Reauthorizer::is_denied`].
+    #[deprecated(note = "use `is_denied`")]
+    pub async fn are_withdrawn(
+        &self,
+        user: &UserInfo,
+        headers: &HeaderMap,
+        info: &RequestInfo,
+    ) -> bool {
+        self.is_denied(user, headers, info).await
+    }
+}
+
 /// A program that trips breakers as the user `sluice` expects an operator's ramp to take them over.
 pub(crate) fn is_automation(author: &str) -> bool {
     author == "sluice"

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sluice_core::net::tls::Pem;
-use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeysFault, LocalTokens, Tokens};
+use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeySetError, LocalTokens, Tokens};
 use sluice_policy::authn::{
     Authenticator, AuthenticatorOptions, ClientAuthority, ClientAuthorityError, FrontProxies,
-    Impersonation, Rights, TokenReviews,
+    Impersonation, Reauthorizer, TokenReviews,
 };
 use sluice_proxy::upstream::Cluster;
 
@@ -38,7 +38,7 @@ pub enum AuthenticatorError {
         /// The file's path.
         path: PathBuf,
         /// The underlying error.
-        source: KeysFault,
+        source: KeySetError,
     },
     /// OIDC discovery cannot be set up for an issuer.
     #[error("issuer {url}: {source}")]
@@ -56,7 +56,7 @@ pub(super) fn build(
     cluster: Option<&Arc<Cluster>>,
 ) -> Result<Authenticator, AuthenticatorError> {
     let authority = match &plan.client_ca_file {
-        Some(file) => Some(Arc::new(ClientAuthority::revoking(
+        Some(file) => Some(Arc::new(ClientAuthority::load_with_crls(
             file,
             plan.crl_file.as_ref(),
         )?)),
@@ -90,7 +90,7 @@ pub(super) fn build(
         });
     let rights = cluster
         .zip(plan.rights.clone())
-        .map(|(cluster, options)| Arc::new(Rights::new(reviewer(cluster), options)));
+        .map(|(cluster, options)| Arc::new(Reauthorizer::new(reviewer(cluster), options)));
     let authenticator = Authenticator::new(AuthenticatorOptions {
         front_proxies,
         authority,

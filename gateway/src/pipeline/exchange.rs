@@ -14,7 +14,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::ration::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_guard::ClusterGuards;
-use sluice_policy::authn::{Credential, Verdict};
+use sluice_policy::authn::{Caller, Credential};
 use sluice_policy::overload::Overload;
 use sluice_policy::rules::Admission;
 
@@ -53,7 +53,7 @@ pub(super) struct Exchange {
     /// Set by the route stage for a cluster that has an `OverloadPolicy`.
     pub(super) overload: Option<Arc<Overload>>,
     /// Set by the authenticate stage.
-    pub(super) caller: Filled<Verdict>,
+    pub(super) caller: Filled<Caller>,
     /// Set by the authenticate stage if the apiserver gets the caller's own credential.
     pub(super) passed_credential: Option<Credential>,
     /// Its token has no recent review, so the cache may give it only what predates an outage.

@@ -112,7 +112,7 @@ impl Caller {
             let route = self.route(snapshot);
             if let Some(rights) = route.and_then(|route| route.authenticator.rights())
                 && self.is_verified.load(Ordering::Relaxed)
-                && Box::pin(rights.are_withdrawn(&self.user.load_full(), &self.headers, &self.info))
+                && Box::pin(rights.is_denied(&self.user.load_full(), &self.headers, &self.info))
                     .await
             {
                 return;

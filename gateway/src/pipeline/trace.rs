@@ -22,7 +22,7 @@ use sluice_observe::audit::{
     Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary,
 };
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
-use sluice_policy::authn::Verdict;
+use sluice_policy::authn::Caller;
 use sluice_policy::overload::{Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
@@ -279,7 +279,7 @@ impl Trace {
     }
 
     /// Records both users if the caller impersonates another.
-    pub(super) fn set_impersonation(&mut self, verdict: &Verdict) {
+    pub(super) fn set_impersonation(&mut self, verdict: &Caller) {
         if verdict.impersonator.is_some() {
             self.set_user(&verdict.user);
             self.event_mut()

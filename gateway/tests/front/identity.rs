@@ -11,8 +11,8 @@ use http_body_util::BodyExt as _;
 use rustls::HandshakeKind;
 use serde_json::json;
 use sluice_gateway::authn::{
-    Acting, AuthenticatorOptions, ClientAuthority, ReviewFuture, Reviewer, ReviewerOutage, Rights,
-    RightsOptions, TokenReviews, TokenReviewsOptions,
+    AuthenticatorOptions, ClientAuthority, ImpersonationHandling, Reauthorizer,
+    ReauthorizerOptions, ReviewFuture, Reviewer, ReviewerOutage, TokenReviews, TokenReviewsOptions,
 };
 use sluice_gateway::upstream::{Cluster, ClusterSpec};
 use tokio::sync::{Notify, Semaphore};
@@ -323,8 +323,8 @@ async fn a_stream_ends_when_its_caller_leaves_the_group_that_allowed_it() {
         accepted_for: Duration::from_millis(10),
         ..TokenReviewsOptions::default()
     };
-    let rights = RightsOptions {
-        acting: Acting::Passed {
+    let rights = ReauthorizerOptions {
+        acting: ImpersonationHandling::Passed {
             is_constrained: false,
         },
         per_second: tokens.per_second,
@@ -332,7 +332,7 @@ async fn a_stream_ends_when_its_caller_leaves_the_group_that_allowed_it() {
     };
     let options = AuthenticatorOptions {
         tokens: Some(Arc::new(TokenReviews::new(admins.clone(), tokens))),
-        rights: Some(Arc::new(Rights::new(admins.clone(), rights))),
+        rights: Some(Arc::new(Reauthorizer::new(admins.clone(), rights))),
         ..AuthenticatorOptions::default()
     };
     let whole = Whole::rejudging(cluster, options).await;

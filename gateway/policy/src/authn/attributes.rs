@@ -1,17 +1,15 @@
-//! What an authorizer is asked about: a verb, and a resource or a path.
-//!
-//! The fields are those of a `SubjectAccessReview`. It knows neither who asks nor the answer.
+//! The action in a `SubjectAccessReview`: a verb, and a resource or a path.
 
 use http::StatusCode;
 use serde_json::json;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
-/// See the module; what does not apply is empty.
+/// An owned [`sluice_kube::Attributes`], usable as a cache key. Unused fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Attributes {
     pub(super) verb: String,
-    /// Of what is no resource; nothing below counts then.
+    /// The path of a non-resource request. If it is set, the fields below are ignored.
     pub(super) path: Option<String>,
     pub(super) group: String,
     pub(super) version: String,
@@ -24,8 +22,8 @@ pub(super) struct Attributes {
 }
 
 impl Attributes {
-    /// What a request is about, under this verb.
-    pub(super) fn of(verb: String, info: &RequestInfo) -> Self {
+    /// The attributes of a request, with `verb` in place of its own.
+    pub(super) fn from_request(verb: String, info: &RequestInfo) -> Self {
         Attributes {
             verb,
             path: (!info.is_resource()).then(|| info.path().to_owned()),
@@ -40,7 +38,7 @@ impl Attributes {
         }
     }
 
-    /// The same attributes, for a review.
+    /// Borrows the attributes to build a review.
     pub(super) fn borrowed(&self) -> sluice_kube::Attributes<'_> {
         sluice_kube::Attributes {
             verb: &self.verb,
@@ -56,7 +54,7 @@ impl Attributes {
         }
     }
 
-    /// Of all its texts.
+    /// The total length of all fields.
     pub(super) fn bytes(&self) -> usize {
         let texts = [
             &self.verb,
@@ -72,7 +70,7 @@ impl Attributes {
         texts.into_iter().chain(&self.path).map(String::len).sum()
     }
 
-    /// 403 in kube-apiserver's words.
+    /// The 403 that kube-apiserver returns for this action, with the same message.
     pub(super) fn forbidden(&self, caller: &str) -> Refusal {
         let refusal = |text| Refusal::new(Stage::Authn, StatusCode::FORBIDDEN, "Forbidden", text);
         let cannot = format!("forbidden: User \"{caller}\" cannot {}", self.verb);
@@ -85,21 +83,21 @@ impl Attributes {
             name,
             ..
         } = self;
-        let with = |between: char, part: &str| match part {
+        let resource_with = |separator: char, part: &str| match part {
             "" => resource.clone(),
-            _ => format!("{resource}{between}{part}"),
+            _ => format!("{resource}{separator}{part}"),
         };
         let object = match name.as_str() {
-            "" => with('.', group),
-            _ => format!("{} \"{name}\"", with('.', group)),
+            "" => resource_with('.', group),
+            _ => format!("{} \"{name}\"", resource_with('.', group)),
         };
         let scope = match self.namespace.as_str() {
             "" => "at the cluster scope".to_owned(),
             namespace => format!("in the namespace \"{namespace}\""),
         };
-        let whole = with('/', &self.subresource);
+        let full_resource = resource_with('/', &self.subresource);
         let mut refusal = refusal(format!(
-            "{object} is {cannot} resource \"{whole}\" in API group \"{group}\" {scope}"
+            "{object} is {cannot} resource \"{full_resource}\" in API group \"{group}\" {scope}"
         ));
         refusal.details = Some(json!({"name": name, "group": group, "kind": resource}));
         refusal

@@ -11,12 +11,13 @@ use super::bearer::TokenDigest;
 /// The capacity of one cache.
 const CACHE_BYTES_MAX: u64 = 64 << 20;
 
-/// The least that an entry counts for. That allows 32,768 ordinary users, more than the pods of a
-/// large cluster.
+/// The minimum weight of an entry. That allows 32,768 ordinary users, more than the pods of a large
+/// cluster.
 pub(super) const USER_BYTES_MIN: usize = 2048;
 
-/// A cache by token digest whose entries each hold a user.
-pub(super) fn of_users<V: Clone + Send + Sync + 'static>(
+/// Creates a cache keyed by token digest. `user` returns an entry's user, which determines its
+/// weight.
+pub(super) fn user_cache<V: Clone + Send + Sync + 'static>(
     lifetime: Duration,
     user: fn(&V) -> &Arc<UserInfo>,
 ) -> Cache<TokenDigest, V> {
@@ -46,7 +47,7 @@ mod tests {
             groups: vec!["g".repeat(1024); 1024],
             ..UserInfo::default()
         });
-        let cache = of_users::<Arc<UserInfo>>(Duration::from_secs(3600), |user| user);
+        let cache = user_cache::<Arc<UserInfo>>(Duration::from_secs(3600), |user| user);
         for n in 0..200 {
             let digest = TokenDigest::of(&n.to_string());
             cache.insert(digest, Arc::clone(&user)).await;

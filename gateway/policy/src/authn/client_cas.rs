@@ -1,8 +1,8 @@
-//! The client CAs that are trusted now: the configured ones, without those that the apiservers have
-//! retired.
+//! The client CAs that are currently trusted: the configured ones, except those that the apiservers
+//! no longer accept ("retired").
 //!
-//! Removing a CA is the only way to revoke a client certificate in Kubernetes. This module holds
-//! the result of probing for that; it sends no requests.
+//! Removing a CA is the only way to revoke a client certificate in Kubernetes. The gateway probes
+//! the apiservers to detect that. This module stores the result, and sends no requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,13 @@ use super::x509::ClientAuthority;
 /// Longer than the pause between two probes while no apiserver has responded.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// One cluster's configured client CAs, and which of them are retired.
 pub struct ClientCas {
     configured: Arc<ClientAuthority>,
     /// `None` if all are retired. Connections are verified again when it is replaced.
     trusted: ArcSwapOption<ClientAuthority>,
     retired: Mutex<Vec<CertificateDer<'static>>>,
+    /// Whether certificates must wait for the first probe.
     is_pending: watch::Sender<bool>,
 }
 
@@ -49,7 +50,7 @@ impl ClientCas {
         self.is_pending.send_replace(true);
     }
 
-    /// Takes over what is known before a reload.
+    /// Copies the last probe result from before a reload, if there is one.
     pub fn continue_from(&self, previous: &ClientCas) {
         if !*previous.is_pending.borrow() {
             self.set_retired(previous.retired());
@@ -65,6 +66,7 @@ impl ClientCas {
     /// Trusts all configured CAs but these.
     pub fn set_retired(&self, roots: Vec<CertificateDer<'static>>) {
         let mut retired = self.retired.lock();
+        // A new bundle invalidates every connection's cached result, so build one only on a change.
         if *retired != roots {
             let trusted = self.configured.filtered(|it| !roots.contains(it));
             self.trusted.store(trusted.map(Arc::new));
@@ -73,7 +75,7 @@ impl ClientCas {
         self.is_pending.send_replace(false);
     }
 
-    /// `None` if all are retired.
+    /// The trusted CAs, or `None` if all are retired. Waits for the first probe if one is required.
     pub(super) async fn trusted(&self) -> Result<Option<Arc<ClientAuthority>>, Refusal> {
         if *self.is_pending.borrow() {
             Box::pin(self.first_probe()).await?;

@@ -1,9 +1,10 @@
-//! Front proxies before the gateway: whoever holds a certificate of their authority, under a name
-//! that is allowed, says in headers who calls.
+//! Authenticates by the headers of a trusted front proxy, like kube-apiserver's `--requestheader-*`
+//! flags.
 //!
-//! As in kube-apiserver: tried before all else; without a user's name
-//! in the headers it has no opinion; groups are one a line and not cut at commas. The headers of
-//! anybody else are not read at all, and no client's survive the forwarder.
+//! The proxy must present a certificate from the front proxy CA, with an allowed common name.
+//! Without a user header, the other authentication methods apply. Each header field is one group,
+//! even if it contains commas. Other clients' headers are ignored here, and the forwarder removes
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,39 +16,45 @@ use sluice_core::identity::{RequestHeaders, UserInfo, add_authenticated_group};
 
 use super::x509::ClientAuthority;
 
-/// Who may speak for others, and how.
+/// The proxies that may authenticate users, and the headers that they use.
 #[derive(Debug)]
 pub struct FrontProxies {
-    /// Whose certificates count.
+    /// The CAs of the proxies' certificates.
     pub authority: ClientAuthority,
-    /// Common names that may; empty: all.
+    /// The allowed common names. An empty list allows all.
     pub allowed_names: Vec<String>,
-    /// In which headers.
+    /// The names of the identity headers.
     pub headers: Arc<RequestHeaders>,
 }
 
+/// A front proxy sent an identity header that is not UTF-8.
+#[derive(Debug, thiserror::Error)]
+#[error("a front proxy header contains invalid characters")]
+pub(super) struct InvalidHeader;
+
 impl FrontProxies {
-    /// Whom a front proxy names; `None` when the caller is none, or names nobody.
+    /// The user in the headers. `None` if the client is not an allowed proxy, or names no user.
     ///
     /// # Errors
-    /// Why what a front proxy says cannot be taken.
+    /// An identity header is not UTF-8.
     pub(super) fn user(
         &self,
         connection: &Connection,
         headers: &HeaderMap,
         wall: Duration,
-    ) -> Result<Option<UserInfo>, &'static str> {
+    ) -> Result<Option<UserInfo>, InvalidHeader> {
+        // Check the headers first, so that ordinary clients cost no second verification.
         let names = self.headers.user.iter();
-        let mut said = names.filter_map(|name| headers.get(name));
-        let Some(name) = said.find(|value| !value.is_empty()) else {
+        let mut values = names.filter_map(|name| headers.get(name));
+        let Some(name) = values.find(|value| !value.is_empty()) else {
             return Ok(None);
         };
         if connection.client_chain.is_empty() {
             return Ok(None);
         }
         let (slot, chain) = (&connection.known_proxy, &connection.client_chain);
-        // Of another authority it is a client's, whose headers mean nothing.
-        let Ok(proxy) = self.authority.judge_once(slot, chain, wall) else {
+        // A certificate from another CA is an ordinary client's, whose headers are ignored.
+        let Ok(proxy) = self.authority.verify_cached(slot, chain, wall) else {
             return Ok(None);
         };
         if !self.allowed_names.is_empty() && !self.allowed_names.contains(&proxy.name) {
@@ -56,13 +63,13 @@ impl FrontProxies {
         Ok(Some(self.read(text(name)?, headers)?))
     }
 
-    fn read(&self, name: String, headers: &HeaderMap) -> Result<UserInfo, &'static str> {
+    fn read(&self, name: String, headers: &HeaderMap) -> Result<UserInfo, InvalidHeader> {
         let mut groups = Vec::new();
-        for value in all(&self.headers.group, headers).filter(|value| !value.is_empty()) {
+        for value in header_values(&self.headers.group, headers).filter(|value| !value.is_empty()) {
             groups.push(text(value)?);
         }
         add_authenticated_group(&name, &mut groups);
-        let mut uids = all(&self.headers.uid, headers).filter(|value| !value.is_empty());
+        let mut uids = header_values(&self.headers.uid, headers).filter(|value| !value.is_empty());
         Ok(UserInfo {
             name,
             uid: uids.next().map(text).transpose()?.unwrap_or_default(),
@@ -71,7 +78,7 @@ impl FrontProxies {
         })
     }
 
-    fn extra(&self, headers: &HeaderMap) -> Result<Vec<(String, Vec<String>)>, &'static str> {
+    fn extra(&self, headers: &HeaderMap) -> Result<Vec<(String, Vec<String>)>, InvalidHeader> {
         let mut extra: Vec<(String, Vec<String>)> = Vec::new();
         for (name, value) in headers {
             let prefixes = &self.headers.extra_prefixes;
@@ -92,24 +99,24 @@ impl FrontProxies {
     }
 }
 
-/// The key of an extra as it was before it became a header's name; a bad escape keeps the text, as
-/// in Go.
+/// Percent-decodes the key of an extra from its header name. An invalid escape leaves the text
+/// unchanged, as in Go.
 pub(super) fn unescape(key: &str) -> String {
     percent_decode_str(key)
         .decode_utf8()
         .map_or_else(|_| key.to_owned(), Into::into)
 }
 
-fn all<'a>(
+fn header_values<'a>(
     names: &'a [HeaderName],
     headers: &'a HeaderMap,
 ) -> impl Iterator<Item = &'a HeaderValue> {
     names.iter().flat_map(|name| headers.get_all(name))
 }
 
-/// Another reader might understand other bytes differently.
-fn text(value: &HeaderValue) -> Result<String, &'static str> {
+/// Requires UTF-8, because the apiserver might decode other bytes differently.
+fn text(value: &HeaderValue) -> Result<String, InvalidHeader> {
     std::str::from_utf8(value.as_bytes())
         .map(str::to_owned)
-        .map_err(|_| "a front proxy header contains invalid characters")
+        .map_err(|_| InvalidHeader)
 }

@@ -1,8 +1,9 @@
-//! How often a cluster may be asked in vain: a flood of made-up tokens or names is no flood of questions.
+//! Rate limits on reviews, so that a flood of invalid tokens or names does not reach the
+//! apiservers.
 //!
-//! Each source (an address, an IPv6 network of 64 bits, or a user) pays for its refusals, and is not
-//! asked about while it owes too much. Only what is not known comes here, so whoever is known is not
-//! hurt. Bounded by [`SOURCES_MAX`]; sources beyond share one account.
+//! Each source (an IPv4 address, an IPv6 /64 network or a user) is charged for its rejections, and
+//! gets no more reviews while it is over its limit. Cached results bypass these limits, so known
+//! callers are not affected. Sources beyond [`SOURCES_MAX`] share one limit.
 
 use std::net::IpAddr;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -10,61 +11,63 @@ use std::sync::Arc;
 
 use sluice_ratelimit::{Bucket, Debt, Epoch, Key, Keyed, Quota, Rejection, RuleId};
 
-use super::review::Unjudged;
+use super::review::ReviewError;
 
-/// Sources with an account, some 100 bytes each; one that owes nothing is forgotten.
+/// The most sources tracked, at about 100 bytes each. Idle sources are removed.
 const SOURCES_MAX: usize = 16_384;
 
-/// How many seconds' worth of refusals a source has at once: a deployment whose tokens have all
-/// run out is no flood.
+/// A source's burst, in seconds of its rate. It allows for a deployment whose tokens all expire
+/// together.
 const BURST_SECONDS: u64 = 5;
 
-/// The longest wait that is asked for, in seconds; who is at fault does not wait anyway.
-const WAIT_MAX: u64 = 5;
+/// The longest `Retry-After`, in seconds. An abusive client would ignore a longer one anyway.
+const RETRY_AFTER_MAX: u64 = 5;
 
-/// Who pays.
+/// Who is charged for a review.
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
     Address(IpAddr),
     User(&'a str),
 }
 
-/// What each source owes.
-pub(super) struct Debts {
+/// A rate limit per source. Checking and charging are separate, because only a review's result
+/// shows whether to charge.
+pub(super) struct SourceLimit {
     epoch: Epoch,
     sources: Keyed<Debt>,
     per_second: NonZeroU64,
 }
 
-impl Debts {
-    /// So many refusals a second for a source.
+impl SourceLimit {
+    /// Allows each source `per_second` charges per second.
     pub(super) fn new(per_second: NonZeroU32) -> Self {
-        Debts {
+        SourceLimit {
             epoch: Epoch::new(now()),
             sources: Keyed::new(SOURCES_MAX),
             per_second: per_second.into(),
         }
     }
 
-    /// Whether a question may be put for it.
-    pub(super) fn check(&self, source: Source<'_>) -> Result<(), Unjudged> {
+    /// Fails if `source` is over its limit.
+    pub(super) fn check(&self, source: Source<'_>) -> Result<(), ReviewError> {
         let checked =
-            self.of(source)
+            self.debt(source)
                 .check(self.per_second, self.burst(), self.epoch.moment(now()));
-        checked.map_err(too_many)
+        checked.map_err(throttled)
     }
 
-    /// Notes a refusal.
+    /// Counts one review against `source`.
     pub(super) fn charge(&self, source: Source<'_>) {
-        self.of(source)
+        self.debt(source)
             .charge(1, self.per_second, self.burst(), self.epoch.moment(now()));
     }
 
-    fn of(&self, source: Source<'_>) -> Arc<Debt> {
+    fn debt(&self, source: Source<'_>) -> Arc<Debt> {
         let mut key = Key::new(RuleId::new(0));
         match source {
             Source::Address(address) => match address.to_canonical() {
                 IpAddr::V4(address) => key.field(&address.octets()),
+                // One host usually controls a whole /64.
                 IpAddr::V6(address) => key.field(address.octets().get(..8).unwrap_or_default()),
             },
             Source::User(name) => key.field(name.as_bytes()),
@@ -78,31 +81,31 @@ impl Debts {
     }
 }
 
-/// Questions a second of all sources together.
-pub(super) struct Allowance {
+/// A rate limit on the reviews of all sources together.
+pub(super) struct GlobalLimit {
     epoch: Epoch,
     bucket: Bucket,
     quota: Quota,
 }
 
-impl Allowance {
+impl GlobalLimit {
     pub(super) fn new(per_second: NonZeroU32) -> Self {
-        // A count a second is always a quota; the smallest stands in for what cannot be.
+        // The fallback is unreachable, because every non-zero rate per second is a valid quota.
         let quota = Quota::per_second(per_second, per_second)
             .or_else(|_| Quota::per_second(NonZeroU32::MIN, NonZeroU32::MIN))
             .expect("one a second is a quota");
-        Allowance {
+        GlobalLimit {
             epoch: Epoch::new(now()),
             bucket: Bucket::new(&quota),
             quota,
         }
     }
 
-    pub(super) fn take(&self) -> Result<(), Unjudged> {
-        // Nothing has to be spread: those who wait are strangers to each other.
+    pub(super) fn take(&self) -> Result<(), ReviewError> {
+        // No jitter for `Retry-After`: the rejected clients are unrelated.
         self.bucket
             .check(&self.quota, self.epoch.moment(now()), 0)
-            .map_err(too_many)
+            .map_err(throttled)
     }
 }
 
@@ -110,13 +113,14 @@ fn now() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }
 
-fn too_many(rejection: Rejection) -> Unjudged {
+fn throttled(rejection: Rejection) -> ReviewError {
+    // Round up, so that the client does not retry too early.
     let seconds = rejection
         .retry_after
         .as_secs()
         .saturating_add(1)
-        .min(WAIT_MAX);
-    Unjudged::TooMany(u32::try_from(seconds).unwrap_or(1))
+        .min(RETRY_AFTER_MAX);
+    ReviewError::Throttled(u32::try_from(seconds).unwrap_or(1))
 }
 
 #[cfg(test)]
@@ -124,11 +128,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accounts_of_sources_are_bounded() {
-        let debts = Debts::new(NonZeroU32::MIN);
+    fn tracked_sources_are_bounded() {
+        let limiter = SourceLimit::new(NonZeroU32::MIN);
         for n in 0..100_000_u32 {
-            debts.charge(Source::Address(IpAddr::from(n.to_be_bytes())));
+            limiter.charge(Source::Address(IpAddr::from(n.to_be_bytes())));
         }
-        assert!(debts.sources.len() <= SOURCES_MAX);
+        assert!(limiter.sources.len() <= SOURCES_MAX);
     }
 }

@@ -1,27 +1,28 @@
-//! Who is calling: a client certificate, a bearer token, or nobody; and with `--as`, as whom.
+//! Authenticates requests, and authorizes impersonation (`kubectl --as`).
 //!
-//! The order is kube-apiserver's: whom a front proxy names, certificate, then token; the first that
-//! holds wins, and a credential that does not hold is a 401 and never an anonymous caller. A token
-//! is judged by its issuer's keys where these are known ([`jwt`]), else by a `TokenReview`. One
-//! [`Authenticator`] belongs to one upstream cluster (or to the Kubernetes API of our own) and
-//! trusts only that one's authority. It fails closed: an outage of the reviewer is a 503, never a
-//! verdict.
+//! Credentials are tried in kube-apiserver's order: front proxy headers, the client certificate,
+//! then the bearer token. The first valid one wins. A request with only invalid credentials gets
+//! 401, and is never treated as anonymous. A token is verified with its issuer's keys if they are
+//! configured ([`jwt`]), and otherwise by a `TokenReview`.
+//!
+//! Each upstream cluster, and the embedded API server, has its own [`Authenticator`]. If a
+//! credential cannot be verified, the result is 503 rather than an acceptance or a 401.
 
 mod attributes;
 mod bearer;
 mod cache;
 mod client_cas;
-mod flights;
+mod crl;
 mod front_proxy;
 mod impersonate;
 pub mod jwt;
 mod limits;
+mod reauthorize;
 mod review;
-mod revoked;
-mod rights;
+mod single_flight;
 mod token;
-mod version_one;
 mod x509;
+mod x509_v1;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,25 +35,26 @@ use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
 use self::bearer::TOKEN_BYTES_MAX;
-use self::jwt::{Local, LocalTokens};
-use self::review::Unjudged;
-use self::token::{Asked, No};
+use self::jwt::{LocalResult, LocalTokens};
+use self::review::ReviewError;
+use self::token::{PresentedToken, TokenRejection};
 
+pub use crate::compat::{Acting, Rights, RightsOptions, Verdict};
 pub use bearer::TokenDigest;
 pub use client_cas::ClientCas;
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
+pub use reauthorize::{ImpersonationHandling, Reauthorizer, ReauthorizerOptions};
 pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
-pub use rights::{Acting, Rights, RightsOptions};
 pub use token::{Confirmation, ReviewWait, TokenReviewCounts, TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
-/// Who a request is made by.
+/// The identity of an authenticated request.
 #[derive(Clone, Debug)]
-pub struct Verdict {
-    /// Whom it is made as.
+pub struct Caller {
+    /// The effective user, after impersonation.
     pub user: Arc<UserInfo>,
-    /// With `--as`: who really makes it.
+    /// The real caller, if the request uses impersonation.
     pub impersonator: Option<Arc<UserInfo>>,
 }
 
@@ -66,46 +68,46 @@ pub enum Credential {
     Certificate,
     /// A bearer token that the configuration accepts by its signature alone.
     SignedToken,
-    /// A bearer token that rests on a `TokenReview`, which may be minutes old. See
+    /// A bearer token accepted by a `TokenReview`, which may be minutes old. See
     /// [`Authenticator::confirm_token`].
     ReviewedToken(TokenDigest),
     /// A bearer token that could not be verified, and that only an apiserver may act on.
     UnverifiedToken,
 }
 
-/// Who may come in to one cluster, and how they are known.
+/// Authenticates the requests for one cluster.
 pub struct Authenticator {
     front_proxies: Option<FrontProxies>,
     client_cas: Option<Arc<ClientCas>>,
     local: Option<Arc<LocalTokens>>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Arc<Impersonation>>,
-    rights: Option<Arc<Rights>>,
+    rights: Option<Arc<Reauthorizer>>,
     anonymous: Option<Arc<UserInfo>>,
     reauthenticates: bool,
 }
 
-/// What an [`Authenticator`] is made of.
+/// The authentication methods of an [`Authenticator`].
 #[derive(Default)]
 pub struct AuthenticatorOptions {
-    /// Who says in headers who calls; `None` reads no such headers.
+    /// The proxies that may name the caller in headers. `None` ignores such headers.
     pub front_proxies: Option<FrontProxies>,
-    /// Whose client certificates count; `None` counts none.
+    /// The CAs of client certificates. `None` ignores client certificates.
     pub authority: Option<Arc<ClientAuthority>>,
-    /// Issuers whose bearer tokens are judged by their keys.
+    /// Verifies bearer tokens with their issuers' keys.
     pub local: Option<LocalTokens>,
-    /// Who judges all other bearer tokens; `None` accepts none of them.
+    /// Reviews all other bearer tokens. `None` rejects them.
     pub tokens: Option<Arc<TokenReviews>>,
-    /// Who judges `--as`; `None` leaves the headers to whoever serves the request.
+    /// Authorizes impersonation. `None` leaves the headers to the server that handles the request.
     pub impersonation: Option<Impersonation>,
-    /// Who says whether running streams are still allowed; `None` asks nobody.
-    pub rights: Option<Arc<Rights>>,
-    /// Whether callers who show nothing come in as `system:anonymous`.
+    /// Re-authorizes open watches and tunnels. `None` disables that.
+    pub rights: Option<Arc<Reauthorizer>>,
+    /// Whether requests without credentials are accepted as `system:anonymous`.
     pub anonymous: bool,
 }
 
 impl Authenticator {
-    /// Puts it together.
+    /// Creates an authenticator.
     #[must_use]
     pub fn new(options: AuthenticatorOptions) -> Self {
         let AuthenticatorOptions {
@@ -144,7 +146,8 @@ impl Authenticator {
         self.reauthenticates
     }
 
-    /// Goes on with the keys and verdicts of another, which judges tokens in the same way.
+    /// Reuses the keys and cached results of `other` after a reload. Both must have the same token
+    /// configuration.
     pub fn keep_tokens_of(&mut self, other: &Authenticator) {
         self.local.clone_from(&other.local);
         self.tokens.clone_from(&other.tokens);
@@ -156,43 +159,43 @@ impl Authenticator {
         self.client_cas.as_ref()
     }
 
-    /// Who says whether running streams are still allowed, if anybody does.
+    /// The re-authorizer for open watches and tunnels, if there is one.
     #[must_use]
-    pub fn rights(&self) -> Option<Arc<Rights>> {
+    pub fn rights(&self) -> Option<Arc<Reauthorizer>> {
         self.rights.clone()
     }
 
-    /// Says who a request is made by. `wall` is the present as time since the Unix epoch; what is
-    /// refused is charged to `source`, the caller's address.
+    /// Authenticates a request and authorizes its impersonation, if any.
+    ///
+    /// `wall` is the current time since the Unix epoch. Invalid tokens count against the rate limit
+    /// of `source`, the client's address.
     ///
     /// # Errors
-    /// 401 when what was shown does not hold or nothing was shown and that is not enough; 400 for
-    /// impersonation headers that contradict themselves; 403 when `--as` is not allowed; 503 when
-    /// nobody could be asked.
+    /// Those of [`Authenticator::identify`] and [`Authenticator::impersonate`].
     pub async fn authenticate_from(
         &self,
         source: IpAddr,
         connection: &Connection,
         (info, headers): (&RequestInfo, &HeaderMap),
         wall: Duration,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<Caller, Refusal> {
         let user = self.caller(source, connection, headers, wall).await?;
         self.acting(user, info, headers).await
     }
 
-    /// The second half of [`Authenticator::authenticate_from`]: as whom a known caller acts.
+    /// [`Authenticator::impersonate`], without the mode.
     #[doc(hidden)]
     pub async fn acting(
         &self,
         user: Arc<UserInfo>,
         info: &RequestInfo,
         headers: &HeaderMap,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<Caller, Refusal> {
         Ok(self.impersonate(user, info, headers).await?.0)
     }
 
-    /// Authorizes the impersonation that `headers` ask for, if any. Also returns whether a
-    /// constrained mode has allowed it.
+    /// Authorizes the impersonation that `headers` request, if any. Also returns whether a
+    /// constrained mode allowed it.
     ///
     /// # Errors
     /// 400 for invalid headers, 403 if it is denied, and 429 or 503 if it cannot be reviewed.
@@ -201,25 +204,25 @@ impl Authenticator {
         user: Arc<UserInfo>,
         info: &RequestInfo,
         headers: &HeaderMap,
-    ) -> Result<(Verdict, bool), Refusal> {
-        let mut verdict = Verdict {
+    ) -> Result<(Caller, bool), Refusal> {
+        let mut caller = Caller {
             user,
             impersonator: None,
         };
         let Some(impersonation) = &self.impersonation else {
-            return Ok((verdict, false));
+            return Ok((caller, false));
         };
         let Some(target) = impersonate::read(headers)? else {
-            return Ok((verdict, false));
+            return Ok((caller, false));
         };
         // Boxed, because it is rare, and large for a future that every request moves.
-        let authorizing = Box::pin(impersonation.authorize(&verdict.user, target, info));
-        let (acting, is_constrained) = authorizing.await?;
-        verdict.impersonator = Some(std::mem::replace(&mut verdict.user, Arc::new(acting)));
-        Ok((verdict, is_constrained))
+        let authorizing = Box::pin(impersonation.authorize(&caller.user, target, info));
+        let (effective, is_constrained) = authorizing.await?;
+        caller.impersonator = Some(std::mem::replace(&mut caller.user, Arc::new(effective)));
+        Ok((caller, is_constrained))
     }
 
-    /// The first half of [`Authenticator::authenticate_from`]: whose the credential is.
+    /// [`Authenticator::identify`], without the kind of credential.
     #[doc(hidden)]
     pub async fn caller(
         &self,
@@ -250,25 +253,27 @@ impl Authenticator {
         {
             return Ok((Arc::new(user), Credential::Certificate));
         }
-        let mut shown = None;
+        let mut certificate_error = None;
         if let Some(cas) = &self.client_cas
             && !connection.client_chain.is_empty()
         {
             let verified = match cas.trusted().await? {
-                Some(it) => it.judge_once(&connection.known, &connection.client_chain, wall),
+                Some(it) => it.verify_cached(&connection.known, &connection.client_chain, wall),
                 None => Err("the apiservers accept none of the gateway's client CAs".into()),
             };
             match verified {
                 Ok(user) => return Ok((user, Credential::Certificate)),
-                Err(why) => shown = Some(why),
+                // A valid token can still authenticate the request, as in kube-apiserver.
+                Err(reason) => certificate_error = Some(reason),
             }
         }
         if let Some(token) = bearer::find(headers).map_err(unauthorized)? {
-            return Box::pin(self.bearer(source, &token, wall)).await;
+            // Boxed to keep the future small for requests with a certificate.
+            return Box::pin(self.authenticate_token(source, &token, wall)).await;
         }
-        match (shown, &self.anonymous) {
+        match (certificate_error, &self.anonymous) {
             (None, Some(anonymous)) => Ok((Arc::clone(anonymous), Credential::None)),
-            (Some(why), _) => Err(unauthorized(&why)),
+            (Some(reason), _) => Err(unauthorized(reason)),
             (None, None) => Err(unauthorized("no client certificate and no bearer token")),
         }
     }
@@ -294,15 +299,18 @@ impl Authenticator {
         let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
             return Ok(Confirmation::Unavailable);
         };
-        match tokens.ask_again(&token, digest, wall, wait).await {
+        match tokens.review_known(&token, digest, wall, wait).await {
             Some(Ok(_)) => Ok(Confirmation::Renewed),
-            Some(Err(no)) => Err(turned_down(no, "the bearer token is not valid any more")),
+            Some(Err(rejection)) => Err(token_refusal(
+                rejection,
+                "the bearer token is not valid any more",
+            )),
             None => Ok(Confirmation::Unavailable),
         }
     }
 
-    /// Records a 401 from an apiserver for this token, which then needs a new review. The 401 is
-    /// no verdict, because a webhook, a kubelet or a pod may have sent it.
+    /// Records a 401 from an apiserver for this token, which then needs a new review. The 401 does
+    /// not prove that the token is invalid, because a webhook, a kubelet or a pod may have sent it.
     pub async fn expire_token(&self, digest: TokenDigest) {
         if let Some(tokens) = &self.tokens {
             tokens.expire(digest).await;
@@ -322,9 +330,9 @@ impl Authenticator {
         let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
             return Ok(None);
         };
-        let (user, credential) = Box::pin(self.bearer(source, &token, wall)).await?;
+        let (user, credential) = Box::pin(self.authenticate_token(source, &token, wall)).await?;
         if let Credential::ReviewedToken(digest) = credential {
-            Box::pin(self.confirm_token(digest, headers, wall, ReviewWait::Brief)).await?;
+            Box::pin(self.confirm_token(digest, headers, wall, ReviewWait::Short)).await?;
         }
         Ok(Some(user))
     }
@@ -335,8 +343,8 @@ impl Authenticator {
         self.tokens.as_deref().map(TokenReviews::counts)
     }
 
-    /// Whom a token stands for.
-    async fn bearer(
+    /// Authenticates a bearer token, by its signature if possible and otherwise by a review.
+    async fn authenticate_token(
         &self,
         source: IpAddr,
         token: &str,
@@ -345,33 +353,35 @@ impl Authenticator {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(unauthorized("the bearer token is longer than 1 MiB"));
         }
-        let asked = Asked {
+        let presented = PresentedToken {
             token,
             digest: TokenDigest::of(token),
             source,
             wall,
         };
-        let reviewed = Credential::ReviewedToken(asked.digest);
+        let reviewed = Credential::ReviewedToken(presented.digest);
         if let Some(local) = &self.local {
-            match local.judge(token, asked.digest, wall).await {
-                Local::NotOurs => {}
-                Local::Accepted { user, confirm } => {
+            match local.verify(token, presented.digest, wall).await {
+                LocalResult::NotOurs => {}
+                LocalResult::Accepted { user, confirm } => {
                     let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) else {
                         return Ok((user, Credential::SignedToken));
                     };
-                    let confirmed = tokens.confirms(asked).await;
-                    confirmed
-                        .map_err(|no| turned_down(no, "the bearer token is not valid any more"))?;
+                    let confirmed = tokens.confirm_signed(presented).await;
+                    confirmed.map_err(|rejection| {
+                        token_refusal(rejection, "the bearer token is not valid any more")
+                    })?;
                     return Ok((user, reviewed));
                 }
-                Local::Refused(why) => return Err(unauthorized(why)),
-                Local::Outage(why) => {
-                    let is_asked = self
+                LocalResult::Refused(reason) => return Err(unauthorized(reason)),
+                LocalResult::Outage(reason) => {
+                    // Without the issuer's keys, some tokens can fall back to a `TokenReview`.
+                    let is_reviewable = self
                         .tokens
                         .as_ref()
-                        .is_some_and(|it| it.is_asked_about(token));
-                    if !is_asked || !local.may_be_reviewed(token, wall) {
-                        return Err(outage(why));
+                        .is_some_and(|it| it.is_reviewable(token));
+                    if !is_reviewable || !local.allows_review_fallback(token, wall) {
+                        return Err(unverifiable(reason));
                     }
                 }
             }
@@ -379,26 +389,28 @@ impl Authenticator {
         let Some(tokens) = &self.tokens else {
             return Err(unauthorized("the bearer token's issuer is unknown"));
         };
-        match tokens.judge(asked).await {
+        match tokens.authenticate(presented).await {
             Ok(Ok(user)) => Ok((user, reviewed)),
-            Ok(Err(no)) => Err(turned_down(no, "the bearer token is not valid")),
-            Err(Unjudged::Outage(why)) => Err(outage(why)),
-            Err(Unjudged::TooMany(seconds)) => {
-                Err(too_many("invalid or pending bearer tokens", seconds))
+            Ok(Err(rejection)) => Err(token_refusal(rejection, "the bearer token is not valid")),
+            Err(ReviewError::Unavailable(reason)) => Err(unverifiable(reason)),
+            Err(ReviewError::Throttled(seconds)) => {
+                Err(throttled("invalid or pending bearer tokens", seconds))
             }
         }
     }
 }
 
-fn turned_down(no: No, why: &str) -> Refusal {
-    match no {
-        No::Invalid => unauthorized(why),
-        No::Undecided(sign) => outage(format_args!("behind the apiserver: {sign}")),
+fn token_refusal(rejection: TokenRejection, reason: &str) -> Refusal {
+    match rejection {
+        TokenRejection::Invalid => unauthorized(reason),
+        TokenRejection::AuthenticatorFailed(symptom) => {
+            unverifiable(format_args!("behind the apiserver: {symptom}"))
+        }
     }
 }
 
-/// 429: too many reviews were asked for; nothing is said about this one.
-fn too_many(what: &str, seconds: u32) -> Refusal {
+/// 429: the review was throttled, so its result is unknown.
+fn throttled(what: &str, seconds: u32) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Authn,
         StatusCode::TOO_MANY_REQUESTS,
@@ -409,19 +421,19 @@ fn too_many(what: &str, seconds: u32) -> Refusal {
     refusal
 }
 
-/// 503: what would say who the token stands for is out, and nothing is said about the token.
-fn outage(why: impl std::fmt::Display) -> Refusal {
-    let text = format!("the bearer token could not be verified: {why}");
+/// 503: the reviewer or the issuer's keys are unavailable, so the token may still be valid.
+fn unverifiable(reason: impl std::fmt::Display) -> Refusal {
+    let text = format!("the bearer token could not be verified: {reason}");
     Refusal::unavailable(Stage::Authn, text)
 }
 
-/// 401 in kube-apiserver's words, with the reason for a person behind them.
-fn unauthorized(why: &str) -> Refusal {
+/// kube-apiserver's 401, with the reason appended.
+fn unauthorized(reason: impl std::fmt::Display) -> Refusal {
     Refusal::new(
         Stage::Authn,
         StatusCode::UNAUTHORIZED,
         "Unauthorized",
-        format!("Unauthorized: {why}"),
+        format!("Unauthorized: {reason}"),
     )
 }
 

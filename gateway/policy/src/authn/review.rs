@@ -1,4 +1,4 @@
-//! The questions put to a cluster itself, with the gateway's own credential.
+//! Sends `TokenReview` and `SubjectAccessReview` requests, with the gateway's own credential.
 
 use std::pin::Pin;
 
@@ -9,43 +9,44 @@ use sluice_kube::{SUBJECT_ACCESS_REVIEWS, subject_access_review};
 
 use super::attributes::Attributes;
 
-/// Nobody could be asked: an outage, never a verdict.
+/// A review could not be completed. This says nothing about the token or the permission.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ReviewerOutage(pub String);
 
-/// Why there is no verdict.
+/// Why a review has no result.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Unjudged {
-    /// Nobody could be asked.
+pub(super) enum ReviewError {
+    /// The reviewer is unreachable, or it failed.
     #[error(transparent)]
-    Outage(#[from] ReviewerOutage),
-    /// Too much was asked already; again in so many whole seconds.
+    Unavailable(#[from] ReviewerOutage),
+    /// A rate limit was reached. Contains the `Retry-After` in seconds.
     #[error("too many review requests")]
-    TooMany(u32),
+    Throttled(u32),
 }
 
-/// An answer on its way.
+/// Resolves to the response body of a review.
 pub type ReviewFuture<'a> =
     Pin<Box<dyn Future<Output = Result<Bytes, ReviewerOutage>> + Send + 'a>>;
 
-/// Whoever answers `TokenReview` and `SubjectAccessReview`: an upstream cluster, or a store.
+/// Handles `TokenReview` and `SubjectAccessReview` requests, usually by calling an upstream
+/// cluster.
 pub trait Reviewer: Send + Sync {
-    /// Posts a review and hands back the body of a successful answer. Any other answer is an
-    /// outage: a verdict is inside a success.
+    /// Posts a review and returns the body of a successful response. Any other HTTP status is an
+    /// outage, because even a denial arrives in a successful response.
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_>;
 }
 
-/// Posts a review and reads its `status`.
-pub(super) async fn ask(
+/// Posts a review and returns its `status`.
+pub(super) async fn send(
     reviewer: &dyn Reviewer,
     path: &'static str,
     review: &Value,
 ) -> Result<Value, ReviewerOutage> {
     let body = reviewer.post(path, Bytes::from(review.to_string())).await?;
-    let mut answer: Value = serde_json::from_slice(&body)
+    let mut response: Value = serde_json::from_slice(&body)
         .map_err(|e| ReviewerOutage(format!("the response from {path} is not JSON: {e}")))?;
-    match answer.get_mut("status").map(Value::take) {
+    match response.get_mut("status").map(Value::take) {
         Some(status) if status.is_object() => Ok(status),
         _ => Err(ReviewerOutage(format!(
             "the response from {path} has no status"
@@ -53,20 +54,20 @@ pub(super) async fn ask(
     }
 }
 
-/// The `status` of a `SubjectAccessReview`: may `user` do what these attributes say?
+/// Reviews whether `user` may perform the action, and returns the review's `status`.
 pub(super) async fn access(
     reviewer: &dyn Reviewer,
     user: &UserInfo,
-    what: &Attributes,
+    attributes: &Attributes,
 ) -> Result<Value, ReviewerOutage> {
-    let review = subject_access_review(user, &what.borrowed());
-    ask(reviewer, SUBJECT_ACCESS_REVIEWS, &review).await
+    let review = subject_access_review(user, &attributes.borrowed());
+    send(reviewer, SUBJECT_ACCESS_REVIEWS, &review).await
 }
 
-/// Whether the `status` of a `SubjectAccessReview` is a plain no, and not an authorizer's failure.
-pub(super) fn is_no(status: &Value) -> bool {
+/// Whether the `status` of a `SubjectAccessReview` is a denial that no authorizer error has caused.
+pub(super) fn is_denial(status: &Value) -> bool {
     let errors = status.get("evaluationError").and_then(Value::as_str);
-    // A selector that cannot be read is told there as well, and is the client's own fault.
+    // An unparsable selector is also reported here, but that is the client's error.
     let mut errors = errors.unwrap_or_default().split_terminator("; ");
     let has_failed = errors.any(|it| !it.starts_with("spec.resourceAttributes."));
     status.get("allowed") == Some(&Value::Bool(false)) && !has_failed

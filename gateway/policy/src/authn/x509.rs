@@ -1,8 +1,8 @@
-//! Client certificates: the chain is judged against one cluster's authority, and the verdict is
-//! kept with the connection, so that a request costs a pointer comparison.
+//! Verifies client certificates against one cluster's CAs.
 //!
-//! As in kube-apiserver: CN is the name, every O a group, an attribute of its own the UID
-//! (if present). Subject alternative names are ignored.
+//! The result is cached on the connection, so later requests need no cryptography. As in
+//! kube-apiserver, the subject's CN is the user name, each O is a group, and an optional attribute
+//! holds the UID. Subject alternative names are ignored.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use sluice_core::net::certificate;
 use sluice_core::net::material::Material;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{revoked, version_one};
+use super::{crl, x509_v1};
 
-/// How long a certificate that does not hold is not looked at again.
-const REFUSED_FOR: Duration = Duration::from_secs(60);
+/// How long the rejection of a certificate is cached.
+const REJECTION_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Characters of the reason for that, which may quote the certificate at any length.
+/// The most characters kept of a rejection's reason, which can quote a certificate at any length.
 const REASON_MAX: usize = 400;
 
 /// The subject attribute that carries a UID.
 const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 
-/// Tells one loaded authority from another: a reload must not trust verdicts of the one before.
+/// Numbers the loaded CA bundles, so that results cached before a reload are not reused.
 static NEXT_GENERATION: AtomicU64 = AtomicU64::new(1);
 
-/// Why an authority could not be loaded.
+/// Why the client CAs could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientAuthorityError {
-    /// The file cannot be read or holds no PEM certificates.
+    /// The file cannot be read, or contains no usable PEM certificates.
     #[error("cannot read client CA certificates from {path}: {reason}")]
     Unreadable {
         /// The file.
@@ -59,79 +59,84 @@ pub enum ClientAuthorityError {
     },
 }
 
-/// Why a client certificate does not hold.
+/// Why a client certificate is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotACaller {
+pub(super) enum CertificateRejection {
     #[error("the client certificate is not trusted by this cluster: {0}")]
     Untrusted(rustls::Error),
     #[error("the client certificate cannot be read: {0}")]
     Unreadable(String),
     #[error("the client certificate has no user name: its subject has no common name")]
-    Nameless,
+    NoCommonName,
 }
 
-/// The authorities whose client certificates count for one cluster.
+/// The CAs whose client certificates one cluster accepts, with their revocation lists.
 #[derive(Debug)]
 pub struct ClientAuthority {
     verifier: Arc<dyn ClientCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
-    /// Of the roots.
+    /// When each root expires, as time since the Unix epoch.
     expiries: Vec<Duration>,
-    revoked: Vec<CertificateRevocationListDer<'static>>,
+    crls: Vec<CertificateRevocationListDer<'static>>,
     generation: u64,
 }
 
 impl ClientAuthority {
-    /// Loads the PEM certificates of a file, or of text that stands for one. Blocking.
+    /// Loads PEM certificates from a file or from inline text. Blocks.
     ///
     /// # Errors
-    /// When it cannot be read, holds none, or holds one that cannot be a root.
+    /// They cannot be read, there are none, or one cannot be used as a root.
     pub fn load(from: &Material) -> Result<Self, ClientAuthorityError> {
-        Self::revoking(from, None)
+        Self::load_with_crls(from, None)
     }
 
-    /// As [`ClientAuthority::load`], without the certificates that revocation lists name. An issuer
-    /// without a list has revoked nothing, and a list that is overdue still counts.
+    /// Like [`ClientAuthority::load`], and also rejects the certificates that the revocation lists
+    /// in `lists` name. A CA needs no list, and a list still applies after its `nextUpdate` time.
     ///
     /// # Errors
-    /// As there, and when the lists cannot be read or used.
-    pub fn revoking(
+    /// As for [`ClientAuthority::load`], or the lists are unreadable or invalid.
+    pub fn load_with_crls(
         from: &Material,
         lists: Option<&Material>,
     ) -> Result<Self, ClientAuthorityError> {
-        let of_lists = |reason: String| ClientAuthorityError::Revocations {
+        let crl_error = |reason: String| ClientAuthorityError::Revocations {
             path: lists.unwrap_or(from).place().to_owned(),
             reason,
         };
-        let fault = |reason: String| ClientAuthorityError::Unreadable {
+        let ca_error = |reason: String| ClientAuthorityError::Unreadable {
             path: from.place().to_owned(),
             reason,
         };
-        let pem = from.read().map_err(|e| fault(e.to_string()))?;
+        let pem = from.read().map_err(|e| ca_error(e.to_string()))?;
         let mut roots = Vec::new();
         for cert in CertificateDer::pem_slice_iter(&pem) {
-            roots.push(cert.map_err(|e| fault(e.to_string()))?);
+            roots.push(cert.map_err(|e| ca_error(e.to_string()))?);
         }
-        let revoked = lists.map(|lists| revoked::read(lists, &mut roots));
-        let revoked = revoked.transpose().map_err(of_lists)?.unwrap_or_default();
+        let crls = lists.map(|lists| crl::read(lists, &mut roots));
+        let crls = crls
+            .transpose()
+            .map_err(|e| crl_error(e.to_string()))?
+            .unwrap_or_default();
         let mut store = RootCertStore::empty();
         for root in &roots {
-            store.add(root.clone()).map_err(|e| fault(e.to_string()))?;
+            store
+                .add(root.clone())
+                .map_err(|e| ca_error(e.to_string()))?;
         }
-        Self::build(store, roots, revoked).map_err(|error| match error {
-            VerifierBuilderError::InvalidCrl(_) => of_lists(error.to_string()),
-            _ => fault(error.to_string()),
+        Self::build(store, roots, crls).map_err(|error| match error {
+            VerifierBuilderError::InvalidCrl(_) => crl_error(error.to_string()),
+            _ => ca_error(error.to_string()),
         })
     }
 
     fn build(
         store: RootCertStore,
         roots: Vec<CertificateDer<'static>>,
-        revoked: Vec<CertificateRevocationListDer<'static>>,
+        crls: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Self, VerifierBuilderError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
-            .with_crls(revoked.clone())
+            .with_crls(crls.clone())
             .allow_unknown_revocation_status()
             .build()?;
         let generation = NEXT_GENERATION.fetch_add(1, Ordering::Relaxed);
@@ -139,12 +144,12 @@ impl ClientAuthority {
             verifier,
             expiries: roots.iter().map(expiry).collect(),
             roots,
-            revoked,
+            crls,
             generation,
         })
     }
 
-    /// A copy with some of the roots; `None` if none is left.
+    /// A copy with only the roots that `keeps` accepts, or `None` if none is left.
     pub(super) fn filtered(
         &self,
         keeps: impl Fn(&CertificateDer<'static>) -> bool,
@@ -152,7 +157,7 @@ impl ClientAuthority {
         let roots: Vec<_> = self.roots.iter().filter(|it| keeps(it)).cloned().collect();
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
-        Self::build(store, roots, self.revoked.clone()).ok()
+        Self::build(store, roots, self.crls.clone()).ok()
     }
 
     /// The roots under which a client's chain is valid at `wall`, the time since the Unix epoch.
@@ -164,20 +169,22 @@ impl ClientAuthority {
     ) -> Vec<CertificateDer<'static>> {
         let is_issuer = |root: &&CertificateDer<'static>| {
             let alone = self.filtered(|it| it == *root);
-            alone.is_some_and(|it| it.judge(chain, wall).is_ok())
+            alone.is_some_and(|it| it.verify(chain, wall).is_ok())
         };
         self.roots.iter().filter(is_issuer).cloned().collect()
     }
 
-    /// The roots, for a listener's request for certificates.
+    /// The roots, which a listener advertises when it requests a client certificate.
     #[must_use]
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
     }
 
-    /// Who a chain stands for, or why for nobody; judged once a connection, which keeps the verdict
-    /// in `slot`, and authority, and again once the leaf has run out.
-    pub(super) fn judge_once(
+    /// Returns the user of a chain, or why it is rejected.
+    ///
+    /// The result is cached in the connection's `slot` until the CAs are reloaded or a certificate
+    /// expires.
+    pub(super) fn verify_cached(
         &self,
         slot: &ArcSwapOption<KnownCaller>,
         chain: &[CertificateDer<'static>],
@@ -189,38 +196,40 @@ impl ClientAuthority {
         {
             return known.verdict.clone();
         }
-        let (verdict, until) = match self.judge(chain, wall) {
+        let (result, until) = match self.verify(chain, wall) {
             Ok((user, until)) => (Ok(Arc::new(user)), until),
-            // It may hold later: a clock that was wrong, a certificate that begins.
-            Err(why) => (
-                Err(Arc::from(format!("{:.REASON_MAX$}", why.to_string()))),
-                wall.saturating_add(REFUSED_FOR),
+            // It can become valid later, when its validity starts or the clock is corrected.
+            Err(reason) => (
+                Err(Arc::from(format!("{:.REASON_MAX$}", reason.to_string()))),
+                wall.saturating_add(REJECTION_LIFETIME),
             ),
         };
         let known = KnownCaller {
             authority: self.generation,
             until,
-            verdict: verdict.clone(),
+            verdict: result.clone(),
         };
         slot.store(Some(Arc::new(known)));
-        verdict
+        result
     }
 
-    /// Judges a chain, leaf first: who it stands for, and until when. Unlike webpki, kube-apiserver
-    /// also checks when a root expires.
-    fn judge(
+    /// Verifies a chain, leaf first. Returns its user, and when to verify it again.
+    fn verify(
         &self,
         chain: &[CertificateDer<'static>],
         wall: Duration,
-    ) -> Result<(UserInfo, Duration), NotACaller> {
+    ) -> Result<(UserInfo, Duration), CertificateRejection> {
+        // webpki ignores a root's expiry and kube-apiserver does not, so exclude expired roots.
         let (user, until) = match self.expiries.iter().any(|it| *it < wall) {
             true => {
-                let expired = NotACaller::Untrusted(rustls::CertificateError::Expired.into());
+                let expired =
+                    CertificateRejection::Untrusted(rustls::CertificateError::Expired.into());
                 let current = self.filtered(|it| expiry(it) >= wall).ok_or(expired)?;
-                current.verify(chain, wall)?
+                current.verify_with_all_roots(chain, wall)?
             }
-            false => self.verify(chain, wall)?,
+            false => self.verify_with_all_roots(chain, wall)?,
         };
+        // webpki's path is not available here, so use the next expiry of any possible issuer.
         let issuers = chain.iter().skip(1).map(expiry);
         let later = issuers
             .chain(self.expiries.iter().copied())
@@ -228,13 +237,15 @@ impl ClientAuthority {
         Ok((user, later.fold(until, Duration::min)))
     }
 
-    fn verify(
+    fn verify_with_all_roots(
         &self,
         chain: &[CertificateDer<'static>],
         wall: Duration,
-    ) -> Result<(UserInfo, Duration), NotACaller> {
+    ) -> Result<(UserInfo, Duration), CertificateRejection> {
         let Some((leaf, intermediates)) = chain.split_first() else {
-            return Err(NotACaller::Unreadable("the chain is empty".to_owned()));
+            return Err(CertificateRejection::Unreadable(
+                "the chain is empty".to_owned(),
+            ));
         };
         let verified =
             self.verifier
@@ -242,14 +253,16 @@ impl ClientAuthority {
         let parsed = match verified {
             Ok(_) => {
                 X509Certificate::from_der(leaf)
-                    .map_err(|e| NotACaller::Unreadable(e.to_string()))?
+                    .map_err(|e| CertificateRejection::Unreadable(e.to_string()))?
                     .1
             }
             Err(error) => {
-                let old = certificate::of_version_one(leaf).ok_or(NotACaller::Untrusted(error))?;
-                version_one::verify(&old, &self.roots, &self.revoked, wall)
-                    .map_err(|error| NotACaller::Untrusted(error.into()))?;
-                old
+                // webpki rejects every version 1 certificate, so those are verified separately.
+                let v1 = certificate::of_version_one(leaf)
+                    .ok_or(CertificateRejection::Untrusted(error))?;
+                x509_v1::verify(&v1, &self.roots, &self.crls, wall)
+                    .map_err(|error| CertificateRejection::Untrusted(error.into()))?;
+                v1
             }
         };
         let until = parsed.validity().not_after.timestamp();
@@ -258,7 +271,7 @@ impl ClientAuthority {
     }
 }
 
-/// As time since the Unix epoch.
+/// When a certificate expires, as time since the Unix epoch. `Duration::MAX` if it is unparsable.
 fn expiry(der: &CertificateDer<'_>) -> Duration {
     X509Certificate::from_der(der).map_or(Duration::MAX, |(_, parsed)| {
         let seconds = parsed.validity().not_after.timestamp();
@@ -266,15 +279,16 @@ fn expiry(der: &CertificateDer<'_>) -> Duration {
     })
 }
 
+/// Builds the user from a certificate's subject.
 fn read_subject(
     parsed: &X509Certificate<'_>,
     leaf: &CertificateDer<'_>,
-) -> Result<UserInfo, NotACaller> {
+) -> Result<UserInfo, CertificateRejection> {
     let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
         attribute
             .as_str()
             .map(str::to_owned)
-            .map_err(|e| NotACaller::Unreadable(e.to_string()))
+            .map_err(|e| CertificateRejection::Unreadable(e.to_string()))
     };
     let subject = parsed.subject();
     // The last common name wins where there are several, as in Go.
@@ -283,7 +297,7 @@ fn read_subject(
         None => String::new(),
     };
     if name.is_empty() {
-        return Err(NotACaller::Nameless);
+        return Err(CertificateRejection::NoCommonName);
     }
     let mut groups = subject
         .iter_organization()
@@ -297,11 +311,12 @@ fn read_subject(
         (None, _) => String::new(),
         (Some(attribute), None) => text(attribute)?,
         (Some(_), Some(_)) => {
-            return Err(NotACaller::Unreadable(
+            return Err(CertificateRejection::Unreadable(
                 "its subject has several UIDs".to_owned(),
             ));
         }
     };
+    // kube-apiserver adds the same fingerprint, which identifies the certificate in audit logs.
     let digest: String = Sha256::digest(leaf)
         .iter()
         .map(|b| format!("{b:02x}"))

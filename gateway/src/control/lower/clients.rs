@@ -9,7 +9,7 @@ use sluice_config as config;
 use sluice_core::identity::RequestHeaders;
 use sluice_core::net::material::Material;
 use sluice_policy::authn::jwt::ClaimMapping;
-use sluice_policy::authn::{Acting, RightsOptions, TokenReviewsOptions};
+use sluice_policy::authn::{ImpersonationHandling, ReauthorizerOptions, TokenReviewsOptions};
 use sluice_proxy::upstream::IdentityMode;
 
 use super::cluster::material;
@@ -34,7 +34,7 @@ pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) constrained_impersonation: bool,
     pub(in crate::control) anonymous: bool,
     pub(in crate::control) skips_reauthentication: bool,
-    pub(in crate::control) rights: Option<RightsOptions>,
+    pub(in crate::control) rights: Option<ReauthorizerOptions>,
 }
 
 /// Authenticating proxies in front of the gateway.
@@ -162,11 +162,11 @@ pub(super) fn authn(
         }
     });
     let acting = if identity == IdentityMode::PassThrough {
-        Acting::Passed {
+        ImpersonationHandling::Passed {
             is_constrained: *constrained_impersonation,
         }
     } else {
-        Acting::Judged
+        ImpersonationHandling::Judged
     };
     AuthnPlan {
         client_ca_file: client_ca_file.as_ref().map(material),
@@ -197,12 +197,12 @@ fn probe(configured: &config::ClientCaProbe) -> (Material, Material) {
     )
 }
 
-fn rights(configured: &config::Reauthorize, acting: Acting) -> RightsOptions {
+fn rights(configured: &config::Reauthorize, acting: ImpersonationHandling) -> ReauthorizerOptions {
     let config::Reauthorize {
         max_per_second,
         except_groups,
     } = configured;
-    RightsOptions {
+    ReauthorizerOptions {
         per_second: max_per_second.get(),
         except_groups: except_groups.clone(),
         acting,

@@ -13,7 +13,7 @@ use sluice_core::body::{Body, Overdue};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::Verb;
 use sluice_core::status::{Refusal, Stage};
-use sluice_policy::authn::{Confirmation, Credential, ReviewWait, TokenDigest, Verdict};
+use sluice_policy::authn::{Caller, Confirmation, Credential, ReviewWait, TokenDigest};
 use sluice_proxy::upstream::{Cluster, IdentityMode};
 
 use crate::pipeline::exchange::Exchange;
@@ -50,7 +50,7 @@ impl RequestStage for Authenticate {
 }
 
 /// Records the caller before impersonation is authorized, so that the audit log says who tried.
-async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
+async fn identify(exchange: &mut Exchange) -> Result<Caller, Refusal> {
     let (mut caller, credential) = match authenticate(exchange).await {
         Err(refusal) if is_outage(&refusal) && can_pass_token(exchange) => {
             let unverified = Arc::new(UserInfo {
@@ -129,12 +129,12 @@ fn sends_real_caller(exchange: &Exchange) -> bool {
 
 /// For a request that could not be reviewed. Its `Impersonate-*` headers are forwarded, but within
 /// the gateway the caller acts as itself, so that it cannot use another's limits or exemptions.
-fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Verdict {
+fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Caller {
     (exchange.cache, exchange.observing_cache) = (None, None);
     exchange.is_unverified = true;
     let target = exchange.request.headers().get("impersonate-user");
     let is_impersonating = target.is_some_and(|it| !it.is_empty());
-    Verdict {
+    Caller {
         impersonator: is_impersonating.then(|| Arc::clone(&caller)),
         user: caller,
     }
@@ -157,8 +157,8 @@ async fn confirm(
     let is_up = || !cluster.usable_endpoints().is_empty();
     // Forwarding a cached read would cost a slow apiserver far more than the review does.
     let wait = match may_be_served_locally(exchange) && is_up() {
-        true => ReviewWait::Patient,
-        false => ReviewWait::Brief,
+        true => ReviewWait::Long,
+        false => ReviewWait::Short,
     };
     let (headers, wall) = (exchange.request.headers(), exchange.trace.wall());
     let authenticator = &exchange.route.get().authenticator;

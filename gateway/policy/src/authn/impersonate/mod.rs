@@ -1,8 +1,8 @@
-//! `--as`: whether a caller may be whom its request asks to be made as.
+//! Authorizes impersonation (`kubectl --as`) with `SubjectAccessReview` requests.
 //!
-//! Each header is authorised by itself, as a kube-apiserver does it, in one [`mode`] after the other
-//! until one allows all. Verdicts are kept for a few seconds.
-//! No rate rule has seen the request yet, so a caller pays for its refusals here.
+//! As in kube-apiserver, each impersonation header is authorized separately, and each applicable
+//! [`mode`] is tried until one allows them all. Decisions are cached for a few seconds. This runs
+//! before the rate rules, so it has its own limits per caller.
 
 mod mode;
 mod target;
@@ -21,37 +21,38 @@ use self::target::Target;
 pub(super) use self::target::read;
 use super::attributes::Attributes;
 use super::cache;
-use super::flights::Flights;
-use super::limits::{Debts, Source};
-use super::review::{self, Reviewer, ReviewerOutage, Unjudged};
+use super::limits::{Source, SourceLimit};
+use super::review::{self, ReviewError, Reviewer, ReviewerOutage};
+use super::single_flight::SingleFlight;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
-/// As long as kube-apiserver keeps its own verdicts on impersonation.
-const VERDICT_LIFETIME: Duration = Duration::from_secs(10);
-/// Of verdicts kept: ten thousand with names of the usual length.
-const VERDICTS_BYTES_MAX: u64 = 6 << 20;
-/// Of one, beside its names.
-const VERDICT_BYTES: usize = 512;
-/// Reviews under way, of all callers.
-const REVIEWS_AT_ONCE: usize = 64;
-/// Refusals a second of one caller: people mistype more slowly.
-const REFUSALS_MAX: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
-/// Reviews a second of one caller, where the constrained modes count.
-const REVIEWS_MAX: NonZeroU32 = NonZeroU32::new(500).expect("not zero");
-/// Questions a request may raise, one a header line: more is not a person's doing.
-const QUESTIONS_MAX: usize = 64;
-/// Of these, open at once: a slow authorizer makes eight rounds of it.
-const QUESTIONS_AT_ONCE: usize = 8;
-/// Callers whose last mode is remembered: as many as a kube-apiserver remembers.
-const HABITS_MAX: u64 = 10_000;
+/// How long a decision is cached. kube-apiserver caches its own as long.
+const DECISION_LIFETIME: Duration = Duration::from_secs(10);
+/// The cache's capacity: about 10,000 decisions with names of typical length.
+const CACHE_BYTES_MAX: u64 = 6 << 20;
+/// The size of a cached decision, excluding its strings.
+const DECISION_BYTES: usize = 512;
+/// The most concurrent reviews, for all callers together.
+const CONCURRENT_REVIEWS: usize = 64;
+/// Denials per second for one caller, far more than typing mistakes cause.
+const DENIALS_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
+/// Reviews per second for one caller, if the constrained modes are enabled.
+const REVIEWS_PER_SECOND: NonZeroU32 = NonZeroU32::new(500).expect("not zero");
+/// The most impersonation header fields in a request. Each needs a review.
+const HEADERS_MAX: usize = 64;
+/// The most concurrent reviews for one request, so the largest takes about eight round trips.
+const CONCURRENT_REVIEWS_PER_REQUEST: usize = 8;
+/// The most callers whose last mode is remembered, as in kube-apiserver.
+const LAST_MODES_MAX: u64 = 10_000;
 
-/// All of the caller: an authorizer may go by the UID and by what the token was narrowed to.
+/// Identifies a decision. It has the whole caller, because an authorizer can also use the UID and
+/// extras such as a token's scopes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Asked {
+struct DecisionKey {
     caller: Arc<UserInfo>,
-    question: Attributes,
+    attributes: Attributes,
 }
 
 /// One mode, as it is tried for a request.
@@ -62,107 +63,112 @@ struct Attempt {
     is_last: bool,
 }
 
-/// Judges impersonation by asking a cluster's own authorizer.
+/// Authorizes impersonation with the cluster's own authorizer.
 pub struct Impersonation {
     reviewer: Arc<dyn Reviewer>,
-    verdicts: Cache<Asked, bool>,
-    flights: Flights<Asked, bool>,
-    debts: Debts,
-    /// `None` where only the classic mode counts.
+    decisions: Cache<DecisionKey, bool>,
+    single_flight: SingleFlight<DecisionKey, bool>,
+    /// Limits each caller's denials.
+    denials: SourceLimit,
+    /// `None` if only the classic mode is enabled.
     constrained: Option<Constrained>,
 }
 
-/// What the constrained modes need to have kept.
+/// The state that only the constrained modes need.
 struct Constrained {
-    /// By caller and sort of target, the mode that last let it in. That is tried first, which
-    /// saves the reviews of the others.
-    habits: Cache<(String, &'static [Mode]), Mode>,
-    /// For reviews that allow, too: with one narrow right a caller has ever new requests judged.
-    reviews: Debts,
+    /// The last successful mode, by caller and applicable modes. It is tried first, which saves the
+    /// reviews for the others.
+    last_modes: Cache<(String, &'static [Mode]), Mode>,
+    /// Limits all of a caller's reviews, including successful ones. These modes also review the
+    /// request itself, so one narrow permission could cause any number of distinct reviews.
+    reviews: SourceLimit,
 }
 
 impl Impersonation {
-    /// Judges by asking `reviewer`.
+    /// Sends its reviews to `reviewer`.
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
-        let verdicts = Cache::builder()
-            .weigher(|asked: &Asked, _| {
+        let decisions = Cache::builder()
+            .weigher(|key: &DecisionKey, _| {
                 // An entry keeps its caller alive, which matters only for an unusually large one.
-                let caller = cache::weight(&asked.caller) - cache::USER_BYTES_MIN;
-                u32::try_from(VERDICT_BYTES + asked.question.bytes() + caller).unwrap_or(u32::MAX)
+                let caller = cache::weight(&key.caller) - cache::USER_BYTES_MIN;
+                u32::try_from(DECISION_BYTES + key.attributes.bytes() + caller).unwrap_or(u32::MAX)
             })
-            .max_capacity(VERDICTS_BYTES_MAX)
-            .time_to_live(VERDICT_LIFETIME)
+            .max_capacity(CACHE_BYTES_MAX)
+            .time_to_live(DECISION_LIFETIME)
             .build();
         Impersonation {
             reviewer,
-            verdicts,
-            flights: Flights::new(REVIEWS_AT_ONCE),
-            debts: Debts::new(REFUSALS_MAX),
+            decisions,
+            single_flight: SingleFlight::new(CONCURRENT_REVIEWS),
+            denials: SourceLimit::new(DENIALS_PER_SECOND),
             constrained: None,
         }
     }
 
-    /// Whether the constrained modes count, too. Only where the cluster has them: elsewhere a right to
-    /// all verbs would grant what it was never meant to.
+    /// Enables the constrained modes. Do so only if the cluster supports them. Otherwise a role
+    /// with the verb `*` would allow impersonation that the apiserver denies.
     #[must_use]
     pub fn with_constrained(mut self, is_on: bool) -> Self {
         self.constrained = is_on.then(|| Constrained {
-            habits: Cache::new(HABITS_MAX),
-            reviews: Debts::new(REVIEWS_MAX),
+            last_modes: Cache::new(LAST_MODES_MAX),
+            reviews: SourceLimit::new(REVIEWS_PER_SECOND),
         });
         self
     }
 
-    /// The user that `caller` is for this request, and whether a constrained mode has allowed that.
+    /// Authorizes `caller` to impersonate `target`. Returns the effective user, and whether a
+    /// constrained mode allowed it.
     pub(super) async fn authorize(
         self: &Arc<Self>,
         caller: &Arc<UserInfo>,
         target: Target,
         info: &RequestInfo,
     ) -> Result<(UserInfo, bool), Refusal> {
-        if target.lines() > QUESTIONS_MAX {
+        if target.header_count() > HEADERS_MAX {
             return Err(Refusal::new(
                 Stage::Authn,
                 StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
                 "RequestHeaderFieldsTooLarge",
-                format!("more than {QUESTIONS_MAX} impersonation headers"),
+                format!("more than {HEADERS_MAX} impersonation headers"),
             ));
         }
-        let Some(Constrained { habits, .. }) = &self.constrained else {
+        let Some(Constrained { last_modes, .. }) = &self.constrained else {
             let attempt = Attempt {
                 mode: Mode::Classic,
                 is_last: true,
             };
-            self.judge_all(attempt, caller, &target, info).await?;
+            self.check_mode(attempt, caller, &target, info).await?;
             return Ok((target.into_user(false), false));
         };
-        let fitting = Mode::fitting(caller, &target);
-        let key = (caller.name.clone(), fitting);
-        let (habit, mut modes) = (habits.get(&key).await, fitting.to_vec());
-        modes.sort_by_key(|mode| Some(*mode) != habit);
+        let applicable = Mode::applicable(caller, &target);
+        let key = (caller.name.clone(), applicable);
+        let (last_mode, mut modes) = (last_modes.get(&key).await, applicable.to_vec());
+        // The sort is stable, so the other modes stay in kube-apiserver's order.
+        modes.sort_by_key(|mode| Some(*mode) != last_mode);
         let mut refusals = Vec::new();
         for &mode in &modes {
             let is_last = modes.last() == Some(&mode);
             let attempt = Attempt { mode, is_last };
-            if let Err(refusal) = self.judge_all(attempt, caller, &target, info).await {
+            if let Err(refusal) = self.check_mode(attempt, caller, &target, info).await {
                 refusals.push(refusal);
                 continue;
             }
-            if habit != Some(mode) {
-                habits.insert(key, mode).await;
+            if last_mode != Some(mode) {
+                last_modes.insert(key, mode).await;
             }
             let is_constrained = mode != Mode::Classic;
             return Ok((target.into_user(is_constrained), is_constrained));
         }
-        // It is a no only if each mode has said so.
-        let told = refusals
+        // Return 403 only if every mode denied it. A mode that failed might have allowed it.
+        let refusal = refusals
             .into_iter()
             .min_by_key(|it| it.code == StatusCode::FORBIDDEN);
-        Err(told.expect("the classic mode fits every target"))
+        Err(refusal.expect("the classic mode fits every target"))
     }
 
-    async fn judge_all(
+    /// Checks every permission that one mode requires.
+    async fn check_mode(
         self: &Arc<Self>,
         Attempt { mode, is_last }: Attempt,
         caller: &Arc<UserInfo>,
@@ -170,40 +176,42 @@ impl Impersonation {
         info: &RequestInfo,
     ) -> Result<(), Refusal> {
         let caller = &mode.subject(caller);
-        let mut judged = mode
-            .questions(target, info)
+        let mut checks = mode
+            .required_permissions(target, info)
             .into_iter()
-            .map(|question| self.judge(caller, question, is_last));
-        // The user first and alone: most who are refused may be nobody else at all.
-        if let Some(user) = judged.next() {
+            .map(|attributes| self.check(caller, attributes, is_last));
+        // Check the user alone first. Most denied callers may not impersonate at all, and then cost
+        // only one review.
+        if let Some(user) = checks.next() {
             user.await?;
         }
-        // In order, so that the same header is told to be at fault each time.
-        let mut judged = stream::iter(judged).buffered(QUESTIONS_AT_ONCE);
-        while let Some(judged) = judged.next().await {
-            judged?;
+        // Results arrive in order, so the 403 always names the same header.
+        let mut results = stream::iter(checks).buffered(CONCURRENT_REVIEWS_PER_REQUEST);
+        while let Some(result) = results.next().await {
+            result?;
         }
         Ok(())
     }
 
-    async fn judge(
+    /// Checks one permission, and turns a denial or a failure into a response.
+    async fn check(
         self: &Arc<Self>,
         caller: &Arc<UserInfo>,
-        question: Attributes,
+        attributes: Attributes,
         is_last: bool,
     ) -> Result<(), Refusal> {
-        let asked = Asked {
+        let key = DecisionKey {
             caller: Arc::clone(caller),
-            question,
+            attributes,
         };
         let allowed = self
-            .verdict(&asked, is_last)
+            .decision(&key, is_last)
             .await
-            .map_err(|unjudged| match unjudged {
-                Unjudged::TooMany(seconds) => {
-                    super::too_many("denied or pending impersonation checks", seconds)
+            .map_err(|error| match error {
+                ReviewError::Throttled(seconds) => {
+                    super::throttled("denied or pending impersonation checks", seconds)
                 }
-                Unjudged::Outage(outage) => {
+                ReviewError::Unavailable(outage) => {
                     let text = format!("impersonation could not be authorized: {outage}");
                     Refusal::unavailable(Stage::Authn, text)
                 }
@@ -211,44 +219,58 @@ impl Impersonation {
         if allowed {
             Ok(())
         } else {
-            Err(asked.question.forbidden(&caller.name))
+            Err(key.attributes.forbidden(&caller.name))
         }
     }
 
-    async fn verdict(self: &Arc<Self>, asked: &Asked, is_last: bool) -> Result<bool, Unjudged> {
-        if let Some(allowed) = self.verdicts.get(asked).await {
+    /// Returns the cached decision, or waits for a review.
+    async fn decision(
+        self: &Arc<Self>,
+        key: &DecisionKey,
+        is_last: bool,
+    ) -> Result<bool, ReviewError> {
+        if let Some(allowed) = self.decisions.get(key).await {
             return Ok(allowed);
         }
-        self.debts.check(Source::User(&asked.caller.name))?;
-        self.flights
-            .share(asked.clone(), Arc::clone(self).ask(asked.clone(), is_last))
+        self.denials.check(Source::User(&key.caller.name))?;
+        self.single_flight
+            .run(
+                key.clone(),
+                Arc::clone(self).send_review(key.clone(), is_last),
+            )
             .await
     }
 
-    async fn ask(self: Arc<Self>, asked: Asked, is_last: bool) -> Result<bool, Unjudged> {
-        if let Some(allowed) = self.verdicts.get(&asked).await {
+    /// Sends a review and caches its decision.
+    async fn send_review(
+        self: Arc<Self>,
+        key: DecisionKey,
+        is_last: bool,
+    ) -> Result<bool, ReviewError> {
+        if let Some(allowed) = self.decisions.get(&key).await {
             return Ok(allowed);
         }
-        let Asked { caller, question } = &asked;
-        // Others of this caller's may have been refused meanwhile.
-        self.debts.check(Source::User(&caller.name))?;
+        let DecisionKey { caller, attributes } = &key;
+        // The caller may have reached its limit during the wait for a permit.
+        self.denials.check(Source::User(&caller.name))?;
         if let Some(Constrained { reviews, .. }) = &self.constrained {
             reviews.check(Source::User(&caller.name))?;
             reviews.charge(Source::User(&caller.name));
         }
-        let status = review::access(self.reviewer.as_ref(), caller, question).await?;
+        let status = review::access(self.reviewer.as_ref(), caller, attributes).await?;
         let allowed = status.get("allowed") == Some(&Value::Bool(true));
         if !allowed {
             if is_last {
-                self.debts.charge(Source::User(&caller.name));
+                self.denials.charge(Source::User(&caller.name));
             }
-            if !review::is_no(&status) {
+            // A denial that an authorizer error caused must not be cached or returned as 403.
+            if !review::is_denial(&status) {
                 return Err(
                     ReviewerOutage("an authorizer of the cluster has failed".to_owned()).into(),
                 );
             }
         }
-        self.verdicts.insert(asked, allowed).await;
+        self.decisions.insert(key, allowed).await;
         Ok(allowed)
     }
 }

@@ -1,4 +1,4 @@
-//! The ways in which an impersonation can be allowed, and what the authorizer is asked for each.
+//! The modes that can allow an impersonation, and the permissions that each requires.
 //!
 //! Classic impersonation authorizes the target identity. Each constrained mode applies to one kind
 //! of target and also authorizes the action. This module makes no authorization calls.
@@ -15,12 +15,13 @@ use crate::authn::attributes::Attributes;
 const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 /// The extra of a bound token that names its pod's node.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
-/// The extra that stands for all others where a pod acts as its own node.
+/// The extra that replaces all others, and lists their keys, when a pod impersonates its node.
 const ASSOCIATED_KEYS: &str = "authentication.kubernetes.io/associated-node-keys";
 
-/// See the module.
+/// A way to authorize impersonation. All except `Classic` are constrained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Mode {
+    /// A pod impersonates the node that it runs on.
     AssociatedNode,
     ArbitraryNode,
     ServiceAccount,
@@ -29,21 +30,21 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    /// Those by which `caller` might be `target`, in the order in which a kube-apiserver tries them.
-    pub(super) fn fitting(caller: &UserInfo, target: &Target) -> &'static [Mode] {
-        let is_bare = target.lines() == 1;
+    /// The modes that could let `caller` impersonate `target`, in kube-apiserver's order.
+    pub(super) fn applicable(caller: &UserInfo, target: &Target) -> &'static [Mode] {
+        let is_name_only = target.header_count() == 1;
         match (target.node(), service_account(&target.name)) {
-            (Some(node), _) if is_bare && runs_on(caller, node) => {
+            (Some(node), _) if is_name_only && runs_on(caller, node) => {
                 &[Mode::AssociatedNode, Mode::ArbitraryNode, Mode::Classic]
             }
-            (Some(_), _) if is_bare => &[Mode::ArbitraryNode, Mode::Classic],
-            (_, Some(_)) if is_bare => &[Mode::ServiceAccount, Mode::Classic],
-            (None, None) if is_ordinary(target) => &[Mode::UserInfo, Mode::Classic],
+            (Some(_), _) if is_name_only => &[Mode::ArbitraryNode, Mode::Classic],
+            (_, Some(_)) if is_name_only => &[Mode::ServiceAccount, Mode::Classic],
+            (None, None) if is_valid_user_info(target) => &[Mode::UserInfo, Mode::Classic],
             _ => &[Mode::Classic],
         }
     }
 
-    /// Its word in verbs.
+    /// The mode's name in verbs such as `impersonate:user-info`.
     fn constraint(self) -> Option<&'static str> {
         match self {
             Mode::AssociatedNode => Some("associated-node"),
@@ -54,7 +55,8 @@ impl Mode {
         }
     }
 
-    /// The caller as the authorizer is told of it: the pods of one daemon set share their verdicts.
+    /// The caller to send in a review. `AssociatedNode` omits the values of extras, so that all
+    /// pods of a DaemonSet share cached decisions.
     pub(super) fn subject(self, caller: &Arc<UserInfo>) -> Arc<UserInfo> {
         if self != Mode::AssociatedNode {
             return Arc::clone(caller);
@@ -67,46 +69,57 @@ impl Mode {
         })
     }
 
-    /// All that has to be allowed; the first is about the user's name.
-    pub(super) fn questions(self, target: &Target, info: &RequestInfo) -> Vec<Attributes> {
-        let (verb, home) = match self.constraint() {
-            Some(word) => (format!("impersonate:{word}"), AUTHENTICATION_GROUP),
+    /// The permissions that this mode requires. The first is for the user name.
+    pub(super) fn required_permissions(
+        self,
+        target: &Target,
+        info: &RequestInfo,
+    ) -> Vec<Attributes> {
+        let (verb, api_group) = match self.constraint() {
+            Some(constraint) => (format!("impersonate:{constraint}"), AUTHENTICATION_GROUP),
             None => ("impersonate".to_owned(), ""),
         };
-        let about = |group: &str, resource: &str, name: &str| Attributes {
+        let permission = |group: &str, resource: &str, name: &str| Attributes {
             verb: verb.clone(),
             group: group.to_owned(),
-            // None stands for all; apiservers differ in what they say with the classic verb.
+            // Empty means all versions. Apiservers differ in the version that they use with the
+            // classic verb.
             version: if self == Mode::Classic { "" } else { "v1" }.to_owned(),
             resource: resource.to_owned(),
             name: name.to_owned(),
             ..Attributes::default()
         };
         let user = match (self, target.node(), service_account(&target.name)) {
-            (Mode::AssociatedNode, ..) => about(home, "nodes", "*"),
-            (Mode::ArbitraryNode, Some(node), _) => about(home, "nodes", node),
+            (Mode::AssociatedNode, ..) => permission(api_group, "nodes", "*"),
+            (Mode::ArbitraryNode, Some(node), _) => permission(api_group, "nodes", node),
             (.., Some((namespace, name))) => Attributes {
                 namespace: namespace.to_owned(),
-                ..about(home, "serviceaccounts", name)
+                ..permission(api_group, "serviceaccounts", name)
             },
-            _ => about(home, "users", &target.name),
+            _ => permission(api_group, "users", &target.name),
         };
-        let mut questions = vec![user];
-        questions.extend(target.groups.iter().map(|it| about(home, "groups", it)));
+        let mut required_permissions = vec![user];
+        required_permissions.extend(
+            target
+                .groups
+                .iter()
+                .map(|it| permission(api_group, "groups", it)),
+        );
         for (key, values) in &target.extra {
-            questions.extend(values.iter().map(|value| Attributes {
+            required_permissions.extend(values.iter().map(|value| Attributes {
                 subresource: key.clone(),
-                ..about(AUTHENTICATION_GROUP, "userextras", value)
+                ..permission(AUTHENTICATION_GROUP, "userextras", value)
             }));
         }
         if !target.uid.is_empty() {
-            questions.push(about(AUTHENTICATION_GROUP, "uids", &target.uid));
+            required_permissions.push(permission(AUTHENTICATION_GROUP, "uids", &target.uid));
         }
-        if let Some(word) = self.constraint() {
-            let verb = format!("impersonate-on:{word}:{}", info.verb_name());
-            questions.push(Attributes::of(verb, info));
+        // A constrained mode also needs permission for the request itself.
+        if let Some(constraint) = self.constraint() {
+            let verb = format!("impersonate-on:{constraint}:{}", info.verb_name());
+            required_permissions.push(Attributes::from_request(verb, info));
         }
-        questions
+        required_permissions
     }
 }
 
@@ -117,19 +130,20 @@ fn runs_on(caller: &UserInfo, node: &str) -> bool {
         && extra.any(|(key, values)| key == NODE_NAME && *values == [node])
 }
 
-/// Without what no constrained right can grant.
-fn is_ordinary(target: &Target) -> bool {
+/// Whether the `UserInfo` mode can allow this target: it is not in `system:masters`, and its extras
+/// are well-formed.
+fn is_valid_user_info(target: &Target) -> bool {
     let mut extra = target.extra.iter();
     target.groups.iter().all(|group| group != MASTERS)
         && extra
             .all(|(key, values)| is_domain_and_path(key) && values.iter().all(|it| !it.is_empty()))
 }
 
-/// As `example.org/team`, in lower case.
+/// Whether `key` has the form `example.org/team`, in lower case.
 fn is_domain_and_path(key: &str) -> bool {
-    let is_of_path =
+    let is_path_char =
         |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-._~%!$&'()*+,;=:".contains(c);
     key.split_once('/').is_some_and(|(domain, path)| {
-        is_subdomain(domain) && !path.is_empty() && path.chars().all(is_of_path)
+        is_subdomain(domain) && !path.is_empty() && path.chars().all(is_path_char)
     })
 }

@@ -1,4 +1,4 @@
-//! Whom a request asks to be made as: read from its headers, and made a user once it may.
+//! Parses the impersonation headers, and builds the user that they name.
 //!
 //! The rules are kube-apiserver's. This module makes no authorization calls.
 
@@ -9,7 +9,7 @@ use sluice_core::status::{Refusal, Stage};
 
 use crate::authn::front_proxy::unescape;
 
-/// See the module.
+/// The identity that a request wants to impersonate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::authn) struct Target {
     pub(super) name: String,
@@ -19,20 +19,20 @@ pub(in crate::authn) struct Target {
 }
 
 impl Target {
-    /// The header lines that say it.
-    pub(super) fn lines(&self) -> usize {
+    /// The number of header fields that describe it.
+    pub(super) fn header_count(&self) -> usize {
         let extra: usize = self.extra.iter().map(|(_, values)| values.len()).sum();
         1 + usize::from(!self.uid.is_empty()) + self.groups.len() + extra
     }
 
-    /// The node whose user it is.
+    /// The node's name, if the target is a node.
     pub(super) fn node(&self) -> Option<&str> {
         self.name
             .strip_prefix("system:node:")
             .filter(|name| is_subdomain(name))
     }
 
-    /// The user the request is then made as. Only constrained impersonation gives a node its group.
+    /// The effective user. Only constrained impersonation adds a node to `system:nodes`.
     pub(in crate::authn) fn into_user(self, is_constrained: bool) -> UserInfo {
         let is_node = is_constrained && self.node().is_some();
         let Target {
@@ -54,11 +54,11 @@ impl Target {
     }
 }
 
-/// Reads the impersonation headers; an empty user name counts as absent.
+/// Parses the impersonation headers. An empty user name counts as absent.
 ///
 /// # Errors
-/// 400 when a header is not text, is not known or can be read in two ways, or there is a group, UID
-/// or extra without a user.
+/// 400 if a header is unknown, ambiguous or not UTF-8, or if there is a group, UID or extra without
+/// a user.
 pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refusal> {
     let mut target = Target {
         name: String::new(),
@@ -66,12 +66,12 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
         groups: Vec::new(),
         extra: Vec::new(),
     };
-    let mut any = false;
+    let mut needs_user = false;
     for header in headers.keys() {
         let Some(field) = header.as_str().strip_prefix("impersonate-") else {
             continue;
         };
-        let bad = |what: &str| {
+        let invalid = |what: &str| {
             let text = format!("header {header} {what}");
             Refusal::bad_request(Stage::Authn, text)
         };
@@ -79,16 +79,16 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
         for value in headers.get_all(header) {
             let text = std::str::from_utf8(value.as_bytes());
             values.push(
-                text.map_err(|_| bad("contains invalid characters"))?
+                text.map_err(|_| invalid("contains invalid characters"))?
                     .to_owned(),
             );
         }
-        any |= field != "user" && values.iter().any(|value| !value.is_empty());
+        needs_user |= field != "user" && values.iter().any(|value| !value.is_empty());
         match field {
             "user" | "uid" => {
-                // Another reader might take another one.
+                // With several values, the apiserver might use a different one.
                 let Ok([value]) = <[String; 1]>::try_from(values) else {
-                    return Err(bad("is given more than once"));
+                    return Err(invalid("is given more than once"));
                 };
                 if field == "user" {
                     target.name = value;
@@ -98,13 +98,13 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
             }
             "group" => {
                 if values.iter().any(String::is_empty) {
-                    return Err(bad("names no group"));
+                    return Err(invalid("names no group"));
                 }
                 target.groups = values;
             }
             _ => {
                 let key = field.strip_prefix("extra-").filter(|key| !key.is_empty());
-                let key = key.ok_or_else(|| bad("is not a known impersonation header"))?;
+                let key = key.ok_or_else(|| invalid("is not a known impersonation header"))?;
                 add_extra(&mut target.extra, unescape(key), values);
             }
         }
@@ -112,7 +112,7 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
     if !target.name.is_empty() {
         return Ok(Some(target));
     }
-    if any {
+    if needs_user {
         let text =
             "requested impersonation without impersonating a user: Impersonate-User is missing";
         return Err(Refusal::bad_request(Stage::Authn, text));
@@ -120,7 +120,7 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
     Ok(None)
 }
 
-/// One key may be escaped in several ways.
+/// Merges values by decoded key, because a key can be percent-encoded in several ways.
 fn add_extra(extra: &mut Vec<(String, Vec<String>)>, key: String, mut values: Vec<String>) {
     match extra.iter_mut().find(|(known, _)| *known == key) {
         Some((_, known)) => known.append(&mut values),

@@ -16,7 +16,7 @@ pub(super) enum Algorithm {
 
 impl Algorithm {
     /// Parses the `alg` of a token or a key.
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         if name == "ES512" {
             return Some(Algorithm::Es512);
         }

@@ -1,4 +1,4 @@
-//! What a verified token claims, held against what its issuer may claim here.
+//! Validates the standard claims of a token: its validity period and its audience.
 
 use std::time::Duration;
 
@@ -7,55 +7,89 @@ use serde_json::{Map, Value};
 /// The claims of a token whose signature has been verified.
 pub(super) type Claims = Map<String, Value>;
 
-/// Clocks differ: as much as a kube-apiserver forgives service-account tokens.
+/// The allowed clock skew, as in kube-apiserver for service account tokens.
 pub(super) const LEEWAY: Duration = Duration::from_secs(60);
 
-/// Until when a token holds, `leeway` included.
+/// Why a token's claims are rejected.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ClaimsError {
+    WrongAudience,
+    NoExpiry,
+    Expired,
+    NotYetValid,
+    NoServiceAccount,
+    MissingRequiredClaim,
+    NoUsername,
+    UnverifiedEmail,
+    ReservedName,
+    InvalidGroups,
+}
+
+impl ClaimsError {
+    /// The reason in the 401 response.
+    pub(super) fn message(self) -> &'static str {
+        match self {
+            Self::WrongAudience => "the bearer token is meant for another audience",
+            Self::NoExpiry => "the bearer token has no expiration time",
+            Self::Expired => "the bearer token has expired",
+            Self::NotYetValid => "the bearer token is not valid yet",
+            Self::NoServiceAccount => "the bearer token does not name a service account",
+            Self::MissingRequiredClaim => "the bearer token lacks a required claim",
+            Self::NoUsername => "the bearer token lacks the username claim",
+            Self::UnverifiedEmail => "the bearer token's email address is not verified",
+            Self::ReservedName => "the bearer token claims a name reserved for Kubernetes",
+            Self::InvalidGroups => {
+                "the bearer token's groups claim is neither a string nor a list of strings"
+            }
+        }
+    }
+}
+
+/// Returns when the token expires, including `leeway`.
 ///
 /// # Errors
-/// When it has run out, does not hold yet, or does not say: a token without an end is not judged
-/// here.
-pub(super) fn holds_until(
+/// It has expired, is not valid yet, or has no expiry.
+pub(super) fn valid_until(
     claims: &Claims,
     wall: Duration,
     leeway: Duration,
-) -> Result<Duration, &'static str> {
-    let Some(end) = ends(claims) else {
-        return Err("the bearer token has no expiration time");
+) -> Result<Duration, ClaimsError> {
+    let Some(expires) = expiry(claims) else {
+        return Err(ClaimsError::NoExpiry);
     };
-    let until = end.saturating_add(leeway);
+    let until = expires.saturating_add(leeway);
     if until <= wall {
-        return Err("the bearer token has expired");
+        return Err(ClaimsError::Expired);
     }
     match claims.get("nbf") {
         None | Some(Value::Null) => {}
-        Some(begin) => match moment(begin) {
-            Some(begin) if begin <= wall.saturating_add(LEEWAY) => {}
-            _ => return Err("the bearer token is not valid yet"),
+        Some(not_before) => match timestamp(not_before) {
+            Some(not_before) if not_before <= wall.saturating_add(LEEWAY) => {}
+            _ => return Err(ClaimsError::NotYetValid),
         },
     }
     Ok(until)
 }
 
-/// When the token ends by its own word.
-fn ends(claims: &Claims) -> Option<Duration> {
-    claims.get("exp").and_then(moment)
+/// The `exp` claim.
+fn expiry(claims: &Claims) -> Option<Duration> {
+    claims.get("exp").and_then(timestamp)
 }
 
-/// Whether the token is meant for one of `audiences`.
-pub(super) fn is_meant_for(claims: &Claims, audiences: &[String]) -> bool {
-    let is_ours = |audience: &Value| {
+/// Whether the `aud` claim contains one of `audiences`.
+pub(super) fn has_audience(claims: &Claims, audiences: &[String]) -> bool {
+    let is_accepted = |audience: &Value| {
         let text = audience.as_str();
-        text.is_some_and(|text| audiences.iter().any(|ours| ours == text))
+        text.is_some_and(|text| audiences.iter().any(|accepted| accepted == text))
     };
     match claims.get("aud") {
-        Some(Value::Array(several)) => several.iter().any(is_ours),
-        Some(one) => is_ours(one),
+        Some(Value::Array(several)) => several.iter().any(is_accepted),
+        Some(one) => is_accepted(one),
         None => false,
     }
 }
 
-/// A claim that is text and not empty.
+/// A claim's value, if it is a non-empty string.
 pub(super) fn text<'a>(claims: &'a Claims, name: &str) -> Option<&'a str> {
     claims
         .get(name)
@@ -63,7 +97,7 @@ pub(super) fn text<'a>(claims: &'a Claims, name: &str) -> Option<&'a str> {
         .filter(|text| !text.is_empty())
 }
 
-/// Seconds since 1970, with a fraction or without.
-fn moment(value: &Value) -> Option<Duration> {
+/// Parses seconds since the Unix epoch, which can have a fraction.
+fn timestamp(value: &Value) -> Option<Duration> {
     Duration::try_from_secs_f64(value.as_f64()?).ok()
 }

@@ -20,7 +20,7 @@ pub(super) struct Compact<'a> {
     /// The header's `alg`.
     pub(super) algorithm: String,
     /// The header's `kid`.
-    pub(super) key: Option<String>,
+    pub(super) key_id: Option<String>,
     /// The `iss` claim.
     pub(super) issuer: Option<String>,
     /// The bytes that the signature covers.
@@ -38,29 +38,29 @@ struct Header {
 }
 
 #[derive(Deserialize)]
-struct Issued {
+struct IssuerClaim {
     iss: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Expiring {
+struct ExpiryClaim {
     exp: f64,
 }
 
 impl<'a> Compact<'a> {
     /// `None` if it is not a signed token, so that another authenticator can try it.
-    pub(super) fn read(token: &'a str) -> Option<Self> {
+    pub(super) fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, _) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
         if header.crit.is_some() {
             return None;
         }
-        let Issued { iss } = insecure_decode_claims(token).ok()?;
+        let IssuerClaim { iss } = insecure_decode_claims(token).ok()?;
         Some(Compact {
             token,
             algorithm: header.alg,
-            key: header.kid.filter(|kid| !kid.is_empty()),
+            key_id: header.kid.filter(|kid| !kid.is_empty()),
             issuer: iss,
             signed: signed.as_bytes(),
             signature,
@@ -69,7 +69,7 @@ impl<'a> Compact<'a> {
 
     /// The `exp` claim, without parsing the others.
     pub(super) fn expiry(&self) -> Option<f64> {
-        let Expiring { exp } = insecure_decode_claims(self.token).ok()?;
+        let ExpiryClaim { exp } = insecure_decode_claims(self.token).ok()?;
         Some(exp)
     }
 
@@ -89,7 +89,7 @@ mod tests {
     use sluice_core::json::abyss;
 
     #[test]
-    fn no_token_overflows_the_stack() {
+    fn deeply_nested_tokens_do_not_overflow_the_stack() {
         let plain = r#"{"alg":"RS256"}"#;
         for field in ["crit", "exp", "jwk", "unknown"] {
             for value in [abyss(100), "[".repeat(100_000) + &"]".repeat(100_000)] {
@@ -97,8 +97,8 @@ mod tests {
                 for parts in [[&deep, "{}", ""], [plain, &deep, ""]] {
                     let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
                     assert!(
-                        Compact::read(&token)
-                            .is_none_or(|read| read.claims().is_empty() && read.expiry().is_none())
+                        Compact::parse(&token)
+                            .is_none_or(|jwt| jwt.claims().is_empty() && jwt.expiry().is_none())
                     );
                 }
             }

@@ -20,10 +20,11 @@ use x509_parser::public_key::PublicKey;
 
 use super::algorithm::Algorithm;
 
-/// Keys of one issuer: the largest public issuers have a dozen, of which a few are in use.
+/// The most keys of one issuer. The largest public issuers have about a dozen.
 const KEYS_MAX: usize = 64;
 
-/// Keys tried on one token where names do not tell which; each costs some ten microseconds.
+/// The most keys tried on a token if key IDs do not select one. Each try takes tens of
+/// microseconds.
 const TRIES_MAX: usize = 16;
 
 /// Shorter RSA keys are breakable.
@@ -31,11 +32,11 @@ const RSA_BITS_MIN: usize = 2048;
 
 /// Why keys cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum KeysFault {
-    /// Neither a key set nor PEM.
+pub enum KeySetError {
+    /// The text is neither a JSON key set nor PEM.
     #[error("it is neither a JSON key set nor PEM: {0}")]
     Unreadable(String),
-    /// It can be read, and there is nothing to use in it.
+    /// The text contains no usable key.
     #[error(
         "it contains no public key for verifying tokens; give RSA keys of 2048 bits or more, or keys on P-256, P-384 or P-521"
     )]
@@ -61,47 +62,47 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// What a key set says of a signature.
+/// The result of checking a signature against a key set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signature {
-    Good,
-    Bad,
-    /// The key that the token names is not among them.
+    Valid,
+    Invalid,
+    /// No key has the token's key ID.
     UnknownKey,
 }
 
 impl KeySet {
-    /// Reads a JSON key set, or PEM public keys and certificates.
+    /// Parses a JSON key set, or PEM public keys and certificates.
     ///
     /// # Errors
-    /// When it is neither, or holds no key that can be used.
-    pub fn read(text: &[u8]) -> Result<Self, KeysFault> {
+    /// The text is neither, or contains no usable key.
+    pub fn read(text: &[u8]) -> Result<Self, KeySetError> {
         let keys = if text.trim_ascii_start().starts_with(b"{") {
             read_json(text)?
         } else {
             read_pem(text)?
         };
         if keys.is_empty() {
-            return Err(KeysFault::NoKey);
+            return Err(KeySetError::NoKey);
         }
         Ok(KeySet { keys })
     }
 
-    /// Reads several texts into one set.
+    /// Parses several texts into one set.
     ///
     /// # Errors
-    /// As [`KeySet::read`], with the place of the text at fault.
-    pub fn read_all<T: AsRef<[u8]>>(texts: &[T]) -> Result<Self, (usize, KeysFault)> {
+    /// As for [`KeySet::read`], with the index of the invalid text.
+    pub fn read_all<T: AsRef<[u8]>>(texts: &[T]) -> Result<Self, (usize, KeySetError)> {
         let mut all = KeySet { keys: Vec::new() };
-        for (at, text) in texts.iter().enumerate() {
-            let read = KeySet::read(text.as_ref()).map_err(|fault| (at, fault))?;
+        for (index, text) in texts.iter().enumerate() {
+            let read = KeySet::read(text.as_ref()).map_err(|error| (index, error))?;
             all.keys.extend(read.keys);
         }
         all.keys.truncate(KEYS_MAX);
         Ok(all)
     }
 
-    /// Judges a signature by the key that the token names, or by all where it names none.
+    /// Verifies a signature with the key that `id` names, or with every key if there is no `id`.
     pub(super) fn verify(
         &self,
         id: Option<&str>,
@@ -112,7 +113,7 @@ impl KeySet {
         let mut is_known = id.is_none();
         let mut tries = 0;
         for key in &self.keys {
-            // A key without a name may be meant; a named one is or is not.
+            // A key without an ID, such as one from PEM, is tried for every token.
             if let (Some(wanted), Some(name)) = (id, &key.id) {
                 if wanted != name {
                     continue;
@@ -127,11 +128,11 @@ impl KeySet {
             }
             tries += 1;
             if algorithm.verify(&key.public, signed, signature) {
-                return Signature::Good;
+                return Signature::Valid;
             }
         }
         if is_known {
-            Signature::Bad
+            Signature::Invalid
         } else {
             Signature::UnknownKey
         }
@@ -153,17 +154,17 @@ struct JsonKey {
     parameters: AlgorithmParameters,
 }
 
-fn read_json(text: &[u8]) -> Result<Vec<Key>, KeysFault> {
+fn read_json(text: &[u8]) -> Result<Vec<Key>, KeySetError> {
     let set: JsonSet = sluice_core::json::read(text)
         .and_then(serde_json::from_value)
-        .map_err(|error| KeysFault::Unreadable(error.to_string()))?;
+        .map_err(|error| KeySetError::Unreadable(error.to_string()))?;
     let keys = set.keys.into_iter();
     let keys = keys.filter_map(|key| json_key(serde_json::from_value(key).ok()?));
     Ok(keys.take(KEYS_MAX).collect())
 }
 
 fn json_key(json: JsonKey) -> Option<Key> {
-    if json.r#use.is_some_and(|of| of != "sig") {
+    if json.r#use.is_some_and(|usage| usage != "sig") {
         return None;
     }
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).ok();
@@ -177,6 +178,7 @@ fn json_key(json: JsonKey) -> Option<Key> {
                 _ => return None,
             };
             // Some issuers add or drop leading zeros, which `DecodingKey::from_jwk` does not correct.
+            // The prefix 4 marks an uncompressed point.
             let mut point = vec![4];
             for coordinate in [decode(&ec.x)?, decode(&ec.y)?] {
                 let digits = without_leading_zeros(&coordinate);
@@ -187,8 +189,9 @@ fn json_key(json: JsonKey) -> Option<Key> {
         }
         _ => return None,
     };
+    // A key that declares an algorithm must not be used with another.
     if let Some(name) = &json.alg {
-        let only = Algorithm::named(name).filter(|only| key.algorithms.contains(only))?;
+        let only = Algorithm::parse(name).filter(|only| key.algorithms.contains(only))?;
         key.algorithms = vec![only];
     }
     key.id = json.kid.filter(|kid| !kid.is_empty());
@@ -196,8 +199,8 @@ fn json_key(json: JsonKey) -> Option<Key> {
 }
 
 /// `jsonwebtoken`'s PEM reader takes one section only, and accepts private keys.
-fn read_pem(text: &[u8]) -> Result<Vec<Key>, KeysFault> {
-    let unreadable = |reason: String| KeysFault::Unreadable(reason);
+fn read_pem(text: &[u8]) -> Result<Vec<Key>, KeySetError> {
+    let unreadable = |reason: String| KeySetError::Unreadable(reason);
     let mut keys = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text) {
         let (kind, der) = section.map_err(|error| unreadable(error.to_string()))?;
@@ -250,7 +253,7 @@ fn ec_key(bytes: &[u8]) -> Option<Key> {
     Some(Key {
         id: None,
         public: DecodingKey::from_ec_der(bytes),
-        algorithms: vec![Algorithm::named(name)?],
+        algorithms: vec![Algorithm::parse(name)?],
     })
 }
 

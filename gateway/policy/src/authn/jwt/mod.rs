@@ -1,24 +1,25 @@
-//! Signed tokens (JWT) judged here, by their issuer's public keys, without asking anybody.
+//! Verifies JWTs locally, with their issuers' public keys.
 //!
-//! ```text
-//! the digest is known, by keys still in force, and has not run out ... the verdict kept
-//! not a signed token, or of an issuer that nobody named .............. not ours: others judge it
-//! signature, audience, times, mapping ................................ the user, or a refusal
-//! its key is unknown and cannot be fetched ........................... an outage, no verdict
-//! ```
-//! A signature says what was true when the token was made. The account, pod or secret that a
-//! service-account token is bound to may be gone since, and an issuer may have disowned a user:
-//! until the token runs out nobody here can know. For service accounts a `TokenReview` may be had
-//! to confirm the verdict ([`Local::Accepted::confirm`]).
+//! | Token | Result |
+//! | --- | --- |
+//! | Cached and unexpired, and the keys are unchanged | The cached user |
+//! | Not a JWT, or from an issuer that is not configured | Left to a `TokenReview` |
+//! | Its key is unknown and cannot be fetched | An outage |
+//! | Any other | The user, if the signature and the claims are valid |
 //!
-//! Bounded: the bytes of cached users and `REFUSED_MAX` refusals, by digests and never tokens.
+//! A signature proves only what was true when the token was issued. Its service account, pod or
+//! secret may have been deleted since, or its user disabled, and that cannot be detected here.
+//! Service account tokens can therefore also require a `TokenReview`
+//! ([`LocalResult::Accepted::confirm`]).
+//!
+//! The caches are bounded, and store digests instead of tokens.
 
 mod algorithm;
 mod claims;
 mod compact;
+mod key_ring;
 mod keys;
 mod oidc;
-mod ring;
 mod service_account;
 
 #[cfg(test)]
@@ -31,27 +32,28 @@ use moka::future::Cache;
 use sluice_core::identity::UserInfo;
 
 use self::algorithm::Algorithm;
-use self::claims::{Claims, LEEWAY, holds_until, is_meant_for};
+use self::claims::{Claims, ClaimsError, LEEWAY, has_audience, valid_until};
 use self::compact::Compact;
-use self::ring::{REFETCH_MIN, Signed};
+use self::key_ring::{REFETCH_MIN, Verification};
 use super::bearer::TokenDigest;
 use super::cache;
 
-pub use self::keys::{KeySet, KeysFault};
+pub use self::key_ring::{KeyRing, KeySource, KeysFuture, KeysOutage};
+pub use self::keys::{KeySet, KeySetError};
 pub use self::oidc::ClaimMapping;
-pub use self::ring::{KeyRing, KeySource, KeysFuture, KeysOutage};
+pub use crate::compat::{KeysFault, Local};
 
 /// The largest token whose claims are all parsed without a verified signature. Only service account
 /// tokens need that, and they have about a kilobyte.
 const UNVERIFIED_BYTES_MAX: usize = 48 * 1024;
 
-/// How long a user is kept: a projected token lives an hour.
-const KNOWN_FOR: Duration = Duration::from_secs(3600);
+/// How long a verified token is cached. A projected token is valid for an hour.
+const CACHE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Refusals kept: only a client that repeats itself is helped by them.
-const REFUSED_MAX: u64 = 4096;
+/// The most cached rejections. They only save work when a client repeats a token.
+const REJECTED_MAX: u64 = 4096;
 
-/// Whose tokens an issuer signs.
+/// The kind of tokens that an issuer signs.
 #[derive(Clone, Debug)]
 pub enum Tokens {
     /// A cluster's service accounts.
@@ -59,138 +61,142 @@ pub enum Tokens {
         /// Whether a `TokenReview` has to confirm each.
         confirm: bool,
     },
-    /// People, by OpenID Connect.
+    /// OpenID Connect ID tokens.
     Oidc(ClaimMapping),
 }
 
 /// One issuer of tokens.
 #[derive(Clone, Debug)]
 pub struct Issuer {
-    /// What tokens say in `iss`; any of them.
+    /// The accepted values of the `iss` claim.
     pub names: Vec<String>,
-    /// Tokens must be meant for one of these.
+    /// The `aud` claim must contain one of these.
     pub audiences: Vec<String>,
-    /// What they are signed with.
+    /// The issuer's public keys.
     pub keys: Arc<KeyRing>,
-    /// Whose they are.
+    /// The kind of its tokens.
     pub tokens: Tokens,
 }
 
-/// A verdict.
+/// The result of verifying a token locally.
 #[derive(Clone, Debug)]
-pub enum Local {
-    /// Nobody here can tell: not a signed token, or of another issuer.
+pub enum LocalResult {
+    /// The token is not a JWT, or its issuer is not configured.
     NotOurs,
-    /// It holds.
+    /// The token is valid.
     Accepted {
-        /// Whom it stands for.
+        /// The authenticated user.
         user: Arc<UserInfo>,
         /// Whether a `TokenReview` has to confirm it.
         confirm: bool,
     },
-    /// It does not, for this reason.
+    /// The token is invalid, for this reason.
     Refused(&'static str),
-    /// Its issuer's keys cannot be had.
+    /// The issuer's keys are unavailable.
     Outage(KeysOutage),
 }
 
-/// Judges the tokens of some issuers.
+/// Verifies the tokens of the configured issuers.
 #[derive(Debug)]
 pub struct LocalTokens {
     issuers: Vec<Issuer>,
-    known: Cache<TokenDigest, Known>,
-    /// Tokens that their issuer has not signed, with the generation of the keys that say so.
-    refused: Cache<TokenDigest, u64>,
+    accepted: Cache<TokenDigest, CachedUser>,
+    /// Tokens with an invalid signature, and the generation of the keys that rejected them.
+    rejected: Cache<TokenDigest, u64>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CachedUser {
     user: Arc<UserInfo>,
     until: Duration,
+    /// An index into `LocalTokens::issuers`.
     issuer: usize,
     generation: u64,
 }
 
-const NOT_SIGNED: &str = "the bearer token is not signed by its issuer";
+const BAD_SIGNATURE: &str = "the bearer token is not signed by its issuer";
 
 impl LocalTokens {
-    /// Judges the tokens of `issuers`.
+    /// Accepts the tokens of `issuers`.
     #[must_use]
     pub fn new(issuers: Vec<Issuer>) -> Self {
-        let refused = Cache::builder()
-            .max_capacity(REFUSED_MAX)
+        let rejected = Cache::builder()
+            .max_capacity(REJECTED_MAX)
             .time_to_live(REFETCH_MIN);
         LocalTokens {
             issuers,
-            known: cache::of_users(KNOWN_FOR, |known: &Known| &known.user),
-            refused: refused.build(),
+            accepted: cache::user_cache(CACHE_LIFETIME, |accepted: &CachedUser| &accepted.user),
+            rejected: rejected.build(),
         }
     }
 
-    /// Judges a token. `wall` is the present as time since the Unix epoch.
-    pub async fn judge(&self, token: &str, digest: TokenDigest, wall: Duration) -> Local {
-        if let Some(known) = self.known.get(&digest).await
-            && let Some(issuer) = self.issuers.get(known.issuer)
-            && wall < known.until
-            && issuer.keys.generation() == Some(known.generation)
+    /// Verifies a token. `wall` is the current time since the Unix epoch.
+    pub async fn verify(&self, token: &str, digest: TokenDigest, wall: Duration) -> LocalResult {
+        // A change of keys invalidates the entry, because its key may have been withdrawn.
+        if let Some(accepted) = self.accepted.get(&digest).await
+            && let Some(issuer) = self.issuers.get(accepted.issuer)
+            && wall < accepted.until
+            && issuer.keys.generation() == Some(accepted.generation)
         {
-            return Local::Accepted {
-                user: known.user,
-                confirm: issuer.tokens.need_confirming(),
+            return LocalResult::Accepted {
+                user: accepted.user,
+                confirm: issuer.tokens.needs_review(),
             };
         }
-        let Some(read) = Compact::read(token) else {
-            return Local::NotOurs;
+        let Some(jwt) = Compact::parse(token) else {
+            return LocalResult::NotOurs;
         };
-        let Some((at, issuer)) = self.issuer(&read) else {
-            return Local::NotOurs;
+        let Some((index, issuer)) = self.issuer(&jwt) else {
+            return LocalResult::NotOurs;
         };
-        let Some(algorithm) = Algorithm::named(&read.algorithm) else {
-            return Local::Refused("the bearer token uses an unsupported signing algorithm");
+        let Some(algorithm) = Algorithm::parse(&jwt.algorithm) else {
+            return LocalResult::Refused("the bearer token uses an unsupported signing algorithm");
         };
-        if let Some(generation) = self.refused.get(&digest).await
+        if let Some(generation) = self.rejected.get(&digest).await
             && issuer.keys.generation() == Some(generation)
         {
-            return Local::Refused(NOT_SIGNED);
+            return LocalResult::Refused(BAD_SIGNATURE);
         }
-        let generation = match issuer.keys.verify(&read, algorithm).await {
-            Signed::Good(generation) => generation,
-            Signed::Unknown(outage) => return Local::Outage(outage),
-            Signed::Bad => {
+        let generation = match issuer.keys.verify(&jwt, algorithm).await {
+            Verification::Valid(generation) => generation,
+            Verification::Unavailable(outage) => return LocalResult::Outage(outage),
+            Verification::Invalid => {
                 if let Some(generation) = issuer.keys.generation() {
-                    self.refused.insert(digest, generation).await;
+                    self.rejected.insert(digest, generation).await;
                 }
-                return Local::Refused(NOT_SIGNED);
+                return LocalResult::Refused(BAD_SIGNATURE);
             }
         };
-        match issuer.user(&read.claims(), wall) {
-            Err(why) => Local::Refused(why),
+        match issuer.user(&jwt.claims(), wall) {
+            Err(error) => LocalResult::Refused(error.message()),
             Ok((user, until)) => {
-                let known = Known {
+                let accepted = CachedUser {
                     user: Arc::new(user),
                     until,
-                    issuer: at,
+                    issuer: index,
                     generation,
                 };
-                self.known.insert(digest, known.clone()).await;
-                Local::Accepted {
-                    user: known.user,
-                    confirm: issuer.tokens.need_confirming(),
+                self.accepted.insert(digest, accepted.clone()).await;
+                LocalResult::Accepted {
+                    user: accepted.user,
+                    confirm: issuer.tokens.needs_review(),
                 }
             }
         }
     }
 
-    /// Whether the cluster's word may stand in for a signature: for its own service accounts, whose
-    /// claims hold, while there are no keys at all. People may have other names there, and a key that
-    /// is missing among others may have been withdrawn.
-    pub(super) fn may_be_reviewed(&self, token: &str, wall: Duration) -> bool {
-        Compact::read(token).is_some_and(|read| {
-            self.issuer(&read).is_some_and(|(_, issuer)| {
+    /// Whether a `TokenReview` may replace the signature check: only for a service account token
+    /// with valid claims, while its issuer has no keys at all.
+    ///
+    /// The cluster could map an OIDC token to another name, and a single missing key may have been
+    /// withdrawn.
+    pub(super) fn allows_review_fallback(&self, token: &str, wall: Duration) -> bool {
+        Compact::parse(token).is_some_and(|jwt| {
+            self.issuer(&jwt).is_some_and(|(_, issuer)| {
                 matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
                     && issuer.keys.generation().is_none()
                     && token.len() <= UNVERIFIED_BYTES_MAX
-                    && issuer.user(&read.claims(), wall).is_ok()
+                    && issuer.user(&jwt.claims(), wall).is_ok()
             })
         })
     }
@@ -198,57 +204,57 @@ impl LocalTokens {
     fn issuer(&self, token: &Compact<'_>) -> Option<(usize, &Issuer)> {
         let name = token.issuer.as_ref()?;
         let mut issuers = self.issuers.iter().enumerate();
-        issuers.find(|(_, issuer)| issuer.names.iter().any(|known| known == name))
+        issuers.find(|(_, issuer)| issuer.names.iter().any(|it| it == name))
     }
 }
 
 impl Tokens {
-    fn need_confirming(&self) -> bool {
+    fn needs_review(&self) -> bool {
         matches!(self, Tokens::ServiceAccounts { confirm: true })
     }
 }
 
 impl Issuer {
-    /// Whom verified claims stand for, and until when.
-    fn user(&self, claims: &Claims, wall: Duration) -> Result<(UserInfo, Duration), &'static str> {
-        if !is_meant_for(claims, &self.audiences) {
-            return Err("the bearer token is meant for another audience");
+    /// Validates the claims. Returns the user, and when the token expires.
+    fn user(&self, claims: &Claims, wall: Duration) -> Result<(UserInfo, Duration), ClaimsError> {
+        if !has_audience(claims, &self.audiences) {
+            return Err(ClaimsError::WrongAudience);
         }
         Ok(match &self.tokens {
             Tokens::ServiceAccounts { .. } => {
-                let until = holds_until(claims, wall, LEEWAY)?;
+                let until = valid_until(claims, wall, LEEWAY)?;
                 (service_account::user(claims)?, until)
             }
-            // A kube-apiserver forgives these nothing at their end.
+            // kube-apiserver allows no leeway for the expiry of OIDC tokens.
             Tokens::Oidc(mapping) => {
-                let until = holds_until(claims, wall, Duration::ZERO)?;
+                let until = valid_until(claims, wall, Duration::ZERO)?;
                 (oidc::user(claims, mapping)?, until)
             }
         })
     }
 }
 
-/// What a signed token says of itself; nothing of it is verified.
-pub(super) struct Peeked {
-    /// Who would have signed it.
+/// Claims that were read without verifying the signature.
+pub(super) struct UnverifiedClaims {
+    /// The `iss` claim.
     pub(super) issuer: Option<String>,
-    /// When it would end, as time since the Unix epoch.
-    pub(super) ends: Option<Duration>,
+    /// The `exp` claim, as time since the Unix epoch.
+    pub(super) expiry: Option<Duration>,
 }
 
-/// Looks into a token; `None` when it is not a signed one.
-pub(super) fn peek(token: &str) -> Option<Peeked> {
-    let read = Compact::read(token)?;
-    Some(Peeked {
-        ends: read
+/// Reads a token's issuer and expiry without verifying it. `None` if it is not a JWT.
+pub(super) fn peek(token: &str) -> Option<UnverifiedClaims> {
+    let jwt = Compact::parse(token)?;
+    Some(UnverifiedClaims {
+        expiry: jwt
             .expiry()
             .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
-        issuer: read.issuer,
+        issuer: jwt.issuer,
     })
 }
 
-impl std::fmt::Debug for Known {
+impl std::fmt::Debug for CachedUser {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Known({})", self.user.name)
+        write!(f, "CachedUser({})", self.user.name)
     }
 }

@@ -1,50 +1,51 @@
-//! Tokens of an OpenID Connect issuer: from claims to a user, by the simple form of a
-//! kube-apiserver's `AuthenticationConfiguration` (a claim and a prefix for name and groups).
+//! Maps the claims of an OpenID Connect token to a user. It supports the simple form of
+//! kube-apiserver's `AuthenticationConfiguration`: a claim and a prefix, for the name and for the
+//! groups.
 //!
-//! One rule more than there: names and groups of Kubernetes' own (`system:`) are not an outside
-//! issuer's to give. Whoever fills a groups claim could make anybody `system:masters` otherwise.
+//! Unlike kube-apiserver, it rejects names and drops groups that start with `system:`. Otherwise
+//! anyone who controls the groups claim could grant `system:masters`.
 
 use serde_json::Value;
 use sluice_core::identity::{AUTHENTICATED, UserInfo};
 
-use super::claims::{Claims, text};
+use super::claims::{Claims, ClaimsError, text};
 
-/// How claims become a user.
+/// Maps claims to a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimMapping {
     /// The claim that holds the name.
     pub username_claim: String,
-    /// Put before the name.
+    /// The prefix for the name.
     pub username_prefix: String,
-    /// The claim that holds the groups, as text or as a list.
+    /// The claim that holds the groups, as a string or a list of strings.
     pub groups_claim: Option<String>,
-    /// Put before each group.
+    /// The prefix for each group.
     pub groups_prefix: String,
-    /// Claims that must be there, with their value.
+    /// Required claims, with the value that each must have.
     pub required: Vec<(String, String)>,
 }
 
-/// Kubernetes' own names begin so.
+/// The prefix of the users and groups that Kubernetes reserves.
 const RESERVED: &str = "system:";
 
-pub(super) fn user(claims: &Claims, mapping: &ClaimMapping) -> Result<UserInfo, &'static str> {
+pub(super) fn user(claims: &Claims, mapping: &ClaimMapping) -> Result<UserInfo, ClaimsError> {
     for (claim, value) in &mapping.required {
         if claims.get(claim).and_then(Value::as_str) != Some(value) {
-            return Err("the bearer token lacks a required claim");
+            return Err(ClaimsError::MissingRequiredClaim);
         }
     }
-    let name =
-        text(claims, &mapping.username_claim).ok_or("the bearer token lacks the username claim")?;
-    // An address that nobody has shown to be theirs names nobody.
+    let name = text(claims, &mapping.username_claim).ok_or(ClaimsError::NoUsername)?;
+    // As in kube-apiserver, `email_verified` must be true if it is present.
     if mapping.username_claim == "email"
         && let Some(verified) = claims.get("email_verified")
         && *verified != Value::Bool(true)
     {
-        return Err("the bearer token's email address is not verified");
+        return Err(ClaimsError::UnverifiedEmail);
     }
     let name = format!("{}{name}", mapping.username_prefix);
+    // Check after adding the prefix, because the two parts could form a reserved name together.
     if name.starts_with(RESERVED) {
-        return Err("the bearer token claims a name reserved for Kubernetes");
+        return Err(ClaimsError::ReservedName);
     }
     let mut groups = groups(claims, mapping)?;
     groups.push(AUTHENTICATED.to_owned());
@@ -60,9 +61,7 @@ pub(super) fn user(claims: &Claims, mapping: &ClaimMapping) -> Result<UserInfo, 
     })
 }
 
-fn groups(claims: &Claims, mapping: &ClaimMapping) -> Result<Vec<String>, &'static str> {
-    const UNREADABLE: &str =
-        "the bearer token's groups claim is neither a string nor a list of strings";
+fn groups(claims: &Claims, mapping: &ClaimMapping) -> Result<Vec<String>, ClaimsError> {
     let found = mapping.groups_claim.as_ref().and_then(|c| claims.get(c));
     let listed = match found {
         None | Some(Value::Null) => return Ok(Vec::new()),
@@ -71,7 +70,7 @@ fn groups(claims: &Claims, mapping: &ClaimMapping) -> Result<Vec<String>, &'stat
     };
     let mut groups = Vec::with_capacity(listed.len() + 1);
     for group in listed {
-        let group = group.as_str().ok_or(UNREADABLE)?;
+        let group = group.as_str().ok_or(ClaimsError::InvalidGroups)?;
         let group = format!("{}{group}", mapping.groups_prefix);
         if !group.is_empty() && !group.starts_with(RESERVED) {
             groups.push(group);

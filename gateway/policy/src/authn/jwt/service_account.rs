@@ -1,26 +1,24 @@
-//! Service-account tokens: from claims to the user that a kube-apiserver makes of them.
+//! Maps the claims of a service account token to the same user as kube-apiserver does.
 //!
-//! What is not known here is whether the account, pod, secret or node that a token is bound to
-//! still exists: see `authn::jwt` for how that is bounded.
+//! It does not check that the objects that the token is bound to still exist; see [`super`].
 
 use serde_json::Value;
 use sluice_core::identity::{AUTHENTICATED, UserInfo};
 
-use super::claims::{Claims, text};
+use super::claims::{Claims, ClaimsError, text};
 
 /// The claim that holds the objects a token is bound to.
-const PRIVATE: &str = "kubernetes.io";
+const KUBERNETES_CLAIM: &str = "kubernetes.io";
 
-pub(super) fn user(claims: &Claims) -> Result<UserInfo, &'static str> {
-    const INCOMPLETE: &str = "the bearer token does not name a service account";
-    let private = claims.get(PRIVATE).and_then(Value::as_object);
-    let private = private.ok_or(INCOMPLETE)?;
-    let of = |object: &str, field: &str| {
-        let object = private.get(object).and_then(Value::as_object);
+pub(super) fn user(claims: &Claims) -> Result<UserInfo, ClaimsError> {
+    let kubernetes = claims.get(KUBERNETES_CLAIM).and_then(Value::as_object);
+    let kubernetes = kubernetes.ok_or(ClaimsError::NoServiceAccount)?;
+    let field_of = |object: &str, field: &str| {
+        let object = kubernetes.get(object).and_then(Value::as_object);
         object.and_then(|object| text(object, field))
     };
-    let namespace = text(private, "namespace").ok_or(INCOMPLETE)?;
-    let name = of("serviceaccount", "name").ok_or(INCOMPLETE)?;
+    let namespace = text(kubernetes, "namespace").ok_or(ClaimsError::NoServiceAccount)?;
+    let name = field_of("serviceaccount", "name").ok_or(ClaimsError::NoServiceAccount)?;
     let mut extra = Vec::new();
     let mut add = |key: &str, value: String| {
         extra.push((format!("authentication.kubernetes.io/{key}"), vec![value]));
@@ -28,19 +26,21 @@ pub(super) fn user(claims: &Claims) -> Result<UserInfo, &'static str> {
     if let Some(id) = text(claims, "jti") {
         add("credential-id", format!("JTI={id}"));
     }
-    if let Some(node) = of("node", "name") {
+    if let Some(node) = field_of("node", "name") {
         add("node-name", node.to_owned());
-        if let Some(uid) = of("node", "uid") {
+        if let Some(uid) = field_of("node", "uid") {
             add("node-uid", uid.to_owned());
         }
     }
-    if let (Some(pod), Some(uid)) = (of("pod", "name"), of("pod", "uid")) {
+    if let (Some(pod), Some(uid)) = (field_of("pod", "name"), field_of("pod", "uid")) {
         add("pod-name", pod.to_owned());
         add("pod-uid", uid.to_owned());
     }
     Ok(UserInfo {
         name: format!("system:serviceaccount:{namespace}:{name}"),
-        uid: of("serviceaccount", "uid").unwrap_or_default().to_owned(),
+        uid: field_of("serviceaccount", "uid")
+            .unwrap_or_default()
+            .to_owned(),
         groups: vec![
             "system:serviceaccounts".to_owned(),
             format!("system:serviceaccounts:{namespace}"),

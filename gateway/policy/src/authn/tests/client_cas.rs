@@ -1,4 +1,4 @@
-//! Client CAs that are retired while the gateway runs, and the groups of a certificate.
+//! Tests client CAs that are retired or expire while the gateway runs, and certificates' groups.
 
 use super::*;
 
@@ -14,14 +14,14 @@ fn trusting(cas: &[&Ca]) -> Authenticator {
 }
 
 async fn code(authn: &Authenticator, connection: &Connection) -> u16 {
-    let verdict = authn
+    let result = authn
         .authenticate(connection, &HeaderMap::new(), IN_2026)
         .await;
-    verdict.map_or_else(|it| it.code.as_u16(), |_| 200)
+    result.map_or_else(|it| it.code.as_u16(), |_| 200)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retired_ca_ends_open_connections_and_stays_retired_after_a_reload() {
+async fn retired_ca_is_rejected_on_open_connections_and_after_a_reload() {
     // Both have the same name, as the CAs of all kubeadm clusters do.
     let (old, new) = (Ca::new(), Ca::new());
     let [olga, nina] = [&old, &new].map(|ca| connection(vec![ca.leaf("user", "")]));
@@ -47,7 +47,7 @@ async fn a_retired_ca_ends_open_connections_and_stays_retired_after_a_reload() {
 }
 
 #[tokio::test]
-async fn a_certificate_in_the_unauthenticated_group_gains_no_other() {
+async fn unauthenticated_certificate_does_not_get_the_authenticated_group() {
     let ca = Ca::new();
     let (authn, headers) = (trusting(&[&ca]), HeaderMap::new());
     for (name, group) in [
@@ -55,13 +55,13 @@ async fn a_certificate_in_the_unauthenticated_group_gains_no_other() {
         ("system:anonymous", "a"),
     ] {
         let connection = connection(vec![ca.leaf(name, group)]);
-        let verdict = authn.authenticate(&connection, &headers, IN_2026).await;
-        assert_eq!(verdict.unwrap().user.groups, [group]);
+        let result = authn.authenticate(&connection, &headers, IN_2026).await;
+        assert_eq!(result.unwrap().user.groups, [group]);
     }
 }
 
 #[tokio::test]
-async fn a_certificate_ends_with_its_ca_also_on_an_open_connection() {
+async fn certificate_expires_with_its_ca_on_an_open_connection() {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(2027, 6, 1);
@@ -72,7 +72,7 @@ async fn a_certificate_ends_with_its_ca_also_on_an_open_connection() {
     for (ca, is_valid_later) in [(&short, false), (&long, true)] {
         let connection = connection(vec![ca.leaf("user", "")]);
         assert_eq!(code(&authn, &connection).await, 200);
-        let verdict = authn.authenticate(&connection, &headers, later).await;
-        assert_eq!(verdict.is_ok(), is_valid_later);
+        let result = authn.authenticate(&connection, &headers, later).await;
+        assert_eq!(result.is_ok(), is_valid_later);
     }
 }

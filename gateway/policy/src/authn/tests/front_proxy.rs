@@ -1,4 +1,4 @@
-//! Who may say in headers who calls.
+//! Tests authentication by front proxy headers.
 
 use sluice_core::identity::RequestHeaders;
 
@@ -24,7 +24,7 @@ fn with_proxies(proxies: &Ca, clients: &Ca, allowed: &[&str]) -> Authenticator {
     })
 }
 
-const SAID: [(&str, &str); 7] = [
+const IDENTITY_HEADERS: [(&str, &str); 7] = [
     ("x-remote-user", ""),
     ("x-sso-user", "jane"),
     ("x-sso-uid", "7"),
@@ -35,20 +35,20 @@ const SAID: [(&str, &str); 7] = [
 ];
 
 #[tokio::test]
-async fn an_allowed_proxy_names_the_caller() {
+async fn allowed_proxy_sets_the_user_through_headers() {
     let (proxies, clients) = (Ca::new(), Ca::new());
     let authn = with_proxies(&proxies, &clients, &["front"]);
     let proxy = connection(vec![proxies.leaf("front", "")]);
-    let lines = headers(&SAID);
-    let user = authn.authenticate(&proxy, &lines, IN_2026).await.unwrap();
+    let sent = headers(&IDENTITY_HEADERS);
+    let user = authn.authenticate(&proxy, &sent, IN_2026).await.unwrap();
     let user = user.user;
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("jane", "7"));
     assert_eq!(user.groups, ["dev", "ops,eu", "system:authenticated"]);
     let extra = [("example.org/team".to_owned(), vec!["red".to_owned()])];
     assert_eq!(user.extra, extra);
-    // The next request on the connection is another's.
-    let lines = headers(&[("x-sso-user", "bob")]);
-    let user = authn.authenticate(&proxy, &lines, IN_2026).await.unwrap();
+    // The next request on the same connection can name another user.
+    let sent = headers(&[("x-sso-user", "bob")]);
+    let user = authn.authenticate(&proxy, &sent, IN_2026).await.unwrap();
     assert_eq!(user.user.name, "bob");
     let anonymous = headers(&[
         ("x-sso-user", "system:anonymous"),
@@ -59,7 +59,7 @@ async fn an_allowed_proxy_names_the_caller() {
         .await
         .unwrap();
     assert_eq!(user.user.groups, ["system:unauthenticated"]);
-    // What two readers may read differently is nobody.
+    // A name that is not UTF-8 is rejected.
     let mut not_text = headers(&[]);
     let bytes = http::HeaderValue::from_bytes(b"j\xffne").unwrap();
     not_text.insert("x-sso-user", bytes);
@@ -68,33 +68,31 @@ async fn an_allowed_proxy_names_the_caller() {
 }
 
 #[tokio::test]
-async fn nobody_elses_headers_are_read() {
+async fn identity_headers_of_other_clients_are_ignored() {
     let (proxies, clients) = (Ca::new(), Ca::new());
-    let lines = headers(&SAID);
+    let sent = headers(&IDENTITY_HEADERS);
     let authn = with_proxies(&proxies, &clients, &["front"]);
     let name = async |chain, authn: &Authenticator| {
-        let verdict = authn
-            .authenticate(&connection(chain), &lines, IN_2026)
-            .await;
-        verdict.map_or_else(|refusal| refusal.code.to_string(), |v| v.user.name.clone())
+        let result = authn.authenticate(&connection(chain), &sent, IN_2026).await;
+        result.map_or_else(|refusal| refusal.code.to_string(), |v| v.user.name.clone())
     };
-    // Without a certificate; a client's; one of the proxies' authority that is not allowed.
+    // No certificate, a client's certificate, and a proxy certificate whose name is not allowed.
     assert_eq!(name(vec![], &authn).await, "system:anonymous");
     assert_eq!(name(vec![clients.leaf("front", "")], &authn).await, "front");
     let other = name(vec![proxies.leaf("other", "")], &authn).await;
     assert_eq!(other, "401 Unauthorized");
-    // An empty list allows all of that authority, as with a kube-apiserver.
+    // An empty list allows every certificate of that CA, as in kube-apiserver.
     let open = with_proxies(&proxies, &clients, &[]);
     assert_eq!(name(vec![proxies.leaf("other", "")], &open).await, "jane");
 }
 
 #[tokio::test]
-async fn without_a_name_a_proxy_is_whom_its_certificate_names() {
+async fn proxy_without_a_user_header_authenticates_as_itself() {
     let ca = Ca::new();
     let authn = with_proxies(&ca, &ca, &["front"]);
     let proxy = connection(vec![ca.leaf("front", "")]);
-    for lines in [headers(&[]), headers(&[("x-sso-group", "system:masters")])] {
-        let user = authn.authenticate(&proxy, &lines, IN_2026).await.unwrap();
+    for sent in [headers(&[]), headers(&[("x-sso-group", "system:masters")])] {
+        let user = authn.authenticate(&proxy, &sent, IN_2026).await.unwrap();
         assert_eq!(user.user.name, "front");
         assert_eq!(user.user.groups, ["system:authenticated"]);
     }

@@ -1,25 +1,25 @@
-//! `--as`: each header is authorised, and none can be read in two ways.
+//! Tests the parsing and authorization of impersonation headers.
 
 use super::*;
 
 async fn act_as(
-    lines: &[(&'static str, &str)],
+    fields: &[(&'static str, &str)],
     allow: &'static [&'static str],
-) -> Result<Verdict, Refusal> {
+) -> Result<Caller, Refusal> {
     let reviewer = Scripted::new(move |spec: &Value| {
         let r = &spec["resourceAttributes"];
         assert_eq!(
             (&r["verb"], &spec["user"]),
             (&json!("impersonate"), &json!("jane"))
         );
-        let asked = format!(
+        let permission = format!(
             "{}/{}/{}/{}",
             r["namespace"].as_str().unwrap(),
             r["resource"].as_str().unwrap(),
             r["subresource"].as_str().unwrap(),
             r["name"].as_str().unwrap()
         );
-        Ok(json!({"allowed": allow.contains(&asked.as_str())}))
+        Ok(json!({"allowed": allow.contains(&permission.as_str())}))
     });
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
@@ -30,7 +30,7 @@ async fn act_as(
     authn
         .authenticate(
             &connection(vec![ca.leaf("jane", "")]),
-            &headers(lines),
+            &headers(fields),
             IN_2026,
         )
         .await
@@ -38,7 +38,7 @@ async fn act_as(
 
 #[tokio::test]
 async fn each_impersonation_header_is_authorized() {
-    let lines = [
+    let fields = [
         ("impersonate-user", "bob"),
         ("impersonate-group", "dev"),
         ("impersonate-extra-example.org%2Fteam", "red"),
@@ -48,15 +48,19 @@ async fn each_impersonation_header_is_authorized() {
         "/groups//dev",
         "/userextras/example.org/team/red",
     ];
-    let verdict = act_as(&lines, all).await.unwrap();
-    assert_eq!(verdict.user.name, "bob");
-    assert_eq!(verdict.user.groups, ["dev", "system:authenticated"]);
+    let caller = act_as(&fields, all).await.unwrap();
+    assert_eq!(caller.user.name, "bob");
+    assert_eq!(caller.user.groups, ["dev", "system:authenticated"]);
     assert_eq!(
-        verdict.user.extra,
+        caller.user.extra,
         [("example.org/team".to_owned(), vec!["red".to_owned()])]
     );
-    assert_eq!(verdict.impersonator.unwrap().name, "jane");
-    let refusal = act_as(&lines, &["/users//bob", "/userextras/example.org/team/red"]).await;
+    assert_eq!(caller.impersonator.unwrap().name, "jane");
+    let refusal = act_as(
+        &fields,
+        &["/users//bob", "/userextras/example.org/team/red"],
+    )
+    .await;
     let refusal = refusal.unwrap_err();
     assert_eq!(refusal.code, 403);
     assert!(
@@ -67,15 +71,15 @@ async fn each_impersonation_header_is_authorized() {
 }
 
 #[tokio::test]
-async fn impersonation_edges_are_as_in_an_apiserver() {
-    let verdict = act_as(
+async fn impersonation_edge_cases_match_kube_apiserver() {
+    let caller = act_as(
         &[("impersonate-user", "system:serviceaccount:ns:sa")],
         &["ns/serviceaccounts//sa"],
     )
     .await
     .unwrap();
     assert_eq!(
-        verdict.user.groups,
+        caller.user.groups,
         [
             "system:serviceaccounts",
             "system:serviceaccounts:ns",
@@ -100,14 +104,14 @@ async fn impersonation_edges_are_as_in_an_apiserver() {
 }
 
 #[tokio::test]
-async fn headers_that_can_be_read_in_two_ways_are_400_and_nobody_is_asked() {
+async fn ambiguous_headers_get_400_without_a_review() {
     let rows: [&[(&'static str, &str)]; 11] = [
         // Without a user.
         &[("impersonate-uid", "0")],
         &[("impersonate-group", "system:masters")],
         &[("impersonate-extra-scopes", "all")],
         &[("impersonate-user", ""), ("impersonate-uid", "0")],
-        // More than once, be the first empty or not.
+        // Repeated, whether or not the first value is empty.
         &[("impersonate-user", "bob"), ("impersonate-user", "carol")],
         &[("impersonate-user", ""), ("impersonate-user", "carol")],
         &[
@@ -115,16 +119,16 @@ async fn headers_that_can_be_read_in_two_ways_are_400_and_nobody_is_asked() {
             ("impersonate-uid", "1"),
             ("impersonate-uid", "2"),
         ],
-        // Names nothing; is not known.
+        // An empty group or key, or an unknown header.
         &[("impersonate-user", "bob"), ("impersonate-group", "")],
         &[("impersonate-user", "bob"), ("impersonate-extra-", "x")],
         &[("impersonate-user", "bob"), ("impersonate-groups", "dev")],
         &[("impersonate-foo", "bar")],
     ];
-    for lines in rows {
-        // Nothing is allowed: a question would be a 403.
-        let refusal = act_as(lines, &[]).await.unwrap_err();
-        assert_eq!(refusal.code, 400, "{lines:?}: {}", refusal.message);
+    for fields in rows {
+        // Nothing is allowed, so a review would result in 403.
+        let refusal = act_as(fields, &[]).await.unwrap_err();
+        assert_eq!(refusal.code, 400, "{fields:?}: {}", refusal.message);
         assert_eq!(refusal.reason, "BadRequest");
     }
     let mut not_text = headers(&[]);
@@ -135,8 +139,8 @@ async fn headers_that_can_be_read_in_two_ways_are_400_and_nobody_is_asked() {
 }
 
 #[tokio::test]
-async fn names_and_keys_come_through_whatever_they_are_made_of() {
-    let lines = [
+async fn special_characters_in_names_and_keys_are_preserved() {
+    let fields = [
         ("impersonate-user", "j\u{fc}rgen@example.com"),
         ("impersonate-group", "a,b"),
         ("impersonate-extra-Example.org%2Fteam", "red"),
@@ -150,7 +154,7 @@ async fn names_and_keys_come_through_whatever_they_are_made_of() {
         "/userextras/example.org/team/green",
         "/userextras/100%/x",
     ];
-    let user = act_as(&lines, all).await.unwrap().user;
+    let user = act_as(&fields, all).await.unwrap().user;
     assert_eq!(user.name, "j\u{fc}rgen@example.com");
     assert_eq!(user.groups, ["a,b", "system:authenticated"]);
     let mut extra = user.extra.clone();
@@ -165,9 +169,8 @@ async fn names_and_keys_come_through_whatever_they_are_made_of() {
     assert_eq!(extra, expected);
 }
 
-/// A slow authorizer is asked about many headers at once, and about no more than a bound.
 #[tokio::test(start_paused = true)]
-async fn many_headers_are_authorised_side_by_side() {
+async fn headers_are_reviewed_concurrently_and_limited_in_number() {
     struct Slow;
     impl Reviewer for Slow {
         fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
@@ -184,29 +187,29 @@ async fn many_headers_are_authorised_side_by_side() {
         ..AuthenticatorOptions::default()
     });
     let jane = connection(vec![ca.leaf("jane", "")]);
-    let mut lines = headers(&[("impersonate-user", "bob")]);
+    let mut fields = headers(&[("impersonate-user", "bob")]);
     for n in 0..50 {
-        lines.append("impersonate-group", format!("g{n}").parse().unwrap());
+        fields.append("impersonate-group", format!("g{n}").parse().unwrap());
     }
-    let began = tokio::time::Instant::now();
-    authn.authenticate(&jane, &lines, IN_2026).await.unwrap();
+    let started = tokio::time::Instant::now();
+    authn.authenticate(&jane, &fields, IN_2026).await.unwrap();
     assert!(
-        began.elapsed() < Duration::from_secs(1),
+        started.elapsed() < Duration::from_secs(1),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
     for n in 50..64 {
-        lines.append("impersonate-group", format!("g{n}").parse().unwrap());
+        fields.append("impersonate-group", format!("g{n}").parse().unwrap());
     }
-    let refusal = authn.authenticate(&jane, &lines, IN_2026).await;
+    let refusal = authn.authenticate(&jane, &fields, IN_2026).await;
     assert_eq!(refusal.unwrap_err().code, 431);
 }
 
 #[tokio::test]
-async fn an_outage_of_the_authorizer_is_503_and_not_403() {
+async fn authorizer_outage_returns_503_instead_of_403() {
     let failed = json!({"allowed": false, "evaluationError": "a webhook is out"});
-    for said in [Err(ReviewerOutage("out".into())), Ok(failed)] {
-        let reviewer = Scripted::new(move |_: &Value| said.clone());
+    for response in [Err(ReviewerOutage("out".into())), Ok(failed)] {
+        let reviewer = Scripted::new(move |_: &Value| response.clone());
         let ca = Ca::new();
         let authn = Authenticator::new(AuthenticatorOptions {
             authority: Some(ca.authority()),
@@ -214,9 +217,9 @@ async fn an_outage_of_the_authorizer_is_503_and_not_403() {
             ..AuthenticatorOptions::default()
         });
         let jane = connection(vec![ca.leaf("jane", "")]);
-        let lines = headers(&[("impersonate-user", "bob")]);
+        let fields = headers(&[("impersonate-user", "bob")]);
         let refusal = authn
-            .authenticate(&jane, &lines, IN_2026)
+            .authenticate(&jane, &fields, IN_2026)
             .await
             .unwrap_err();
         assert_eq!((refusal.code.as_u16(), refusal.retry_after), (503, Some(1)));
@@ -224,7 +227,7 @@ async fn an_outage_of_the_authorizer_is_503_and_not_403() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_be_nobody_else_causes_few_reviews() {
+async fn repeated_denials_throttle_only_that_caller() {
     let reviewer = Scripted::new(|spec: &Value| Ok(json!({"allowed": spec["user"] == "jane"})));
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
@@ -235,19 +238,23 @@ async fn who_may_be_nobody_else_causes_few_reviews() {
     let [eve, jane] = ["eve", "jane"].map(|name| connection(vec![ca.leaf(name, "")]));
     for n in 0..1_000 {
         let name = n.to_string();
-        let lines = headers(&[("impersonate-user", &name), ("impersonate-group", &name)]);
-        let refusal = authn.authenticate(&eve, &lines, IN_2026).await.unwrap_err();
+        let fields = headers(&[("impersonate-user", &name), ("impersonate-group", &name)]);
+        let refusal = authn
+            .authenticate(&eve, &fields, IN_2026)
+            .await
+            .unwrap_err();
         assert_eq!(refusal.code, if n <= 50 { 403 } else { 429 }, "{n}");
     }
-    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 51);
-    let lines = headers(&[("impersonate-user", "bob")]);
-    assert!(authn.authenticate(&jane, &lines, IN_2026).await.is_ok());
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 51);
+    let fields = headers(&[("impersonate-user", "bob")]);
+    assert!(authn.authenticate(&jane, &fields, IN_2026).await.is_ok());
 }
 
-/// Jane's codes as each of so many users, where the authorizer goes by the verb alone.
-async fn codes(is_constrained: bool, users: usize, says: fn(&str) -> Value) -> Vec<u16> {
+/// The status codes when Jane impersonates `users` different users. The authorizer decides by the
+/// verb alone.
+async fn codes(is_constrained: bool, users: usize, decide: fn(&str) -> Value) -> Vec<u16> {
     let reviewer = Scripted::new(move |spec: &Value| {
-        Ok(says(spec["resourceAttributes"]["verb"].as_str().unwrap()))
+        Ok(decide(spec["resourceAttributes"]["verb"].as_str().unwrap()))
     });
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
@@ -257,37 +264,37 @@ async fn codes(is_constrained: bool, users: usize, says: fn(&str) -> Value) -> V
     });
     let (jane, mut codes) = (connection(vec![ca.leaf("jane", "")]), Vec::new());
     for n in 0..users {
-        let lines = headers(&[("impersonate-user", &n.to_string())]);
-        let known = authn.authenticate(&jane, &lines, IN_2026).await;
-        codes.push(known.map_or_else(|it| it.code.as_u16(), |_| 200));
+        let fields = headers(&[("impersonate-user", &n.to_string())]);
+        let result = authn.authenticate(&jane, &fields, IN_2026).await;
+        codes.push(result.map_or_else(|it| it.code.as_u16(), |_| 200));
     }
     codes
 }
 
 #[tokio::test]
-async fn constrained_rights_count_only_where_the_cluster_has_them() {
+async fn constrained_permissions_apply_only_if_enabled() {
     let constrained = |verb: &str| json!({"allowed": verb != "impersonate"});
     assert_eq!(codes(false, 1, constrained).await, [403]);
     assert_eq!(codes(true, 1, constrained).await, [200]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mode_that_a_caller_does_not_have_is_not_held_against_it() {
+async fn denial_in_an_earlier_mode_does_not_throttle_the_caller() {
     let classic = |verb: &str| json!({"allowed": verb == "impersonate"});
     assert_eq!(codes(true, 200, classic).await, [200; 200]);
 }
 
 #[tokio::test]
-async fn a_mode_without_a_verdict_is_an_outage() {
-    let half = |verb: &str| match verb {
+async fn authorizer_error_in_one_mode_returns_503() {
+    let classic_fails = |verb: &str| match verb {
         "impersonate" => json!({"allowed": false, "evaluationError": "a webhook is out"}),
         _ => json!({"allowed": false}),
     };
-    assert_eq!(codes(true, 1, half).await, [503]);
+    assert_eq!(codes(true, 1, classic_fails).await, [503]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reviews_that_allow_are_bounded_too() {
+async fn successful_constrained_reviews_are_rate_limited() {
     let codes = codes(true, 2_600, |_| json!({"allowed": true})).await;
     assert_eq!((codes[2_400], codes[2_599]), (200, 429));
 }
@@ -315,8 +322,11 @@ async fn concurrent_first_impersonations_are_not_throttled() {
     });
     let portal = connection(vec![ca.leaf("portal", "")]);
     let act = async |n: u32| {
-        let lines = headers(&[("impersonate-user", &n.to_string())]);
-        authn.authenticate(&portal, &lines, IN_2026).await.map(drop)
+        let fields = headers(&[("impersonate-user", &n.to_string())]);
+        authn
+            .authenticate(&portal, &fields, IN_2026)
+            .await
+            .map(drop)
     };
     for result in futures_util::future::join_all((0..200).map(act)).await {
         result.unwrap();

@@ -1,4 +1,4 @@
-//! Verdicts on certificates, tokens and `--as`, with a scripted reviewer.
+//! Tests authentication by certificate and by token, with a scripted reviewer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,13 +22,13 @@ mod front_proxy;
 mod impersonate;
 
 impl Authenticator {
-    /// Of a list of pods, straight from its client.
+    /// Authenticates a request to list pods, sent without a proxy.
     pub(super) async fn authenticate(
         &self,
         connection: &Connection,
         headers: &HeaderMap,
         wall: Duration,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<Caller, Refusal> {
         let uri = "/api/v1/pods".parse().unwrap();
         let info = RequestInfo::parse(&http::Method::GET, &uri, headers).unwrap();
         self.authenticate_from(connection.peer.ip(), connection, (&info, headers), wall)
@@ -36,17 +36,17 @@ impl Authenticator {
     }
 }
 
-/// Answers every review from one function and counts the questions.
+/// Responds to every review with one function, and counts the reviews.
 pub(super) struct Scripted<F> {
-    answer: Mutex<F>,
-    pub(super) asked: AtomicUsize,
+    respond: Mutex<F>,
+    pub(super) reviews: AtomicUsize,
 }
 
 impl<F> Scripted<F> {
-    pub(super) fn new(answer: F) -> Arc<Self> {
+    pub(super) fn new(respond: F) -> Arc<Self> {
         Arc::new(Scripted {
-            answer: Mutex::new(answer),
-            asked: AtomicUsize::new(0),
+            respond: Mutex::new(respond),
+            reviews: AtomicUsize::new(0),
         })
     }
 }
@@ -56,11 +56,11 @@ where
     F: FnMut(&Value) -> Result<Value, ReviewerOutage> + Send,
 {
     fn post(&self, _path: &'static str, review: Bytes) -> ReviewFuture<'_> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+        self.reviews.fetch_add(1, Ordering::SeqCst);
         let review: Value = serde_json::from_slice(&review).unwrap();
-        let answer = (self.answer.lock())(&review["spec"]);
+        let status = (self.respond.lock())(&review["spec"]);
         Box::pin(async move {
-            answer.map(|status| Bytes::from(json!({ "status": status }).to_string()))
+            status.map(|status| Bytes::from(json!({ "status": status }).to_string()))
         })
     }
 }
@@ -129,9 +129,9 @@ fn connection(chain: Vec<CertificateDer<'static>>) -> Connection {
     connection
 }
 
-fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
+fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
     let mut map = HeaderMap::new();
-    for (name, value) in lines {
+    for (name, value) in fields {
         let value = http::HeaderValue::from_bytes(value.as_bytes());
         map.append(*name, value.unwrap());
     }
@@ -161,7 +161,7 @@ async fn certificate_gives_user_and_groups_and_is_verified_once() {
         .unwrap()
         .user;
     assert!(Arc::ptr_eq(&first, &second));
-    // It has run out on a connection that lived on.
+    // The certificate expires while the connection is still open.
     let late = authn
         .authenticate(&connection, &none, IN_2031)
         .await
@@ -170,7 +170,7 @@ async fn certificate_gives_user_and_groups_and_is_verified_once() {
 }
 
 #[tokio::test]
-async fn each_bad_certificate_is_401() {
+async fn invalid_certificates_get_401() {
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ca.authority()),
@@ -178,50 +178,50 @@ async fn each_bad_certificate_is_401() {
         ..AuthenticatorOptions::default()
     });
     let leaf = |change: fn(&mut CertificateParams)| ca.leaf_with("jane", "dev", change);
-    let of_a_server = leaf(|params| {
+    let server = leaf(|params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
-    let ended = leaf(|params| params.not_after = rcgen::date_time_ymd(2021, 1, 1));
-    let to_come = leaf(|params| params.not_before = rcgen::date_time_ymd(2029, 1, 1));
-    let mut torn = leaf(|_| ()).to_vec();
-    torn.truncate(torn.len() / 2);
-    // Issued by a leaf, which is no authority.
-    let middle = Ca::new();
-    let chain = vec![middle.leaf("jane", "dev"), leaf(|_| ())];
+    let expired = leaf(|params| params.not_after = rcgen::date_time_ymd(2021, 1, 1));
+    let not_yet_valid = leaf(|params| params.not_before = rcgen::date_time_ymd(2029, 1, 1));
+    let mut truncated = leaf(|_| ()).to_vec();
+    truncated.truncate(truncated.len() / 2);
+    // The chain's second certificate is neither a CA nor the leaf's issuer.
+    let other_ca = Ca::new();
+    let chain = vec![other_ca.leaf("jane", "dev"), leaf(|_| ())];
     let rows = [
-        ("of a server", vec![of_a_server]),
-        ("ended", vec![ended]),
-        ("to come", vec![to_come]),
-        ("torn", vec![CertificateDer::from(torn)]),
-        ("by no authority", chain),
-        ("of another authority", vec![Ca::new().leaf("jane", "dev")]),
+        ("server certificate", vec![server]),
+        ("expired", vec![expired]),
+        ("not yet valid", vec![not_yet_valid]),
+        ("truncated", vec![CertificateDer::from(truncated)]),
+        ("invalid chain", chain),
+        ("another CA", vec![Ca::new().leaf("jane", "dev")]),
     ];
     for (what, chain) in rows {
         let connection = connection(chain);
-        // The second is what was kept of the first.
+        // The second request gets the cached result.
         for _ in 0..2 {
             let none = HeaderMap::new();
-            let known = authn.authenticate(&connection, &none, IN_2026).await;
-            assert_eq!(known.unwrap_err().code, 401, "{what}");
+            let result = authn.authenticate(&connection, &none, IN_2026).await;
+            assert_eq!(result.unwrap_err().code, 401, "{what}");
         }
     }
 }
 
 #[tokio::test]
-async fn mixed_credentials_are_taken_in_an_apiservers_order() {
+async fn credentials_are_tried_in_kube_apiserver_order() {
     let reviewer = Scripted::new(|spec: &Value| {
-        let holds = spec["token"] == "good";
-        Ok(json!({"authenticated": holds, "user": {"username": "bot"}}))
+        let is_valid = spec["token"] == "good";
+        Ok(json!({"authenticated": is_valid, "user": {"username": "bot"}}))
     });
-    let (ca, stranger) = (Ca::new(), Ca::new());
+    let (ca, other_ca) = (Ca::new(), Ca::new());
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ca.authority()),
-        tokens: Some(Arc::new(TokenReviews::new(reviewer, patient()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, unthrottled()))),
         anonymous: true,
         ..AuthenticatorOptions::default()
     });
     let jane = || vec![ca.leaf("jane", "")];
-    let unknown = || vec![stranger.leaf("root", "system:masters")];
+    let unknown = || vec![other_ca.leaf("root", "system:masters")];
     let rows = [
         (jane(), "", "jane"),
         (jane(), "Bearer good", "jane"),
@@ -238,22 +238,22 @@ async fn mixed_credentials_are_taken_in_an_apiservers_order() {
         (vec![], "Bearer  good", "system:anonymous"),
         (vec![], "", "system:anonymous"),
     ];
-    for (chain, shown, expected) in rows {
-        let lines = match shown {
+    for (chain, authorization, expected) in rows {
+        let fields = match authorization {
             "" => HeaderMap::new(),
-            shown => headers(&[("authorization", shown)]),
+            authorization => headers(&[("authorization", authorization)]),
         };
-        let known = authn
-            .authenticate(&connection(chain), &lines, IN_2026)
+        let result = authn
+            .authenticate(&connection(chain), &fields, IN_2026)
             .await;
-        let name = known.map_or_else(|e| e.code.as_u16().to_string(), |v| v.user.name.clone());
-        assert_eq!(name, expected, "{shown:?}");
+        let name = result.map_or_else(|e| e.code.as_u16().to_string(), |v| v.user.name.clone());
+        assert_eq!(name, expected, "{authorization:?}");
     }
 }
 
-/// A certificate with two organisations, which the library used elsewhere here cannot make.
+/// Uses a fixture, because rcgen cannot create a subject with two organizations.
 #[tokio::test]
-async fn every_organisation_is_a_group() {
+async fn each_organization_becomes_a_group() {
     let fixtures = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let authority = ClientAuthority::load(&fixtures.join("two-groups-ca.crt").into()).unwrap();
     let leaf = CertificateDer::from_pem_file(fixtures.join("two-groups.crt")).unwrap();
@@ -262,16 +262,16 @@ async fn every_organisation_is_a_group() {
         ..AuthenticatorOptions::default()
     });
     let in_2027 = Duration::from_secs(1_800_000_000);
-    let verdict = authn
+    let result = authn
         .authenticate(&connection(vec![leaf]), &HeaderMap::new(), in_2027)
         .await
         .unwrap();
-    assert_eq!(verdict.user.name, "jane");
-    assert_eq!(verdict.user.groups, ["dev", "ops", "system:authenticated"]);
+    assert_eq!(result.user.name, "jane");
+    assert_eq!(result.user.groups, ["dev", "ops", "system:authenticated"]);
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_cluster_or_without_a_name_is_401_not_anonymous() {
+async fn foreign_or_nameless_certificate_gets_401_instead_of_anonymous() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ours.authority()),
@@ -289,50 +289,50 @@ async fn a_certificate_of_another_cluster_or_without_a_name_is_401_not_anonymous
             (401, "Unauthorized")
         );
     }
-    let nobody = authn
+    let anonymous = authn
         .authenticate(&connection(vec![]), &none, IN_2026)
         .await
         .unwrap();
-    assert_eq!(nobody.user.name, "system:anonymous");
-    assert_eq!(nobody.user.groups, ["system:unauthenticated"]);
+    assert_eq!(anonymous.user.name, "system:anonymous");
+    assert_eq!(anonymous.user.groups, ["system:unauthenticated"]);
 }
 
-/// Keeps verdicts for a minute, and asks as often as a test likes.
-fn patient() -> TokenReviewsOptions {
-    let often = std::num::NonZeroU32::new(100_000).unwrap();
+/// Caches results for a minute, with rate limits that no test reaches.
+fn unthrottled() -> TokenReviewsOptions {
+    let high_rate = std::num::NonZeroU32::new(100_000).unwrap();
     TokenReviewsOptions {
         accepted_for: Duration::from_secs(60),
         refused_for: Duration::from_secs(60),
-        per_second: often,
-        failures_per_second: often,
+        per_second: high_rate,
+        failures_per_second: high_rate,
         ..TokenReviewsOptions::default()
     }
 }
 
 fn with_tokens(reviewer: Arc<dyn Reviewer>) -> Authenticator {
     Authenticator::new(AuthenticatorOptions {
-        tokens: Some(Arc::new(TokenReviews::new(reviewer, patient()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, unthrottled()))),
         anonymous: true,
         ..AuthenticatorOptions::default()
     })
 }
 
 #[tokio::test]
-async fn a_token_may_have_up_to_a_mebibyte() {
+async fn token_over_one_mebibyte_is_rejected_without_review() {
     let reviewer =
         Scripted::new(|_: &Value| Ok(json!({"authenticated": true, "user": {"username": "bot"}})));
     let (authn, connection) = (with_tokens(reviewer.clone()), connection(vec![]));
     for (bytes, expected) in [(1 << 20, Ok("bot".to_owned())), ((1 << 20) + 1, Err(401))] {
         let sent = headers(&[("authorization", &format!("Bearer {}", "t".repeat(bytes)))]);
-        let verdict = authn.authenticate(&connection, &sent, IN_2026).await;
-        let verdict = verdict.map(|it| it.user.name.clone());
-        assert_eq!(verdict.map_err(|it| it.code.as_u16()), expected);
+        let result = authn.authenticate(&connection, &sent, IN_2026).await;
+        let result = result.map(|it| it.user.name.clone());
+        assert_eq!(result.map_err(|it| it.code.as_u16()), expected);
     }
-    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 1);
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
-async fn a_token_is_judged_once_and_refused_without_becoming_anonymous() {
+async fn token_is_reviewed_once_and_an_invalid_one_gets_401() {
     let reviewer = Scripted::new(|spec: &Value| {
         Ok(if spec["token"] == "good" {
             json!({"authenticated": true, "user": {
@@ -360,7 +360,7 @@ async fn a_token_is_judged_once_and_refused_without_becoming_anonymous() {
             .unwrap_err();
         assert_eq!(refusal.code, 401);
     }
-    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 2);
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 2);
     let basic = headers(&[("authorization", "Basic eDp5")]);
     let user = authn
         .authenticate(&connection, &basic, IN_2026)
@@ -381,32 +381,32 @@ async fn token_review_outage_returns_503_and_is_not_cached() {
         }
     });
     let authn = with_tokens(reviewer);
-    let lines = headers(&[("authorization", "Bearer good")]);
+    let fields = headers(&[("authorization", "Bearer good")]);
     let connection = connection(vec![]);
     let refusal = authn
-        .authenticate(&connection, &lines, IN_2026)
+        .authenticate(&connection, &fields, IN_2026)
         .await
         .unwrap_err();
     assert_eq!((refusal.code.as_u16(), refusal.retry_after), (503, Some(1)));
     authn
-        .authenticate(&connection, &lines, IN_2026)
+        .authenticate(&connection, &fields, IN_2026)
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn an_accepted_token_without_a_name_is_nobody() {
+async fn review_without_a_username_gets_401() {
     let reviewer = Scripted::new(|_: &Value| Ok(json!({"authenticated": true, "user": {}})));
-    let lines = headers(&[("authorization", "Bearer good")]);
+    let fields = headers(&[("authorization", "Bearer good")]);
     let refusal = with_tokens(reviewer)
-        .authenticate(&connection(vec![]), &lines, IN_2026)
+        .authenticate(&connection(vec![]), &fields, IN_2026)
         .await
         .unwrap_err();
     assert_eq!(refusal.code, 401);
 }
 
 #[test]
-fn a_websocket_token_needs_company_and_no_rival() {
+fn websocket_token_must_be_unique_and_come_with_another_subprotocol() {
     let token = format!("{}{}", "base64url.bearer.authorization.k8s.io.", "Z29vZA");
     let find = |text: &str| {
         bearer::find(&headers(&[
@@ -428,14 +428,14 @@ fn a_websocket_token_needs_company_and_no_rival() {
     ] {
         assert!(find(&broken).is_err(), "{broken}");
     }
-    // Where no WebSocket is asked for, it is a header like any other.
+    // Without a WebSocket upgrade, the header is ignored.
     let protocols = format!("v5.channel.k8s.io, {token}");
     let ordinary = headers(&[("sec-websocket-protocol", &protocols)]);
     assert_eq!(bearer::find(&ordinary).unwrap(), None);
 }
 
 #[tokio::test]
-async fn a_token_that_cannot_be_read_is_401_and_not_anonymous() {
+async fn malformed_token_gets_401_instead_of_anonymous() {
     let reviewer = Scripted::new(|_: &Value| Ok(json!({"authenticated": false})));
     let authn = with_tokens(reviewer.clone());
     let mut not_text = HeaderMap::new();
@@ -449,16 +449,16 @@ async fn a_token_that_cannot_be_read_is_401_and_not_anonymous() {
             "base64url.bearer.authorization.k8s.io.Z29vZA",
         ),
     ]);
-    for lines in [not_text, alone] {
+    for fields in [not_text, alone] {
         let connection = connection(vec![]);
-        let known = authn.authenticate(&connection, &lines, IN_2026);
-        assert_eq!(known.await.unwrap_err().code, 401, "{lines:?}");
+        let result = authn.authenticate(&connection, &fields, IN_2026);
+        assert_eq!(result.await.unwrap_err().code, 401, "{fields:?}");
     }
-    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 0);
+    assert_eq!(reviewer.reviews.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
-async fn a_scoped_token_does_not_act_by_the_verdict_on_an_unscoped_one() {
+async fn impersonation_decisions_are_cached_per_token_scope() {
     let reviewer = Scripted::new(|spec: &Value| {
         Ok(match spec["token"].as_str() {
             Some(token) => {
@@ -469,33 +469,33 @@ async fn a_scoped_token_does_not_act_by_the_verdict_on_an_unscoped_one() {
         })
     });
     let authn = Authenticator::new(AuthenticatorOptions {
-        tokens: Some(Arc::new(TokenReviews::new(reviewer.clone(), patient()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer.clone(), unthrottled()))),
         impersonation: Some(Impersonation::new(reviewer)),
         ..AuthenticatorOptions::default()
     });
     for (token, code) in [("full", 200), ("read-only", 403), ("full", 200)] {
         let bearer = format!("Bearer {token}");
-        let lines = headers(&[("authorization", &bearer), ("impersonate-user", "bob")]);
+        let fields = headers(&[("authorization", &bearer), ("impersonate-user", "bob")]);
         let connection = connection(vec![]);
-        let known = authn.authenticate(&connection, &lines, IN_2026);
-        let got = known.await.map_or_else(|e| e.code.as_u16(), |_| 200);
+        let result = authn.authenticate(&connection, &fields, IN_2026);
+        let got = result.await.map_or_else(|e| e.code.as_u16(), |_| 200);
         assert_eq!(got, code, "{token}");
     }
 }
 
-/// Answers when it is let, and notes how many questions were open at once.
-struct Slow {
+/// Blocks each review until it is released, and records the peak concurrency.
+struct Blocking {
     open: AtomicUsize,
-    most: AtomicUsize,
-    let_go: tokio::sync::Semaphore,
+    peak: AtomicUsize,
+    release: tokio::sync::Semaphore,
 }
 
-impl Reviewer for Slow {
+impl Reviewer for Blocking {
     fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async {
             let open = self.open.fetch_add(1, Ordering::SeqCst) + 1;
-            self.most.fetch_max(open, Ordering::SeqCst);
-            let _held = self.let_go.acquire().await.unwrap();
+            self.peak.fetch_max(open, Ordering::SeqCst);
+            let _held = self.release.acquire().await.unwrap();
             self.open.fetch_sub(1, Ordering::SeqCst);
             Ok(Bytes::from_static(br#"{"status":{"authenticated":false}}"#))
         })
@@ -504,10 +504,10 @@ impl Reviewer for Slow {
 
 #[tokio::test]
 async fn flood_of_invalid_tokens_causes_bounded_token_reviews() {
-    let reviewer = Arc::new(Slow {
+    let reviewer = Arc::new(Blocking {
         open: AtomicUsize::new(0),
-        most: AtomicUsize::new(0),
-        let_go: tokio::sync::Semaphore::new(0),
+        peak: AtomicUsize::new(0),
+        release: tokio::sync::Semaphore::new(0),
     });
     let authn = Arc::new(with_tokens(reviewer.clone()));
     let mut callers = tokio::task::JoinSet::new();
@@ -515,19 +515,19 @@ async fn flood_of_invalid_tokens_causes_bounded_token_reviews() {
         let authn = Arc::clone(&authn);
         callers.spawn(async move {
             let bearer = format!("Bearer made-up-{n}");
-            let lines = headers(&[("authorization", &bearer)]);
+            let fields = headers(&[("authorization", &bearer)]);
             let connection = connection(vec![]);
-            let known = authn.authenticate(&connection, &lines, IN_2026).await;
-            known.unwrap_err().code.as_u16()
+            let result = authn.authenticate(&connection, &fields, IN_2026).await;
+            result.unwrap_err().code.as_u16()
         });
     }
-    // One thread: each turn runs everybody who can go on.
+    // The runtime has one thread, so each yield lets the ready tasks run.
     for _ in 0..1_000 {
         tokio::task::yield_now().await;
     }
     assert_eq!(reviewer.open.load(Ordering::SeqCst), 64);
-    reviewer.let_go.add_permits(1);
+    reviewer.release.add_permits(1);
     let codes = callers.join_all().await;
     assert!(codes.iter().all(|code| *code == 401), "{codes:?}");
-    assert_eq!(reviewer.most.load(Ordering::SeqCst), 64);
+    assert_eq!(reviewer.peak.load(Ordering::SeqCst), 64);
 }

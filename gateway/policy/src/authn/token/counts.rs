@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What became of the tokens that were not in the cache.
+/// The results for tokens that were not in the cache.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct TokenReviewCounts {
@@ -20,7 +20,7 @@ pub struct TokenReviewCounts {
 }
 
 impl TokenReviewCounts {
-    pub(super) fn took(&self, duration: Duration) {
+    pub(super) fn add_duration(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or_default();
         self.micros.fetch_add(micros, Ordering::Relaxed);
     }

@@ -1,20 +1,20 @@
-//! Bearer tokens judged by a `TokenReview`, the verdict kept for a while.
+//! Authenticates bearer tokens with a `TokenReview`, and caches the results.
 //!
-//! ```text
-//! accepted not long ago ............................ the verdict kept
-//! refused a moment ago; no token to ask about ...... a refusal
-//! its source has had too many refused, or too many
-//! questions are asked already ...................... too many: no verdict
-//! asked, once for all who wait: answered ........... the verdict, kept
-//!                               out ................ the last acceptance, if it is not too old;
-//!                                                    else an outage: no verdict
-//! ```
-//! Caches hold digests and never a token, and are bounded. Acceptances and refusals have one each,
-//! so that made-up tokens push nobody out. Tokens that were accepted before, or that are well
-//! signed, have places of their own to be asked about in: no flood can put their review off.
+//! | Token | Result |
+//! | --- | --- |
+//! | Accepted recently | The cached user |
+//! | Rejected recently, or excluded by the options | A rejection |
+//! | Unknown, and a rate limit is reached | Throttled |
+//! | Reviewed, once for all concurrent requests | The review's result |
+//! | The review fails | The last acceptance if it is recent enough, or else an error |
+//!
+//! The caches are bounded, and store digests instead of tokens. Acceptances and rejections have
+//! separate caches, so invalid tokens cannot evict valid ones. A token is *known* if it was
+//! accepted before or has a valid signature. Known tokens have their own review permits, so a flood
+//! of unknown ones cannot delay them.
 
 mod counts;
-mod read;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -33,53 +33,54 @@ use tokio::time::Instant;
 use self::counts::increment;
 use super::bearer::TokenDigest;
 use super::cache;
-use super::flights::Flights;
 use super::jwt;
-use super::limits::{Allowance, Debts, Source};
-use super::review::{self, Reviewer, Unjudged};
+use super::limits::{GlobalLimit, Source, SourceLimit};
+use super::review::{self, ReviewError, Reviewer};
+use super::single_flight::SingleFlight;
 
 pub use self::counts::TokenReviewCounts;
 
-/// Refusals kept.
-const REFUSED_MAX: u64 = 16_384;
+/// The capacity of each cache of rejections.
+const REJECTED_MAX: u64 = 16_384;
 
-/// Unknown tokens judged at once: a review takes milliseconds, so this is thousands a second.
-const STRANGERS_AT_ONCE: usize = 64;
+/// The most concurrent reviews of unknown tokens. A review takes milliseconds, so this allows
+/// thousands per second.
+const CONCURRENT_UNKNOWN: usize = 64;
 
-/// Known tokens judged again at once.
-const KNOWN_AT_ONCE: usize = 32;
+/// The most concurrent reviews of known tokens.
+const CONCURRENT_KNOWN: usize = 32;
 
-/// How long a token waits that has something to go by if nobody answers.
-const KNOWN_WAIT: Duration = Duration::from_secs(1);
+/// The timeout for [`ReviewWait::Short`].
+const SHORT_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a request waits whose alternative costs the apiserver much more than the review.
-const PATIENT_WAIT: Duration = Duration::from_secs(5);
+/// The timeout for [`ReviewWait::Long`].
+const LONG_WAIT: Duration = Duration::from_secs(5);
 
-/// How long nobody is asked about those after nobody has answered.
+/// How long short waits skip their review after one has failed or timed out.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long an acceptance is kept of a token at or past its end, which an apiserver forgives for a
-/// minute: as long as it keeps its own.
-const ENDING_ACCEPTED_FOR: Duration = Duration::from_secs(10);
+/// How long an acceptance is cached near or after the token's expiry. kube-apiserver accepts a
+/// token for another minute, and caches its own result this long.
+const EXPIRING_ACCEPTED_FOR: Duration = Duration::from_secs(10);
 
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 
-/// What is asked about, and how long verdicts are kept.
+/// Which tokens are reviewed, and how long the results are cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenReviewsOptions {
-    /// An acceptance; a revoked token stays good this long.
+    /// How long an acceptance is cached. A revoked token can stay valid this long.
     pub accepted_for: Duration,
-    /// A refusal.
+    /// How long a rejection is cached.
     pub refused_for: Duration,
-    /// How much longer an acceptance is good while nobody can be asked.
+    /// How much longer an acceptance is used while reviews are failing.
     pub stale_for: Duration,
-    /// Whether tokens that are not signed ones (JWT) are asked about.
+    /// Whether tokens that are not JWTs are reviewed.
     pub opaque: bool,
-    /// Issuers whose signed tokens are asked about; empty: any.
+    /// The issuers whose JWTs are reviewed. An empty list allows all.
     pub issuers: Vec<String>,
-    /// Questions about unknown tokens a second.
+    /// The most reviews of unknown tokens per second.
     pub per_second: NonZeroU32,
-    /// Refused tokens a second of one source.
+    /// The most rejected tokens per second from one client address.
     pub failures_per_second: NonZeroU32,
 }
 
@@ -101,17 +102,18 @@ impl Default for TokenReviewsOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReviewWait {
-    /// A second, and not at all while reviews are failing.
-    Brief,
-    /// As long as a review may take, unless the last one was waited for in vain.
-    Patient,
+    /// One second, and not at all while reviews are failing.
+    Short,
+    /// As long as a review may take, for requests that would otherwise cost the apiserver much
+    /// more. After such a wait has timed out, it acts like `Short` until a review finishes.
+    Long,
 }
 
 /// Whether the cluster still accepts a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Confirmation {
-    /// It did a moment ago.
+    /// A recent review accepted it.
     Recent,
     /// A new review has accepted it, perhaps with other groups than before.
     Renewed,
@@ -119,24 +121,27 @@ pub enum Confirmation {
     Unavailable,
 }
 
-/// Judges tokens.
+/// Reviews the bearer tokens of one cluster.
 pub struct TokenReviews {
     reviewer: Arc<dyn Reviewer>,
     options: TokenReviewsOptions,
-    /// For so long after its start, a review lets the gateway act for the caller.
+    /// How long after its start a review lets the gateway act for the caller.
     recent_for: Duration,
     accepted: Cache<TokenDigest, Accepted>,
-    refused: Cache<TokenDigest, No>,
-    /// Known tokens that were refused since: the cluster's last word outweighs a signature.
-    revoked: Cache<TokenDigest, No>,
-    strangers: Flights<TokenDigest, Verdict>,
-    known: Flights<TokenDigest, Verdict>,
-    debts: Debts,
-    allowance: Allowance,
-    born: Instant,
-    /// Until when nobody is asked about known tokens, in milliseconds after `born`.
-    paused: AtomicU64,
-    /// A patient request has waited in vain, and no review has finished since.
+    rejected: Cache<TokenDigest, TokenRejection>,
+    /// Known tokens whose last review rejected them, or that got a 401. These entries do not
+    /// expire, so a valid signature cannot restore such a token during an outage.
+    revoked: Cache<TokenDigest, TokenRejection>,
+    unknown: SingleFlight<TokenDigest, ReviewResult>,
+    known: SingleFlight<TokenDigest, ReviewResult>,
+    /// Limits the rejected tokens of each client address.
+    failure_limit: SourceLimit,
+    /// Limits the reviews of unknown tokens.
+    review_limit: GlobalLimit,
+    created: Instant,
+    /// When the [`OUTAGE_PAUSE`] ends, in milliseconds after `created`.
+    paused_until: AtomicU64,
+    /// Whether a long wait has timed out, and no review has finished since.
     is_stuck: AtomicBool,
     counts: TokenReviewCounts,
 }
@@ -144,74 +149,78 @@ pub struct TokenReviews {
 #[derive(Clone)]
 struct Accepted {
     user: Arc<UserInfo>,
-    at: Instant,
-    /// For so long nobody is asked again.
+    /// When the review started.
+    reviewed_at: Instant,
+    /// How long after that no new review is needed.
     fresh_for: Duration,
-    /// When the token itself ends, as time since the Unix epoch.
-    ends: Option<Duration>,
-    /// A request with it has got a 401 since.
-    is_expired: bool,
+    /// The token's own expiry, as time since the Unix epoch.
+    expiry: Option<Duration>,
+    /// Whether a request with this token has received a 401 since the review.
+    got_401: bool,
 }
 
 impl Accepted {
     fn is_fresh(&self) -> bool {
-        !self.is_expired && self.at.elapsed() < self.fresh_for
+        !self.got_401 && self.reviewed_at.elapsed() < self.fresh_for
     }
 
     fn is_fresh_within(&self, age: Duration) -> bool {
-        self.is_fresh() && self.at.elapsed() < age
+        self.is_fresh() && self.reviewed_at.elapsed() < age
     }
 }
 
-/// Whom a token stands for.
-type Verdict = Result<Arc<UserInfo>, No>;
+/// The result of a completed review.
+type ReviewResult = Result<Arc<UserInfo>, TokenRejection>;
 
-/// The cluster has answered, and has not accepted a token. Either way it is not let in.
+/// Why a completed review did not accept a token.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum No {
+pub(super) enum TokenRejection {
+    /// The token is invalid.
     Invalid,
-    /// One of its judges is out, by these words. Another may have refused it: their errors come joined.
-    Undecided(&'static str),
+    /// One of the apiserver's authenticators failed, with this symptom. The token may also be
+    /// invalid, because the errors of all authenticators arrive joined in one string.
+    AuthenticatorFailed(&'static str),
 }
 
-/// The result for a token that has got a 401, while it cannot be reviewed.
-const UNAUTHORIZED_UPSTREAM: No = No::Undecided("a request with it was unauthorized");
+/// The result for a token that has received a 401, while it cannot be reviewed.
+const UNAUTHORIZED_UPSTREAM: TokenRejection =
+    TokenRejection::AuthenticatorFailed("a request with it was unauthorized");
 
-/// One question: a token, from where, and when.
+/// A token, with the address and the time of its request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked<'a> {
+pub(super) struct PresentedToken<'a> {
     pub(super) token: &'a str,
     pub(super) digest: TokenDigest,
     pub(super) source: IpAddr,
-    /// The present as time since the Unix epoch.
+    /// The current time since the Unix epoch.
     pub(super) wall: Duration,
 }
 
 impl TokenReviews {
-    /// Judges by asking `reviewer`.
+    /// Sends its reviews to `reviewer`.
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>, options: TokenReviewsOptions) -> Self {
-        let born = Instant::now();
+        let created = Instant::now();
         let lifetime = options.accepted_for.saturating_add(options.stale_for);
-        let refused = Cache::builder()
-            .max_capacity(REFUSED_MAX)
+        let rejected = Cache::builder()
+            .max_capacity(REJECTED_MAX)
             .time_to_live(options.refused_for);
         TokenReviews {
             reviewer,
             recent_for: options.accepted_for,
-            accepted: cache::of_users(lifetime, |accepted: &Accepted| &accepted.user),
-            refused: refused.build(),
+            accepted: cache::user_cache(lifetime, |accepted: &Accepted| &accepted.user),
+            rejected: rejected.build(),
             revoked: Cache::builder()
-                .max_capacity(REFUSED_MAX)
+                .max_capacity(REJECTED_MAX)
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
-            strangers: Flights::new(STRANGERS_AT_ONCE),
-            known: Flights::new(KNOWN_AT_ONCE),
-            debts: Debts::new(options.failures_per_second),
-            allowance: Allowance::new(options.per_second),
+            unknown: SingleFlight::new(CONCURRENT_UNKNOWN),
+            known: SingleFlight::new(CONCURRENT_KNOWN),
+            failure_limit: SourceLimit::new(options.failures_per_second),
+            review_limit: GlobalLimit::new(options.per_second),
             options,
-            born,
-            paused: AtomicU64::new(0),
+            created,
+            paused_until: AtomicU64::new(0),
             is_stuck: AtomicBool::new(false),
             counts: TokenReviewCounts::default(),
         }
@@ -230,10 +239,11 @@ impl TokenReviews {
         accepted.is_some_and(|it| it.is_fresh_within(self.recent_for))
     }
 
-    /// The entry stays, so that a client's 401s cannot use up the reviews of unknown tokens.
+    /// Makes the token need a new review. It stays known, so that a client's 401s cannot use up the
+    /// rate limit for unknown tokens.
     pub(super) async fn expire(&self, digest: TokenDigest) {
         if let Some(mut accepted) = self.accepted.get(&digest).await {
-            accepted.is_expired = true;
+            accepted.got_401 = true;
             self.accepted.insert(digest, accepted).await;
         }
         self.revoked.insert(digest, UNAUTHORIZED_UPSTREAM).await;
@@ -243,82 +253,98 @@ impl TokenReviews {
         &self.counts
     }
 
-    /// Who the token stands for.
+    /// Authenticates a token, from the cache if possible.
     ///
     /// # Errors
-    /// When there is no verdict; nothing is kept then.
-    pub(super) async fn judge(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
-        match self.accepted.get(&asked.digest).await {
+    /// The review failed or was throttled. That is not cached.
+    pub(super) async fn authenticate(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+    ) -> Result<ReviewResult, ReviewError> {
+        match self.accepted.get(&presented.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
-            Some(accepted) if self.is_good_without_asking(&accepted, asked.wall) => {
-                let last = match accepted.is_expired {
+            Some(accepted) if self.is_usable_when_stale(&accepted, presented.wall) => {
+                let fallback = match accepted.got_401 {
                     true => Err(UNAUTHORIZED_UPSTREAM),
                     false => Ok(accepted.user),
                 };
-                Ok(self.ask_briefly(asked).await.unwrap_or(last))
+                Ok(self.review_briefly(presented).await.unwrap_or(fallback))
             }
-            _ => self.judge_stranger(asked).await.inspect_err(|unjudged| {
-                if matches!(unjudged, Unjudged::TooMany(_)) {
+            _ => self.review_unknown(presented).await.inspect_err(|error| {
+                if matches!(error, ReviewError::Throttled(_)) {
                     increment(&self.counts.throttled);
                 }
             }),
         }
     }
 
-    /// Whether a token that is well signed holds in the cluster's eyes, too. It does while nobody
-    /// can be asked, unless it was refused before.
-    pub(super) async fn confirms(self: &Arc<Self>, asked: Asked<'_>) -> Result<(), No> {
-        if let Some(accepted) = self.accepted.get(&asked.digest).await
+    /// Checks that the cluster still accepts a token with a valid signature. While reviews are
+    /// failing, the signature is enough unless the token was rejected before.
+    pub(super) async fn confirm_signed(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+    ) -> Result<(), TokenRejection> {
+        if let Some(accepted) = self.accepted.get(&presented.digest).await
             && accepted.is_fresh()
         {
             return Ok(());
         }
-        match self.ask_briefly(asked).await {
-            Some(verdict) => verdict.map(drop),
-            None => self.revoked.get(&asked.digest).await.map_or(Ok(()), Err),
+        match self.review_briefly(presented).await {
+            Some(result) => result.map(drop),
+            None => self
+                .revoked
+                .get(&presented.digest)
+                .await
+                .map_or(Ok(()), Err),
         }
     }
 
-    fn is_good_without_asking(&self, accepted: &Accepted, wall: Duration) -> bool {
-        let most = self
+    /// Whether a stale acceptance may still be used if the next review fails.
+    fn is_usable_when_stale(&self, accepted: &Accepted, wall: Duration) -> bool {
+        let age_max = self
             .options
             .accepted_for
             .saturating_add(self.options.stale_for);
-        accepted.at.elapsed() < most && accepted.ends.is_none_or(|ends| wall < ends)
+        accepted.reviewed_at.elapsed() < age_max
+            && accepted.expiry.is_none_or(|expiry| wall < expiry)
     }
 
-    /// A verdict that needs no question.
-    async fn kept(&self, digest: TokenDigest) -> Option<Verdict> {
+    /// A cached result that is recent enough to replace a review.
+    async fn cached(&self, digest: TokenDigest) -> Option<ReviewResult> {
         match self.accepted.get(&digest).await {
             Some(accepted) if accepted.is_fresh_within(self.recent_for) => Some(Ok(accepted.user)),
-            _ => self.refused.get(&digest).await.map(Err),
+            _ => self.rejected.get(&digest).await.map(Err),
         }
     }
 
-    async fn judge_stranger(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
-        let (digest, source) = (asked.digest, Source::Address(asked.source));
-        if let Some(no) = self.refused.get(&digest).await {
-            return Ok(Err(no));
+    async fn review_unknown(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+    ) -> Result<ReviewResult, ReviewError> {
+        let (digest, source) = (presented.digest, Source::Address(presented.source));
+        if let Some(rejection) = self.rejected.get(&digest).await {
+            return Ok(Err(rejection));
         }
-        if !self.is_asked_about(asked.token) {
-            return Ok(Err(No::Invalid));
+        if !self.is_reviewable(presented.token) {
+            return Ok(Err(TokenRejection::Invalid));
         }
-        self.debts.check(source)?;
-        let (this, token, wall) = (Arc::clone(self), asked.token.to_owned(), asked.wall);
-        let asking = async move {
-            if let Some(verdict) = this.kept(digest).await {
-                return Ok(verdict);
+        self.failure_limit.check(source)?;
+        let (this, token, wall) = (Arc::clone(self), presented.token.to_owned(), presented.wall);
+        let reviewing = async move {
+            // Another review may have finished during the wait for a permit.
+            if let Some(result) = this.cached(digest).await {
+                return Ok(result);
             }
-            // Others of this source may have been refused meanwhile.
-            this.debts.check(source)?;
-            this.allowance.take()?;
-            this.ask(&token, digest, wall, Some(source)).await
+            // The source may have reached its limit during that wait.
+            this.failure_limit.check(source)?;
+            this.review_limit.take()?;
+            this.send_review(&token, digest, wall, Some(source)).await
         };
-        self.strangers.share(digest, asking).await
+        self.unknown.run(digest, reviewing).await
     }
 
-    /// What need not be asked about: in some clusters nobody's token looks so.
-    pub(super) fn is_asked_about(&self, token: &str) -> bool {
+    /// Whether the options allow a review of this token. Others are rejected without one.
+    pub(super) fn is_reviewable(&self, token: &str) -> bool {
         if self.options.opaque && self.options.issuers.is_empty() {
             return true;
         }
@@ -331,126 +357,144 @@ impl TokenReviews {
         }
     }
 
-    async fn ask_briefly(self: &Arc<Self>, asked: Asked<'_>) -> Option<Verdict> {
-        let asking = self.ask_again(asked.token, asked.digest, asked.wall, ReviewWait::Brief);
-        asking.await
+    async fn review_briefly(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+    ) -> Option<ReviewResult> {
+        let reviewing = self.review_known(
+            presented.token,
+            presented.digest,
+            presented.wall,
+            ReviewWait::Short,
+        );
+        reviewing.await
     }
 
-    /// The answer about a token that has something else to go by; `None` when there is none soon.
-    pub(super) async fn ask_again(
+    /// Reviews a known token. Returns `None` if there is no result within `wait`.
+    pub(super) async fn review_known(
         self: &Arc<Self>,
         token: &str,
         digest: TokenDigest,
         wall: Duration,
         wait: ReviewWait,
-    ) -> Option<Verdict> {
-        if let Some(no) = self.refused.get(&digest).await {
-            return Some(Err(no));
+    ) -> Option<ReviewResult> {
+        if let Some(rejection) = self.rejected.get(&digest).await {
+            return Some(Err(rejection));
         }
         let wait = match wait {
-            ReviewWait::Patient if !self.is_stuck.load(Ordering::Relaxed) => PATIENT_WAIT,
-            _ if self.since_born() < self.paused.load(Ordering::Relaxed) => return None,
-            _ => KNOWN_WAIT,
+            ReviewWait::Long if !self.is_stuck.load(Ordering::Relaxed) => LONG_WAIT,
+            _ if self.elapsed_millis() < self.paused_until.load(Ordering::Relaxed) => return None,
+            _ => SHORT_WAIT,
         };
         let (this, token) = (Arc::clone(self), token.to_owned());
-        let asking = self.known.share(digest, async move {
-            if let Some(verdict) = this.kept(digest).await {
-                return Ok(verdict);
+        let reviewing = self.known.run(digest, async move {
+            if let Some(result) = this.cached(digest).await {
+                return Ok(result);
             }
-            let verdict = this.ask(&token, digest, wall, None).await?;
-            // However late: slow is not out.
-            this.paused.store(0, Ordering::Relaxed);
+            let result = this.send_review(&token, digest, wall, None).await?;
+            // Even a late response shows that reviews work again.
+            this.paused_until.store(0, Ordering::Relaxed);
             this.is_stuck.store(false, Ordering::Relaxed);
-            match verdict {
+            match result {
                 Ok(_) => this.revoked.invalidate(&digest).await,
-                Err(no) => this.revoked.insert(digest, no).await,
+                Err(rejection) => this.revoked.insert(digest, rejection).await,
             }
-            Ok(verdict)
+            Ok(result)
         });
         let started = Instant::now();
-        let why = match tokio::time::timeout(wait, asking).await {
-            Ok(Ok(verdict)) => return Some(verdict),
-            Ok(Err(unjudged)) => unjudged.to_string(),
+        // The review continues after this timeout, and its result is still cached.
+        let reason = match tokio::time::timeout(wait, reviewing).await {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {wait:?}"),
         };
-        if wait == PATIENT_WAIT && started.elapsed() > KNOWN_WAIT {
+        // A quick failure delays nobody, so only a slow one disables long waits.
+        if wait == LONG_WAIT && started.elapsed() > SHORT_WAIT {
             self.is_stuck.store(true, Ordering::Relaxed);
         }
-        let until = self.since_born() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
-        if self.paused.fetch_max(until, Ordering::Relaxed) < self.since_born() {
+        let until = self.elapsed_millis() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
+        // Log only at the start of a pause.
+        if self.paused_until.fetch_max(until, Ordering::Relaxed) < self.elapsed_millis() {
             tracing::warn!(
-                "TokenReview is unavailable; known tokens are passed on to the apiservers: {why}"
+                "TokenReview is unavailable; known tokens are passed on to the apiservers: {reason}"
             );
         }
         None
     }
 
-    fn since_born(&self) -> u64 {
-        u64::try_from(self.born.elapsed().as_millis()).unwrap_or(u64::MAX)
+    fn elapsed_millis(&self) -> u64 {
+        u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Asks and keeps the verdict; `payer` is charged for any answer but a yes.
-    async fn ask(
+    /// Sends a review and caches its result. A rejection is charged to `source`.
+    async fn send_review(
         &self,
         token: &str,
         digest: TokenDigest,
         wall: Duration,
-        payer: Option<Source<'_>>,
-    ) -> Result<Verdict, Unjudged> {
+        source: Option<Source<'_>>,
+    ) -> Result<ReviewResult, ReviewError> {
         let review = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenReview",
             "spec": { "token": token },
         });
-        let at = Instant::now();
-        let status = review::ask(self.reviewer.as_ref(), REVIEW_PATH, &review).await;
-        self.counts.took(at.elapsed());
+        let reviewed_at = Instant::now();
+        let status = review::send(self.reviewer.as_ref(), REVIEW_PATH, &review).await;
+        self.counts.add_duration(reviewed_at.elapsed());
         let status = status.inspect_err(|_| increment(&self.counts.failed))?;
         let user = if status.get("authenticated") == Some(&Value::Bool(true)) {
-            read::user(status.get("user").unwrap_or(&Value::Null))
+            status::user(status.get("user").unwrap_or(&Value::Null))
         } else {
             UserInfo::default()
         };
-        // A name is what makes a user: an empty one would go upstream as the gateway itself.
+        // Reject an empty name: the request would be forwarded with the gateway's own identity.
         if user.name.is_empty() {
-            if let Some(payer) = payer {
-                self.debts.charge(payer);
+            if let Some(source) = source {
+                self.failure_limit.charge(source);
             }
-            let no = read::sign_of_outage(&status).map_or(No::Invalid, No::Undecided);
-            increment(match no {
-                No::Invalid => &self.counts.rejected,
-                No::Undecided(_) => &self.counts.failed,
+            let rejection = status::outage_symptom(&status)
+                .map_or(TokenRejection::Invalid, TokenRejection::AuthenticatorFailed);
+            increment(match rejection {
+                TokenRejection::Invalid => &self.counts.rejected,
+                TokenRejection::AuthenticatorFailed(_) => &self.counts.failed,
             });
-            self.refused.insert(digest, no).await;
+            self.rejected.insert(digest, rejection).await;
             self.accepted.invalidate(&digest).await;
-            return Ok(Err(no));
+            return Ok(Err(rejection));
         }
         increment(&self.counts.authenticated);
-        let user = self.keep(token, digest, user, (at, wall)).await;
+        let user = self
+            .cache_acceptance(token, digest, user, (reviewed_at, wall))
+            .await;
         Ok(Ok(user))
     }
 
-    /// Keeps an acceptance; the same user stays the same value, by which others know it again.
-    async fn keep(
+    /// Caches an acceptance.
+    async fn cache_acceptance(
         &self,
         token: &str,
         digest: TokenDigest,
         user: UserInfo,
-        (at, wall): (Instant, Duration),
+        (reviewed_at, wall): (Instant, Duration),
     ) -> Arc<UserInfo> {
         let old = self.accepted.get(&digest).await;
+        // Reuse the `Arc` of an unchanged user, because other caches compare users by pointer.
         let user = match old {
             Some(old) if *old.user == user => old.user,
             _ => Arc::new(user),
         };
-        let ends = jwt::peek(token).and_then(|peeked| peeked.ends);
-        let left = ends.map_or(Duration::MAX, |ends| ends.saturating_sub(wall));
+        let expiry = jwt::peek(token).and_then(|peeked| peeked.expiry);
+        let remaining = expiry.map_or(Duration::MAX, |expiry| expiry.saturating_sub(wall));
         let accepted = Accepted {
             user: Arc::clone(&user),
-            at,
-            fresh_for: self.options.accepted_for.min(left.max(ENDING_ACCEPTED_FOR)),
-            ends,
-            is_expired: false,
+            reviewed_at,
+            fresh_for: self
+                .options
+                .accepted_for
+                .min(remaining.max(EXPIRING_ACCEPTED_FOR)),
+            expiry,
+            got_401: false,
         };
         self.accepted.insert(digest, accepted).await;
         user

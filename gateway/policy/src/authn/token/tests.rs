@@ -1,4 +1,4 @@
-//! Tokens in floods and in outages, with a scripted reviewer and time moved by hand.
+//! Tests token reviews during floods and outages, with a fake reviewer and a paused clock.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -15,48 +15,48 @@ use super::*;
 
 const WALL: Duration = Duration::from_secs(1_790_000_000);
 
-/// Knows tokens that begin with `good`; may be out, or answer nothing at all.
+/// Accepts tokens that start with `good`. It can also fail, hang or revoke them.
 #[derive(Default)]
-struct Cluster {
-    asked: AtomicUsize,
-    is_out: AtomicBool,
+struct FakeCluster {
+    reviews: AtomicUsize,
+    is_down: AtomicBool,
     hangs: AtomicBool,
     revokes: AtomicBool,
-    takes: Duration,
+    latency: Duration,
 }
 
-impl Cluster {
+impl FakeCluster {
     fn set(flag: &AtomicBool, to: bool) {
         flag.store(to, Ordering::SeqCst);
     }
 
-    fn asked(&self) -> usize {
-        self.asked.load(Ordering::SeqCst)
+    fn reviews(&self) -> usize {
+        self.reviews.load(Ordering::SeqCst)
     }
 }
 
-impl Reviewer for Cluster {
+impl Reviewer for FakeCluster {
     fn post(&self, _path: &'static str, review: Bytes) -> ReviewFuture<'_> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+        self.reviews.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
-            tokio::time::sleep(self.takes).await;
+            tokio::time::sleep(self.latency).await;
             if self.hangs.load(Ordering::SeqCst) {
                 std::future::pending::<()>().await;
             }
-            if self.is_out.load(Ordering::SeqCst) {
+            if self.is_down.load(Ordering::SeqCst) {
                 return Err(ReviewerOutage("connection refused".to_owned()));
             }
             let review: Value = serde_json::from_slice(&review).unwrap();
             let token = review["spec"]["token"].as_str().unwrap();
-            let holds = token.starts_with("good") && !self.revokes.load(Ordering::SeqCst);
+            let is_valid = token.starts_with("good") && !self.revokes.load(Ordering::SeqCst);
             let user = json!({"username": token});
-            let status = json!({"authenticated": holds, "user": user});
+            let status = json!({"authenticated": is_valid, "user": user});
             Ok(Bytes::from(json!({ "status": status }).to_string()))
         })
     }
 }
 
-fn authenticator(cluster: &Arc<Cluster>, options: TokenReviewsOptions) -> Authenticator {
+fn authenticator(cluster: &Arc<FakeCluster>, options: TokenReviewsOptions) -> Authenticator {
     let reviewer: Arc<dyn Reviewer> = Arc::clone(cluster) as _;
     Authenticator::new(AuthenticatorOptions {
         tokens: Some(Arc::new(TokenReviews::new(reviewer, options))),
@@ -65,13 +65,13 @@ fn authenticator(cluster: &Arc<Cluster>, options: TokenReviewsOptions) -> Authen
     })
 }
 
-fn from(address: &str) -> Connection {
+fn connection_from(address: &str) -> Connection {
     let peer = std::net::SocketAddr::new(address.parse().unwrap(), 1);
     Connection::new(peer, peer, std::time::Instant::now())
 }
 
-/// The code of the answer, and the wait it asks for.
-async fn ask_at(
+/// Authenticates a token, and returns the status code and `Retry-After`.
+async fn status_at(
     authn: &Authenticator,
     connection: &Connection,
     token: &str,
@@ -85,16 +85,20 @@ async fn ask_at(
     }
 }
 
-async fn ask(authn: &Authenticator, connection: &Connection, token: &str) -> (u16, Option<u32>) {
-    ask_at(authn, connection, token, WALL).await
+async fn status_of(
+    authn: &Authenticator,
+    connection: &Connection,
+    token: &str,
+) -> (u16, Option<u32>) {
+    status_at(authn, connection, token, WALL).await
 }
 
 const OK: (u16, Option<u32>) = (200, None);
-const BAD: (u16, Option<u32>) = (401, None);
-const OUT: (u16, Option<u32>) = (503, Some(1));
+const UNAUTHORIZED: (u16, Option<u32>) = (401, None);
+const UNAVAILABLE: (u16, Option<u32>) = (503, Some(1));
 
-/// Refusals are not kept, as their clock cannot be moved.
-fn forgetful() -> TokenReviewsOptions {
+/// Disables the cache of rejections, because moka ignores tokio's paused clock.
+fn no_rejection_cache() -> TokenReviewsOptions {
     TokenReviewsOptions {
         refused_for: Duration::ZERO,
         ..TokenReviewsOptions::default()
@@ -102,96 +106,99 @@ fn forgetful() -> TokenReviewsOptions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_held_outlives_an_outage_as_long_as_stated() {
-    let cluster = Arc::new(Cluster::default());
-    let authn = authenticator(&cluster, forgetful());
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, "good").await, OK);
-    Cluster::set(&cluster.is_out, true);
+async fn accepted_token_stays_valid_during_an_outage_until_stale() {
+    let cluster = Arc::new(FakeCluster::default());
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
+    FakeCluster::set(&cluster.is_down, true);
     advance(Duration::from_secs(121)).await;
     for _ in 0..100 {
-        assert_eq!(ask(&authn, &here, "good").await, OK);
+        assert_eq!(status_of(&authn, &client, "good").await, OK);
     }
-    assert_eq!(cluster.asked(), 2, "nobody is asked again in a hurry");
-    assert_eq!(ask(&authn, &here, "good-unknown").await, OUT);
+    assert_eq!(cluster.reviews(), 2, "reviews pause after a failure");
+    assert_eq!(
+        status_of(&authn, &client, "good-unknown").await,
+        UNAVAILABLE
+    );
     advance(Duration::from_secs(298)).await;
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
     advance(Duration::from_secs(2)).await;
-    assert_eq!(ask(&authn, &here, "good").await, OUT);
-    Cluster::set(&cluster.is_out, false);
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+    assert_eq!(status_of(&authn, &client, "good").await, UNAVAILABLE);
+    FakeCluster::set(&cluster.is_down, false);
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reviewer_that_hangs_is_waited_for_once_and_shortly() {
-    let cluster = Arc::new(Cluster::default());
-    let authn = authenticator(&cluster, forgetful());
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, "good").await, OK);
-    Cluster::set(&cluster.hangs, true);
+async fn hanging_reviewer_delays_only_the_first_request() {
+    let cluster = Arc::new(FakeCluster::default());
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
+    FakeCluster::set(&cluster.hangs, true);
     advance(Duration::from_secs(121)).await;
     let before = Instant::now();
     for _ in 0..100 {
-        assert_eq!(ask(&authn, &here, "good").await, OK);
+        assert_eq!(status_of(&authn, &client, "good").await, OK);
     }
-    assert_eq!(before.elapsed(), KNOWN_WAIT);
+    assert_eq!(before.elapsed(), SHORT_WAIT);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_was_revoked_ends_when_it_is_asked_about_again() {
-    let cluster = Arc::new(Cluster::default());
-    let authn = authenticator(&cluster, forgetful());
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, "good").await, OK);
-    Cluster::set(&cluster.revokes, true);
+async fn revoked_token_is_rejected_at_its_next_review() {
+    let cluster = Arc::new(FakeCluster::default());
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
+    FakeCluster::set(&cluster.revokes, true);
     advance(Duration::from_secs(119)).await;
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
     advance(Duration::from_secs(2)).await;
-    assert_eq!(ask(&authn, &here, "good").await, BAD);
-    // It held once: an outage does not bring it back.
-    Cluster::set(&cluster.is_out, true);
-    assert_eq!(ask(&authn, &here, "good").await, OUT);
+    assert_eq!(status_of(&authn, &client, "good").await, UNAUTHORIZED);
+    // An outage does not restore a revoked token.
+    FakeCluster::set(&cluster.is_down, true);
+    assert_eq!(status_of(&authn, &client, "good").await, UNAVAILABLE);
 }
 
-/// A signed token, as it looks; its signature is the cluster's business.
-fn looks_signed(claims: &Value) -> String {
+/// A JWT with a dummy signature, which only the cluster would check.
+fn unsigned_jwt(claims: &Value) -> String {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
     format!("{}.{}.AAAA", part(&json!({"alg": "RS256"})), part(claims))
 }
 
-/// The cluster forgives it a minute, and then nothing is kept for longer than ten seconds.
+/// The cluster accepts it for another minute, and the cache adds at most ten seconds.
 #[tokio::test(start_paused = true)]
 async fn cached_review_expires_soon_after_its_token() {
-    let began = Instant::now();
+    let started = Instant::now();
     let reviewer = Scripted::new(move |_: &Value| {
-        let holds = began.elapsed() < Duration::from_secs(20 + 60);
-        Ok(json!({"authenticated": holds, "user": {"username": "bot"}}))
+        let is_valid = started.elapsed() < Duration::from_secs(20 + 60);
+        Ok(json!({"authenticated": is_valid, "user": {"username": "bot"}}))
     });
     let authn = Authenticator::new(AuthenticatorOptions {
-        tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
         ..AuthenticatorOptions::default()
     });
-    let token = looks_signed(&json!({"iss": "i", "exp": WALL.as_secs() + 20}));
-    let here = from("192.0.2.1");
-    while ask_at(&authn, &here, &token, WALL + began.elapsed()).await == OK {
+    let token = unsigned_jwt(&json!({"iss": "i", "exp": WALL.as_secs() + 20}));
+    let client = connection_from("192.0.2.1");
+    while status_at(&authn, &client, &token, WALL + started.elapsed()).await == OK {
         advance(Duration::from_secs(1)).await;
     }
     assert!(
-        (80..=90).contains(&began.elapsed().as_secs()),
+        (80..=90).contains(&started.elapsed().as_secs()),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_outage_lets_a_token_outlive_its_own_end() {
+async fn expired_token_is_not_accepted_during_an_outage() {
     let reviewer = Scripted::new({
-        let mut asked = 0;
+        let mut reviews = 0;
         move |_: &Value| {
-            asked += 1;
-            if asked == 1 {
+            reviews += 1;
+            if reviews == 1 {
                 Ok(json!({"authenticated": true, "user": {"username": "bot"}}))
             } else {
                 Err(ReviewerOutage("out".to_owned()))
@@ -199,93 +206,105 @@ async fn no_outage_lets_a_token_outlive_its_own_end() {
         }
     });
     let authn = Authenticator::new(AuthenticatorOptions {
-        tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
         ..AuthenticatorOptions::default()
     });
-    let token = looks_signed(&json!({"iss": "i", "exp": WALL.as_secs() + 150}));
-    let here = from("192.0.2.1");
+    let token = unsigned_jwt(&json!({"iss": "i", "exp": WALL.as_secs() + 150}));
+    let client = connection_from("192.0.2.1");
     let later = |seconds| WALL + Duration::from_secs(seconds);
-    assert_eq!(ask_at(&authn, &here, &token, WALL).await, OK);
+    assert_eq!(status_at(&authn, &client, &token, WALL).await, OK);
     advance(Duration::from_secs(140)).await;
-    assert_eq!(ask_at(&authn, &here, &token, later(140)).await, OK);
+    assert_eq!(status_at(&authn, &client, &token, later(140)).await, OK);
     advance(Duration::from_secs(10)).await;
-    assert_eq!(ask_at(&authn, &here, &token, later(150)).await, OUT);
+    assert_eq!(
+        status_at(&authn, &client, &token, later(150)).await,
+        UNAVAILABLE
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_of_bad_tokens_is_not_asked_about_for_ever() {
-    let cluster = Arc::new(Cluster::default());
-    let authn = authenticator(&cluster, forgetful());
-    let (bad, good) = (from("2001:db8::1"), from("192.0.2.1"));
-    let neighbour = from("2001:db8::2");
-    assert_eq!(ask(&authn, &bad, "good-and-known").await, OK);
+async fn source_of_invalid_tokens_is_throttled() {
+    let cluster = Arc::new(FakeCluster::default());
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let (bad, good) = (connection_from("2001:db8::1"), connection_from("192.0.2.1"));
+    let neighbour = connection_from("2001:db8::2");
+    assert_eq!(status_of(&authn, &bad, "good-and-known").await, OK);
     let mut codes = Vec::new();
     for n in 0..10_000 {
-        codes.push(ask(&authn, &bad, &format!("bad-{n}")).await);
+        codes.push(status_of(&authn, &bad, &format!("bad-{n}")).await);
     }
-    let judged = codes.iter().filter(|code| **code == BAD).count();
-    assert_eq!(judged, 51, "five seconds' worth of ten a second");
+    let unauthorized = codes.iter().filter(|code| **code == UNAUTHORIZED).count();
+    assert_eq!(
+        unauthorized, 51,
+        "a burst of five seconds at ten per second"
+    );
     assert_eq!(codes.last(), Some(&(429, Some(1))));
-    assert_eq!(cluster.asked(), 52);
-    // Its network is one source; what is known still holds there; others are not touched.
-    assert_eq!(ask(&authn, &neighbour, "good-new").await, (429, Some(1)));
-    assert_eq!(ask(&authn, &bad, "good-and-known").await, OK);
-    assert_eq!(ask(&authn, &good, "good-new").await, OK);
-    assert_eq!(ask(&authn, &good, "bad").await, BAD);
+    assert_eq!(cluster.reviews(), 52);
+    // The limit covers the whole /64, but neither cached tokens nor other networks.
+    assert_eq!(
+        status_of(&authn, &neighbour, "good-new").await,
+        (429, Some(1))
+    );
+    assert_eq!(status_of(&authn, &bad, "good-and-known").await, OK);
+    assert_eq!(status_of(&authn, &good, "good-new").await, OK);
+    assert_eq!(status_of(&authn, &good, "bad").await, UNAUTHORIZED);
     advance(Duration::from_secs(1)).await;
-    assert_eq!(ask(&authn, &neighbour, "good-newer").await, OK);
+    assert_eq!(status_of(&authn, &neighbour, "good-newer").await, OK);
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_strangers_together_have_so_many_questions_a_second() {
-    let cluster = Arc::new(Cluster::default());
+async fn unknown_tokens_share_one_review_rate_limit() {
+    let cluster = Arc::new(FakeCluster::default());
     let options = TokenReviewsOptions {
         per_second: NonZeroU32::new(20).unwrap(),
-        ..forgetful()
+        ..no_rejection_cache()
     };
     let authn = authenticator(&cluster, options);
     for n in 0..1_000_u32 {
         let address = format!("10.0.{}.{}", n / 250, n % 250);
-        ask(&authn, &from(&address), &format!("bad-{n}")).await;
+        status_of(&authn, &connection_from(&address), &format!("bad-{n}")).await;
     }
-    assert_eq!(cluster.asked(), 20);
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, "good").await, (429, Some(1)));
+    assert_eq!(cluster.reviews(), 20);
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, "good").await, (429, Some(1)));
     advance(Duration::from_secs(1)).await;
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
 }
 
 #[tokio::test]
-async fn what_no_token_of_the_cluster_looks_like_is_refused_unasked() {
-    let of = |issuer: &str| looks_signed(&json!({"iss": issuer}));
-    // opaque, issuers, token, whether it is asked about
+async fn tokens_excluded_by_the_options_are_rejected_without_review() {
+    let issued_by = |issuer: &str| unsigned_jwt(&json!({"iss": issuer}));
+    // opaque, issuers, token, whether it is reviewed
     let rows = [
         (true, &[][..], "opaque".to_owned(), true),
-        (true, &[][..], of("any"), true),
+        (true, &[][..], issued_by("any"), true),
         (false, &[][..], "opaque".to_owned(), false),
         (false, &[][..], "a.b.c".to_owned(), false),
-        (false, &[][..], of("any"), true),
+        (false, &[][..], issued_by("any"), true),
         (true, &["ours"][..], "opaque".to_owned(), true),
-        (true, &["ours"][..], of("any"), false),
-        (true, &["ours"][..], of("ours"), true),
-        (false, &["ours"][..], looks_signed(&json!({})), false),
+        (true, &["ours"][..], issued_by("any"), false),
+        (true, &["ours"][..], issued_by("ours"), true),
+        (false, &["ours"][..], unsigned_jwt(&json!({})), false),
     ];
     for (opaque, issuers, token, expected) in rows {
-        let cluster = Arc::new(Cluster::default());
+        let cluster = Arc::new(FakeCluster::default());
         let options = TokenReviewsOptions {
             opaque,
             issuers: issuers.iter().map(|&issuer| issuer.to_owned()).collect(),
             ..TokenReviewsOptions::default()
         };
         let authn = authenticator(&cluster, options);
-        assert_eq!(ask(&authn, &from("192.0.2.1"), &token).await, BAD);
-        let asked = cluster.asked() == 1;
-        assert_eq!(asked, expected, "{opaque} {issuers:?} {token}");
+        assert_eq!(
+            status_of(&authn, &connection_from("192.0.2.1"), &token).await,
+            UNAUTHORIZED
+        );
+        let is_reviewed = cluster.reviews() == 1;
+        assert_eq!(is_reviewed, expected, "{opaque} {issuers:?} {token}");
     }
 }
 
-/// A service account's token by an issuer of our own, and who judges it.
-fn signed(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, String) {
+/// An authenticator that verifies and confirms service account tokens, and one such token.
+fn with_signed_token(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, String) {
     use super::super::jwt::tests::signer::Signer;
     let signer = Signer::new("ES256", "k");
     let keys = KeySet::read(signer.json_set().as_bytes()).unwrap();
@@ -298,7 +317,7 @@ fn signed(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, String) {
     let reviewer: Arc<dyn Reviewer> = Arc::clone(cluster) as _;
     let authn = Authenticator::new(AuthenticatorOptions {
         local: Some(local),
-        tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
         ..AuthenticatorOptions::default()
     });
     let claims = json!({
@@ -309,141 +328,165 @@ fn signed(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, String) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_signed_token_is_confirmed_and_ends_with_its_pod() {
-    let cluster = Arc::new(Cluster::default());
-    let (authn, token) = signed(&cluster);
-    let here = from("192.0.2.1");
-    // While nobody can say, the signature does.
-    Cluster::set(&cluster.is_out, true);
-    assert_eq!(ask(&authn, &here, &token).await, OK);
-    assert_eq!(ask(&authn, &here, &token).await, OK);
-    assert_eq!(cluster.asked(), 1);
-    Cluster::set(&cluster.is_out, false);
+async fn signed_token_is_rejected_once_a_review_rejects_it() {
+    let cluster = Arc::new(FakeCluster::default());
+    let (authn, token) = with_signed_token(&cluster);
+    let client = connection_from("192.0.2.1");
+    // During an outage, the signature is enough.
+    FakeCluster::set(&cluster.is_down, true);
+    assert_eq!(status_of(&authn, &client, &token).await, OK);
+    assert_eq!(status_of(&authn, &client, &token).await, OK);
+    assert_eq!(cluster.reviews(), 1);
+    FakeCluster::set(&cluster.is_down, false);
     advance(OUTAGE_PAUSE + Duration::from_millis(1)).await;
-    // The scripted cluster does not know it: its pod is gone, and no outage brings it back.
-    assert_eq!(ask(&authn, &here, &token).await, BAD);
-    Cluster::set(&cluster.is_out, true);
-    assert_eq!(ask(&authn, &here, &token).await, BAD);
-    // Forged ones are nobody's business upstream.
-    let (signed, _) = token.rsplit_once('.').unwrap();
+    // The cluster rejects it, as if its pod were deleted. A later outage does not restore it.
+    assert_eq!(status_of(&authn, &client, &token).await, UNAUTHORIZED);
+    FakeCluster::set(&cluster.is_down, true);
+    assert_eq!(status_of(&authn, &client, &token).await, UNAUTHORIZED);
+    // Forged tokens cause no review.
+    let (message, _) = token.rsplit_once('.').unwrap();
     for n in 0..1_000 {
-        let forged = format!("{signed}.{n:08}");
-        assert_eq!(ask(&authn, &here, &forged).await, BAD);
+        let forged = format!("{message}.{n:08}");
+        assert_eq!(status_of(&authn, &client, &forged).await, UNAUTHORIZED);
     }
-    assert_eq!(cluster.asked(), 3);
+    assert_eq!(cluster.reviews(), 3);
 }
 
-/// Ten thousand made-up tokens from one address at once; others go on as if nothing were.
+/// One address sends 10,000 invalid tokens within a second.
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_bad_tokens_holds_up_nobody_else() {
-    let cluster = Arc::new(Cluster {
-        takes: Duration::from_millis(10),
-        ..Cluster::default()
+async fn flood_of_invalid_tokens_does_not_delay_other_clients() {
+    let cluster = Arc::new(FakeCluster {
+        latency: Duration::from_millis(10),
+        ..FakeCluster::default()
     });
     let authn = Arc::new(authenticator(&cluster, TokenReviewsOptions::default()));
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, "good-known").await, OK);
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, "good-known").await, OK);
     let mut flood = tokio::task::JoinSet::new();
     for n in 0..10_000 {
         let authn = Arc::clone(&authn);
         flood.spawn(async move {
             tokio::time::sleep(Duration::from_micros(n * 100)).await;
-            ask(&authn, &from("198.51.100.1"), &format!("bad-{n}")).await
+            status_of(
+                &authn,
+                &connection_from("198.51.100.1"),
+                &format!("bad-{n}"),
+            )
+            .await
         });
     }
-    let began = Instant::now();
+    let started = Instant::now();
     let mut waits = Vec::new();
     for n in 0..100 {
         let before = Instant::now();
-        assert_eq!(ask(&authn, &here, "good-known").await, OK);
-        assert_eq!(before.elapsed(), Duration::ZERO, "it is not waited for");
-        assert_eq!(ask(&authn, &here, &format!("good-{n}")).await, OK);
+        assert_eq!(status_of(&authn, &client, "good-known").await, OK);
+        assert_eq!(
+            before.elapsed(),
+            Duration::ZERO,
+            "a cached token does not wait"
+        );
+        assert_eq!(status_of(&authn, &client, &format!("good-{n}")).await, OK);
         waits.push(before.elapsed());
     }
     waits.sort();
-    // A review takes ten; the flood's own take the places of sixty-four at most, once.
+    // A review takes 10 ms, and the flood can occupy all permits only once.
     assert!(waits[98] <= Duration::from_millis(25), "{waits:?}");
     let codes = flood.join_all().await;
-    let asked = cluster.asked() - 101;
-    let most =
-        51 + STRANGERS_AT_ONCE + 10 * usize::try_from(began.elapsed().as_secs() + 1).unwrap();
-    assert!(asked <= most, "{asked} questions of 10,000");
+    let reviews = cluster.reviews() - 101;
+    let reviews_max =
+        51 + CONCURRENT_UNKNOWN + 10 * usize::try_from(started.elapsed().as_secs() + 1).unwrap();
+    assert!(
+        reviews <= reviews_max,
+        "{reviews} reviews for 10,000 tokens"
+    );
     assert!(codes.iter().all(|code| matches!(code.0, 401 | 429)));
-    let refused = codes.iter().filter(|code| code.0 == 429).count();
-    assert!(refused >= 10_000 - most, "{refused}");
+    let throttled = codes.iter().filter(|code| code.0 == 429).count();
+    assert!(throttled >= 10_000 - reviews_max, "{throttled}");
 }
 
-fn taking(takes: Duration) -> Arc<Cluster> {
-    Arc::new(Cluster {
-        takes,
-        ..Cluster::default()
+fn with_latency(latency: Duration) -> Arc<FakeCluster> {
+    Arc::new(FakeCluster {
+        latency,
+        ..FakeCluster::default()
     })
 }
 
 #[tokio::test(start_paused = true)]
-async fn askers_who_leave_one_by_one_leave_one_review_behind() {
-    let cluster = taking(Duration::from_secs(4));
-    let (authn, here) = (authenticator(&cluster, forgetful()), from("192.0.2.1"));
-    let mut askers: Vec<_> = (0..300)
-        .map(|_| Box::pin(ask(&authn, &here, "good")))
+async fn shared_review_survives_cancelled_requests() {
+    let cluster = with_latency(Duration::from_secs(4));
+    let (authn, client) = (
+        authenticator(&cluster, no_rejection_cache()),
+        connection_from("192.0.2.1"),
+    );
+    let mut requests: Vec<_> = (0..300)
+        .map(|_| Box::pin(status_of(&authn, &client, "good")))
         .collect();
-    while askers.len() > 1 {
-        for asker in &mut askers {
-            assert_eq!(poll_immediate(asker).await, None);
+    while requests.len() > 1 {
+        for request in &mut requests {
+            assert_eq!(poll_immediate(request).await, None);
         }
         advance(Duration::from_millis(10)).await;
-        drop(askers.remove(0));
+        drop(requests.remove(0));
     }
-    assert_eq!((askers.remove(0).await, cluster.asked()), (OK, 1));
+    assert_eq!((requests.remove(0).await, cluster.reviews()), (OK, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_before_the_refusal_pays_for_it() {
-    let cluster = taking(Duration::from_millis(5));
-    let (authn, bad) = (authenticator(&cluster, forgetful()), from("192.0.2.1"));
+async fn cancelled_requests_count_against_their_source() {
+    let cluster = with_latency(Duration::from_millis(5));
+    let (authn, bad) = (
+        authenticator(&cluster, no_rejection_cache()),
+        connection_from("192.0.2.1"),
+    );
     for n in 0..1_000 {
         advance(Duration::from_millis(1)).await;
-        poll_immediate(ask(&authn, &bad, &format!("bad-{n}"))).await;
+        poll_immediate(status_of(&authn, &bad, &format!("bad-{n}"))).await;
     }
-    assert!(cluster.asked() < 100, "{}", cluster.asked());
-    assert_eq!(ask(&authn, &from("192.0.2.2"), "good").await, OK);
+    assert!(cluster.reviews() < 100, "{}", cluster.reviews());
+    assert_eq!(
+        status_of(&authn, &connection_from("192.0.2.2"), "good").await,
+        OK
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_review_still_ends_a_token() {
-    let (authn, token) = signed(&taking(KNOWN_WAIT * 2));
-    let here = from("192.0.2.1");
-    assert_eq!(ask(&authn, &here, &token).await, OK);
-    tokio::time::sleep(KNOWN_WAIT * 2).await;
-    assert_eq!(ask(&authn, &here, &token).await, BAD);
+async fn late_review_result_still_revokes_a_token() {
+    let (authn, token) = with_signed_token(&with_latency(SHORT_WAIT * 2));
+    let client = connection_from("192.0.2.1");
+    assert_eq!(status_of(&authn, &client, &token).await, OK);
+    tokio::time::sleep(SHORT_WAIT * 2).await;
+    assert_eq!(status_of(&authn, &client, &token).await, UNAUTHORIZED);
 }
 
 #[tokio::test]
-async fn an_outage_behind_the_apiserver_is_no_refusal() {
+async fn authenticator_outage_in_the_apiserver_returns_503() {
     for (error, expected) in [
         (
             "[invalid bearer token, service account token has expired]",
-            BAD,
+            UNAUTHORIZED,
         ),
         (
             "[invalid bearer token, Post \"https://hook\": dial tcp: connection refused]",
-            OUT,
+            UNAVAILABLE,
         ),
-        ("[invalid bearer token, etcdserver: request timed out]", OUT),
+        (
+            "[invalid bearer token, etcdserver: request timed out]",
+            UNAVAILABLE,
+        ),
     ] {
         let reviewer = Scripted::new(move |_: &Value| Ok(json!({ "error": error })));
-        let (authn, token) = signed(&reviewer);
+        let (authn, token) = with_signed_token(&reviewer);
         assert_eq!(
-            ask(&authn, &from("192.0.2.1"), &token).await,
+            status_of(&authn, &connection_from("192.0.2.1"), &token).await,
             expected,
-            "nor a way in"
+            "a valid signature does not override the review"
         );
         let authn = Authenticator::new(AuthenticatorOptions {
-            tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+            tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
             ..AuthenticatorOptions::default()
         });
         assert_eq!(
-            ask(&authn, &from("192.0.2.1"), "t").await,
+            status_of(&authn, &connection_from("192.0.2.1"), "t").await,
             expected,
             "{error}"
         );
@@ -455,8 +498,8 @@ fn bearer(token: &str) -> HeaderMap {
     HeaderMap::from_iter([(http::header::AUTHORIZATION, value)])
 }
 
-fn with_recent_reviews(cluster: &Arc<Cluster>) -> Authenticator {
-    let reviews = TokenReviews::new(Arc::clone(cluster) as _, forgetful());
+fn with_recent_reviews(cluster: &Arc<FakeCluster>) -> Authenticator {
+    let reviews = TokenReviews::new(Arc::clone(cluster) as _, no_rejection_cache());
     Authenticator::new(AuthenticatorOptions {
         tokens: Some(Arc::new(reviews.with_recent_for(Duration::from_secs(4)))),
         ..AuthenticatorOptions::default()
@@ -465,55 +508,64 @@ fn with_recent_reviews(cluster: &Arc<Cluster>) -> Authenticator {
 
 async fn confirm(authn: &Authenticator) -> Result<Confirmation, u16> {
     let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
-    let confirming = authn.confirm_token(digest, &headers, WALL, ReviewWait::Patient);
+    let confirming = authn.confirm_token(digest, &headers, WALL, ReviewWait::Long);
     confirming.await.map_err(|it| it.code.as_u16())
 }
 
 #[tokio::test(start_paused = true)]
-async fn acting_for_a_token_needs_a_recent_review_and_a_stream_does_not() {
-    let cluster = Arc::new(Cluster::default());
-    let (authn, here) = (with_recent_reviews(&cluster), from("192.0.2.1"));
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+async fn confirmation_needs_a_newer_review_than_authentication() {
+    let cluster = Arc::new(FakeCluster::default());
+    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
     assert_eq!(confirm(&authn).await, Ok(Confirmation::Recent));
     advance(Duration::from_secs(5)).await;
-    assert_eq!((ask(&authn, &here, "good").await, cluster.asked()), (OK, 1));
+    assert_eq!(
+        (status_of(&authn, &client, "good").await, cluster.reviews()),
+        (OK, 1)
+    );
     assert_eq!(confirm(&authn).await, Ok(Confirmation::Renewed));
 
     advance(Duration::from_secs(5)).await;
-    Cluster::set(&cluster.is_out, true);
+    FakeCluster::set(&cluster.is_down, true);
     assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
-    Cluster::set(&cluster.is_out, false);
-    Cluster::set(&cluster.revokes, true);
-    let (source, headers) = (here.peer.ip(), bearer("good"));
+    FakeCluster::set(&cluster.is_down, false);
+    FakeCluster::set(&cluster.revokes, true);
+    let (source, headers) = (client.peer.ip(), bearer("good"));
     let for_the_admin_api = authn.bearer_user(source, &headers, WALL).await;
     assert!(for_the_admin_api.is_ok(), "reviews are paused");
     assert_eq!(confirm(&authn).await, Err(401));
-    assert_eq!(ask(&authn, &here, "good").await, BAD);
+    assert_eq!(status_of(&authn, &client, "good").await, UNAUTHORIZED);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upstream_401_ends_a_token_until_a_review_accepts_it_again() {
-    let cluster = Arc::new(Cluster::default());
-    let (authn, here) = (with_recent_reviews(&cluster), from("192.0.2.1"));
-    assert_eq!(ask(&authn, &here, "good").await, OK);
+async fn upstream_401_forces_a_new_review() {
+    let cluster = Arc::new(FakeCluster::default());
+    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
     authn.expire_token(TokenDigest::of("good")).await;
-    assert_eq!((ask(&authn, &here, "good").await, cluster.asked()), (OK, 2));
+    assert_eq!(
+        (status_of(&authn, &client, "good").await, cluster.reviews()),
+        (OK, 2)
+    );
 
     authn.expire_token(TokenDigest::of("good")).await;
-    Cluster::set(&cluster.is_out, true);
-    assert_eq!(ask(&authn, &here, "good").await, OUT);
+    FakeCluster::set(&cluster.is_down, true);
+    assert_eq!(status_of(&authn, &client, "good").await, UNAVAILABLE);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_the_first_request_waits_long_for_reviews_that_hang() {
-    let cluster = Arc::new(Cluster::default());
+    let cluster = Arc::new(FakeCluster::default());
     let authn = with_recent_reviews(&cluster);
-    assert_eq!(ask(&authn, &from("192.0.2.1"), "good").await, OK);
+    assert_eq!(
+        status_of(&authn, &connection_from("192.0.2.1"), "good").await,
+        OK
+    );
     advance(Duration::from_secs(5)).await;
-    Cluster::set(&cluster.hangs, true);
+    FakeCluster::set(&cluster.hangs, true);
     for seconds in [5, 0] {
-        let began = Instant::now();
+        let started = Instant::now();
         assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
-        assert_eq!(began.elapsed().as_secs(), seconds);
+        assert_eq!(started.elapsed().as_secs(), seconds);
     }
 }

@@ -1,8 +1,8 @@
-//! From claims to users.
+//! Tests the mapping of claims to users.
 
 use super::*;
 
-async fn user(tokens: Tokens, claims: &Value) -> Result<UserInfo, String> {
+async fn user(tokens: Tokens, claims: &Value) -> Result<UserInfo, LocalResult> {
     let signer = Signer::new("ES256", "k");
     let keys = KeyRing::fixed(KeySet::read(signer.json_set().as_bytes()).unwrap());
     let tokens = LocalTokens::new(vec![Issuer {
@@ -11,27 +11,27 @@ async fn user(tokens: Tokens, claims: &Value) -> Result<UserInfo, String> {
         keys,
         tokens,
     }]);
-    match judge(&tokens, &signer.sign(claims), WALL).await {
-        Local::Accepted { user, .. } => Ok((*user).clone()),
-        other => Err(format!("{other:?}")),
+    match verify(&tokens, &signer.sign(claims), WALL).await {
+        LocalResult::Accepted { user, .. } => Ok((*user).clone()),
+        other => Err(other),
     }
 }
 
 #[tokio::test]
-async fn a_service_account_is_what_a_kube_apiserver_makes_of_it() {
+async fn service_account_claims_map_to_the_same_user_as_in_kube_apiserver() {
     let kind = || Tokens::ServiceAccounts { confirm: true };
-    let mut bound = account();
+    let mut bound = service_account_claims();
     bound["kubernetes.io"]["pod"] = json!({"name": "p", "uid": "pu"});
     bound["kubernetes.io"]["node"] = json!({"name": "n", "uid": "nu"});
-    let seen = user(kind(), &bound).await.unwrap();
-    assert_eq!((seen.name.as_str(), seen.uid.as_str()), (SA, "u"));
+    let mapped = user(kind(), &bound).await.unwrap();
+    assert_eq!((mapped.name.as_str(), mapped.uid.as_str()), (SA, "u"));
     let groups = [
         "system:serviceaccounts",
         "system:serviceaccounts:ns",
         "system:authenticated",
     ];
-    assert_eq!(seen.groups, groups);
-    let extra: Vec<String> = seen
+    assert_eq!(mapped.groups, groups);
+    let extra: Vec<String> = mapped
         .extra
         .iter()
         .map(|(key, values)| format!("{key}={}", values.join(",")))
@@ -44,7 +44,7 @@ async fn a_service_account_is_what_a_kube_apiserver_makes_of_it() {
         "authentication.kubernetes.io/pod-uid=pu",
     ];
     assert_eq!(extra, expected);
-    // A pod without its uid is not told.
+    // A pod without a UID and a node without a name add no extras.
     bound["kubernetes.io"]["pod"] = json!({"name": "p"});
     bound["kubernetes.io"]["node"] = json!({"uid": "nu"});
     assert_eq!(user(kind(), &bound).await.unwrap().extra.len(), 1);
@@ -56,12 +56,12 @@ async fn a_service_account_is_what_a_kube_apiserver_makes_of_it() {
         json!({"namespace": "ns", "serviceaccount": {"name": ""}}),
         json!({"namespace": ["ns"], "serviceaccount": {"name": "sa"}}),
     ] {
-        let claims = with(account(), "kubernetes.io", private.clone());
+        let claims = with(service_account_claims(), "kubernetes.io", private.clone());
         assert!(user(kind(), &claims).await.is_err(), "{private}");
     }
 }
 
-fn people(username: &str, prefix: &str, groups: Option<&str>, groups_prefix: &str) -> Tokens {
+fn oidc(username: &str, prefix: &str, groups: Option<&str>, groups_prefix: &str) -> Tokens {
     Tokens::Oidc(ClaimMapping {
         username_claim: username.to_owned(),
         username_prefix: prefix.to_owned(),
@@ -71,7 +71,7 @@ fn people(username: &str, prefix: &str, groups: Option<&str>, groups_prefix: &st
     })
 }
 
-fn person() -> Value {
+fn oidc_claims() -> Value {
     json!({
         "iss": ISSUER, "aud": ISSUER, "exp": 1_790_003_600, "hd": "example.com",
         "sub": "7", "email": "jane@example.com", "groups": ["dev", "ops,eu"],
@@ -79,29 +79,39 @@ fn person() -> Value {
 }
 
 #[tokio::test]
-async fn a_person_is_named_by_claim_and_prefix() {
-    let seen = user(people("email", "oidc:", Some("groups"), "oidc:"), &person()).await;
-    let seen = seen.unwrap();
-    assert_eq!(seen.name, "oidc:jane@example.com");
+async fn oidc_user_is_built_from_claims_and_prefixes() {
+    let mapped = user(
+        oidc("email", "oidc:", Some("groups"), "oidc:"),
+        &oidc_claims(),
+    )
+    .await;
+    let mapped = mapped.unwrap();
+    assert_eq!(mapped.name, "oidc:jane@example.com");
     assert_eq!(
-        seen.groups,
+        mapped.groups,
         ["oidc:dev", "oidc:ops,eu", "system:authenticated"]
     );
-    assert_eq!((seen.uid.as_str(), seen.extra.len()), ("", 0));
-    let claims = with(with(person(), "groups", json!("dev")), "jti", json!("j"));
-    let seen = user(people("sub", "", Some("groups"), ""), &claims)
+    assert_eq!((mapped.uid.as_str(), mapped.extra.len()), ("", 0));
+    let claims = with(
+        with(oidc_claims(), "groups", json!("dev")),
+        "jti",
+        json!("j"),
+    );
+    let mapped = user(oidc("sub", "", Some("groups"), ""), &claims)
         .await
         .unwrap();
-    assert_eq!(seen.name, "7");
-    assert_eq!(seen.groups, ["dev", "system:authenticated"]);
-    assert_eq!(seen.extra[0].1, ["JTI=j"]);
-    let seen = user(people("sub", "", None, ""), &person()).await.unwrap();
-    assert_eq!(seen.groups, ["system:authenticated"]);
+    assert_eq!(mapped.name, "7");
+    assert_eq!(mapped.groups, ["dev", "system:authenticated"]);
+    assert_eq!(mapped.extra[0].1, ["JTI=j"]);
+    let mapped = user(oidc("sub", "", None, ""), &oidc_claims())
+        .await
+        .unwrap();
+    assert_eq!(mapped.groups, ["system:authenticated"]);
 }
 
 #[tokio::test]
-async fn claims_that_do_not_fit_name_nobody() {
-    let mapping = || people("email", "", Some("groups"), "");
+async fn invalid_oidc_claims_are_rejected() {
+    let mapping = || oidc("email", "", Some("groups"), "");
     let rows = [
         ("email", Value::Null),
         ("email", json!("")),
@@ -113,30 +123,34 @@ async fn claims_that_do_not_fit_name_nobody() {
         ("hd", Value::Null),
         ("groups", json!(7)),
         ("groups", json!(["dev", 7])),
-        // It has ended, and nothing is forgiven.
+        // OIDC tokens get no leeway.
         ("exp", json!(1_790_000_000)),
     ];
     for (claim, value) in rows {
-        let claims = with(person(), claim, value.clone());
+        let claims = with(oidc_claims(), claim, value.clone());
         assert!(user(mapping(), &claims).await.is_err(), "{claim} {value}");
     }
     for (claim, value) in [("email_verified", json!(true)), ("groups", Value::Null)] {
-        let claims = with(person(), claim, value.clone());
+        let claims = with(oidc_claims(), claim, value.clone());
         assert!(user(mapping(), &claims).await.is_ok(), "{claim} {value}");
     }
 }
 
 #[tokio::test]
-async fn an_outside_issuer_makes_nobody_one_of_kubernetes_own() {
-    let grab = with(person(), "groups", json!(["system:masters", "dev", ""]));
-    let seen = user(people("sub", "", Some("groups"), ""), &grab)
+async fn oidc_issuer_cannot_grant_system_names_or_groups() {
+    let privileged = with(
+        oidc_claims(),
+        "groups",
+        json!(["system:masters", "dev", ""]),
+    );
+    let mapped = user(oidc("sub", "", Some("groups"), ""), &privileged)
         .await
         .unwrap();
-    assert_eq!(seen.groups, ["dev", "system:authenticated"]);
-    // Put together of a prefix and a claim, it is refused all the same.
-    let halves = with(person(), "sub", json!("admin"));
+    assert_eq!(mapped.groups, ["dev", "system:authenticated"]);
+    // A reserved name is also rejected if the prefix is part of it.
+    let suffix = with(oidc_claims(), "sub", json!("admin"));
     assert!(
-        user(people("sub", "system:", None, ""), &halves)
+        user(oidc("sub", "system:", None, ""), &suffix)
             .await
             .is_err()
     );

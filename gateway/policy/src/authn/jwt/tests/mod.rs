@@ -1,4 +1,4 @@
-//! Tokens of issuers that are made up here, signed by real keys.
+//! Tests JWT verification, with tokens signed by generated keys.
 
 mod mapping;
 mod rotation;
@@ -14,8 +14,8 @@ use signer::Signer;
 const WALL: Duration = Duration::from_secs(1_790_000_000);
 const ISSUER: &str = "https://kubernetes.default.svc";
 
-/// Claims of a service account's token that holds for an hour.
-fn account() -> Value {
+/// The claims of a service account token that is valid for an hour.
+fn service_account_claims() -> Value {
     json!({
         "iss": ISSUER, "aud": [ISSUER], "sub": "system:serviceaccount:ns:sa", "jti": "j",
         "exp": 1_790_003_600, "nbf": 1_790_000_000, "iat": 1_790_000_000,
@@ -28,7 +28,7 @@ fn with(mut claims: Value, field: &str, value: Value) -> Value {
     claims
 }
 
-fn accounts(keys: Arc<KeyRing>) -> LocalTokens {
+fn verifier(keys: Arc<KeyRing>) -> LocalTokens {
     LocalTokens::new(vec![Issuer {
         names: vec![ISSUER.to_owned()],
         audiences: vec![ISSUER.to_owned()],
@@ -37,81 +37,99 @@ fn accounts(keys: Arc<KeyRing>) -> LocalTokens {
     }])
 }
 
-async fn judge(tokens: &LocalTokens, token: &str, wall: Duration) -> Local {
-    tokens.judge(token, TokenDigest::of(token), wall).await
+async fn verify(tokens: &LocalTokens, token: &str, wall: Duration) -> LocalResult {
+    tokens.verify(token, TokenDigest::of(token), wall).await
 }
 
-/// The verdict in a word: the user's name, or why not.
-async fn word(tokens: &LocalTokens, token: &str, wall: Duration) -> String {
-    match judge(tokens, token, wall).await {
-        Local::NotOurs => "not ours".to_owned(),
-        Local::Accepted { user, .. } => user.name.clone(),
-        Local::Refused(why) => why.replace("the bearer token ", ""),
-        Local::Outage(why) => format!("outage: {why}"),
+/// The result as text: the user's name, or the reason for the failure.
+async fn outcome(tokens: &LocalTokens, token: &str, wall: Duration) -> String {
+    match verify(tokens, token, wall).await {
+        LocalResult::NotOurs => "not ours".to_owned(),
+        LocalResult::Accepted { user, .. } => user.name.clone(),
+        LocalResult::Refused(reason) => reason.replace("the bearer token ", ""),
+        LocalResult::Outage(reason) => format!("outage: {reason}"),
     }
 }
 
 const SA: &str = "system:serviceaccount:ns:sa";
-const UNSIGNED: &str = "is not signed by its issuer";
+const NOT_SIGNED: &str = "is not signed by its issuer";
 
 #[tokio::test]
-async fn each_algorithm_is_verified_by_key_set_and_by_pem() {
+async fn each_algorithm_verifies_with_json_and_pem_keys() {
     for name in [
         "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512",
     ] {
         let signer = Signer::new(name, "k");
         for text in [signer.json_set(), signer.pem()] {
             let keys = KeyRing::fixed(KeySet::read(text.as_bytes()).unwrap());
-            let tokens = accounts(keys);
-            let token = signer.sign(&account());
-            assert_eq!(word(&tokens, &token, WALL).await, SA, "{name} {text}");
-            // Any one character of the payload changed.
-            let (head, rest) = token.split_once('.').unwrap();
-            let forged = Signer::new(name, "k").sign(&account());
-            let swapped = format!("{head}.{}", rest.replacen('I', "J", 1));
-            assert_eq!(word(&tokens, &forged, WALL).await, UNSIGNED, "{name}");
-            assert_ne!(word(&tokens, &swapped, WALL).await, SA, "{name}");
+            let tokens = verifier(keys);
+            let token = signer.sign(&service_account_claims());
+            assert_eq!(outcome(&tokens, &token, WALL).await, SA, "{name} {text}");
+            // A token signed by another key, and one with a changed payload.
+            let (header, rest) = token.split_once('.').unwrap();
+            let forged = Signer::new(name, "k").sign(&service_account_claims());
+            let tampered = format!("{header}.{}", rest.replacen('I', "J", 1));
+            assert_eq!(outcome(&tokens, &forged, WALL).await, NOT_SIGNED, "{name}");
+            assert_ne!(outcome(&tokens, &tampered, WALL).await, SA, "{name}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_public_key_is_never_a_shared_secret_nor_used_otherwise_than_it_says() {
+async fn unsupported_or_mismatched_algorithms_are_rejected() {
     let signer = Signer::new("RS256", "k");
     let keys = KeySet::read(signer.json_set().as_bytes()).unwrap();
-    let tokens = accounts(KeyRing::fixed(keys));
+    let tokens = verifier(KeyRing::fixed(keys));
     let not_accepted = "uses an unsupported signing algorithm";
     for alg in ["none", "None", "HS256", "HS512", "EdDSA", "", "RS1"] {
-        let token = signer.sign_as(&json!({"alg": alg, "kid": "k"}), &account());
-        assert_eq!(word(&tokens, &token, WALL).await, not_accepted, "{alg:?}");
+        let token =
+            signer.sign_with_header(&json!({"alg": alg, "kid": "k"}), &service_account_claims());
+        assert_eq!(
+            outcome(&tokens, &token, WALL).await,
+            not_accepted,
+            "{alg:?}"
+        );
     }
-    // The key's own `alg` is RS256; and another kind of key.
+    // Supported algorithms that differ from the key's `alg`.
     for alg in ["PS256", "RS512", "ES256"] {
-        let token = signer.sign_as(&json!({"alg": alg, "kid": "k"}), &account());
-        assert_eq!(word(&tokens, &token, WALL).await, UNSIGNED, "{alg}");
+        let token =
+            signer.sign_with_header(&json!({"alg": alg, "kid": "k"}), &service_account_claims());
+        assert_eq!(outcome(&tokens, &token, WALL).await, NOT_SIGNED, "{alg}");
     }
-    // Without a signature; with an extension that must be known.
-    let token = signer.sign(&account());
+    // A missing or malformed signature.
+    let token = signer.sign(&service_account_claims());
     let (signed, _) = token.rsplit_once('.').unwrap();
-    assert_eq!(word(&tokens, &format!("{signed}."), WALL).await, UNSIGNED);
-    for torn in ["=", "!", "A"] {
-        let token = format!("{signed}.{torn}");
-        assert_eq!(word(&tokens, &token, WALL).await, UNSIGNED, "{torn}");
+    assert_eq!(
+        outcome(&tokens, &format!("{signed}."), WALL).await,
+        NOT_SIGNED
+    );
+    for malformed in ["=", "!", "A"] {
+        let token = format!("{signed}.{malformed}");
+        assert_eq!(
+            outcome(&tokens, &token, WALL).await,
+            NOT_SIGNED,
+            "{malformed}"
+        );
     }
+    // A critical extension, which is not supported.
     let header = json!({"alg": "RS256", "kid": "k", "crit": ["b64"], "b64": false});
-    let token = signer.sign_as(&header, &account());
-    assert_eq!(word(&tokens, &token, WALL).await, "not ours");
+    let token = signer.sign_with_header(&header, &service_account_claims());
+    assert_eq!(outcome(&tokens, &token, WALL).await, "not ours");
 }
 
 #[tokio::test]
-async fn what_is_no_token_of_ours_is_left_to_others() {
+async fn non_jwts_and_unknown_issuers_are_left_to_token_review() {
     let signer = Signer::new("ES256", "k");
     let keys = KeySet::read(signer.pem().as_bytes()).unwrap();
-    let tokens = accounts(KeyRing::fixed(keys));
-    let elsewhere = signer.sign(&with(account(), "iss", json!("https://elsewhere")));
-    let nobody = signer.sign(&with(account(), "iss", json!(7)));
-    let good = signer.sign(&account());
-    let five = format!("{good}.a.b");
+    let tokens = verifier(KeyRing::fixed(keys));
+    let other_issuer = signer.sign(&with(
+        service_account_claims(),
+        "iss",
+        json!("https://elsewhere"),
+    ));
+    let numeric_issuer = signer.sign(&with(service_account_claims(), "iss", json!(7)));
+    let good = signer.sign(&service_account_claims());
+    let five_parts = format!("{good}.a.b");
     let padded = good.replacen('.', "=.", 1);
     for token in [
         "",
@@ -120,22 +138,22 @@ async fn what_is_no_token_of_ours_is_left_to_others() {
         "...",
         "a.b.c",
         "opaque",
-        &elsewhere,
-        &nobody,
-        &five,
+        &other_issuer,
+        &numeric_issuer,
+        &five_parts,
         &padded,
         "e30.e30.e30",
         "\u{e9}.\u{e9}.\u{e9}",
     ] {
-        assert_eq!(word(&tokens, token, WALL).await, "not ours", "{token}");
+        assert_eq!(outcome(&tokens, token, WALL).await, "not ours", "{token}");
     }
 }
 
 #[tokio::test]
-async fn times_and_audiences_are_held_against_the_clock_and_the_issuer() {
+async fn validity_period_and_audience_are_checked() {
     let signer = Signer::new("ES256", "k");
     let keys = KeySet::read(signer.json_set().as_bytes()).unwrap();
-    let tokens = accounts(KeyRing::fixed(keys));
+    let tokens = verifier(KeyRing::fixed(keys));
     let other = "is meant for another audience";
     let rows = [
         ("aud", json!(ISSUER), SA),
@@ -155,23 +173,23 @@ async fn times_and_audiences_are_held_against_the_clock_and_the_issuer() {
         ("nbf", Value::Null, SA),
     ];
     for (claim, value, expected) in rows {
-        let token = signer.sign(&with(account(), claim, value.clone()));
+        let token = signer.sign(&with(service_account_claims(), claim, value.clone()));
         assert_eq!(
-            word(&tokens, &token, WALL).await,
+            outcome(&tokens, &token, WALL).await,
             expected,
             "{claim} {value}"
         );
     }
-    // A verdict that is kept ends when the token does.
-    let token = signer.sign(&account());
+    // A cached result expires with its token.
+    let token = signer.sign(&service_account_claims());
     let minutes = |n: u64| WALL + Duration::from_secs(60 * n);
-    assert_eq!(word(&tokens, &token, WALL).await, SA);
-    assert_eq!(word(&tokens, &token, minutes(60)).await, SA);
-    assert_eq!(word(&tokens, &token, minutes(61)).await, "has expired");
+    assert_eq!(outcome(&tokens, &token, WALL).await, SA);
+    assert_eq!(outcome(&tokens, &token, minutes(60)).await, SA);
+    assert_eq!(outcome(&tokens, &token, minutes(61)).await, "has expired");
 }
 
 #[test]
-fn keys_that_cannot_be_used_are_said_or_passed_over() {
+fn unusable_keys_are_skipped_and_an_empty_set_is_an_error() {
     let good = Signer::new("ES384", "k");
     let mut set: Value = serde_json::from_str(&good.json_set()).unwrap();
     let keys = set["keys"].as_array_mut().unwrap();
@@ -186,14 +204,17 @@ fn keys_that_cannot_be_used_are_said_or_passed_over() {
     assert!(KeySet::read(set.to_string().as_bytes()).is_ok());
     let without = json!({"keys": set["keys"].as_array().unwrap()[1..]});
     let nothing = KeySet::read(without.to_string().as_bytes());
-    assert_eq!(nothing.unwrap_err(), KeysFault::NoKey);
-    assert_eq!(KeySet::read(b"").unwrap_err(), KeysFault::NoKey);
-    let torn = KeySet::read(b"{\"keys\": [").unwrap_err();
-    assert!(matches!(torn, KeysFault::Unreadable(_)), "{torn}");
+    assert_eq!(nothing.unwrap_err(), KeySetError::NoKey);
+    assert_eq!(KeySet::read(b"").unwrap_err(), KeySetError::NoKey);
+    let malformed = KeySet::read(b"{\"keys\": [").unwrap_err();
+    assert!(
+        matches!(malformed, KeySetError::Unreadable(_)),
+        "{malformed}"
+    );
     let private = rcgen::KeyPair::generate().unwrap().serialize_pem();
     assert_eq!(
         KeySet::read(private.as_bytes()).unwrap_err(),
-        KeysFault::NoKey
+        KeySetError::NoKey
     );
 }
 
@@ -201,7 +222,7 @@ fn keys_that_cannot_be_used_are_said_or_passed_over() {
 fn a_deeply_nested_key_set_is_an_error() {
     let set = format!(r#"{{"keys":[{}]}}"#, sluice_core::json::abyss(100));
     let error = KeySet::read(set.as_bytes()).unwrap_err();
-    assert!(matches!(error, KeysFault::Unreadable(_)), "{error}");
+    assert!(matches!(error, KeySetError::Unreadable(_)), "{error}");
 }
 
 #[tokio::test]
@@ -219,6 +240,9 @@ async fn a_coordinate_without_its_leading_zero_is_accepted() {
         })
         .unwrap();
     let keys = KeySet::read(json!({"keys": [key]}).to_string().as_bytes()).unwrap();
-    let tokens = accounts(KeyRing::fixed(keys));
-    assert_eq!(word(&tokens, &signer.sign(&account()), WALL).await, SA);
+    let tokens = verifier(KeyRing::fixed(keys));
+    assert_eq!(
+        outcome(&tokens, &signer.sign(&service_account_claims()), WALL).await,
+        SA
+    );
 }

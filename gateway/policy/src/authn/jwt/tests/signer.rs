@@ -1,4 +1,4 @@
-//! Makes keys and signs with them.
+//! Generates keys and signs test tokens.
 
 use aws_lc_rs::encoding::{AsDer as _, PublicKeyX509Der};
 use aws_lc_rs::rand::SystemRandom;
@@ -18,23 +18,23 @@ enum Pair {
     Ec(EcdsaKeyPair),
 }
 
-/// An issuer's key.
+/// An issuer's signing key.
 pub(in crate::authn) struct Signer {
     pair: Pair,
-    name: &'static str,
+    algorithm: &'static str,
     id: &'static str,
     der: Vec<u8>,
 }
 
 impl Signer {
-    /// A new key for the algorithm of that name; `id` may be empty.
-    pub(in crate::authn) fn new(name: &'static str, id: &'static str) -> Self {
-        let pair = match name {
+    /// Generates a key for `algorithm`. An empty `id` omits the key ID.
+    pub(in crate::authn) fn new(algorithm: &'static str, id: &'static str) -> Self {
+        let pair = match algorithm {
             "ES256" => Pair::Ec(EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap()),
             "ES384" => Pair::Ec(EcdsaKeyPair::generate(&ECDSA_P384_SHA384_FIXED_SIGNING).unwrap()),
             "ES512" => Pair::Ec(EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap()),
             _ => {
-                let encoding: &'static dyn RsaEncoding = match name {
+                let encoding: &'static dyn RsaEncoding = match algorithm {
                     "RS256" => &signature::RSA_PKCS1_SHA256,
                     "RS384" => &signature::RSA_PKCS1_SHA384,
                     "RS512" => &signature::RSA_PKCS1_SHA512,
@@ -52,21 +52,21 @@ impl Signer {
         let der = der.as_ref().to_vec();
         Signer {
             pair,
-            name,
+            algorithm,
             id,
             der,
         }
     }
 
     pub(in crate::authn) fn sign(&self, claims: &Value) -> String {
-        let mut header = json!({"alg": self.name});
+        let mut header = json!({"alg": self.algorithm});
         if !self.id.is_empty() {
             header["kid"] = json!(self.id);
         }
-        self.sign_as(&header, claims)
+        self.sign_with_header(&header, claims)
     }
 
-    pub(in crate::authn) fn sign_as(&self, header: &Value, claims: &Value) -> String {
+    pub(in crate::authn) fn sign_with_header(&self, header: &Value, claims: &Value) -> String {
         let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", encode(header), encode(claims));
         let random = SystemRandom::new();
@@ -85,15 +85,15 @@ impl Signer {
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// The public key in a key set of its own.
+    /// A JSON key set with only this public key.
     pub(in crate::authn) fn json_set(&self) -> String {
         json!({"keys": [self.json()]}).to_string()
     }
 
     pub(in crate::authn) fn json(&self) -> Value {
-        let (_, read) = SubjectPublicKeyInfo::from_der(&self.der).unwrap();
+        let (_, info) = SubjectPublicKeyInfo::from_der(&self.der).unwrap();
         let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-        let mut key = match read.parsed().unwrap() {
+        let mut key = match info.parsed().unwrap() {
             PublicKey::RSA(rsa) => json!({
                 "kty": "RSA", "n": text(rsa.modulus), "e": text(rsa.exponent),
             }),
@@ -109,7 +109,7 @@ impl Signer {
             other => panic!("{other:?}"),
         };
         key["use"] = json!("sig");
-        key["alg"] = json!(self.name);
+        key["alg"] = json!(self.algorithm);
         if !self.id.is_empty() {
             key["kid"] = json!(self.id);
         }

@@ -1,11 +1,11 @@
-//! A `TokenReview`'s user, or why it has none.
+//! Parses the `status` of a `TokenReview`.
 
 use serde_json::Value;
 use sluice_core::identity::{UserInfo, add_authenticated_group};
 
-/// Go's and etcd's words for a webhook or a store that did not answer. `status.error` has no code, and
-/// ordinary refusals fill it too.
-const OUTAGES: [&str; 6] = [
+/// What Go and etcd report when a webhook or the store is unreachable. Text is matched because
+/// `status.error` has no code, and is also set for ordinary invalid tokens.
+const OUTAGE_SYMPTOMS: [&str; 6] = [
     "connection refused",
     "context deadline exceeded",
     "etcdserver: ",
@@ -14,12 +14,16 @@ const OUTAGES: [&str; 6] = [
     "no such host",
 ];
 
-/// The words by which a refusal is none; no more of its text, which may quote the token.
-pub(super) fn sign_of_outage(status: &Value) -> Option<&'static str> {
+/// The phrase in `status.error` that indicates an outage, if any. The rest is not returned, because
+/// it can quote the token.
+pub(super) fn outage_symptom(status: &Value) -> Option<&'static str> {
     let error = status.get("error")?.as_str()?;
-    OUTAGES.into_iter().find(|sign| error.contains(sign))
+    OUTAGE_SYMPTOMS
+        .into_iter()
+        .find(|symptom| error.contains(symptom))
 }
 
+/// Parses `status.user`. Missing fields are left empty.
 pub(super) fn user(user: &Value) -> UserInfo {
     let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
     let texts = |value: Option<&Value>| -> Vec<String> {

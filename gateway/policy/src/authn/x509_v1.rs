@@ -1,7 +1,8 @@
-//! Client certificates of X.509 version 1, which webpki refuses and kube-apiserver takes.
+//! Verifies X.509 version 1 client certificates, which webpki rejects and kube-apiserver accepts.
 //!
-//! `openssl x509 -req` makes them before OpenSSL 3.2, so many a cluster's people have one. They have no
-//! extensions, and here no intermediates: what is left to judge is one signature, two dates and a list.
+//! `openssl x509 -req` creates them before OpenSSL 3.2, so they are common. They have no
+//! extensions, and intermediates are not supported here. That leaves the signature, the validity
+//! period and revocation to check.
 
 use std::time::Duration;
 
@@ -11,17 +12,19 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::X509Certificate;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// Whether one of `roots` has signed it, and it holds at `wall`. The lists were checked when loaded.
+/// Checks that one of `roots` signed `leaf`, and that it is valid at `wall` and not revoked. The
+/// signatures of `lists` were verified when they were loaded.
 pub(super) fn verify(
     leaf: &X509Certificate<'_>,
     roots: &[CertificateDer<'_>],
     lists: &[CertificateRevocationListDer<'_>],
     wall: Duration,
 ) -> Result<(), CertificateError> {
+    // Version 1 allows no extensions, and RFC 5280 requires both algorithm fields to match.
     if !leaf.extensions().is_empty() || leaf.signature_algorithm != leaf.tbs_certificate.signature {
         return Err(CertificateError::BadEncoding);
     }
-    // The parser would take these; Go does not since 1.18.
+    // x509-parser accepts SHA-1 signatures, but Go has rejected them since 1.18.
     if [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm) {
         return Err(CertificateError::BadSignature);
     }
@@ -41,15 +44,16 @@ pub(super) fn verify(
     for list in lists {
         let (_, list) =
             parse_x509_crl(list).map_err(|_| CertificateError::UnknownRevocationStatus)?;
-        let mut named = list.iter_revoked_certificates();
-        if list.issuer() == leaf.issuer() && named.any(|it| *it.serial() == leaf.serial) {
+        let mut revoked = list.iter_revoked_certificates();
+        if list.issuer() == leaf.issuer() && revoked.any(|it| *it.serial() == leaf.serial) {
             return Err(CertificateError::Revoked);
         }
     }
     Ok(())
 }
 
-/// Constraints on names are not followed here, so an authority that has any has signed nothing.
+/// Whether `root` signed `leaf`. Name constraints are not evaluated here, so a CA that has any is
+/// never accepted.
 fn has_signed(root: &X509Certificate<'_>, leaf: &X509Certificate<'_>) -> bool {
     root.subject() == leaf.issuer()
         && matches!(root.name_constraints(), Ok(None))
