@@ -73,7 +73,7 @@ const ROWS: &[Row] = &[
     (STORAGE, "v1", "VolumeAttachment", "volumeattachments", NO, NO, "s", &merge::PLAIN),
 ];
 
-/// Field selector labels of built-in kinds, by group and plural (kubernetes-semantics 4.15).
+/// Field selector labels of built-in kinds, by group and plural.
 #[rustfmt::skip]
 const FIELD_LABELS: &[(&str, &str, &[&str])] = &[
     ("", "pods", &[

@@ -216,7 +216,7 @@ pub fn expired(message: impl Into<String>) -> Refusal {
     of(StatusCode::GONE, "Expired", message.into())
 }
 
-/// 504: a version was asked for that the store has not reached (kubernetes-semantics 3.3).
+/// 504: the store has not reached the requested resource version.
 #[must_use]
 pub fn too_new(asked: u64, have: u64) -> Refusal {
     let message = format!("Timeout: Too large resource version: {asked}, current: {have}");

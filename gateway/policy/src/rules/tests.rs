@@ -102,7 +102,6 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 
 #[test]
 fn inverted_entries_exclude() {
-    // kubegateway.md A1.
     let matches = MatchSpec {
         resources: list(&["-pods", "!deployments"]),
         ..MatchSpec::default()
@@ -123,7 +122,6 @@ fn inverted_entries_exclude() {
 
 #[test]
 fn the_first_match_decides() {
-    // kubegateway.md A2.
     let secrets = |namespaces: &[&str]| MatchSpec {
         verbs: list(&["list"]),
         resources: list(&["secrets"]),
@@ -243,7 +241,7 @@ fn one_kind_of_target_leaves_the_other_out() {
 
 #[test]
 fn a_noisy_user_does_not_spend_anothers_quota() {
-    // kubegateway.md A15: alice offers 1,000 a second, bob 50, the rule admits 100 to each.
+    // Alice sends 1,000 requests per second and Bob 50. The rule admits 100 for each.
     let mut by_user = rule("default/by-user", MatchSpec::default());
     by_user.rate = rate(100, 100, &[KeyField::User]);
     let mut gateway = Gateway::new(vec![by_user]);

@@ -1,4 +1,4 @@
-//! The ordinary acceptance cases that can be asked of the handle, by their numbers.
+//! The basic etcd semantics of `Store`: transactions, paging, watches, leases and compaction.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use sluice_metastore::{Error, KeyRange, LeaseId};
 const X: &str = "/registry/pods/a/x";
 
 #[tokio::test]
-async fn case_01_create_duplicate_header() {
+async fn duplicate_create_fails_without_taking_a_revision() {
     let (_engine, store) = fresh();
     assert_eq!(store.revision(), rev(1), "a fresh store stands at 1");
     let first = create(&store, X, "1").await;
@@ -27,7 +27,7 @@ async fn case_01_create_duplicate_header() {
 }
 
 #[tokio::test]
-async fn case_02_conflict_returns_the_winner() {
+async fn conflicting_write_returns_the_current_record() {
     let (_engine, store) = fresh();
     create(&store, X, "1").await;
     assert_eq!(update(&store, X, "2", 2).await.revision, rev(3));
@@ -46,7 +46,7 @@ async fn case_02_conflict_returns_the_winner() {
 }
 
 #[tokio::test]
-async fn case_03_delete_and_rebirth() {
+async fn recreated_key_starts_at_version_one() {
     let (_engine, store) = fresh();
     create(&store, X, "1").await;
     update(&store, X, "2", 2).await;
@@ -67,7 +67,7 @@ async fn case_03_delete_and_rebirth() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_04_own_revision_under_group_commit() {
+async fn group_commit_gives_each_write_its_own_revision() {
     let (_engine, store) = fresh();
     let writers: Vec<_> = (0..1000)
         .map(|number| {
@@ -88,7 +88,7 @@ async fn case_04_own_revision_under_group_commit() {
 }
 
 #[tokio::test]
-async fn case_05_paging_pinned_to_a_revision() {
+async fn pages_at_one_revision_ignore_later_writes() {
     let (_engine, store) = fresh();
     let name = |number: usize| format!("/registry/pods/{number:05}");
     for number in 0..1200 {
@@ -125,7 +125,7 @@ async fn case_05_paging_pinned_to_a_revision() {
 }
 
 #[tokio::test]
-async fn case_06_revision_bounds() {
+async fn compacted_and_future_revisions_are_rejected() {
     let (_engine, store) = fresh();
     for number in 2..=10 {
         assert_eq!(put(&store, X, &number.to_string()).await, number);
@@ -147,7 +147,7 @@ async fn case_06_revision_bounds() {
 }
 
 #[tokio::test]
-async fn case_07_watch_content() {
+async fn watch_events_carry_revisions_and_previous_values() {
     let (_engine, store) = fresh();
     let mut wide = watch(&store, prefix("/registry/pods/"), 2);
     let mut one = watch(&store, key(X), 2);
@@ -170,7 +170,7 @@ async fn case_07_watch_content() {
 }
 
 #[tokio::test]
-async fn case_08_atomic_revision() {
+async fn writes_of_one_txn_share_a_revision_and_a_batch() {
     let (_engine, store) = fresh();
     let mut watcher = watch(&store, prefix("/registry/"), 2);
     let ops = ["/registry/c", "/registry/a", "/registry/b"];
@@ -183,7 +183,7 @@ async fn case_08_atomic_revision() {
 }
 
 #[tokio::test]
-async fn case_09_compacted_watch() {
+async fn watch_below_the_compact_revision_fails() {
     let (_engine, store) = fresh();
     for number in 2..=7 {
         put(&store, "/registry/fill", &number.to_string()).await;
@@ -219,7 +219,7 @@ async fn case_09_compacted_watch() {
 }
 
 #[tokio::test]
-async fn case_10_future_watch() {
+async fn watch_from_a_future_revision_skips_earlier_events() {
     let (_engine, store) = fresh();
     for _ in 2..=5 {
         put(&store, X, "v").await;
@@ -241,7 +241,7 @@ async fn case_10_future_watch() {
 }
 
 #[tokio::test]
-async fn case_13_leases() {
+async fn expired_lease_deletes_only_its_current_keys() {
     let clock = Clock::new();
     let (_engine, store) = fresh_with(clock.options());
     let (short, ttl) = store
@@ -306,7 +306,7 @@ async fn case_13_leases() {
 }
 
 #[tokio::test]
-async fn case_14_compaction_claim() {
+async fn only_one_compactor_wins_the_compaction_key() {
     const CLAIM: &str = "compact_rev_key";
     let (_engine, store) = fresh();
     let claim = |version: u64, revision: u64| {
