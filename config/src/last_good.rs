@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why the last known good rules cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum KeptError {
+pub enum LastGoodError {
     /// The configuration file has no `lastGoodFile`, or is itself invalid.
     #[error("the configuration file has no lastGoodFile to fall back on")]
     NotKept,
@@ -100,9 +100,9 @@ pub fn pack(rules: &RuleSet) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The saved rules are unavailable or invalid.
-pub fn load_kept(path: &Path) -> Result<Loaded, KeptError> {
-    let process = read_process(path).map_err(|_| KeptError::NotKept)?;
-    let rules = load_kept_rules(&process)?;
+pub fn load_last_good(path: &Path) -> Result<Loaded, LastGoodError> {
+    let process = read_process(path).map_err(|_| LastGoodError::NotKept)?;
+    let rules = load_last_good_rules(&process)?;
     Ok(Loaded { process, rules })
 }
 
@@ -110,15 +110,15 @@ pub fn load_kept(path: &Path) -> Result<Loaded, KeptError> {
 ///
 /// # Errors
 /// The saved rules are unavailable or invalid.
-pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, KeptError> {
+pub fn load_last_good_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, LastGoodError> {
     let Some(path) = process.last_good_file.as_ref().map(|file| file.as_path()) else {
-        return Err(KeptError::NotKept);
+        return Err(LastGoodError::NotKept);
     };
-    let malformed = |why: String| KeptError::Foreign {
+    let malformed = |why: String| LastGoodError::Foreign {
         path: path.to_owned(),
         why,
     };
-    let bytes = read(path).map_err(|source| KeptError::Unreadable {
+    let bytes = read(path).map_err(|source| LastGoodError::Unreadable {
         path: path.to_owned(),
         source,
     })?;

@@ -15,6 +15,7 @@ mod builtin;
 mod cache;
 mod clients;
 mod cluster;
+mod compat;
 mod decode;
 mod diagnostic;
 mod discovery;
@@ -56,6 +57,7 @@ pub use cluster::{
     Breaker, ClusterSpec, Credentials, Ejection, Endpoint, Health, Identity, IdentityMode,
     Metadata, RequestHeaders, Serving, Timeouts, Tunnels, UpstreamCluster, UpstreamTls,
 };
+pub use compat::{KeptError, load_kept, load_kept_rules};
 pub use decode::API_VERSION;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discovery::{Discovery, Dns, Slice};
@@ -67,7 +69,7 @@ pub use guards::{
 };
 pub use kubegateway::{Imported, import, import_global};
 pub use kubernetes_service::KubernetesService;
-pub use last_good::{KeptError, load_kept, load_kept_rules, pack};
+pub use last_good::{LastGoodError, load_last_good, load_last_good_rules, pack};
 pub use load::{
     Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
 };

@@ -51,7 +51,7 @@ fn workers_give_back_what_others_have_freed() {
             "{} MiB of {most}",
             resident()
         );
-        memory::stir(runtime.handle());
+        memory::trigger_collection(runtime.handle());
         runtime.block_on(async { sleep(Duration::from_millis(100)).await });
     }
     println!("{} MiB of {most} after {:?}", resident(), began.elapsed());

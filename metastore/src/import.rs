@@ -26,12 +26,14 @@ use crate::engine::embedded::files::{self, Files};
 use crate::engine::embedded::import::DirectoryImport;
 use crate::{Error, LeaseId, Record, Revision};
 
+pub use crate::compat::Standing;
+
 /// The size of a chunk, as in the store's own checkpoints.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The revisions and next lease ID of an imported store.
 #[derive(Clone, Copy, Debug)]
-pub struct Standing {
+pub struct ImportCounters {
     /// Its newest revision; the first write takes the next one.
     pub revision: Revision,
     /// The oldest readable revision. It equals `revision` without history, and is zero with all of
@@ -60,7 +62,7 @@ pub struct ImportProgress {
 #[derive(Debug)]
 pub struct Import {
     directory: DirectoryImport,
-    standing: Standing,
+    counters: ImportCounters,
     chunk: BytesMut,
     progress: ImportProgress,
     /// The newest version so far of the last key.
@@ -85,9 +87,9 @@ impl Import {
     /// to others that find the directory locked.
     ///
     /// # Errors
-    /// `Import` if the directory holds anything but an unfinished import, or `standing` is invalid;
+    /// `Import` if the directory holds anything but an unfinished import, or `counters` is invalid;
     /// `Stopped` if another process has locked it; `NoSpace` or `Io`.
-    pub fn begin(dir: &Path, holder: &str, standing: Standing) -> Result<Self, Error> {
+    pub fn begin(dir: &Path, holder: &str, counters: ImportCounters) -> Result<Self, Error> {
         let files = files::open(dir).map_err(|source| Error::Io {
             action: format!(
                 "cannot open {}, which must be a directory that this process may read and write",
@@ -95,7 +97,7 @@ impl Import {
             ),
             source,
         })?;
-        Self::begin_over(files, holder, standing)
+        Self::begin_over(files, holder, counters)
     }
 
     /// Like [`Import::begin`], with the caller's `files`.
@@ -105,13 +107,13 @@ impl Import {
     pub fn begin_over(
         files: Arc<dyn Files>,
         holder: &str,
-        standing: Standing,
+        counters: ImportCounters,
     ) -> Result<Self, Error> {
-        let Standing {
+        let ImportCounters {
             revision,
             compacted,
             next_lease,
-        } = standing;
+        } = counters;
         if revision < Revision::FIRST || revision >= Revision::MAX {
             return Err(import_error(format!(
                 "revision {revision} is invalid: revisions start at 1"
@@ -124,7 +126,7 @@ impl Import {
         }
         let mut import = Import {
             directory: DirectoryImport::begin(files, holder, revision)?,
-            standing,
+            counters,
             chunk: codec::payload(CHUNK_BYTES + CHUNK_BYTES / 4),
             progress: ImportProgress::default(),
             last: None,
@@ -204,7 +206,7 @@ impl Import {
     /// # Errors
     /// `Import` if the revision is out of order, `NoSpace` or `Io`.
     pub fn order(&mut self, revision: Revision, keys: &[&[u8]]) -> Result<(), Error> {
-        if revision <= self.ordered || revision > self.standing.revision {
+        if revision <= self.ordered || revision > self.counters.revision {
             return Err(import_error(format!(
                 "the order of revision {revision} comes after that of {}",
                 self.ordered
@@ -212,7 +214,7 @@ impl Import {
         }
         self.ordered = revision;
         match order::positions(keys) {
-            Some(positions) if revision >= self.standing.compacted => self.entry(&Entry::Order {
+            Some(positions) if revision >= self.counters.compacted => self.entry(&Entry::Order {
                 revision,
                 positions,
             }),
@@ -251,7 +253,7 @@ impl Import {
     }
 
     fn check_order(&self, key: &[u8], revision: Revision) -> Result<(), Error> {
-        let at = self.standing.revision;
+        let at = self.counters.revision;
         let problem = if key.is_empty() {
             "has no name".to_owned()
         } else if revision > at {

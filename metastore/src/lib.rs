@@ -19,6 +19,7 @@ mod changelog;
 mod codec;
 mod cold;
 pub mod compactor;
+mod compat;
 pub mod digest;
 pub mod engine;
 pub mod error;

@@ -2,6 +2,8 @@
 
 use crate::{KeyRange, Record, Revision};
 
+pub use crate::compat::RangeAnswer;
+
 pub(crate) mod serve;
 
 /// The revision to read at.
@@ -87,7 +89,7 @@ impl Range {
 
 /// What a read found.
 #[derive(Clone, Debug, Default)]
-pub struct RangeAnswer {
+pub struct RangeResult {
     /// The newest visible revision when the read was served, even for a read of an older one.
     pub revision: Revision,
     /// The records, empty for a count. For [`Projection::KeysOnly`] the caller leaves the value

@@ -17,7 +17,7 @@ use crate::changelog::log::{Log, Stored};
 use crate::changelog::order::{self, Orders};
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::{Residence, StoredRecord, load};
-use crate::engine::{Batch, Engine, Epoch, Place, Recovered};
+use crate::engine::{Batch, Engine, Epoch, Location, Recovered};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Version};
 use crate::options::StoreOptions;
@@ -86,7 +86,7 @@ pub(crate) fn recover(
     Ok(loading.finish())
 }
 
-type Sink<'a> = dyn FnMut(Recovered, Option<Place>) -> Result<(), Error> + 'a;
+type Sink<'a> = dyn FnMut(Recovered, Option<Location>) -> Result<(), Error> + 'a;
 
 /// Runs `read` on another thread, so that reading and checksumming overlap with loading.
 fn take_all<T: Send>(
@@ -156,7 +156,7 @@ impl Loading {
         }
     }
 
-    pub(crate) fn take(&mut self, part: Recovered, place: Option<Place>) -> Result<(), Error> {
+    pub(crate) fn take(&mut self, part: Recovered, place: Option<Location>) -> Result<(), Error> {
         let at = |at| place.as_ref().map(|place| place.after(at));
         match part {
             Recovered::Checkpoint(_) => Ok(()),
@@ -341,7 +341,7 @@ impl<'a> Checkpoint<'a> {
 
     /// Once the checkpoint is durable, points the values to it, so that older files can be
     /// released.
-    pub(crate) fn settle(self, chunks: &[Place]) {
+    pub(crate) fn settle(self, chunks: &[Location]) {
         for (stored_record, chunk, at) in self.puts.into_iter().flatten() {
             if let Some(chunk) = chunks.get(chunk as usize) {
                 stored_record.move_to(chunk.after(u64::from(at)));

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::engine::{AppendDone, Batch, Engine, Epoch, Place, PlacedDone, Recovered};
+use crate::engine::{AppendDone, Batch, Engine, Epoch, Location, PlacedDone, Recovered};
 use crate::stats::Timings;
-use crate::txn::{Txn, TxnAnswer};
+use crate::txn::{Txn, TxnResult};
 use crate::{Error, LeaseId, LeaseView, Revision};
 
 tokio::task_local! {
@@ -62,7 +62,7 @@ pub trait Replication: Send + Sync + 'static {
     fn barrier(&self) -> Pending<'_, ()>;
 
     /// Runs a transaction on the leader.
-    fn txn<'a>(&'a self, txn: &'a Txn) -> Forwarded<'a, TxnAnswer>;
+    fn txn<'a>(&'a self, txn: &'a Txn) -> Forwarded<'a, TxnResult>;
 
     /// Compacts on the leader.
     fn compact(&self, at: Revision) -> Forwarded<'_, Revision>;
@@ -192,7 +192,7 @@ impl Engine for SharedLog {
     fn recover_placed(
         &self,
         _epoch: Epoch,
-        _sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Engine for SharedLog {
         _epoch: Epoch,
         _at: Revision,
         _chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error> {
+    ) -> Result<Vec<Location>, Error> {
         Err(Error::Stopped {
             reason: "a checkpoint of a shared log needs a position".to_owned(),
         })

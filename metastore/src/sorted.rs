@@ -5,7 +5,7 @@
 
 use crate::Error;
 use crate::codec::Entry;
-use crate::engine::Place;
+use crate::engine::Location;
 use crate::index::{Builder, History, Keyed, Version};
 use crate::state::State;
 use crate::{LeaseId, Record};
@@ -27,7 +27,7 @@ impl Sorted {
         &mut self,
         state: &mut State,
         entry: Entry<'_>,
-        place: Option<Place>,
+        place: Option<Location>,
     ) -> Result<(), Error> {
         let version = match entry {
             Entry::Put(fields) => Version::Put(state.keep(&fields, place)),

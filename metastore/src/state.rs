@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::change::{Change, ChangeEvent};
 use crate::codec::{Entry, delete_bytes, payload};
 use crate::cold::{Cell, Residence, StoredRecord};
-use crate::engine::Place;
+use crate::engine::Location;
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Tree, Version, Weigh};
 use crate::record::Fields;
@@ -341,7 +341,7 @@ impl State {
     pub(crate) fn replay(
         &mut self,
         entry: Entry<'_>,
-        place: Option<Place>,
+        place: Option<Location>,
         seen: Revision,
     ) -> Result<bool, Error> {
         match entry {
@@ -368,14 +368,14 @@ impl State {
     }
 
     /// Writes a recovered version.
-    pub(crate) fn set(&mut self, fields: &Fields<'_>, place: Option<Place>) {
+    pub(crate) fn set(&mut self, fields: &Fields<'_>, place: Option<Location>) {
         let stored_record = self.keep(fields, place);
         self.put_stored(fields.key, |_| stored_record);
     }
 
     /// Builds the index's form of a record. With a memory limit, one that is on disk starts out
     /// evicted.
-    pub(crate) fn keep(&self, fields: &Fields<'_>, place: Option<Place>) -> StoredRecord {
+    pub(crate) fn keep(&self, fields: &Fields<'_>, place: Option<Location>) -> StoredRecord {
         match (&self.residence, place) {
             (None, _) => StoredRecord::Whole(Record::of(fields)),
             (Some(residence), None) => {

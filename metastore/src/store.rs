@@ -16,11 +16,11 @@ use crate::changelog::log::Log;
 use crate::cold::{Residence, load};
 use crate::engine::Engine;
 use crate::events::{Watch, Watcher};
-use crate::inbox::request::{Reply, Request, TxnReply, TxnResult, Waiting};
+use crate::inbox::request::{Reply, Request, TxnAttempt, TxnReply, Waiting};
 use crate::inbox::{Inbox, Message};
 use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
-use crate::read::{Range, RangeAnswer, serve};
+use crate::read::{Range, RangeResult, serve};
 use crate::recovery::Loading;
 use crate::replication::Replication;
 use crate::sequencer::{Role, Sequencer};
@@ -29,7 +29,7 @@ use crate::state::State;
 use crate::stats::{Counters, StoreSize, StoreStats};
 use crate::txn::check::{check, is_read_only};
 use crate::txn::evaluate::{Refusal, evaluate};
-use crate::txn::{Delete, Op, Put, Txn, TxnAnswer};
+use crate::txn::{Delete, Op, Put, Txn, TxnResult};
 use crate::{Error, LeaseId, Revision, evict, faults, recovery};
 
 /// How often a transaction's evicted values are loaded before it fails. Each retry means that more
@@ -162,12 +162,12 @@ impl Store {
     /// # Errors
     /// `Future` or `Compacted` if the revision is not readable, `EmptyKey`, or `Corrupt` or `Io` if
     /// a value cannot be loaded.
-    pub fn range(&self, query: &Range) -> Result<RangeAnswer, Error> {
+    pub fn range(&self, query: &Range) -> Result<RangeResult, Error> {
         serve::serve(&self.readable(), query)
     }
 
     /// Like [`Store::range`], but returns `None` if it would have to read from disk.
-    pub(crate) fn range_now(&self, query: &Range) -> Result<Option<RangeAnswer>, Error> {
+    pub(crate) fn range_now(&self, query: &Range) -> Result<Option<RangeResult>, Error> {
         let (answer, cold) = serve::serve_from_memory(&self.readable(), query)?;
         Ok(Some(answer).filter(|_| cold.is_empty()))
     }
@@ -180,7 +180,7 @@ impl Store {
     ///
     /// # Cancellation
     /// A disk read that has started runs to its end.
-    pub async fn read(&self, query: &Range) -> Result<RangeAnswer, Error> {
+    pub async fn read(&self, query: &Range) -> Result<RangeResult, Error> {
         let state = self.readable();
         let (answer, cold) = serve::serve_from_memory(&state, query)?;
         if cold.is_empty() {
@@ -199,7 +199,7 @@ impl Store {
     ///
     /// # Cancellation
     /// Once queued, the transaction runs even if the caller stops waiting.
-    pub async fn txn(&self, txn: Txn) -> Result<TxnAnswer, Error> {
+    pub async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         let bytes = check(&txn, self.shared().limits())?;
         let is_read_only = is_read_only(&txn);
         let mut txn = txn;
@@ -210,21 +210,21 @@ impl Store {
                 self.barrier().await?;
                 let mut state = State::clone(&self.shared().view());
                 match evaluate(&mut state, &txn) {
-                    Ok(outcome) => TxnResult::Answer(outcome.answer),
+                    Ok(outcome) => TxnAttempt::Done(outcome.answer),
                     Err(Refusal::Error(error)) => return Err(error),
-                    Err(Refusal::Cold(cold)) => TxnResult::Cold(txn, cold),
+                    Err(Refusal::Cold(cold)) => TxnAttempt::Cold(txn, cold),
                 }
             } else if let Some(answer) = self.forward(|it| it.txn(&txn)).await? {
-                TxnResult::Answer(answer)
+                TxnAttempt::Done(answer)
             } else {
                 self.submit(bytes, |reply| Request::Txn(txn, TxnReply::Once(reply)))
                     .await?
             };
             match result {
-                TxnResult::Answer(answer) => return Ok(answer),
+                TxnAttempt::Done(answer) => return Ok(answer),
                 // A replica that has just lost leadership returns it this way.
-                TxnResult::Cold(again, cold) if cold.is_empty() => txn = again,
-                TxnResult::Cold(again, cold) => {
+                TxnAttempt::Cold(again, cold) if cold.is_empty() => txn = again,
+                TxnAttempt::Cold(again, cold) => {
                     txn = again;
                     held.push(blocking(move || load(&cold, true)).await?);
                 }
@@ -242,7 +242,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::txn`].
-    pub async fn put(&self, put: Put) -> Result<TxnAnswer, Error> {
+    pub async fn put(&self, put: Put) -> Result<TxnResult, Error> {
         self.txn(only(Op::Put(put))).await
     }
 
@@ -250,7 +250,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::txn`].
-    pub async fn delete(&self, delete: Delete) -> Result<TxnAnswer, Error> {
+    pub async fn delete(&self, delete: Delete) -> Result<TxnResult, Error> {
         self.txn(only(Op::Delete(delete))).await
     }
 

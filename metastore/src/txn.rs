@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::read::{Range, RangeAnswer};
+use crate::read::{Range, RangeResult};
 use crate::{KeyRange, LeaseId, Record, Revision};
+
+pub use crate::compat::{OpAnswer, TxnAnswer};
 
 pub(crate) mod check;
 pub(crate) mod evaluate;
@@ -98,24 +100,24 @@ pub struct Txn {
 
 /// The result of one operation.
 #[derive(Clone, Debug)]
-pub enum OpAnswer {
+pub enum OpResult {
     /// What was read.
-    Range(RangeAnswer),
+    Range(RangeResult),
     /// The previous version, if requested.
     Put(Option<Record>),
     /// The number of deleted keys, and their last versions if requested.
     Delete(u64, Vec<Record>),
     /// The result of a nested transaction.
-    Txn(TxnAnswer),
+    Txn(TxnResult),
 }
 
 /// What a transaction did.
 #[derive(Clone, Debug)]
-pub struct TxnAnswer {
+pub struct TxnResult {
     /// The write's own revision, or the newest one when it wrote nothing.
     pub revision: Revision,
     /// Whether the compares held.
     pub succeeded: bool,
     /// One result per operation of the branch that ran.
-    pub answers: Vec<OpAnswer>,
+    pub answers: Vec<OpResult>,
 }

@@ -49,7 +49,7 @@ fn main() {
     });
     let breaker = Breaker::new();
     measure("breaker, closed", |now| {
-        breaker.admit(&BreakerPolicy::BY_HAND, now, 0)
+        breaker.admit(&BreakerPolicy::MANUAL, now, 0)
     });
     let map = Keyed::new(100_000);
     let users: Vec<String> = (0..10_000)

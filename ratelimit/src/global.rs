@@ -48,7 +48,7 @@ impl GlobalKey {
 
 /// What one process has admitted for one key since its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spent {
+pub struct Usage {
     /// The bucket.
     pub key: GlobalKey,
     /// The quota, included because the receiver may not have the rule yet.
@@ -63,7 +63,7 @@ pub struct Global {
     processes: NonZeroU32,
     buckets: Keyed<Bucket>,
     unreported: DashMap<GlobalKey, (Quota, u32), RandomState>,
-    in_touch_until: AtomicU64,
+    connected_until: AtomicU64,
 }
 
 impl Global {
@@ -75,7 +75,7 @@ impl Global {
             processes,
             buckets: Keyed::new(keys_max),
             unreported: DashMap::default(),
-            in_touch_until: AtomicU64::new(0),
+            connected_until: AtomicU64::new(0),
         }
     }
 
@@ -91,7 +91,7 @@ impl Global {
         noise: u64,
     ) -> Result<(), Rejection> {
         let bucket = self.buckets.get(&key.local(), now, || Bucket::new(quota));
-        if !self.is_in_touch(now) {
+        if !self.is_connected(now) {
             return bucket.check(&quota.part(self.processes), now, noise);
         }
         bucket.check(quota, now, noise)?;
@@ -105,46 +105,46 @@ impl Global {
     pub fn available(&self, key: GlobalKey, quota: &Quota, now: Moment) -> u64 {
         match self.buckets.peek(&key.local()) {
             Some(bucket) => bucket.available(now),
-            None if self.is_in_touch(now) => quota.burst().get().into(),
+            None if self.is_connected(now) => quota.burst().get().into(),
             None => quota.part(self.processes).burst().get().into(),
         }
     }
 
     /// Returns and clears the usage since the last call. Only the `most` keys that used the largest
     /// share of their rate are returned; the others count only locally.
-    pub fn tell(&self, most: usize) -> Vec<Spent> {
+    pub fn take_usage(&self, most: usize) -> Vec<Usage> {
         let mut all = Vec::new();
         self.unreported.retain(|&key, &mut (quota, count)| {
-            all.push(Spent { key, quota, count });
+            all.push(Usage { key, quota, count });
             false
         });
         if all.len() > most {
-            all.select_nth_unstable_by_key(most, |spent| Reverse(spent.nanos()));
+            all.select_nth_unstable_by_key(most, |usage| Reverse(usage.nanos()));
             all.truncate(most);
         }
         all
     }
 
     /// Deducts the usage that a peer reported.
-    pub fn hear(&self, spent: &Spent, now: Moment) {
-        let make = || Bucket::new(&spent.quota);
+    pub fn deduct_peer_usage(&self, usage: &Usage, now: Moment) {
+        let make = || Bucket::new(&usage.quota);
         // Drop the report if the map is full. Overflow buckets for peers' rules would be unbounded.
-        if let Ok(bucket) = self.buckets.own(&spent.key.local(), now, make) {
+        if let Ok(bucket) = self.buckets.own(&usage.key.local(), now, make) {
             let bursts = BURSTS_OWED_MAX * u64::from(self.processes.get());
-            bucket.charge(spent.nanos(), bursts, now);
+            bucket.charge(usage.nanos(), bursts, now);
         }
     }
 
     /// Sets until when this process counts as in contact with its peers.
-    pub fn keep_in_touch(&self, until: Moment) {
-        self.in_touch_until
+    pub fn set_connected_until(&self, until: Moment) {
+        self.connected_until
             .store(until.as_nanos(), Ordering::Relaxed);
     }
 
     /// Whether it is in contact, and so uses whole quotas instead of its share.
     #[must_use]
-    pub fn is_in_touch(&self, now: Moment) -> bool {
-        now.as_nanos() < self.in_touch_until.load(Ordering::Relaxed)
+    pub fn is_connected(&self, now: Moment) -> bool {
+        now.as_nanos() < self.connected_until.load(Ordering::Relaxed)
     }
 
     /// The buckets, for counting and sweeping.
@@ -154,7 +154,7 @@ impl Global {
     }
 }
 
-impl Spent {
+impl Usage {
     /// The time that these tokens take to refill.
     fn nanos(&self) -> u64 {
         self.quota

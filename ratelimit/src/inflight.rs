@@ -61,7 +61,7 @@ pub enum Joined {
     /// A permit was free.
     Now(Permit),
     /// The request is queued, and its callback will receive the permit.
-    Later(Place),
+    Later(QueueSlot),
 }
 
 impl InFlight {
@@ -132,7 +132,7 @@ impl InFlight {
         if held(before) < max {
             self.serve();
         }
-        Ok(Joined::Later(Place {
+        Ok(Joined::Later(QueueSlot {
             of: Arc::clone(self),
             number,
         }))
@@ -223,12 +223,12 @@ impl Drop for Permit {
 
 /// A position in the queue. Dropping it leaves the queue, unless the callback has already run.
 #[derive(Debug)]
-pub struct Place {
+pub struct QueueSlot {
     of: Arc<InFlight>,
     number: u64,
 }
 
-impl Drop for Place {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let Some(queue) = self.of.queue.get() else {
             return;

@@ -7,8 +7,8 @@
 //! | Limit | Type |
 //! | --- | --- |
 //! | Request rate | [`Bucket`] |
-//! | Request rate across processes | [`Global`], which exchanges [`Spent`] reports |
-//! | Concurrency, with a queue | [`InFlight`], which issues [`Permit`]s and [`Place`]s |
+//! | Request rate across processes | [`Global`], which exchanges [`Usage`] reports |
+//! | Concurrency, with a queue | [`InFlight`], which issues [`Permit`]s and [`QueueSlot`]s |
 //! | Costs known only afterwards | [`Debt`] |
 //! | Circuit breaker | [`Breaker`] |
 //! | A limit per key | [`Keyed`], a bounded map |
@@ -17,6 +17,7 @@
 
 mod breaker;
 mod bucket;
+mod compat;
 mod debt;
 mod decision;
 mod global;
@@ -32,10 +33,11 @@ pub use breaker::{
     Ramp,
 };
 pub use bucket::Bucket;
+pub use compat::{Place, Spent};
 pub use debt::Debt;
 pub use decision::{Decision, Reason, Rejection, decide};
-pub use global::{Global, GlobalKey, Spent};
-pub use inflight::{InFlight, Joined, Permit, Place};
+pub use global::{Global, GlobalKey, Usage};
+pub use inflight::{InFlight, Joined, Permit, QueueSlot};
 pub use key::{Key, RuleId};
 pub use keyed::{Idle, KEYS_MAX_DEFAULT, Keyed};
 pub use moment::{Epoch, Moment};

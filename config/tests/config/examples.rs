@@ -129,7 +129,7 @@ lastGoodFile: last-good.json
 ";
     fs::write(dir.path().join("gateway.yaml"), config).unwrap();
     fs::write(dir.path().join("last-good.json"), fixture).unwrap();
-    let loaded = sluice_config::load_kept(&dir.path().join("gateway.yaml")).unwrap();
+    let loaded = sluice_config::load_last_good(&dir.path().join("gateway.yaml")).unwrap();
     let cluster = loaded.rules.clusters.first().unwrap();
     assert_eq!(cluster.metadata.name.as_str(), "prod");
     assert_eq!(cluster.file(), Path::new("/etc/sluice/rules/prod.yaml"));

@@ -20,6 +20,7 @@ pub mod version;
 pub mod view;
 
 mod compact;
+mod compat;
 mod discovery;
 mod follow;
 mod namespaces;

@@ -6,15 +6,17 @@ pub use sluice_objects::object::*;
 
 use super::resource::ResourceKind;
 
+pub use crate::compat::Opening;
+
 /// The start of an object's JSON in a response, up to the opening brace of `metadata`.
 #[derive(Clone, Debug)]
-pub struct Opening(Vec<u8>);
+pub struct JsonPrefix(Vec<u8>);
 
-impl Opening {
+impl JsonPrefix {
     /// For a standalone object, which has `kind` and `apiVersion`.
     #[must_use]
     pub fn alone(kind: &ResourceKind) -> Self {
-        Opening(
+        JsonPrefix(
             format!(
                 "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{{",
                 kind.kind,
@@ -28,9 +30,9 @@ impl Opening {
     #[must_use]
     pub fn item(kind: &ResourceKind) -> Self {
         if kind.is_custom {
-            Opening::alone(kind)
+            JsonPrefix::alone(kind)
         } else {
-            Opening(b"{\"metadata\":{".to_vec())
+            JsonPrefix(b"{\"metadata\":{".to_vec())
         }
     }
 
@@ -98,7 +100,7 @@ mod tests {
         let stored = encode(&kind, &object);
         assert!(!String::from_utf8_lossy(&stored).contains("managedFields"));
         let mut out = Vec::new();
-        assert!(Opening::alone(&kind).splice(&mut out, &stored, Revision::new(1234)));
+        assert!(JsonPrefix::alone(&kind).splice(&mut out, &stored, Revision::new(1234)));
         let back: Map<String, Value> = serde_json::from_slice(&out).unwrap();
         let metadata = object["metadata"].as_object_mut().unwrap();
         metadata.remove("managedFields");
@@ -112,7 +114,7 @@ mod tests {
         let (kind, object) = sample();
         let stored = encode(&kind, &object);
         let mut out = Vec::new();
-        assert!(Opening::item(&kind).splice(&mut out, &stored, Revision::new(5)));
+        assert!(JsonPrefix::item(&kind).splice(&mut out, &stored, Revision::new(5)));
         assert!(out.starts_with(b"{\"metadata\":{\"resourceVersion\":\"5\",\"name\":\"web\","));
     }
 
@@ -121,7 +123,7 @@ mod tests {
         let (kind, _) = sample();
         let mut out = Vec::new();
         for foreign in [b"".as_ref(), b"k8s\0x", b"{}", b"{\"kind\":\"X\"}"] {
-            assert!(!Opening::alone(&kind).splice(&mut out, foreign, Revision::new(5)));
+            assert!(!JsonPrefix::alone(&kind).splice(&mut out, foreign, Revision::new(5)));
         }
         assert!(out.is_empty());
     }

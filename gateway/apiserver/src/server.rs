@@ -291,7 +291,7 @@ impl ApiServer {
         let object = serve::read_review(review, &parts.headers, body).await?;
         let answer = review.answer(&self.authorizer, &ctx.user, info, object)?;
         let bytes = Body::from(answer.to_string().into_bytes());
-        Ok(serve::json(reviews::ANSWERED, bytes))
+        Ok(serve::json(reviews::RESPONSE_STATUS, bytes))
     }
 
     fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Result<(), Refusal> {

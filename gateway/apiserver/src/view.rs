@@ -11,7 +11,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use sluice_metastore::Revision;
 
-use super::object::Opening;
+use super::object::JsonPrefix;
 use super::resource::ResourceKind;
 use super::storage::watch::{EventType, WatchEvent};
 
@@ -53,7 +53,7 @@ impl Views {
 #[derive(Debug)]
 pub struct View {
     kind: String,
-    alone: Opening,
+    alone: JsonPrefix,
     frames: Mutex<Frames>,
 }
 
@@ -75,7 +75,7 @@ impl View {
     fn new(kind: &ResourceKind) -> Self {
         View {
             kind: kind.kind.clone(),
-            alone: Opening::alone(kind),
+            alone: JsonPrefix::alone(kind),
             frames: Mutex::default(),
         }
     }

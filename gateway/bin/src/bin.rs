@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use sluice_kube::{Inventory, Transport};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

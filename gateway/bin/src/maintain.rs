@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
 use sluice_core::runtime::clock;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -134,7 +134,7 @@ fn has_known_query(info: &RequestInfo) -> bool {
     let is_collection = info.verb() != Verb::Get;
     let mut pairs = query.split('&').filter(|pair| !pair.is_empty());
     query.len() <= QUERY_BYTES_MAX
-        && info.query_fault().is_none()
+        && info.query_error().is_none()
         && pairs.all(|pair| match pair.split_once('=').unwrap_or((pair, "")) {
             ("resourceVersion", _) | ("pretty", "false") => true,
             ("timeout", value) => is_duration(value),

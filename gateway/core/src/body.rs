@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 
 #[expect(deprecated, reason = "its released path")]
 pub use crate::compat::Paced;
+pub use crate::compat::Witness;
 
 /// Why a body ended early. The transport then resets the stream instead of closing it cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +47,8 @@ pub enum Body {
     Paced(Box<dyn Paced>),
     /// Any other body.
     Boxed(UnsyncBoxBody<Bytes, BodyError>),
-    /// A body whose progress is reported to a [`Witness`].
-    Watched(Box<Watched<dyn Witness>>),
+    /// A body whose progress is reported to a [`BodyObserver`].
+    Watched(Box<Watched<dyn BodyObserver>>),
 }
 
 /// A response extension that lets the client pause reading indefinitely, as a pager on a log does.
@@ -59,22 +60,22 @@ pub struct Endless;
 pub struct Overdue;
 
 /// Observes a body's progress.
-pub trait Witness: Send {
+pub trait BodyObserver: Send {
     /// Called for each data frame that is yielded before the body ends.
     fn passed(&mut self, bytes: usize);
     /// Called at most once, when the body completes (`whole`) or fails. It is not called if the
-    /// body is dropped early; the witness is then just dropped.
+    /// body is dropped early; the observer is then just dropped.
     fn ended(&mut self, whole: bool);
 }
 
-/// A body and its witness in one allocation.
-pub struct Watched<W: Witness + ?Sized> {
+/// A body and its observer in one allocation.
+pub struct Watched<W: BodyObserver + ?Sized> {
     pub(crate) inner: Body,
     has_ended: bool,
-    witness: W,
+    observer: W,
 }
 
-impl<W: Witness + ?Sized> std::fmt::Debug for Watched<W> {
+impl<W: BodyObserver + ?Sized> std::fmt::Debug for Watched<W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watched")
             .field("inner", &self.inner)
@@ -82,7 +83,7 @@ impl<W: Witness + ?Sized> std::fmt::Debug for Watched<W> {
     }
 }
 
-impl<W: Witness + ?Sized> Watched<W> {
+impl<W: BodyObserver + ?Sized> Watched<W> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let polled = Pin::new(&mut self.inner).poll_frame(cx);
         match &polled {
@@ -91,7 +92,7 @@ impl<W: Witness + ?Sized> Watched<W> {
                 if let Some(data) = frame.data_ref()
                     && !self.has_ended
                 {
-                    self.witness.passed(data.len());
+                    self.observer.passed(data.len());
                 }
                 // The transport does not poll again once it sees the end of the stream or, in
                 // HTTP/1.1, has `Content-Length` bytes. So report the end now.
@@ -108,7 +109,7 @@ impl<W: Witness + ?Sized> Watched<W> {
 
     fn end(&mut self, whole: bool) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            self.witness.ended(whole);
+            self.observer.ended(whole);
         }
     }
 }
@@ -123,12 +124,12 @@ impl Body {
         Body::Boxed(body.map_err(Into::into).boxed_unsync())
     }
 
-    /// Reports this body's progress to `witness`. An empty body ends immediately.
-    pub fn watched(self, witness: impl Witness + 'static) -> Self {
+    /// Reports this body's progress to `observer`. An empty body ends immediately.
+    pub fn watched(self, observer: impl BodyObserver + 'static) -> Self {
         let mut watched = Watched {
             inner: self,
             has_ended: false,
-            witness,
+            observer,
         };
         if watched.inner.is_end_stream() {
             watched.end(true);

@@ -2,10 +2,65 @@
 
 #![expect(deprecated, reason = "these items refer to each other")]
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http_body::Body as HttpBody;
 
 use crate::body::{Body, BodyError};
+use crate::context::Cancellation;
+use crate::request::RequestInfo;
+use crate::runtime::memory::Memory;
+
+pub use crate::body::BodyObserver as Witness;
+pub use crate::context::Cancellation as Tether;
+pub use crate::runtime::drain::LongRunningKind as Carries;
+pub use crate::runtime::memory::{
+    Reservation as Newcomer, reclaim_periodically as give_back, trigger_collection as stir,
+};
+
+/// The former name of [`crate::tunnel`].
+pub mod tenure {
+    pub use crate::tunnel::{Traffic, TunnelGuard as Tenure};
+}
+
+/// The former name of [`crate::runtime::log_limit`].
+pub mod ration {
+    pub use crate::runtime::log_limit::{LogRateLimit as Ration, may_warn};
+}
+
+impl Cancellation {
+    /// The former name of [`Cancellation::revoke`].
+    #[deprecated(note = "use `revoke`")]
+    pub fn disown(&self) {
+        self.revoke();
+    }
+
+    /// The former name of [`Cancellation::is_revoked`].
+    #[deprecated(note = "use `is_revoked`")]
+    #[must_use]
+    pub fn is_disowned(&self) -> bool {
+        self.is_revoked()
+    }
+}
+
+impl Memory {
+    /// The former name of [`Memory::unlimited`].
+    #[deprecated(note = "use `unlimited`")]
+    #[must_use]
+    pub fn boundless() -> Arc<Self> {
+        Self::unlimited()
+    }
+}
+
+impl RequestInfo {
+    /// The former name of [`RequestInfo::query_error`].
+    #[deprecated(note = "use `query_error`")]
+    #[must_use]
+    pub fn query_fault(&self) -> Option<&'static str> {
+        self.query_error()
+    }
+}
 
 /// A body that can be told how many bytes its client can take.
 #[deprecated(note = "the listener does not pace bodies; use `Body::boxed`")]

@@ -16,6 +16,8 @@ use crate::identity::{RequestHeaders, UserInfo};
 use crate::net::networks::Networks;
 use crate::runtime::drain::ConnectionDrain;
 
+pub use crate::compat::Tether;
+
 /// A client connection's state, shared by all its requests.
 #[derive(Debug)]
 pub struct Connection {
@@ -111,7 +113,7 @@ pub struct RequestContext {
     /// The real caller, if the request uses impersonation.
     pub impersonator: Option<Arc<UserInfo>>,
     /// Cancels this request independently of its connection. Set for long-running requests.
-    pub tether: Option<Arc<Tether>>,
+    pub tether: Option<Arc<Cancellation>>,
 }
 
 impl RequestContext {
@@ -127,46 +129,46 @@ impl RequestContext {
     /// Cancelled when a watch or tunnel should close gracefully.
     #[must_use]
     pub fn ending(&self) -> CancellationToken {
-        let tether = self.tether.as_ref().map(|tether| &tether.ending);
-        tether.unwrap_or(&self.connection.drain.ending).clone()
+        let own = self.tether.as_ref().map(|it| &it.ending);
+        own.unwrap_or(&self.connection.drain.ending).clone()
     }
 
     /// Cancelled when a request that is still running must be aborted.
     #[must_use]
     pub fn closing(&self) -> CancellationToken {
-        let tether = self.tether.as_ref().map(|tether| &tether.closing);
-        tether.unwrap_or(&self.connection.drain.closing).clone()
+        let own = self.tether.as_ref().map(|it| &it.closing);
+        own.unwrap_or(&self.connection.drain.closing).clone()
     }
 }
 
 /// Cancels one long-running request, when its connection drains or its caller fails
 /// re-authentication.
 #[derive(Debug)]
-pub struct Tether {
+pub struct Cancellation {
     ending: CancellationToken,
     closing: CancellationToken,
-    is_disowned: AtomicBool,
+    is_revoked: AtomicBool,
 }
 
-impl Tether {
-    /// A tether that is cancelled with the connection.
+impl Cancellation {
+    /// A handle that is cancelled with the connection.
     #[must_use]
     pub fn new(drain: &ConnectionDrain) -> Arc<Self> {
-        Arc::new(Tether {
+        Arc::new(Cancellation {
             ending: drain.ending.child_token(),
             closing: drain.closing.child_token(),
-            is_disowned: AtomicBool::new(false),
+            is_revoked: AtomicBool::new(false),
         })
     }
 
-    /// A tether for a watch, which a drain closes through [`Tether::end_watch_on_drain`].
+    /// A handle for a watch, which a drain closes with [`Cancellation::end_watch_on_drain`].
     #[doc(hidden)]
     #[must_use]
     pub fn for_watch(drain: &ConnectionDrain) -> Arc<Self> {
-        Arc::new(Tether {
+        Arc::new(Cancellation {
             ending: drain.closing.child_token(),
             closing: drain.closing.child_token(),
-            is_disowned: AtomicBool::new(false),
+            is_revoked: AtomicBool::new(false),
         })
     }
 
@@ -178,16 +180,16 @@ impl Tether {
     }
 
     /// Cancels the request because its caller's credential or permission is no longer valid.
-    pub fn disown(&self) {
-        self.is_disowned.store(true, Ordering::Release);
+    pub fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Release);
         self.ending.cancel();
         self.closing.cancel();
     }
 
-    /// Whether [`Tether::disown`] was called.
+    /// Whether [`Cancellation::revoke`] was called.
     #[must_use]
-    pub fn is_disowned(&self) -> bool {
-        self.is_disowned.load(Ordering::Acquire)
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Acquire)
     }
 }
 

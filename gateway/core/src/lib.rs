@@ -18,5 +18,7 @@ pub mod priority;
 pub mod request;
 pub mod runtime;
 pub mod status;
-pub mod tenure;
 pub mod terms;
+pub mod tunnel;
+
+pub use compat::tenure;

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use sluice_cache::{Cache, View};
 use sluice_core::json::Share;
 use sluice_core::runtime::clock;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use sluice_proxy::upstream::Cluster;
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sluice_core::atomic_file;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 
 use crate::rules::Ledger;
 use crate::shared::{SharedSpec, Sharing};

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
-use sluice_core::runtime::ration::Ration;
+use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::{self, Details, Event, EventStage};
 use sluice_policy::rules::{MatchSpec, RequestFilter};
@@ -189,7 +189,7 @@ fn codes(text: &str) -> Result<std::ops::RangeInclusive<u16>, Refusal> {
 struct Listener {
     filter: Filter,
     queue: mpsc::Sender<Bytes>,
-    rate: Ration,
+    rate: LogRateLimit,
     dropped: Arc<AtomicU64>,
 }
 
@@ -218,7 +218,7 @@ impl Tap {
         listeners.push(Listener {
             filter,
             queue,
-            rate: Ration::per_second(ENTRIES_PER_SECOND),
+            rate: LogRateLimit::per_second(ENTRIES_PER_SECOND),
             dropped: Arc::clone(&dropped),
         });
         self.0.has_listeners.store(true, Ordering::Relaxed);

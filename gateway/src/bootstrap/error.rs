@@ -14,7 +14,7 @@ pub enum BootstrapError {
         /// The errors in the rules directory.
         faults: sluice_config::Diagnostics,
         /// Why the last known good rules cannot be loaded.
-        also: sluice_config::KeptError,
+        also: sluice_config::LastGoodError,
     },
     /// The configuration is valid but cannot be applied.
     #[error("{0}")]

@@ -38,7 +38,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 
-use sluice_config::{GatewayConfig, KeptError, Loaded};
+use sluice_config::{GatewayConfig, LastGoodError, Loaded};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{self, Memory};
 use sluice_metastore::backup::Schedule;
@@ -118,7 +118,7 @@ async fn run_until_shutdown(
             },
         };
     let mut sockets = Sockets::bind(&loaded.process, inherited, activated)?;
-    tokio::spawn(memory::give_back());
+    tokio::spawn(memory::reclaim_periodically());
     let mut greeting = greeting;
     let (mut current, mut limits) = (loaded.clone(), None);
     let mut draining_tasks = Vec::new();
@@ -187,9 +187,9 @@ fn load(config: &Path) -> Result<Loaded, BootstrapError> {
         Ok(loaded) => return Ok(loaded),
         Err(faults) => faults,
     };
-    match sluice_config::load_kept(config) {
+    match sluice_config::load_last_good(config) {
         Ok(loaded) => Ok(loaded),
-        Err(KeptError::NotKept) => Err(faults.into()),
+        Err(LastGoodError::NotKept) => Err(faults.into()),
         Err(also) => Err(BootstrapError::Rules { faults, also }),
     }
 }
@@ -313,7 +313,7 @@ fn watch_memory(
         None => memory::Source::group(),
     };
     let Some(source) = source else {
-        return Ok(Memory::boundless());
+        return Ok(Memory::unlimited());
     };
     let (limit_mib, scope) = (source.limit() >> 20, source.name());
     tracing::info!(limit_mib, "memory limit applies to the {scope}");

@@ -261,7 +261,7 @@ fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, Boot
         };
         let addresses = listener.local_addrs();
         tracing::info!(?addresses, revision = %store.revision(), "ready to serve client requests");
-        tokio::spawn(memory::give_back());
+        tokio::spawn(memory::reclaim_periodically());
         let shutdown = CancellationToken::new();
         if let Some(retention) = retention {
             let stop = shutdown.child_token();

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use sluice_config::{Diagnostics, GatewayConfig, KeptError, Loaded, RuleSet, Sourced};
+use sluice_config::{Diagnostics, GatewayConfig, LastGoodError, Loaded, RuleSet, Sourced};
 use sluice_core::net::material::Material;
 use sluice_core::runtime::clock;
 use sluice_policy::rules::LiveState;
@@ -165,9 +165,9 @@ impl Control {
             Ok(control) => return Ok(control),
             Err(error) => error,
         };
-        let last_good_rules = match sluice_config::load_kept_rules(&config) {
+        let last_good_rules = match sluice_config::load_last_good_rules(&config) {
             Ok(last_good_rules) => last_good_rules,
-            Err(KeptError::NotKept) => return Err(error),
+            Err(LastGoodError::NotKept) => return Err(error),
             Err(fallback_error) => {
                 tracing::error!("{fallback_error}");
                 return Err(error);

@@ -455,7 +455,7 @@ fn with_last_good_rules(text: &str) -> TempDir {
 fn start_with_last_good(dir: &TempDir) -> Result<Control, AssembleError> {
     let path = dir.path().join("gateway.yaml");
     let errors = sluice_config::load(&path).unwrap_err();
-    let loaded = sluice_config::load_kept(&path).map_err(|_| errors)?;
+    let loaded = sluice_config::load_last_good(&path).map_err(|_| errors)?;
     let live = LiveState::new(clock::now(), 1);
     Control::open(loaded, &live, None, NO_POLLING)
 }
@@ -488,7 +488,7 @@ async fn start_with_invalid_rules_uses_the_last_good_rules() {
         "the error is counted once"
     );
     // The saved rules are the active ones, not the rejected ones.
-    assert!(sluice_config::load_kept(&dir.path().join("gateway.yaml")).is_ok());
+    assert!(sluice_config::load_last_good(&dir.path().join("gateway.yaml")).is_ok());
     fs::write(dir.path().join("rules/a.yaml"), cluster("b")).unwrap();
     running
         .wait("the fixed rules", |view| view.generation == 2)

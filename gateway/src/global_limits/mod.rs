@@ -103,7 +103,9 @@ impl Replicas {
 
     /// Whether global rates are counted together now.
     pub(crate) fn is_in_touch(&self) -> bool {
-        self.live.global.is_in_touch(self.live.moment(clock::now()))
+        self.live
+            .global
+            .is_connected(self.live.moment(clock::now()))
     }
 
     /// Reports that were read so far, by kind.

@@ -11,7 +11,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use sluice_ratelimit::{GlobalKey, Moment, Quota, Spent};
+use sluice_ratelimit::{GlobalKey, Moment, Quota, Usage};
 
 const FORMAT: u8 = 1;
 
@@ -23,7 +23,7 @@ pub(super) const KEYS_MAX: usize = 16_384;
 pub(super) struct Report {
     pub(super) by: u128,
     pub(super) at: Moment,
-    pub(super) spent: Vec<Spent>,
+    pub(super) spent: Vec<Usage>,
 }
 
 impl Report {
@@ -31,7 +31,7 @@ impl Report {
         let mut bytes = vec![FORMAT];
         bytes.put_u128(self.by);
         bytes.put_u64(self.at.as_nanos());
-        for Spent { key, quota, count } in &self.spent {
+        for Usage { key, quota, count } in &self.spent {
             bytes.put_u64(key.rule);
             bytes.put_u128(key.fields);
             bytes.put_u64(u64::try_from(quota.interval().as_nanos()).unwrap_or(u64::MAX));
@@ -51,7 +51,7 @@ impl Report {
             let (rule, fields) = (bytes.try_get_u64().ok()?, bytes.try_get_u128().ok()?);
             let interval = Duration::from_nanos(bytes.try_get_u64().ok()?);
             let burst = NonZeroU32::new(bytes.try_get_u32().ok()?)?;
-            spent.push(Spent {
+            spent.push(Usage {
                 key: GlobalKey { rule, fields },
                 quota: Quota::every(interval, burst).ok()?,
                 count: bytes.try_get_u32().ok()?,
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_report_is_read_whole_or_not_at_all() {
-        let spent = Spent {
+        let spent = Usage {
             key: GlobalKey { rule: 3, fields: 4 },
             quota: Quota::per_second(NonZeroU32::MIN, NonZeroU32::MIN).unwrap(),
             count: 5,

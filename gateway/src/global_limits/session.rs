@@ -63,7 +63,7 @@ pub(super) async fn run(
     let begun = timeout(BEGIN_MAX, begin(replicas, address)).await;
     let (channel, watch) = begun.map_err(|_| SessionError::StartTimeout)??;
     if !replicas.is_in_touch() {
-        replicas.live.global.tell(0); // left from before the outage
+        replicas.live.global.take_usage(0); // left from before the outage
     }
     tokio::select! {
         ended = tell(replicas, channel) => ended,
@@ -97,7 +97,7 @@ async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, Sessi
         let report = Report {
             by: replicas.id,
             at: now(replicas),
-            spent: replicas.live.global.tell(KEYS_MAX),
+            spent: replicas.live.global.take_usage(KEYS_MAX),
         };
         let put = pb::PutRequest {
             key: replicas.key.clone(),
@@ -126,13 +126,13 @@ async fn hear(
             let kind = match Report::decode(&version.value) {
                 Some(report) if report.by == replicas.id => {
                     due = due.max(report.at.min(now) + TOUCH_LASTS);
-                    if global.is_in_touch(now) {
-                        global.keep_in_touch(due);
+                    if global.is_connected(now) {
+                        global.set_connected_until(due);
                     } else if has_echoed {
                         // Not by the first: a store too slow for two would give each new connection
                         // a moment of the whole rate, of which nobody is ever told.
                         tracing::info!("global limits are shared with the other replicas");
-                        global.keep_in_touch(due);
+                        global.set_connected_until(due);
                     }
                     has_echoed = true;
                     &replicas.echoed
@@ -141,7 +141,7 @@ async fn hear(
                     report
                         .spent
                         .iter()
-                        .for_each(|spent| global.hear(spent, now));
+                        .for_each(|spent| global.deduct_peer_usage(spent, now));
                     &replicas.heard
                 }
                 None => &replicas.unreadable,

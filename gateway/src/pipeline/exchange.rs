@@ -9,9 +9,9 @@ use http_body::Body as _;
 use sluice_bin::Bin;
 use sluice_cache::{Cache, Observation, Relay};
 use sluice_core::body::Body;
-use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
+use sluice_core::context::{Cancellation, Connection, RequestContext, RequestId};
 use sluice_core::request::RequestInfo;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::{Caller, Credential};
@@ -63,7 +63,7 @@ pub(super) struct Exchange {
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
-    pub(super) tether: Option<Arc<Tether>>,
+    pub(super) tether: Option<Arc<Cancellation>>,
     /// Kept for the response, since the request is gone by then.
     accept: Option<HeaderValue>,
     client_audit_id: Option<HeaderValue>,

@@ -92,7 +92,7 @@ impl Gateway {
             recorder,
             metrics,
             traces: None,
-            memory: Memory::boundless(),
+            memory: Memory::unlimited(),
             ids: Ids::new(),
             reauthentication_interval,
         })

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode};
-use sluice_core::context::{Connection, Names, Tether};
+use sluice_core::context::{Cancellation, Connection, Names};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -57,7 +57,7 @@ impl Reauthentication {
         caller: Caller,
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
         interval: Duration,
-        tether: Arc<Tether>,
+        tether: Arc<Cancellation>,
     ) -> Self {
         let task = tokio::spawn(async move {
             let drained = async {
@@ -74,7 +74,7 @@ impl Reauthentication {
             let (request, trace_id) = (caller.names.id, caller.names.trace_id());
             let user = &caller.user.load().name;
             tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
-            tether.disown();
+            tether.revoke();
         });
         Reauthentication(task.abort_handle())
     }

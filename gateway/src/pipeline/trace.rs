@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use sluice_cache::Outcome;
-use sluice_core::body::{Body, Endless, Witness};
+use sluice_core::body::{Body, BodyObserver, Endless};
 use sluice_core::context::{Names, RequestId, TraceId};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
-use sluice_core::runtime::memory::Newcomer;
+use sluice_core::runtime::memory::Reservation;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::{
     Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary,
@@ -25,7 +25,7 @@ use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Caller;
 use sluice_policy::overload::{Price, WouldQueue};
 use sluice_policy::rules::Admission;
-use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
+use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
 use super::reauthentication::Reauthentication;
 use super::span;
@@ -67,7 +67,7 @@ pub(super) struct Trace {
     serving: Option<Serving>,
     cluster: Option<Arc<str>>,
     reauthentication: Option<Reauthentication>,
-    newcomer: Option<Newcomer>,
+    reservation: Option<Reservation>,
     span: Option<Box<RequestSpan>>,
     /// Filled by the forwarder if the request is traced.
     attempts: Option<Attempts>,
@@ -116,7 +116,7 @@ impl Trace {
             serving: None,
             cluster: None,
             reauthentication: None,
-            newcomer: None,
+            reservation: None,
             span: None,
             attempts: None,
             attempts_recorded: 0,
@@ -314,8 +314,8 @@ impl Trace {
     }
 
     /// Counts the request for memory load shedding until it ends.
-    pub(super) fn set_newcomer(&mut self, newcomer: Option<Newcomer>) {
-        self.newcomer = newcomer;
+    pub(super) fn set_reservation(&mut self, reservation: Option<Reservation>) {
+        self.reservation = reservation;
     }
 
     /// Records that the forwarder gets the request now, or a guard's dry run of it.
@@ -439,9 +439,9 @@ impl Trace {
             // A session can last hours, so its start and end are separate events. It holds its
             // permits until the end.
             let serving = self.serving.take();
-            if let Some(tenure) = response.extensions_mut().remove::<Tenure>() {
-                let end = self.start_tunnel(tenure.traffic());
-                tenure.hold((serving, admission, end));
+            if let Some(guard) = response.extensions_mut().remove::<TunnelGuard>() {
+                let end = self.start_tunnel(guard.traffic());
+                guard.hold((serving, admission, end));
             }
             return response;
         }
@@ -479,7 +479,7 @@ impl Drop for TunnelEnd {
     }
 }
 
-impl Witness for Trace {
+impl BodyObserver for Trace {
     fn passed(&mut self, bytes: usize) {
         self.event_mut().sent += bytes as u64;
     }
@@ -507,7 +507,7 @@ impl Witness for Trace {
         }
         self.serving = None;
         self.reauthentication = None;
-        self.newcomer = None;
+        self.reservation = None;
     }
 }
 
@@ -530,7 +530,7 @@ struct ResponseWitness {
     is_finished: bool,
 }
 
-impl Witness for ResponseWitness {
+impl BodyObserver for ResponseWitness {
     fn passed(&mut self, bytes: usize) {
         self.trace.passed(bytes);
     }

@@ -18,7 +18,7 @@ use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::events::Change;
 use sluice_metastore::follow::Follower;
-use sluice_metastore::import::{Import, Standing as ImportStanding};
+use sluice_metastore::import::{Import, ImportCounters};
 use sluice_metastore::store::{Store, StoreOptions};
 use sluice_metastore::{Error, LeaseId, Record, Revision};
 use tokio_util::sync::CancellationToken;
@@ -355,7 +355,7 @@ fn import(
     report: &dyn Report,
 ) -> Result<(), MigrateError> {
     let at = Revision::from_wire(revision).unwrap_or(Revision::FIRST);
-    let standing = ImportStanding {
+    let standing = ImportCounters {
         revision: at,
         compacted: at,
         next_lease: 1,

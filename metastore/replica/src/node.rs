@@ -11,7 +11,7 @@ use sluice_metastore::replication::{
     Forwarded, Pending, ReplicaCounts, ReplicaStatus, Replication,
 };
 use sluice_metastore::stats::Timings;
-use sluice_metastore::txn::{Txn, TxnAnswer};
+use sluice_metastore::txn::{Txn, TxnResult};
 use sluice_metastore::{Error, LeaseId, LeaseView, Revision};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -331,7 +331,7 @@ impl Replication for Node {
         })
     }
 
-    fn txn<'a>(&'a self, txn: &'a Txn) -> Forwarded<'a, TxnAnswer> {
+    fn txn<'a>(&'a self, txn: &'a Txn) -> Forwarded<'a, TxnResult> {
         Box::pin(forward::txn(self, txn))
     }
 

@@ -23,8 +23,9 @@ mod rows;
 pub mod schedule;
 mod take;
 
+pub use crate::compat::Pieces;
 pub use contents::{Contents, HashCheck, Summary};
 pub use file::PartFile;
 pub use restore::{Bump, Restored};
 pub use schedule::Schedule;
-pub use take::{Pieces, Snapshot};
+pub use take::{PieceSink, Snapshot};

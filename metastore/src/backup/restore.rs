@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::contents::{Contents, Row};
-use crate::import::{ImportProgress, Standing};
+use crate::import::{ImportCounters, ImportProgress};
 use crate::{Error, Import, Revision};
 
 /// The number of versions between progress reports.
@@ -52,12 +52,12 @@ impl Contents {
         } else {
             self.summary().compacted
         };
-        let standing = Standing {
+        let counters = ImportCounters {
             revision,
             compacted,
             next_lease: self.next_lease,
         };
-        let mut import = Import::begin(dir, holder, standing)?;
+        let mut import = Import::begin(dir, holder, counters)?;
         for (id, ttl) in &self.leases {
             import.lease(*id, *ttl)?;
         }

@@ -23,7 +23,7 @@ pub struct Snapshot {
 
 /// Receives each piece of a snapshot, with the number of database bytes that remain after it. The
 /// last piece is the SHA-256.
-pub type Pieces<'a> = dyn FnMut(Bytes, u64) -> Result<(), Error> + 'a;
+pub type PieceSink<'a> = dyn FnMut(Bytes, u64) -> Result<(), Error> + 'a;
 
 impl Snapshot {
     /// The schema version that is written, as etcd's `storageVersion`.
@@ -90,11 +90,11 @@ impl Snapshot {
     ///
     /// # Errors
     /// Any error from `pieces`, or `Corrupt` or `Io` from reading evicted values.
-    pub fn write(&self, pieces: &mut Pieces<'_>) -> Result<(), Error> {
+    pub fn write(&self, pieces: &mut PieceSink<'_>) -> Result<(), Error> {
         let mut sha = Sha256::new();
         let mut left = self.image.bytes();
         let mut buffer = BytesMut::with_capacity(PIECE_BYTES);
-        let mut emit = |piece: Bytes, pieces: &mut Pieces<'_>| {
+        let mut emit = |piece: Bytes, pieces: &mut PieceSink<'_>| {
             left -= piece.len() as u64;
             pieces(piece, left)
         };

@@ -7,7 +7,7 @@ use crc32c::crc32c;
 use parking_lot::Mutex;
 
 use super::Residence;
-use crate::engine::Place;
+use crate::engine::Location;
 use crate::record::Fields;
 use crate::{LeaseId, Record, Revision};
 
@@ -40,13 +40,13 @@ pub(crate) struct Cell {
 #[derive(Debug)]
 struct Body {
     whole: Option<Record>,
-    place: Option<Place>,
+    place: Option<Location>,
     crc: u32,
 }
 
 /// The location, length and checksum of an evicted record.
 pub(super) struct DiskRecord {
-    pub(super) place: Place,
+    pub(super) place: Location,
     pub(super) bytes: usize,
     pub(super) crc: u32,
 }
@@ -113,7 +113,7 @@ impl StoredRecord {
     }
 
     /// Sets where the record is stored on disk.
-    pub(crate) fn move_to(&self, place: Place) {
+    pub(crate) fn move_to(&self, place: Location) {
         if let StoredRecord::Cell(cell) = self {
             cell.move_to(place);
         }
@@ -170,7 +170,11 @@ impl Cell {
     }
 
     /// Creates an evicted cell for a record that has just been read from `place`.
-    pub(crate) fn cold(fields: &Fields<'_>, place: Place, residence: &Arc<Residence>) -> Arc<Self> {
+    pub(crate) fn cold(
+        fields: &Fields<'_>,
+        place: Location,
+        residence: &Arc<Residence>,
+    ) -> Arc<Self> {
         let body = Body {
             whole: None,
             place: Some(place),
@@ -204,7 +208,7 @@ impl Cell {
         Some(whole)
     }
 
-    fn move_to(&self, place: Place) {
+    fn move_to(&self, place: Location) {
         let old = self.body.lock().place.replace(place);
         // Dropping the last reference closes a file, so do it outside the lock.
         drop(old);

@@ -22,7 +22,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::queue::Queue;
 use super::{
-    AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered, misplaced_checkpoint,
+    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered, misplaced_checkpoint,
 };
 use crate::{Error, Revision};
 
@@ -213,7 +213,7 @@ impl Engine for Memory {
     fn recover_placed(
         &self,
         epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (checkpoint, batches) = {
             let disk = self.shared.disk.lock();
@@ -250,7 +250,7 @@ impl Engine for Memory {
         epoch: Epoch,
         at: Revision,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error> {
+    ) -> Result<Vec<Location>, Error> {
         let chunks = chunks.collect::<Result<_, _>>()?;
         let mut disk = self.shared.disk.lock();
         check_epoch(&disk, epoch)?;

@@ -11,16 +11,18 @@
 //! The append queue has no limit of its own. The caller limits the batches in flight.
 
 pub mod embedded;
+mod location;
 pub mod memory;
-mod place;
 mod queue;
 pub(crate) mod timings;
 
 use bytes::Bytes;
 
-pub use self::place::{Place, Source};
+pub use self::location::{Location, Source};
 use self::timings::Timings;
 use crate::{Error, Revision};
+
+pub use crate::compat::Place;
 
 /// Increases whenever the lock is acquired. Appends with an older epoch are fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +68,7 @@ pub enum AppendOutcome {
 pub type AppendDone = Box<dyn FnOnce(AppendOutcome) + Send>;
 
 /// Like [`AppendDone`], with the location of a durable payload if the engine can read it back.
-pub type PlacedDone = Box<dyn FnOnce(AppendOutcome, Option<Place>) + Send>;
+pub type PlacedDone = Box<dyn FnOnce(AppendOutcome, Option<Location>) + Send>;
 
 /// What recovery returns, in order: at most one checkpoint, then each batch after it.
 pub enum Recovered {
@@ -119,7 +121,7 @@ pub trait Engine: Send + Sync + 'static {
     fn recover_placed(
         &self,
         epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error>;
 
     /// Reads what another process has written so far, without the lock. The data is valid only once
@@ -130,7 +132,7 @@ pub trait Engine: Send + Sync + 'static {
     /// meanwhile. Discard what was read and recover normally.
     fn read_ahead(
         &self,
-        _sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         Ok(false)
     }
@@ -144,7 +146,7 @@ pub trait Engine: Send + Sync + 'static {
     fn recover_rest(
         &self,
         _epoch: Epoch,
-        _sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         Ok(false)
     }
@@ -167,7 +169,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Appends a batch on the caller's thread and waits for the disk. For a small batch, that is
     /// cheaper than a round trip to the log thread. Returns `None` if another batch is in flight or
     /// the engine does not support it; call [`Engine::append_placed`] then.
-    fn append_now(&self, _epoch: Epoch, _batch: &Batch) -> Option<(AppendOutcome, Option<Place>)> {
+    fn append_now(
+        &self,
+        _epoch: Epoch,
+        _batch: &Batch,
+    ) -> Option<(AppendOutcome, Option<Location>)> {
         None
     }
 
@@ -193,7 +199,7 @@ pub trait Engine: Send + Sync + 'static {
         epoch: Epoch,
         at: Revision,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error>;
+    ) -> Result<Vec<Location>, Error>;
 
     /// Like [`Engine::checkpoint_placed`], for infallible chunks and without locations.
     ///

@@ -13,8 +13,8 @@ use super::proto::etcdserverpb::kv_server::Kv;
 use super::range_stream::{self, RangeChunks};
 use super::shared::Shared;
 use super::{access, convert, errors, response};
-use crate::read::{At, Projection, Range, RangeAnswer};
-use crate::txn::{OpAnswer, TxnAnswer};
+use crate::read::{At, Projection, Range, RangeResult};
+use crate::txn::{OpResult, TxnResult};
 use crate::{Error, KeyRange, Revision};
 
 /// etcd's default `--max-request-bytes`, on which kube-apiserver's object size limit is based.
@@ -35,7 +35,7 @@ impl KvService {
             || self.is_small(query)
     }
 
-    pub(crate) async fn read(&self, query: Range) -> Result<RangeAnswer, Status> {
+    pub(crate) async fn read(&self, query: Range) -> Result<RangeResult, Status> {
         let outcome = if self.is_short(&query) {
             self.0.store.read(&query).await
         } else {
@@ -73,7 +73,7 @@ impl KvService {
     pub(crate) fn range_response(
         &self,
         request: &pb::RangeRequest,
-        answer: RangeAnswer,
+        answer: RangeResult,
     ) -> pb::RangeResponse {
         self.0.counters.ranges.add(1);
         // Before a consistent list, kube-apiserver gets the current revision by reading one missing
@@ -89,10 +89,10 @@ impl KvService {
     }
 
     /// Builds a put response.
-    pub(crate) fn put_response(&self, done: TxnAnswer) -> pb::PutResponse {
+    pub(crate) fn put_response(&self, done: TxnResult) -> pb::PutResponse {
         self.0.counters.puts.add(1);
         let previous = match done.answers.into_iter().next() {
-            Some(OpAnswer::Put(previous)) => previous,
+            Some(OpResult::Put(previous)) => previous,
             _ => None,
         };
         pb::PutResponse {
@@ -102,10 +102,10 @@ impl KvService {
     }
 
     /// Builds a delete response.
-    pub(crate) fn delete_response(&self, done: TxnAnswer) -> pb::DeleteRangeResponse {
+    pub(crate) fn delete_response(&self, done: TxnResult) -> pb::DeleteRangeResponse {
         self.0.counters.deletes.add(1);
         let (deleted, previous) = match done.answers.into_iter().next() {
-            Some(OpAnswer::Delete(deleted, previous)) => (deleted, previous),
+            Some(OpResult::Delete(deleted, previous)) => (deleted, previous),
             _ => (0, Vec::new()),
         };
         pb::DeleteRangeResponse {
@@ -117,7 +117,7 @@ impl KvService {
     /// Builds a transaction's response. See [`response::txn`] for `request`.
     pub(crate) fn txn_response(
         &self,
-        done: TxnAnswer,
+        done: TxnResult,
         request: Option<&pb::TxnRequest>,
     ) -> pb::TxnResponse {
         self.0.counters.txns.add(1);

@@ -18,7 +18,7 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::range_request::SortOrder;
 use super::shared::Shared;
 use super::{convert, errors, response};
-use crate::read::{At, Projection, Range, RangeAnswer};
+use crate::read::{At, Projection, Range, RangeResult};
 use crate::{Error, KeyRange, Revision};
 
 /// The size of etcd's first chunk. It is small, so that the response starts quickly.
@@ -111,7 +111,7 @@ impl Progress {
 
     fn build_chunk(
         &mut self,
-        answer: RangeAnswer,
+        answer: RangeResult,
     ) -> Result<(pb::RangeStreamResponse, bool), Status> {
         let began = *self.began.get_or_insert(answer.revision);
         if self.query.at == At::Latest {
@@ -144,7 +144,7 @@ impl Progress {
 
     /// Moves the query past these records, and sizes the next chunk. Returns false if nothing can
     /// follow.
-    fn advance(&mut self, answer: &RangeAnswer) -> bool {
+    fn advance(&mut self, answer: &RangeResult) -> bool {
         let Some(last) = answer.records.last() else {
             return false;
         };

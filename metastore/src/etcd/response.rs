@@ -7,12 +7,12 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::request_op::Request as WireRequest;
 use super::proto::etcdserverpb::response_op::Response as Wire;
 use super::wire::KeyValue;
-use crate::read::RangeAnswer;
-use crate::txn::{OpAnswer, TxnAnswer};
+use crate::read::RangeResult;
+use crate::txn::{OpResult, TxnResult};
 use crate::{Record, Revision};
 
 /// A range response without its header.
-pub(crate) fn range(answer: RangeAnswer, keys_only: bool) -> pb::RangeResponse {
+pub(crate) fn range(answer: RangeResult, keys_only: bool) -> pb::RangeResponse {
     let form = if keys_only {
         KeyValue::WithoutValue
     } else {
@@ -45,7 +45,7 @@ pub(crate) fn delete(deleted: u64, previous: Vec<Record>) -> pb::DeleteRangeResp
 
 /// A transaction's response without its header. The request shows which reads want only keys; with
 /// `None`, none do.
-pub(crate) fn txn(answer: TxnAnswer, asked: Option<&pb::TxnRequest>) -> pb::TxnResponse {
+pub(crate) fn txn(answer: TxnResult, asked: Option<&pb::TxnRequest>) -> pb::TxnResponse {
     let branch = asked.map_or(&[][..], |asked| {
         if answer.succeeded {
             &asked.success
@@ -68,10 +68,10 @@ pub(crate) fn txn(answer: TxnAnswer, asked: Option<&pb::TxnRequest>) -> pb::TxnR
     }
 }
 
-fn op(answer: OpAnswer, asked: Option<&pb::RequestOp>, revision: Revision) -> Wire {
+fn op(answer: OpResult, asked: Option<&pb::RequestOp>, revision: Revision) -> Wire {
     let asked = asked.and_then(|asked| asked.request.as_ref());
     match answer {
-        OpAnswer::Range(answer) => {
+        OpResult::Range(answer) => {
             let keys_only = matches!(asked, Some(WireRequest::RequestRange(one)) if one.keys_only);
             let at = answer.revision;
             let body = range(answer, keys_only);
@@ -80,15 +80,15 @@ fn op(answer: OpAnswer, asked: Option<&pb::RequestOp>, revision: Revision) -> Wi
                 ..body
             })
         }
-        OpAnswer::Put(previous) => Wire::ResponsePut(pb::PutResponse {
+        OpResult::Put(previous) => Wire::ResponsePut(pb::PutResponse {
             header: inner_header(revision),
             ..put(previous)
         }),
-        OpAnswer::Delete(deleted, previous) => Wire::ResponseDeleteRange(pb::DeleteRangeResponse {
+        OpResult::Delete(deleted, previous) => Wire::ResponseDeleteRange(pb::DeleteRangeResponse {
             header: inner_header(revision),
             ..delete(deleted, previous)
         }),
-        OpAnswer::Txn(answer) => {
+        OpResult::Txn(answer) => {
             let asked = match asked {
                 Some(WireRequest::RequestTxn(asked)) => Some(asked),
                 _ => None,

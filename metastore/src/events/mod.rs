@@ -6,7 +6,8 @@ mod catch_up;
 mod watcher;
 
 pub use crate::change::Change;
-pub use watcher::{Bell, Watcher};
+pub use crate::compat::Bell;
+pub use watcher::{Wakeup, Watcher};
 
 /// One change of one key.
 #[derive(Clone, Debug)]

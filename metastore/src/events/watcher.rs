@@ -43,17 +43,17 @@ pub struct Watcher {
     pending: Option<PendingBatch>,
 }
 
-/// Resolves when a watch may have new events; see [`Watcher::bell`]. Wakeups can be spurious.
+/// Resolves when a watch may have new events; see [`Watcher::wakeup`]. Wakeups can be spurious.
 #[derive(Debug)]
-#[must_use = "a bell does nothing unless it is awaited"]
-pub struct Bell(Option<Pin<Box<OwnedNotified>>>);
+#[must_use = "a wakeup does nothing unless it is awaited"]
+pub struct Wakeup(Option<Pin<Box<OwnedNotified>>>);
 
-impl Future for Bell {
+impl Future for Wakeup {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.0 {
-            Some(bell) => bell.as_mut().poll(cx),
+            Some(wakeup) => wakeup.as_mut().poll(cx),
             // Unreachable, since every family has a slot. A spurious wakeup is safe anyway.
             None => Poll::Ready(()),
         }
@@ -95,8 +95,8 @@ impl Watcher {
 
     /// Returns a future that resolves when a change that may concern this watch becomes visible, or
     /// the store stops. To miss nothing, call this first, then [`Watcher::poll_now`], then wait.
-    pub fn bell(&self) -> Bell {
-        Bell(self.shared.log.notified_owned(self.family).map(Box::pin))
+    pub fn wakeup(&self) -> Wakeup {
+        Wakeup(self.shared.log.notified_owned(self.family).map(Box::pin))
     }
 
     /// Waits for at least one event, and returns whole revisions.
@@ -111,9 +111,9 @@ impl Watcher {
         let shared = Arc::clone(&self.shared);
         loop {
             // Register for the wakeup before polling, so that no change is missed.
-            let mut bell = std::pin::pin!(shared.log.notified(self.family));
-            if let Some(bell) = bell.as_mut().as_pin_mut() {
-                bell.enable();
+            let mut wakeup = std::pin::pin!(shared.log.notified(self.family));
+            if let Some(wakeup) = wakeup.as_mut().as_pin_mut() {
+                wakeup.enable();
             }
             match self.poll_now()? {
                 Some(batch) if !batch.events.is_empty() => return Ok(batch),
@@ -123,15 +123,15 @@ impl Watcher {
                 }
                 None => shared.check_running()?,
             }
-            if let Some(bell) = bell.as_pin_mut() {
-                bell.await;
+            if let Some(wakeup) = wakeup.as_pin_mut() {
+                wakeup.await;
             }
         }
     }
 
     /// Returns the available events without waiting. An empty batch means there is more to scan.
     /// `None` means that the watch is up to date, or that values are being loaded, in which case
-    /// its [`Bell`] resolves when they are ready.
+    /// its [`Wakeup`] resolves when they are ready.
     ///
     /// # Errors
     /// `Compacted` if compaction overtook the cursor, or `Corrupt` or `Io` if a value cannot be

@@ -14,14 +14,14 @@ use std::task::Context;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use super::request::TxnResult;
+use super::request::TxnAttempt;
 use crate::Error;
 
 /// The result of the write with this ticket.
 #[derive(Debug)]
 pub(crate) struct Completion {
     pub(crate) ticket: u64,
-    pub(crate) outcome: Result<TxnResult, Error>,
+    pub(crate) outcome: Result<TxnAttempt, Error>,
 }
 
 /// Delivers a mailbox's results on the thread that produced them.
@@ -105,14 +105,14 @@ impl CompletionSender {
     }
 
     /// Sends the result and wakes the reader.
-    pub(crate) fn send(mut self, outcome: Result<TxnResult, Error>) {
+    pub(crate) fn send(mut self, outcome: Result<TxnAttempt, Error>) {
         self.is_sent = true;
         let ticket = self.ticket;
         self.mailbox.put_and_wake(Completion { ticket, outcome });
     }
 
     /// Sends the result, and leaves waking the reader to `wake_list`.
-    fn send_with(mut self, outcome: Result<TxnResult, Error>, wake_list: &mut WakeList) {
+    fn send_with(mut self, outcome: Result<TxnAttempt, Error>, wake_list: &mut WakeList) {
         self.is_sent = true;
         let ticket = self.ticket;
         if self.mailbox.put(Completion { ticket, outcome }) {
@@ -140,7 +140,7 @@ pub(crate) struct WakeList {
 }
 
 impl WakeList {
-    pub(crate) fn add(&mut self, sender: CompletionSender, outcome: Result<TxnResult, Error>) {
+    pub(crate) fn add(&mut self, sender: CompletionSender, outcome: Result<TxnAttempt, Error>) {
         sender.send_with(outcome, self);
     }
 
@@ -169,7 +169,7 @@ mod tests {
 
     use super::*;
     use crate::Revision;
-    use crate::txn::TxnAnswer;
+    use crate::txn::TxnResult;
 
     #[derive(Default)]
     struct WakeCounter(AtomicUsize);
@@ -180,8 +180,8 @@ mod tests {
         }
     }
 
-    fn answer(revision: u64) -> Result<TxnResult, Error> {
-        Ok(TxnResult::Answer(TxnAnswer {
+    fn answer(revision: u64) -> Result<TxnAttempt, Error> {
+        Ok(TxnAttempt::Done(TxnResult {
             revision: Revision::new(revision),
             succeeded: true,
             answers: Vec::new(),

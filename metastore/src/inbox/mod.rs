@@ -27,7 +27,7 @@ pub(crate) enum Message {
     /// A caller's request.
     Request(Waiting),
     /// The outcome of an append, and possibly the location of its payload.
-    Outcome(u64, AppendOutcome, Option<engine::Place>),
+    Outcome(u64, AppendOutcome, Option<engine::Location>),
     /// The background checkpoint has ended.
     Checkpointed(Result<(), Error>),
     /// Write a checkpoint soon, and send back the result.

@@ -8,16 +8,16 @@ use super::mailbox::{CompletionSender, WakeList};
 use crate::cold::StoredRecord;
 use crate::state::Lease;
 use crate::txn::evaluate::restamp;
-use crate::txn::{Txn, TxnAnswer};
+use crate::txn::{Txn, TxnResult};
 use crate::{Error, LeaseId, Revision};
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
-/// The result of a transaction.
+/// The result of one attempt to run a transaction.
 #[derive(Debug)]
-pub(crate) enum TxnResult {
+pub(crate) enum TxnAttempt {
     /// It ran.
-    Answer(TxnAnswer),
+    Done(TxnResult),
     /// Nothing was done, because it needs these evicted values. Load them and submit it again.
     Cold(Txn, Vec<StoredRecord>),
 }
@@ -25,14 +25,14 @@ pub(crate) enum TxnResult {
 /// Where a transaction's result goes.
 pub(crate) enum TxnReply {
     /// To a caller that waits for this one transaction.
-    Once(Reply<TxnResult>),
+    Once(Reply<TxnAttempt>),
     /// To a mailbox that collects many results.
     Post(CompletionSender),
 }
 
 impl TxnReply {
     /// Errors are ignored, since the caller may have stopped waiting.
-    fn send(self, outcome: Result<TxnResult, Error>) {
+    fn send(self, outcome: Result<TxnAttempt, Error>) {
         match self {
             TxnReply::Once(reply) => drop(reply.send(outcome)),
             TxnReply::Post(sender) => sender.send(outcome),
@@ -76,7 +76,7 @@ impl Waiting {
 
 /// The result of evaluating a request.
 pub(crate) enum Answer {
-    Txn(TxnAnswer),
+    Txn(TxnResult),
     Cold(Vec<StoredRecord>),
     Revision(Revision),
     Granted(LeaseId, Duration),
@@ -96,13 +96,13 @@ impl Decided {
     pub(crate) fn respond(self, wake_list: &mut WakeList) {
         match (self.waiting.request, self.answer) {
             (Request::Txn(_, TxnReply::Post(sender)), Answer::Txn(answer)) => {
-                wake_list.add(sender, Ok(TxnResult::Answer(answer)));
+                wake_list.add(sender, Ok(TxnAttempt::Done(answer)));
             }
             (Request::Txn(_, reply), Answer::Txn(answer)) => {
-                reply.send(Ok(TxnResult::Answer(answer)))
+                reply.send(Ok(TxnAttempt::Done(answer)))
             }
             (Request::Txn(txn, reply), Answer::Cold(stored_records)) => {
-                reply.send(Ok(TxnResult::Cold(txn, stored_records)));
+                reply.send(Ok(TxnAttempt::Cold(txn, stored_records)));
             }
             (
                 Request::Compact(_, reply) | Request::Revoke(_, reply),

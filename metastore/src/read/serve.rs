@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use crate::cold::{StoredRecord, load};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Version};
-use crate::read::{At, Projection, Range, RangeAnswer, Sort, SortBy};
+use crate::read::{At, Projection, Range, RangeResult, Sort, SortBy};
 use crate::state::State;
 use crate::{Error, KeyRange, Record, Revision};
 
@@ -17,7 +17,7 @@ use crate::{Error, KeyRange, Record, Revision};
 /// # Errors
 /// `Future` or `Compacted` if the revision is not readable, `EmptyKey`, or `Corrupt` or `Io` if a
 /// value cannot be loaded.
-pub(crate) fn serve(state: &State, query: &Range) -> Result<RangeAnswer, Error> {
+pub(crate) fn serve(state: &State, query: &Range) -> Result<RangeResult, Error> {
     let (answer, cold) = serve_from_memory(state, query)?;
     if cold.is_empty() {
         return Ok(answer);
@@ -51,7 +51,7 @@ pub(crate) fn serve(state: &State, query: &Range) -> Result<RangeAnswer, Error> 
 pub(crate) fn serve_from_memory(
     state: &State,
     query: &Range,
-) -> Result<(RangeAnswer, Vec<StoredRecord>), Error> {
+) -> Result<(RangeResult, Vec<StoredRecord>), Error> {
     let mut cold = Vec::new();
     let answer = gather(state, query, |stored_record| {
         stored_record.resident().unwrap_or_else(|| {
@@ -69,11 +69,11 @@ fn gather(
     state: &State,
     query: &Range,
     whole: impl FnMut(&StoredRecord) -> Record,
-) -> Result<RangeAnswer, Error> {
+) -> Result<RangeResult, Error> {
     let at = check(state, query)?;
-    let mut answer = RangeAnswer {
+    let mut answer = RangeResult {
         revision: state.revision,
-        ..RangeAnswer::default()
+        ..RangeResult::default()
     };
     if let KeyRange::Key(key) = &query.range {
         let found = state.index.get(key).and_then(|history| seen(history, at));

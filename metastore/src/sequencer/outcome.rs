@@ -9,7 +9,7 @@ use super::window::{InFlight, NextStep, Phase};
 use super::{Resend, Sequencer};
 use crate::changelog::log::Chunk;
 use crate::cold::StoredRecord;
-use crate::engine::{AppendOutcome, Batch, Place};
+use crate::engine::{AppendOutcome, Batch, Location};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
 use crate::inbox::request::{Answer, Decided, Request};
@@ -39,7 +39,7 @@ struct PendingAppend {
 }
 
 impl PendingAppend {
-    fn respond(&mut self, outcome: AppendOutcome, place: Option<Place>) {
+    fn respond(&mut self, outcome: AppendOutcome, place: Option<Location>) {
         if let Some(shared) = self.shared.take() {
             let message = Message::Outcome(self.token, outcome, place);
             shared.inbox.send(message);

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use crate::changelog::log::Chunk;
 use crate::cold::StoredRecord;
-use crate::engine::{AppendOutcome, Batch, Place};
+use crate::engine::{AppendOutcome, Batch, Location};
 use crate::inbox::request::Decided;
 use crate::state::State;
 
@@ -35,7 +35,7 @@ pub(crate) struct InFlight {
     /// Values that become evictable once the batch is durable, with their offsets in the payload.
     pub(crate) puts: Vec<(StoredRecord, u64)>,
     /// The payload's location, once the engine has reported it.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<Location>,
     pub(crate) decided: Vec<Decided>,
     pub(crate) phase: Phase,
     /// An append of it was uncertain, so it may be in the log whatever a later one reports.
@@ -121,7 +121,7 @@ impl Window {
     }
 
     /// Records an outcome.
-    pub(crate) fn report(&mut self, token: u64, outcome: AppendOutcome, place: Option<Place>) {
+    pub(crate) fn report(&mut self, token: u64, outcome: AppendOutcome, place: Option<Location>) {
         let batch = self.batches.iter_mut().find(|b| b.token == token);
         if let Some(batch) = batch {
             batch.place = place;

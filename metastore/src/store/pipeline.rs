@@ -12,11 +12,11 @@ use super::Store;
 use crate::Error;
 use crate::inbox::Message;
 use crate::inbox::mailbox::{Completion, CompletionSender, Mailbox};
-use crate::inbox::request::{Request, TxnReply, TxnResult, Waiting};
+use crate::inbox::request::{Request, TxnAttempt, TxnReply, Waiting};
 use crate::state::State;
 use crate::txn::check::{check, is_read_only};
 use crate::txn::evaluate::{Refusal, evaluate};
-use crate::txn::{Txn, TxnAnswer};
+use crate::txn::{Txn, TxnResult};
 
 pub(crate) use crate::inbox::mailbox::InlineDelivery;
 
@@ -42,7 +42,7 @@ pub(crate) enum Submitted {
 /// The result of a transaction that did not fail.
 pub(crate) enum Outcome {
     /// It ran.
-    Done(TxnAnswer),
+    Done(TxnResult),
     /// Nothing was done: the queue is full, a value must be read from disk, or a replica must
     /// contact the others.
     WouldBlock(Txn),
@@ -124,8 +124,8 @@ impl Pipeline {
         self.mailbox.take(cx, &mut self.incoming);
         self.incoming.drain(..).map(|completion| {
             let outcome = completion.outcome.map(|result| match result {
-                TxnResult::Answer(answer) => Outcome::Done(answer),
-                TxnResult::Cold(txn, _) => Outcome::WouldBlock(txn),
+                TxnAttempt::Done(answer) => Outcome::Done(answer),
+                TxnAttempt::Cold(txn, _) => Outcome::WouldBlock(txn),
             });
             (completion.ticket, outcome)
         })

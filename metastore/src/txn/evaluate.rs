@@ -15,13 +15,13 @@ use crate::index::History;
 use crate::read::{At, Projection, Range, serve};
 use crate::state::State;
 use crate::txn::reach::{REVISION_BYTES_MAX, Reach};
-use crate::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
+use crate::txn::{Compare, Delete, Op, OpResult, Put, Relation, Target, Txn, TxnResult};
 use crate::{Error, KeyRange, LeaseId, Record, Revision};
 
 /// The result of a transaction.
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    pub(crate) answer: TxnAnswer,
+    pub(crate) answer: TxnResult,
     /// Its changes, in write order. They share one revision.
     pub(crate) events: Vec<ChangeEvent>,
     /// The evictable versions that it wrote, in order.
@@ -113,19 +113,19 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
 }
 
 /// Sets the revision in a result and in all nested ones.
-fn stamp(answer: &mut TxnAnswer, revision: Revision) {
+fn stamp(answer: &mut TxnResult, revision: Revision) {
     answer.revision = revision;
     for answer in &mut answer.answers {
         match answer {
-            OpAnswer::Range(range) => range.revision = revision,
-            OpAnswer::Txn(inner) => stamp(inner, revision),
-            OpAnswer::Put(_) | OpAnswer::Delete(..) => {}
+            OpResult::Range(range) => range.revision = revision,
+            OpResult::Txn(inner) => stamp(inner, revision),
+            OpResult::Put(_) | OpResult::Delete(..) => {}
         }
     }
 }
 
 /// Sets the revision at which a transaction that wrote nothing was served.
-pub(crate) fn restamp(answer: &mut TxnAnswer, revision: Revision) {
+pub(crate) fn restamp(answer: &mut TxnResult, revision: Revision) {
     stamp(answer, revision);
 }
 
@@ -231,26 +231,26 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn whole(&mut self, txn: &Txn, plan: &mut Plan<'_>) -> TxnAnswer {
+    fn whole(&mut self, txn: &Txn, plan: &mut Plan<'_>) -> TxnResult {
         let succeeded = plan.next().copied().unwrap_or(false);
         self.branch(succeeded, pick(txn, succeeded), plan)
     }
 
-    fn branch(&mut self, succeeded: bool, ops: &[Op], plan: &mut Plan<'_>) -> TxnAnswer {
+    fn branch(&mut self, succeeded: bool, ops: &[Op], plan: &mut Plan<'_>) -> TxnResult {
         let answers = ops.iter().map(|op| match op {
             Op::Range(query) => self.range(query),
-            Op::Put(put) => OpAnswer::Put(self.put(put)),
+            Op::Put(put) => OpResult::Put(self.put(put)),
             Op::Delete(delete) => self.delete(delete),
-            Op::Txn(inner) => OpAnswer::Txn(self.whole(inner, plan)),
+            Op::Txn(inner) => OpResult::Txn(self.whole(inner, plan)),
         });
-        TxnAnswer {
+        TxnResult {
             revision: Revision::ZERO,
             succeeded,
             answers: answers.collect(),
         }
     }
 
-    fn range(&mut self, query: &Range) -> OpAnswer {
+    fn range(&mut self, query: &Range) -> OpResult {
         match &query.range {
             KeyRange::Key(key) => self.depend_on_key(key),
             _ => self.depends_on = self.state.revision,
@@ -258,7 +258,7 @@ impl Run<'_> {
         // This was validated before anything ran, and its values are held or new, so it cannot
         // fail.
         let found = serve::serve_from_memory(self.state, query);
-        OpAnswer::Range(found.map(|(answer, _none)| answer).unwrap_or_default())
+        OpResult::Range(found.map(|(answer, _none)| answer).unwrap_or_default())
     }
 
     fn put(&mut self, put: &Put) -> Option<Record> {
@@ -293,7 +293,7 @@ impl Run<'_> {
         answer
     }
 
-    fn delete(&mut self, delete: &Delete) -> OpAnswer {
+    fn delete(&mut self, delete: &Delete) -> OpResult {
         let keys: Vec<Bytes> = match &delete.range {
             KeyRange::Key(key) => {
                 self.depend_on_key(key);
@@ -319,7 +319,7 @@ impl Run<'_> {
                 self.events.push(event);
             }
         }
-        OpAnswer::Delete(count, gone)
+        OpResult::Delete(count, gone)
     }
 
     fn depend_on_key(&mut self, key: &[u8]) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, On, Survival};
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::events::{Change, Watch};
-use sluice_metastore::import::Standing;
+use sluice_metastore::import::ImportCounters;
 use sluice_metastore::read::Range;
 use sluice_metastore::txn::Put;
 use sluice_metastore::{Error, Import, KeyRange, LeaseId, Record, Revision, Store, StoreOptions};
@@ -20,8 +20,8 @@ fn rev(number: u64) -> Revision {
     Revision::new(number)
 }
 
-fn standing(revision: u64, compacted: u64) -> Standing {
-    Standing {
+fn counters(revision: u64, compacted: u64) -> ImportCounters {
+    ImportCounters {
         revision: rev(revision),
         compacted: rev(compacted),
         next_lease: 1,
@@ -34,8 +34,8 @@ fn record(key: &str, value: &str, create: u64, modified: u64, version: u64, leas
     Record::new(key, value, rev(create), rev(modified), version, lease)
 }
 
-fn begin(disk: &FaultyDisk, standing: Standing) -> Result<Import, Error> {
-    Import::begin_over(Arc::new(disk.clone()), "test", standing)
+fn begin(disk: &FaultyDisk, counters: ImportCounters) -> Result<Import, Error> {
+    Import::begin_over(Arc::new(disk.clone()), "test", counters)
 }
 
 /// Five keys, with a lease.
@@ -47,7 +47,7 @@ fn fill(import: &mut Import) -> Result<(), Error> {
 }
 
 fn whole(disk: &FaultyDisk) -> Result<(), Error> {
-    let mut import = begin(disk, standing(40, 40))?;
+    let mut import = begin(disk, counters(40, 40))?;
     fill(&mut import)?;
     import.finish().map(drop)
 }
@@ -90,7 +90,7 @@ fn watch(store: &Store, start: u64) -> Result<sluice_metastore::Watcher, Error> 
 async fn a_store_goes_on_from_what_was_imported() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().join("made/when/missing");
-    let mut import = Import::begin(&place, "test", standing(40, 40)).unwrap();
+    let mut import = Import::begin(&place, "test", counters(40, 40)).unwrap();
     fill(&mut import).unwrap();
     let done = import.finish().unwrap();
     assert_eq!((done.keys, done.versions, done.leases), (5, 5, 1));
@@ -125,7 +125,7 @@ async fn a_store_goes_on_from_what_was_imported() {
 #[tokio::test]
 async fn history_comes_along_with_the_order_of_its_changes() {
     let disk = FaultyDisk::new();
-    let mut import = begin(&disk, standing(9, 4)).unwrap();
+    let mut import = begin(&disk, counters(9, 4)).unwrap();
     import.put(&record("/a", "1", 2, 3, 2, 0)).unwrap();
     import.put(&record("/a", "2", 2, 6, 3, 0)).unwrap();
     import.delete(b"/a", rev(8)).unwrap();
@@ -226,14 +226,14 @@ fn content_that_no_store_could_have_is_refused_with_the_key() {
     ];
     for (text, step) in cases {
         let disk = FaultyDisk::new();
-        let mut import = begin(&disk, standing(40, 40)).unwrap();
+        let mut import = begin(&disk, counters(40, 40)).unwrap();
         let reason = refusal(step(&mut import));
         assert!(reason.contains(text), "{reason} does not say: {text}");
         drop(import);
         assert_eq!(disk.names(), Vec::<String>::new(), "{text}");
     }
     let disk = FaultyDisk::new();
-    let mut import = begin(&disk, standing(40, 40)).unwrap();
+    let mut import = begin(&disk, counters(40, 40)).unwrap();
     import.put(&record("/b", "", 10, 20, 3, 0x1f)).unwrap();
     let reason = refusal(import.finish().map(drop));
     assert!(
@@ -241,7 +241,7 @@ fn content_that_no_store_could_have_is_refused_with_the_key() {
         "{reason}"
     );
     for (revision, compacted) in [(0, 0), (1, 2), (Revision::MAX.get(), 1)] {
-        refusal(begin(&FaultyDisk::new(), standing(revision, compacted)).map(drop));
+        refusal(begin(&FaultyDisk::new(), counters(revision, compacted)).map(drop));
     }
 }
 
@@ -304,8 +304,8 @@ fn an_import_without_room_says_so_and_leaves_nothing() {
 #[test]
 fn two_imports_do_not_meet_in_one_directory() {
     let disk = FaultyDisk::new();
-    let mut first = begin(&disk, standing(40, 40)).unwrap();
-    let second = begin(&disk, standing(50, 50)).unwrap_err();
+    let mut first = begin(&disk, counters(40, 40)).unwrap();
+    let second = begin(&disk, counters(50, 50)).unwrap_err();
     assert!(matches!(second, Error::Stopped { .. }), "{second}");
     let opened = open(&disk).unwrap_err();
     assert!(matches!(opened, Error::Import { .. }), "{opened}");

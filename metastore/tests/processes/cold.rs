@@ -22,7 +22,7 @@ use sluice_metastore::engine::embedded::faulty::FaultyDisk;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::events::{Change, Watch};
 use sluice_metastore::read::{At, Range};
-use sluice_metastore::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn};
+use sluice_metastore::txn::{Compare, Delete, Op, OpResult, Put, Relation, Target, Txn};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision, Store, StoreOptions};
 
 /// Where the child finds its directory and what to do; without it, the child's test does nothing.
@@ -186,7 +186,7 @@ async fn check_txns(store: &Store, round: usize) {
     };
     let answer = store.txn(holds).await.unwrap();
     assert!(answer.succeeded);
-    let [OpAnswer::Put(Some(before))] = answer.answers.as_slice() else {
+    let [OpResult::Put(Some(before))] = answer.answers.as_slice() else {
         panic!("{answer:?}");
     };
     assert_eq!(before.value(), &value(5, round));
@@ -204,7 +204,7 @@ async fn check_txns(store: &Store, round: usize) {
     };
     let answer = store.txn(fails).await.unwrap();
     assert!(!answer.succeeded);
-    let [OpAnswer::Range(read)] = answer.answers.as_slice() else {
+    let [OpResult::Range(read)] = answer.answers.as_slice() else {
         panic!("{answer:?}");
     };
     assert_eq!(read.records[0].value(), &value(12, round));
@@ -224,7 +224,7 @@ async fn check_txns(store: &Store, round: usize) {
         failure: vec![],
     };
     let answer = store.txn(rest).await.unwrap();
-    let [OpAnswer::Delete(3, gone), OpAnswer::Range(read)] = answer.answers.as_slice() else {
+    let [OpResult::Delete(3, gone), OpResult::Range(read)] = answer.answers.as_slice() else {
         panic!("{answer:?}");
     };
     assert!(
@@ -541,10 +541,10 @@ async fn a_nested_page_that_a_delete_has_moved_has_its_values() {
         .txn(of(vec![delete, Op::Txn(of(vec![page]))]))
         .await
         .unwrap();
-    let OpAnswer::Txn(inner) = &answer.answers[1] else {
+    let OpResult::Txn(inner) = &answer.answers[1] else {
         panic!("{answer:?}")
     };
     assert!(
-        matches!(&inner.answers[0], OpAnswer::Range(it) if it.records[0].value() == value(1, 0))
+        matches!(&inner.answers[0], OpResult::Range(it) if it.records[0].value() == value(1, 0))
     );
 }

@@ -72,7 +72,7 @@ pub struct BreakerPolicy {
 
 impl BreakerPolicy {
     /// Never trips automatically, and closes at once when a manual trip expires.
-    pub const BY_HAND: BreakerPolicy = BreakerPolicy {
+    pub const MANUAL: BreakerPolicy = BreakerPolicy {
         consecutive: None,
         ratio: None,
         open_for: Duration::ZERO,

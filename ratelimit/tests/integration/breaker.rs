@@ -178,7 +178,7 @@ fn manual_trip_lasts_until_expiry_or_reset() {
     assert_eq!(passing(&breaker, at(1_000_000)), 10_000);
 
     breaker.trip("short".to_owned(), Some(SECOND), at(2_000_000));
-    let by_hand = BreakerPolicy::BY_HAND;
+    let by_hand = BreakerPolicy::MANUAL;
     assert!(
         breaker.admit(&by_hand, at(2_000_001), 9_999).is_ok(),
         "no ramp, closed at once"

@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 
 use proptest::prelude::*;
-use sluice_ratelimit::{Global, GlobalKey, Moment, Quota, Spent};
+use sluice_ratelimit::{Global, GlobalKey, Moment, Quota, Usage};
 
 const KEY: GlobalKey = GlobalKey { rule: 1, fields: 2 };
 
@@ -22,7 +22,7 @@ fn at(ms: u64) -> Moment {
 fn three() -> [Global; 3] {
     [(); 3].map(|()| {
         let one = Global::new(NonZeroU32::new(3).unwrap(), 16);
-        one.keep_in_touch(Moment::from_nanos(u64::MAX));
+        one.set_connected_until(Moment::from_nanos(u64::MAX));
         one
     })
 }
@@ -37,9 +37,9 @@ fn offer(all: &[Global; 3], quota: Quota, offered: [u64; 3], time: Range<u64>) -
                 *admitted += u64::from(one.check(KEY, &quota, at(ms), 0).is_ok());
             }
             if ms % 200 == phase {
-                for spent in one.tell(16) {
+                for spent in one.take_usage(16) {
                     let others = all.iter().filter(|other| !std::ptr::eq(*other, one));
-                    others.for_each(|other| other.hear(&spent, at(ms)));
+                    others.for_each(|other| other.deduct_peer_usage(&spent, at(ms)));
                 }
             }
         }
@@ -89,14 +89,14 @@ fn no_process_is_starved_by_the_others() {
 #[test]
 fn isolated_process_uses_its_share_and_reports_nothing() {
     let all = three();
-    all.iter().for_each(|one| one.keep_in_touch(at(0)));
+    all.iter().for_each(|one| one.set_connected_until(at(0)));
     assert_eq!(
         offer(&all, quota(30), [100, 100, 5], 0..10_050),
         [110, 110, 50]
     );
     let [.., last] = &all;
     last.check(KEY, &quota(30), at(10_050), 0).unwrap();
-    assert_eq!(last.tell(16), []);
+    assert_eq!(last.take_usage(16), []);
 }
 
 #[test]
@@ -117,8 +117,8 @@ fn peer_report_cannot_lock_a_client_out_for_long() {
     );
     for (theirs, ms) in [(quota(100), 6_000), (weeks.unwrap(), 60_000)] {
         let [one, ..] = three();
-        one.hear(
-            &Spent {
+        one.deduct_peer_usage(
+            &Usage {
                 key: KEY,
                 quota: theirs,
                 count: u32::MAX,
@@ -135,7 +135,7 @@ fn peer_reports_respect_the_key_limit() {
     let [one, ..] = three();
     for rule in 0..100 {
         let (key, quota, count) = (GlobalKey { rule, ..KEY }, quota(100), 1);
-        one.hear(&Spent { key, quota, count }, at(0));
+        one.deduct_peer_usage(&Usage { key, quota, count }, at(0));
     }
     assert_eq!((one.buckets().len(), one.buckets().shared_hits()), (16, 0));
 }
@@ -148,6 +148,6 @@ fn report_keeps_the_heaviest_keys() {
             .unwrap();
     }
     let (key, quota, count) = (KEY, quota(100), 3);
-    assert_eq!(one.tell(1), [Spent { key, quota, count }]);
-    assert_eq!(one.tell(1), []);
+    assert_eq!(one.take_usage(1), [Usage { key, quota, count }]);
+    assert_eq!(one.take_usage(1), []);
 }

@@ -7,11 +7,11 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use proptest::prelude::*;
-use sluice_ratelimit::{InFlight, Joined, Moment, Permit, Place, Reason};
+use sluice_ratelimit::{InFlight, Joined, Moment, Permit, QueueSlot, Reason};
 
 const NOW: Moment = Moment::ZERO;
 
-fn join(in_flight: &Arc<InFlight>, max: u32, places: u32) -> (Place, Receiver<Permit>) {
+fn join(in_flight: &Arc<InFlight>, max: u32, places: u32) -> (QueueSlot, Receiver<Permit>) {
     let (send, called) = channel();
     let call = || move |permit| drop(send.send(permit));
     match in_flight.join((max, places), NOW, 0, call).unwrap() {
@@ -142,7 +142,7 @@ proptest! {
         const MAX: u32 = 2;
         let in_flight = Arc::<InFlight>::default();
         let mut held: Vec<Permit> = Vec::new();
-        let mut line: Vec<(Place, Receiver<Permit>)> = Vec::new();
+        let mut line: Vec<(QueueSlot, Receiver<Permit>)> = Vec::new();
         for (step, which) in steps {
             match step {
                 0 | 1 => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use sluice_gateway::api::meta::Peek;
-use sluice_gateway::api::object::{self, Opening};
+use sluice_gateway::api::object::{self, JsonPrefix};
 use sluice_gateway::api::resource::{Registry, ResourceKind};
 use sluice_gateway::api::seek;
 use sluice_metastore::Revision;
@@ -73,7 +73,7 @@ fn check(kind: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
         return differs("decoded", &Value::Object(decoded).to_string());
     }
     let mut spliced = Vec::new();
-    if !Opening::alone(kind).splice(&mut spliced, &stored, revision) {
+    if !JsonPrefix::alone(kind).splice(&mut spliced, &stored, revision) {
         return Err("the object cannot be spliced".to_owned());
     }
     if serde_json::from_slice::<Map<String, Value>>(&spliced)

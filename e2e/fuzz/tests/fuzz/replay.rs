@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_metastore::engine::memory::Memory;
-use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered};
+use sluice_metastore::engine::{
+    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered,
+};
 use sluice_metastore::read::{At, Range};
 use sluice_metastore::txn::{Delete, Put};
 use sluice_metastore::{Error, ErrorKind, KeyRange, LeaseId, Revision, Store, StoreOptions};
@@ -104,7 +106,7 @@ impl Engine for ScriptedEngine {
     fn recover_placed(
         &self,
         _epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.0.iter().cloned().try_for_each(|part| {
             let part = match part {
@@ -131,7 +133,7 @@ impl Engine for ScriptedEngine {
         _epoch: Epoch,
         _at: Revision,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error> {
+    ) -> Result<Vec<Location>, Error> {
         for chunk in chunks {
             chunk?;
         }

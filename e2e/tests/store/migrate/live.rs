@@ -8,7 +8,7 @@ use sluice_e2e::etcd::Etcd;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Authority;
 use sluice_metastore::etcd::client::mvccpb::KeyValue;
-use sluice_metastore::import::{Import, Standing};
+use sluice_metastore::import::{Import, ImportCounters};
 use sluice_metastore::{LeaseId, Record, Revision};
 
 use super::command::{begin, migrate, path, serve, serve_with};
@@ -18,7 +18,7 @@ use super::pausing_proxy::PausingProxy;
 /// Creates a data directory with one key, at `revision`.
 fn create_store_at(dir: &Path, revision: u64) {
     let at = Revision::new(revision);
-    let standing = Standing {
+    let standing = ImportCounters {
         revision: at,
         compacted: at,
         next_lease: 1,

@@ -16,6 +16,8 @@ use super::errors::{self, Cause};
 use super::protobuf::TypeMeta;
 use super::rbac::{Attributes, Authorizer, Decision};
 
+pub use crate::compat::ANSWERED;
+
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
@@ -308,4 +310,4 @@ fn user_info_json(user: &UserInfo) -> Value {
 }
 
 /// The status code of a review response.
-pub const ANSWERED: StatusCode = StatusCode::CREATED;
+pub const RESPONSE_STATUS: StatusCode = StatusCode::CREATED;

@@ -56,7 +56,7 @@ pub(crate) fn get_version(info: &RequestInfo) -> Result<Option<Revision>, Refusa
 
 /// A list's options.
 pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
-    if let Some(error) = info.query_fault() {
+    if let Some(error) = info.query_error() {
         return Err(errors::bad_request(error));
     }
     let version = info.resource_version();
@@ -104,7 +104,7 @@ pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
 
 /// A watch's options.
 pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
-    if let Some(error) = info.query_fault() {
+    if let Some(error) = info.query_error() {
         return Err(errors::bad_request(error));
     }
     let matching = info.resource_version_match();

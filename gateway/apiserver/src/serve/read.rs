@@ -16,7 +16,7 @@ use sluice_metastore::Record;
 use super::form::{self, Form};
 use super::{Call, options};
 use crate::errors;
-use crate::object::{self, Opening};
+use crate::object::{self, JsonPrefix};
 use crate::storage::Listed;
 use crate::table::{self, Shape};
 
@@ -93,7 +93,7 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
         call.kind.api_version()
     );
     let mut list = ListEncoder {
-        opening: Opening::item(call.kind),
+        opening: JsonPrefix::item(call.kind),
         head: Some(head),
         records: records.into(),
     };
@@ -109,7 +109,7 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
 
 /// Encodes a list in chunks, directly from the stored values.
 struct ListEncoder {
-    opening: Opening,
+    opening: JsonPrefix,
     head: Option<String>,
     records: VecDeque<Record>,
 }

@@ -14,9 +14,9 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use sluice_core::body::Body;
-use sluice_core::context::Tether;
+use sluice_core::context::Cancellation;
 use sluice_core::status::{Refusal, Stage};
-use sluice_core::tenure::{Tenure, Traffic};
+use sluice_core::tunnel::{Traffic, TunnelGuard};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
@@ -65,11 +65,11 @@ pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body
     };
     let session = Session {
         watch: WatchStream::open(call, Batching::SingleEvents).await?,
-        tenure: Tenure::default(),
+        guard: TunnelGuard::default(),
         ending: call.ctx.ending(),
         tether: call.ctx.tether.clone(),
     };
-    response.extensions_mut().insert(session.tenure.clone());
+    response.extensions_mut().insert(session.guard.clone());
     let tracker = &call.ctx.connection.drain.tracker;
     tracker.spawn(session.run(upgrade));
     Ok(response)
@@ -150,14 +150,14 @@ impl End {
 struct Session {
     watch: WatchStream,
     /// Keeps the request's permits, re-authentication and audit record until the session ends.
-    tenure: Tenure,
+    guard: TunnelGuard,
     ending: CancellationToken,
-    tether: Option<Arc<Tether>>,
+    tether: Option<Arc<Cancellation>>,
 }
 
 impl Session {
     async fn run(mut self, upgrade: OnUpgrade) {
-        let traffic = self.tenure.traffic();
+        let traffic = self.guard.traffic();
         let Ok(Ok(connection)) = timeout(UPGRADE_TIMEOUT, upgrade).await else {
             traffic.over(End::Failed.audit_name());
             return;
@@ -181,7 +181,7 @@ impl Session {
                 tracing::debug!(%error, "WebSocket watch failed");
                 End::Failed
             }
-            Ok(()) if self.tether.as_deref().is_some_and(Tether::is_disowned) => End::Revoked,
+            Ok(()) if self.tether.as_deref().is_some_and(Cancellation::is_revoked) => End::Revoked,
             Ok(()) if self.ending.is_cancelled() => End::Drained,
             Ok(()) => End::Closed,
         };

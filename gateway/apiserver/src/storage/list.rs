@@ -16,7 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sluice_core::status::Refusal;
-use sluice_metastore::read::{At, RangeAnswer};
+use sluice_metastore::read::{At, RangeResult};
 use sluice_metastore::{Error, KeyRange, Record, Revision};
 
 use super::Storage;
@@ -231,7 +231,7 @@ fn listed(
     }
 }
 
-fn remaining(result: &RangeAnswer) -> u64 {
+fn remaining(result: &RangeResult) -> u64 {
     if result.more {
         result.count.saturating_sub(result.records.len() as u64)
     } else {

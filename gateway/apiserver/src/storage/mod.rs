@@ -28,7 +28,7 @@ use serde_json::{Map, Value};
 use sluice_core::status::Refusal;
 use sluice_metastore::read::{At, Range};
 use sluice_metastore::store::Store;
-use sluice_metastore::txn::{Compare, Op, Put, Relation, Target as Compared, Txn, TxnAnswer};
+use sluice_metastore::txn::{Compare, Op, Put, Relation, Target as Compared, Txn, TxnResult};
 use sluice_metastore::{KeyRange, Record, Revision};
 
 use self::expiry::Leases;
@@ -202,7 +202,7 @@ impl Storage {
         key: &Bytes,
         expected: Revision,
         value: Bytes,
-    ) -> Result<TxnAnswer, Refusal> {
+    ) -> Result<TxnResult, Refusal> {
         let put = self.put(kind, key, value).await?;
         self.commit(vec![at_revision(key, expected)], put).await
     }
@@ -218,7 +218,7 @@ impl Storage {
         }))
     }
 
-    async fn commit(&self, compares: Vec<Compare>, op: Op) -> Result<TxnAnswer, Refusal> {
+    async fn commit(&self, compares: Vec<Compare>, op: Op) -> Result<TxnResult, Refusal> {
         let txn = Txn {
             compares,
             success: vec![op],

@@ -76,7 +76,7 @@ impl Storage {
         &self,
         target: Target<'_>,
         expected: Revision,
-    ) -> Result<sluice_metastore::txn::TxnAnswer, Refusal> {
+    ) -> Result<sluice_metastore::txn::TxnResult, Refusal> {
         let key = keys::object(target.kind, target.namespace, target.name);
         let compare = at_revision(&key, expected);
         let delete = Op::Delete(Delete {

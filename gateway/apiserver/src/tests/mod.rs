@@ -18,7 +18,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use sluice_core::body::Body;
-use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
+use sluice_core::context::{Cancellation, Connection, RequestContext, RequestId};
 use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 struct Client {
     server: Arc<ApiServer>,
     connection: Arc<Connection>,
-    tether: Option<Arc<Tether>>,
+    tether: Option<Arc<Cancellation>>,
 }
 
 /// A fully read response.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
-use sluice_core::runtime::{clock, ration::may_warn};
+use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Pages, Resource, Transport};
 use sluice_objects::raw;
 use sluice_objects::rbac::{Binding, GROUP, Meta, Policy, Role};

@@ -23,7 +23,7 @@ use moka::policy::EvictionPolicy;
 use parking_lot::Mutex;
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
 use sluice_core::request::{RequestInfo, Verb};
-use sluice_core::runtime::{clock, ration::may_warn};
+use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::{Cluster, IdentityMode};
 

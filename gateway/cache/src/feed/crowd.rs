@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use sluice_core::body::Witness;
+use sluice_core::body::BodyObserver;
 use sluice_core::identity::UserInfo;
 
 /// A read stops counting after this long, so that stalled clients make nobody wait. It is as long
@@ -76,7 +76,7 @@ impl Member {
     }
 }
 
-impl Witness for Member {
+impl BodyObserver for Member {
     fn passed(&mut self, _bytes: usize) {}
 
     fn ended(&mut self, _whole: bool) {

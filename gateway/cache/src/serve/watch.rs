@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
 use sluice_core::body::BodyError;
-use sluice_core::context::{RequestContext, Tether};
+use sluice_core::context::{Cancellation, RequestContext};
 use sluice_core::runtime::clock;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -73,7 +73,7 @@ pub(super) struct WatchBody {
     timer: Pin<Box<Sleep>>,
     /// Taken once the gateway has asked the watch to end.
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    tether: Option<Arc<Tether>>,
+    tether: Option<Arc<Cancellation>>,
 }
 
 impl WatchBody {
@@ -281,7 +281,7 @@ impl HttpBody for WatchBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
-        if this.stage == Stage::Closed || this.tether.as_ref().is_some_and(|it| it.is_disowned()) {
+        if this.stage == Stage::Closed || this.tether.as_ref().is_some_and(|it| it.is_revoked()) {
             return Poll::Ready(None);
         }
         let mut out = Vec::new();

@@ -292,7 +292,7 @@ impl RequestInfo {
     /// Why kube-apiserver will fail to decode the list options, if it will. The request is still
     /// forwarded, so that the client gets the apiserver's own error.
     #[must_use]
-    pub fn query_fault(&self) -> Option<&'static str> {
+    pub fn query_error(&self) -> Option<&'static str> {
         self.query.error
     }
 

@@ -132,7 +132,7 @@ fn limits_of_zero_less_or_nonsense_are_none() {
     ] {
         let info = get(uri);
         assert_eq!(info.limit(), None, "{uri}");
-        assert_eq!(info.query_fault(), fault, "{uri}");
+        assert_eq!(info.query_error(), fault, "{uri}");
     }
     assert_eq!(get("/api/v1/pods?limit=%2B5").limit(), NonZeroU64::new(5));
 }

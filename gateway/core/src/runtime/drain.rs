@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use crate::compat::Carries;
+
 /// How long after the budget watches and tunnels get to close cleanly. A close frame takes
 /// milliseconds, but a slow client's flow control can take up to a second.
 const END_GRACE: Duration = Duration::from_secs(1);
@@ -74,7 +76,7 @@ impl ConnectionDrain {
 
 /// The long-running requests on a connection.
 #[derive(Clone, Copy, Debug)]
-pub enum Carries {
+pub enum LongRunningKind {
     /// Watches resume elsewhere and can be numerous, so they close over nearly the whole budget.
     Watches,
     /// Sessions cannot resume, so they get at least half of the budget to finish.
@@ -196,13 +198,13 @@ impl Drain {
 
     /// Completes when the connection should send GOAWAY, and schedules the closing of its watches
     /// and sessions.
-    pub async fn paced(&self, part: &ConnectionDrain, carries: Carries) {
+    pub async fn paced(&self, part: &ConnectionDrain, kind: LongRunningKind) {
         self.started().await;
         part.watches
             .width
-            .get_or_init(|| self.watch_spread(part, carries));
+            .get_or_init(|| self.watch_spread(part, kind));
         tokio::time::sleep(self.goaway_after(part)).await;
-        let rest = self.ending_after(part, carries) - self.goaway_after(part);
+        let rest = self.ending_after(part, kind) - self.goaway_after(part);
         let ending = part.ending.clone();
         // Spawned, because an upgraded connection outlives the HTTP/1.1 task that calls this.
         tokio::spawn(async move {
@@ -215,11 +217,11 @@ impl Drain {
 
     /// The period over which a connection's watches close: the gap to the next connection, but at
     /// least 5 % of the budget, and ending before its last 5 %.
-    fn watch_spread(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
+    fn watch_spread(&self, connection: &ConnectionDrain, kind: LongRunningKind) -> Duration {
         let alive = u32::try_from(self.alive().max(1)).unwrap_or(u32::MAX);
         let turn = (self.budget().mul_f64(0.85) / alive).max(self.budget() / 20);
         let last = self.budget().mul_f64(0.95);
-        turn.min(last.saturating_sub(self.ending_after(connection, carries)))
+        turn.min(last.saturating_sub(self.ending_after(connection, kind)))
     }
 
     /// When the connection gets its GOAWAY, which is in the first half of the budget.
@@ -228,10 +230,10 @@ impl Drain {
     }
 
     /// When its watches or sessions close: after the GOAWAY, and by 90 % of the budget.
-    fn ending_after(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
-        let from = match carries {
-            Carries::Watches => 0.05,
-            Carries::Sessions => 0.5,
+    fn ending_after(&self, connection: &ConnectionDrain, kind: LongRunningKind) -> Duration {
+        let from = match kind {
+            LongRunningKind::Watches => 0.05,
+            LongRunningKind::Sessions => 0.5,
         };
         self.budget()
             .mul_f64(from + connection.share * (0.9 - from))
@@ -261,8 +263,8 @@ mod tests {
         // Ten watches per connection, as a kubelet has.
         for part in (0..10_000).map(|_| drain.connection()) {
             let goaway = drain.goaway_after(&part);
-            let end = drain.ending_after(&part, Carries::Watches);
-            let session = drain.ending_after(&part, Carries::Sessions);
+            let end = drain.ending_after(&part, LongRunningKind::Watches);
+            let session = drain.ending_after(&part, LongRunningKind::Sessions);
             assert!(goaway < end && (30..54).contains(&session.as_secs()));
             goaways[usize::try_from(goaway.as_secs()).unwrap()] += 1;
             ends[usize::try_from(end.as_secs()).unwrap()] += 10;
@@ -277,7 +279,7 @@ mod tests {
         let part = drain.connection();
         let began = tokio::time::Instant::now();
         drain.start(Duration::from_secs(100));
-        drain.paced(&part, Carries::Watches).await;
+        drain.paced(&part, LongRunningKind::Watches).await;
         let mut watches = tokio::task::JoinSet::new();
         for part in std::iter::repeat_n(part, 4) {
             watches.spawn(async move {

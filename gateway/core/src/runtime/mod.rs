@@ -3,5 +3,7 @@
 pub mod clock;
 pub mod drain;
 pub mod lanes;
+pub mod log_limit;
 pub mod memory;
-pub mod ration;
+
+pub use crate::compat::ration;

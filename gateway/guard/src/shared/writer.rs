@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::StatusCode;
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 use sluice_kube::Error;
 use sluice_proxy::upstream::Cluster;
 use tokio::sync::{mpsc, oneshot};

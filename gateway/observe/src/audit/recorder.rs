@@ -6,7 +6,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use sluice_core::runtime::ration::Ration;
+use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::{Refusal, Stage};
 
 use super::event::{AdminChange, Details, Event, EventStage};
@@ -77,7 +77,7 @@ pub struct Recorder {
 
 /// What handles and writer share.
 struct Shared {
-    strangers: Ration,
+    strangers: LogRateLimit,
     queue: Mutex<Queue>,
     /// Rung when the queue is no longer empty, and when the writer shall not let it grow.
     bell: Condvar,
@@ -263,7 +263,7 @@ fn size(event: &Event, details: &Details) -> usize {
 /// When the thread cannot be started.
 pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
     let shared = Arc::new(Shared {
-        strangers: Ration::per_second(STRANGERS_BYTES_MAX),
+        strangers: LogRateLimit::per_second(STRANGERS_BYTES_MAX),
         queue: Mutex::default(),
         bell: Condvar::new(),
         dropped: AtomicU64::new(0),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::quality::RandomState;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::log_limit::may_warn;
 
 use super::anomaly::Flag;
 use super::client::{Change, Client, Detail};

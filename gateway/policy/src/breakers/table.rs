@@ -39,7 +39,7 @@ const POLICY: BreakerPolicy = BreakerPolicy {
         },
         over: Duration::from_secs(10),
     },
-    ..BreakerPolicy::BY_HAND
+    ..BreakerPolicy::MANUAL
 };
 
 /// What a breaker stops.

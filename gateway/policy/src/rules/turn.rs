@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use sluice_core::status::Refusal;
-use sluice_ratelimit::{InFlight, Permit, Place};
+use sluice_ratelimit::{InFlight, Permit, QueueSlot};
 use tokio::sync::oneshot;
 
 use super::admission::{Admission, Ticket};
@@ -23,7 +23,7 @@ mod tests;
 #[derive(Debug)]
 pub(super) struct Turn {
     // Left before nobody listens any more to the call.
-    _place: Place,
+    _place: QueueSlot,
     called: oneshot::Receiver<Permit>,
     rule: Arc<RuleState>,
     live: Arc<LiveState>,
@@ -34,7 +34,7 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn new(
-        (place, called): (Place, oneshot::Receiver<Permit>),
+        (place, called): (QueueSlot, oneshot::Receiver<Permit>),
         (rule, live): (&Arc<RuleState>, &Arc<LiveState>),
         (count, max, limit): (Arc<InFlight>, u32, String),
     ) -> Self {

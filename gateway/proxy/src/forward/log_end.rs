@@ -12,7 +12,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http_body::{Body as HttpBody, Frame};
 use sluice_core::body::{Body, BodyError};
-use sluice_core::context::{RequestContext, RequestId, Tether};
+use sluice_core::context::{Cancellation, RequestContext, RequestId};
 
 /// Wraps the body of a log, if a line of text can be appended to it.
 pub(super) fn wrap(body: Body, headers: &HeaderMap, ctx: &RequestContext) -> Body {
@@ -34,7 +34,7 @@ pub(super) fn wrap(body: Body, headers: &HeaderMap, ctx: &RequestContext) -> Bod
 struct Log {
     /// `None` after the last line.
     body: Option<Body>,
-    tether: Arc<Tether>,
+    tether: Arc<Cancellation>,
     request: RequestId,
     is_at_line_start: bool,
 }
@@ -51,7 +51,7 @@ impl HttpBody for Log {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(body).poll_frame(cx));
-        if self.tether.is_disowned() {
+        if self.tether.is_revoked() {
             self.body = None;
             let line = format!(
                 "{}sluice: log stream closed: the credential has expired or its access was revoked; \

@@ -72,7 +72,8 @@ use retry_500::Suspect;
 pub use attempts::{Attempt, Attempts, Fault};
 pub use identity::AuthenticateUpstream;
 pub use shape::Shape;
-pub use sluice_core::tenure::{Tenure, Traffic};
+pub use sluice_core::tenure::Tenure;
+pub use sluice_core::tunnel::{Traffic, TunnelGuard};
 
 /// Attempts per request, including those that cost no budget. More are needed only when all
 /// endpoints are shutting down.

@@ -14,11 +14,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use sluice_core::context::{Names, Tether};
+use sluice_core::context::{Cancellation, Names};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use super::Tenure;
+use super::TunnelGuard;
 use super::tunnel_frames::{CloseReason, FrameTracker};
 use super::tunnel_idle::IdleTimer;
 use crate::upstream::{ClusterCounters, Ticket};
@@ -40,24 +40,24 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Tunnel {
     _ticket: Ticket,
     permit: TunnelPermit,
-    tenure: Tenure,
+    guard: TunnelGuard,
     names: Names,
     frame_tracker: FrameTracker,
-    tether: Option<Arc<Tether>>,
+    tether: Option<Arc<Cancellation>>,
 }
 
 impl Tunnel {
     pub(super) fn new(
         ticket: Ticket,
         permit: TunnelPermit,
-        (tenure, names): (Tenure, Names),
+        (guard, names): (TunnelGuard, Names),
         frame_tracker: FrameTracker,
-        tether: Option<Arc<Tether>>,
+        tether: Option<Arc<Cancellation>>,
     ) -> Self {
         Tunnel {
             _ticket: ticket,
             permit,
-            tenure,
+            guard,
             names,
             frame_tracker,
             tether,
@@ -75,14 +75,14 @@ impl Tunnel {
         let Tunnel {
             _ticket,
             permit,
-            tenure,
+            guard,
             names,
             frame_tracker,
             tether,
         } = self;
         let joined = async { tokio::try_join!(client, upstream) };
         let joined = tokio::time::timeout(HANDOVER_TIMEOUT, joined).await;
-        let traffic = tenure.traffic();
+        let traffic = guard.traffic();
         let (request, trace_id) = (names.id, names.trace_id());
         let Ok(Ok((client, upstream))) = joined else {
             traffic.over("left before it stood");
@@ -140,12 +140,12 @@ async fn both(
 /// Waits until the gateway has to close the tunnel.
 async fn close_reason(
     ending: &CancellationToken,
-    tether: Option<&Tether>,
+    tether: Option<&Cancellation>,
     idle: impl Future<Output = ()>,
 ) -> CloseReason {
     match ending.run_until_cancelled(idle).await {
         Some(()) => CloseReason::Idle,
-        None if tether.is_some_and(Tether::is_disowned) => CloseReason::Revoked,
+        None if tether.is_some_and(Cancellation::is_revoked) => CloseReason::Revoked,
         None => CloseReason::Stopping,
     }
 }

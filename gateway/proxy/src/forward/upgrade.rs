@@ -30,7 +30,7 @@ use super::failure::Failure;
 use super::prefetch::UpstreamBody;
 use super::tunnel::{Tunnel, TunnelPermit};
 use super::tunnel_frames::FrameTracker;
-use super::{Served, Shape, Tenure, failure, headers};
+use super::{Served, Shape, TunnelGuard, failure, headers};
 use crate::upstream::{
     Cluster, Http1, IdentityMode, LoadClass, Outcome, PickCriteria, Ticket, Tried, View,
 };
@@ -269,17 +269,17 @@ fn join(
     }
     let given = given.cloned();
     let upstream = hyper::upgrade::on(&mut response);
-    let tenure = Tenure::default();
+    let guard = TunnelGuard::default();
     let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
     let chosen = chosen.or_else(|| response.headers().get(SPDY_PROTOCOL));
     let frame_tracker = FrameTracker::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
     let tether = ctx.tether.clone();
-    let ends = (tenure.clone(), ctx.names());
+    let ends = (guard.clone(), ctx.names());
     let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, tether);
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
     let mut response = response.map(|_| Body::Empty);
-    response.extensions_mut().insert(tenure);
+    response.extensions_mut().insert(guard);
     let headers = response.headers_mut();
     strip_hops(headers);
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));

@@ -75,7 +75,7 @@ impl Default for ListenerOptions {
             hasty_resets_max: 100,
             proxied_from: Networks::default(),
             forwarded_from: Arc::default(),
-            memory: Memory::boundless(),
+            memory: Memory::unlimited(),
         }
     }
 }

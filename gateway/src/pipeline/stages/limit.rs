@@ -44,10 +44,12 @@ impl RequestStage for Limit {
             // Consecutive ids differ, which spreads the Retry-After of clients that come together.
             let jitter = trace.id().0;
             let impersonator = caller.impersonator.as_deref();
-            trace.set_newcomer(
-                self.memory
-                    .enter_as(info, &caller.user, impersonator, jitter)?,
-            );
+            trace.set_reservation(self.memory.enter_as(
+                info,
+                &caller.user,
+                impersonator,
+                jitter,
+            )?);
         }
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,

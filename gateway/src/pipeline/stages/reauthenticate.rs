@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use sluice_core::context::Tether;
+use sluice_core::context::Cancellation;
 use sluice_core::status::Refusal;
 
 use crate::pipeline::exchange::Exchange;
@@ -51,9 +51,9 @@ impl RequestStage for Reauthenticate {
         };
         let drain = &exchange.connection.drain;
         let tether = if info.is_watch() {
-            Tether::for_watch(drain)
+            Cancellation::for_watch(drain)
         } else {
-            Tether::new(drain)
+            Cancellation::new(drain)
         };
         let snapshot = Arc::clone(&self.snapshot);
         let check = Reauthentication::of(caller, snapshot, self.interval, Arc::clone(&tether));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sluice_metastore::import::{Import, Standing};
+use sluice_metastore::import::{Import, ImportCounters};
 use sluice_metastore::{LeaseId, Revision};
 use tokio::task::block_in_place;
 
@@ -45,12 +45,12 @@ async fn import(
     revision: Revision,
     report: &dyn Report,
 ) -> Result<(), MigrateError> {
-    let standing = Standing {
+    let counters = ImportCounters {
         revision,
         compacted: revision,
         next_lease: 1,
     };
-    let mut import = Import::begin(&job.dir, "sluice metastore migrate", standing)?;
+    let mut import = Import::begin(&job.dir, "sluice metastore migrate", counters)?;
     let total = source.remaining();
     report.begin("creating the data directory", "keys", Some(total));
     while let Some(page) = source.page().await? {

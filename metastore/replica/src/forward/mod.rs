@@ -13,7 +13,7 @@ use futures_util::stream;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use sluice_metastore::txn::{Txn, TxnAnswer};
+use sluice_metastore::txn::{Txn, TxnResult};
 use sluice_metastore::{Error, LeaseId, LeaseView, Revision};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -123,7 +123,7 @@ where
     Err(stopped("no leader"))
 }
 
-pub(crate) async fn txn(node: &Node, txn: &Txn) -> Forwarded<TxnAnswer> {
+pub(crate) async fn txn(node: &Node, txn: &Txn) -> Forwarded<TxnResult> {
     let call = |link: Link| async move { keys(&link).txn(link.request(wire::txn(txn))).await };
     Ok(forward(node, call).await?.map(wire::txn_answer))
 }

@@ -6,8 +6,8 @@ use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
 use sluice_metastore::etcd::client::{etcdserverpb as pb, mvccpb};
-use sluice_metastore::read::{At, Projection, Range, RangeAnswer, SortBy};
-use sluice_metastore::txn::{Compare, Op, OpAnswer, Relation, Target, Txn, TxnAnswer};
+use sluice_metastore::read::{At, Projection, Range, RangeResult, SortBy};
+use sluice_metastore::txn::{Compare, Op, OpResult, Relation, Target, Txn, TxnResult};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision};
 use tonic::{Code, Status};
 
@@ -155,23 +155,23 @@ fn record(kv: mvccpb::KeyValue) -> Record {
     )
 }
 
-pub(super) fn txn_answer(response: pb::TxnResponse) -> TxnAnswer {
+pub(super) fn txn_answer(response: pb::TxnResponse) -> TxnResult {
     let responses = response.responses.into_iter().filter_map(|it| it.response);
     let records = |kvs: Vec<mvccpb::KeyValue>| kvs.into_iter().map(record).collect();
     let answers = responses.map(|response| match response {
-        Response::ResponseRange(range) => OpAnswer::Range(RangeAnswer {
+        Response::ResponseRange(range) => OpResult::Range(RangeResult {
             revision: revision(range.header),
             records: records(range.kvs),
             count: count(range.count),
             more: range.more,
         }),
-        Response::ResponsePut(put) => OpAnswer::Put(put.prev_kv.map(record)),
+        Response::ResponsePut(put) => OpResult::Put(put.prev_kv.map(record)),
         Response::ResponseDeleteRange(it) => {
-            OpAnswer::Delete(count(it.deleted), records(it.prev_kvs))
+            OpResult::Delete(count(it.deleted), records(it.prev_kvs))
         }
-        Response::ResponseTxn(inner) => OpAnswer::Txn(txn_answer(inner)),
+        Response::ResponseTxn(inner) => OpResult::Txn(txn_answer(inner)),
     });
-    TxnAnswer {
+    TxnResult {
         revision: revision(response.header),
         succeeded: response.succeeded,
         answers: answers.collect(),

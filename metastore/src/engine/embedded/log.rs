@@ -19,7 +19,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::super::queue::Queue;
-use super::super::{AppendOutcome, Batch, Epoch, Place, PlacedDone, Source};
+use super::super::{AppendOutcome, Batch, Epoch, Location, PlacedDone, Source};
 use super::files::{File, Files, Lock};
 use super::frame::{self, Builder, Kind, Position};
 use super::segment::{self, Info};
@@ -132,7 +132,7 @@ impl Log {
         &mut self,
         epoch: Epoch,
         batch: &Batch,
-    ) -> Option<(AppendOutcome, Option<Place>)> {
+    ) -> Option<(AppendOutcome, Option<Location>)> {
         let is_open = matches!(&self.state, State::Open(open) if !open.is_out_of_disk);
         if !is_open {
             return None;
@@ -265,7 +265,7 @@ impl Log {
 
     /// Writes and syncs the frame, and returns its location. `end` holds the revisions of its last
     /// batch.
-    fn write(&mut self, end: (Revision, Revision)) -> (AppendOutcome, Option<Place>) {
+    fn write(&mut self, end: (Revision, Revision)) -> (AppendOutcome, Option<Location>) {
         let State::Open(open) = &mut self.state else {
             return (failed("the log is not open"), None);
         };
@@ -350,7 +350,7 @@ impl Open {
         shared: &Shared,
         frame: &mut Builder,
         kind: Kind,
-    ) -> Result<Option<Place>, WriteError> {
+    ) -> Result<Option<Location>, WriteError> {
         if !self.lock.is_current().map_err(WriteError::Failed)? {
             return Err(WriteError::Fenced);
         }
@@ -391,7 +391,7 @@ impl Open {
         if !self.lock.is_current().map_err(WriteError::Failed)? {
             return Err(WriteError::Fenced);
         }
-        let written = Place {
+        let written = Location {
             source: Arc::clone(&active.source),
             offset: active.info.end,
         };

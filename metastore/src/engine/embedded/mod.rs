@@ -54,7 +54,8 @@ use self::spare::Spares;
 use super::queue::Queue;
 use super::timings::{SharedTimings, Timings};
 use super::{
-    AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered, Source, misplaced_checkpoint,
+    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered, Source,
+    misplaced_checkpoint,
 };
 use crate::{Error, Revision};
 
@@ -314,7 +315,7 @@ impl Engine for Embedded {
     fn recover_placed(
         &self,
         epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.check_epoch(epoch)?;
         let mut ownership = self.shared.ownership.lock();
@@ -327,7 +328,7 @@ impl Engine for Embedded {
 
     fn read_ahead(
         &self,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         let ahead = ahead::read(&*self.shared.files, sink)?;
         self.shared.ownership.lock().ahead = Some(ahead);
@@ -337,7 +338,7 @@ impl Engine for Embedded {
     fn recover_rest(
         &self,
         epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         self.check_epoch(epoch)?;
         let mut ownership = self.shared.ownership.lock();
@@ -359,7 +360,7 @@ impl Engine for Embedded {
             .push(Request::Append { epoch, batch, done });
     }
 
-    fn append_now(&self, epoch: Epoch, batch: &Batch) -> Option<(AppendOutcome, Option<Place>)> {
+    fn append_now(&self, epoch: Epoch, batch: &Batch) -> Option<(AppendOutcome, Option<Location>)> {
         let mut log = self.log.lock();
         // Queued batches must be written first.
         if !self.shared.queue.is_empty() {
@@ -377,7 +378,7 @@ impl Engine for Embedded {
         epoch: Epoch,
         at: Revision,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error> {
+    ) -> Result<Vec<Location>, Error> {
         let shared = &*self.shared;
         let _background = shared.background.lock();
         self.check_epoch(epoch)?;
@@ -405,7 +406,7 @@ impl Engine for Embedded {
             .compare_exchange(fresh.0, fresh.1, fresh.2, fresh.3);
         shared.catalog.lock().take_checkpoint(&header, bytes);
         let source = open_source(files, &name)?;
-        let place = |offset| Place {
+        let place = |offset| Location {
             source: Arc::clone(&source),
             offset,
         };

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use super::super::{Place, Recovered, Source};
+use super::super::{Location, Recovered, Source};
 use super::files::Files;
 use super::replay::Replay;
 use super::segment::{self, Info};
@@ -18,7 +18,7 @@ pub(super) const RESTORE: &str = "nothing was changed: restore the data director
 
 const OTHER_BUILD: &str = "nothing was changed: run the build that wrote it";
 
-pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Place>) -> Result<(), Error> + 'a;
+pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Location>) -> Result<(), Error> + 'a;
 
 /// Segments that evicted values may refer to, by sequence number.
 pub(super) type Sources = BTreeMap<u64, Weak<Source>>;
@@ -80,7 +80,7 @@ pub(super) fn read_checkpoint(
     let source = open_source(files, &name)?;
     let chunk = &mut |chunk, offset| {
         let source = Arc::clone(&source);
-        sink(Recovered::Chunk(chunk), Some(Place { source, offset }))
+        sink(Recovered::Chunk(chunk), Some(Location { source, offset }))
     };
     // Use the same handle, because another process may replace the file meanwhile.
     let read = checkpoint::read(&*source.file, &name, chunk);

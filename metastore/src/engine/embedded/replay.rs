@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::super::{Batch, Place, Recovered};
+use super::super::{Batch, Location, Recovered};
 use super::files::Files;
 use super::frame::{self, Kind, Position};
 use super::recover::{RESTORE, RecoveredLog, Sink, Sources, open_source};
@@ -188,7 +188,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         let weak = Arc::downgrade(&source);
         self.progress.sources.insert(header.sequence, weak);
         while let Some((header, body)) = scan.next()? {
-            let frame = Place {
+            let frame = Location {
                 source: Arc::clone(&source),
                 offset: scan.offset - header.frame_bytes(),
             };
@@ -237,7 +237,13 @@ impl<'a, 'b> Replay<'a, 'b> {
         Ok(())
     }
 
-    fn batch(&mut self, batch: Batch, place: Place, name: &str, offset: u64) -> Result<(), Error> {
+    fn batch(
+        &mut self,
+        batch: Batch,
+        place: Location,
+        name: &str,
+        offset: u64,
+    ) -> Result<(), Error> {
         let tail = self.progress.tail;
         if tail.is_some_and(|tail| tail != batch.previous) || batch.last < batch.previous {
             let what = format!("before offset={offset}: a batch does not follow the one before it");

@@ -20,7 +20,7 @@ use crate::etcd::shared::Shared;
 use crate::etcd::{convert, errors, shape};
 use crate::replication::IS_FORWARDED;
 use crate::store::only;
-use crate::txn::{Op, Txn, TxnAnswer};
+use crate::txn::{Op, Txn, TxnResult};
 
 /// The largest message that Go's gRPC library reads or sends.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
@@ -174,7 +174,7 @@ pub(super) enum Answer {
 }
 
 /// The response to a completed write.
-pub(super) fn written(kv: &KvService, done: TxnAnswer, asked: &WriteKind) -> Answer {
+pub(super) fn written(kv: &KvService, done: TxnResult, asked: &WriteKind) -> Answer {
     match asked {
         WriteKind::Put => sized(kv, kv.put_response(done)),
         WriteKind::Delete => sized(kv, kv.delete_response(done)),

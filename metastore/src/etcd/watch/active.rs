@@ -10,7 +10,7 @@ use super::super::proto::mvccpb::Event as WireEvent;
 use super::super::proto::mvccpb::event::EventType;
 use super::super::wire::KeyValue;
 use crate::Watcher;
-use crate::events::Bell;
+use crate::events::Wakeup;
 use crate::events::{Change, Event, EventBatch};
 use crate::faults::{Fault, injected};
 use crate::{Error, Revision};
@@ -34,7 +34,7 @@ pub(crate) struct Active {
     /// Its key in the table of progress pushes.
     pub(crate) push_key: Option<Bytes>,
     /// Cancels its pending wakeup.
-    pub(crate) bell: Option<AbortHandle>,
+    pub(crate) wakeup: Option<AbortHandle>,
     fragments: bool,
     puts: bool,
     deletes: bool,
@@ -49,7 +49,7 @@ impl Active {
             wants_progress: request.progress_notify,
             is_quiet: true,
             push_key: None,
-            bell: None,
+            wakeup: None,
             fragments: request.fragment,
             puts: !without(FilterType::Noput),
             deletes: !without(FilterType::Nodelete),
@@ -62,8 +62,8 @@ impl Active {
     }
 
     /// A future that resolves when there may be more events.
-    pub(crate) fn listen(&self) -> Bell {
-        self.watcher.bell()
+    pub(crate) fn listen(&self) -> Wakeup {
+        self.watcher.wakeup()
     }
 
     /// Returns the events that are ready, if any.

@@ -4,8 +4,8 @@
 //! request, tick or wakeup -> advance the due cursors -> outbox -> client
 //! ```
 //!
-//! A watch becomes *due* when its [`Bell`] reports a change that may concern it, so streams sleep
-//! through unrelated writes. The bell is re-armed before the cursor advances, so no change is
+//! A watch becomes *due* when its [`Wakeup`] reports a change that may concern it, so streams sleep
+//! through unrelated writes. The wakeup is re-armed before the cursor advances, so no change is
 //! missed.
 //!
 //! Progress is sent only after the cursors have advanced. All events up to its revision are then
@@ -30,7 +30,7 @@ use super::super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::super::shared::Shared;
 use super::active::Active;
 use super::progress_queue::ProgressQueue;
-use crate::events::{Bell, Watch};
+use crate::events::{Wakeup, Watch};
 use crate::faults::{Fault, injected, now_and_then};
 use crate::{Error, KeyRange, Revision};
 
@@ -50,7 +50,7 @@ pub(crate) struct Sender {
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: BTreeMap<i64, Active>,
     /// The pending wakeup of each watch. That of a cancelled watch is aborted.
-    bells: FuturesUnordered<Abortable<Wakeup>>,
+    wakeups: FuturesUnordered<Abortable<WatchWakeup>>,
     /// Watches that may have new events.
     due: BTreeSet<i64>,
     next_id: i64,
@@ -74,7 +74,7 @@ impl Sender {
             shared,
             requests: Some(requests),
             watches: BTreeMap::new(),
-            bells: FuturesUnordered::new(),
+            wakeups: FuturesUnordered::new(),
             due: BTreeSet::new(),
             next_id: 0,
             next_pumped: 0,
@@ -95,7 +95,7 @@ impl Sender {
                 return Err(Some(errors::stopped()));
             }
             self.take_requests().await?;
-            while let Some(Some(woken)) = self.bells.next().now_or_never() {
+            while let Some(Some(woken)) = self.wakeups.next().now_or_never() {
                 self.woken(woken)?;
             }
             self.pump()?;
@@ -126,12 +126,12 @@ impl Sender {
     /// Re-arms a watch's wakeup and then marks it due. In this order, no change is missed.
     fn listen(&mut self, id: i64) {
         if let Some(active) = self.watches.get_mut(&id) {
-            let (wakeup, handle) = abortable(Wakeup {
+            let (wakeup, handle) = abortable(WatchWakeup {
                 id,
-                bell: active.listen(),
+                wakeup: active.listen(),
             });
-            active.bell = Some(handle);
-            self.bells.push(wakeup);
+            active.wakeup = Some(handle);
+            self.wakeups.push(wakeup);
             self.due.insert(id);
         }
     }
@@ -167,7 +167,7 @@ impl Sender {
             request = asked => self.requested(request).await,
             // These two only return to the main loop.
             () = self.progress_queue.waited() => Ok(()),
-            Some(woken) = self.bells.next(), if !self.bells.is_empty() => self.woken(woken),
+            Some(woken) = self.wakeups.next(), if !self.wakeups.is_empty() => self.woken(woken),
             // Last, because events make a periodic notification unnecessary.
             _ = self.ticks.tick() => self.tick(),
         }
@@ -302,8 +302,8 @@ impl Sender {
                 .progress_pushes
                 .leave(key, id, &self.progress_queue);
         }
-        if let Some(bell) = &active.bell {
-            bell.abort();
+        if let Some(wakeup) = &active.wakeup {
+            wakeup.abort();
         }
         self.due.remove(&id);
         self.shared.counters.watchers.down();
@@ -467,17 +467,17 @@ impl Sender {
 }
 
 /// A watch's wakeup, which resolves to its ID.
-struct Wakeup {
+struct WatchWakeup {
     id: i64,
-    bell: Bell,
+    wakeup: Wakeup,
 }
 
-impl Future for Wakeup {
+impl Future for WatchWakeup {
     type Output = i64;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<i64> {
         let id = self.id;
-        Pin::new(&mut self.bell).poll(cx).map(|()| id)
+        Pin::new(&mut self.wakeup).poll(cx).map(|()| id)
     }
 }
 

@@ -54,7 +54,7 @@ async fn recreated_key_starts_at_version_one() {
     assert_eq!(gone.revision, rev(4));
     assert!(matches!(
         gone.answers[0],
-        sluice_metastore::txn::OpAnswer::Delete(1, _)
+        sluice_metastore::txn::OpResult::Delete(1, _)
     ));
     let late = update(&store, X, "z", 3).await;
     assert!(!late.succeeded && found(&late).is_none());
@@ -391,7 +391,7 @@ async fn ops_see_those_before_them_and_nested_compares_do_not() {
         .answers
         .iter()
         .filter_map(|answer| match answer {
-            sluice_metastore::txn::OpAnswer::Range(range) => Some(range.count),
+            sluice_metastore::txn::OpResult::Range(range) => Some(range.count),
             _ => None,
         })
         .collect();

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::events::{Change, Event, EventBatch, Watch};
-use sluice_metastore::read::{At, Projection, Range, RangeAnswer};
-use sluice_metastore::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
+use sluice_metastore::read::{At, Projection, Range, RangeResult};
+use sluice_metastore::txn::{Compare, Delete, Op, OpResult, Put, Relation, Target, Txn, TxnResult};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision, Store, StoreOptions, Watcher};
 
 pub(crate) fn rev(number: u64) -> Revision {
@@ -115,15 +115,15 @@ pub(crate) fn delete_txn(name: &str, at: u64) -> Txn {
     txn(compare, vec![delete_op(key(name))], vec![get_op(name)])
 }
 
-pub(crate) async fn create(store: &Store, name: &str, value: &str) -> TxnAnswer {
+pub(crate) async fn create(store: &Store, name: &str, value: &str) -> TxnResult {
     store.txn(create_txn(name, value)).await.unwrap()
 }
 
-pub(crate) async fn update(store: &Store, name: &str, value: &str, at: u64) -> TxnAnswer {
+pub(crate) async fn update(store: &Store, name: &str, value: &str, at: u64) -> TxnResult {
     store.txn(update_txn(name, value, at)).await.unwrap()
 }
 
-pub(crate) async fn delete(store: &Store, name: &str, at: u64) -> TxnAnswer {
+pub(crate) async fn delete(store: &Store, name: &str, at: u64) -> TxnResult {
     store.txn(delete_txn(name, at)).await.unwrap()
 }
 
@@ -134,17 +134,17 @@ pub(crate) async fn put(store: &Store, name: &str, value: &str) -> u64 {
     answer.revision.get()
 }
 
-pub(crate) fn read(store: &Store, range: KeyRange) -> RangeAnswer {
+pub(crate) fn read(store: &Store, range: KeyRange) -> RangeResult {
     store.range(&Range::of(range)).unwrap()
 }
 
-pub(crate) fn read_at(store: &Store, range: KeyRange, at: u64) -> Result<RangeAnswer, Error> {
+pub(crate) fn read_at(store: &Store, range: KeyRange, at: u64) -> Result<RangeResult, Error> {
     let mut query = Range::of(range);
     query.at = At::Exactly(rev(at));
     store.range(&query)
 }
 
-pub(crate) fn page(store: &Store, range: KeyRange, at: Option<u64>, limit: usize) -> RangeAnswer {
+pub(crate) fn page(store: &Store, range: KeyRange, at: Option<u64>, limit: usize) -> RangeResult {
     let mut query = Range::of(range);
     query.at = at.map_or(At::Latest, |at| At::Exactly(rev(at)));
     query.limit = Some(limit);
@@ -159,9 +159,9 @@ pub(crate) fn count(store: &Store, range: KeyRange, at: Option<u64>) -> u64 {
 }
 
 /// What the else branch's one read found.
-pub(crate) fn found(answer: &TxnAnswer) -> Option<Record> {
+pub(crate) fn found(answer: &TxnResult) -> Option<Record> {
     match answer.answers.as_slice() {
-        [OpAnswer::Range(range)] => range.records.first().cloned(),
+        [OpResult::Range(range)] => range.records.first().cloned(),
         _ => None,
     }
 }

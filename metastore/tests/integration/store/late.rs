@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use sluice_metastore::engine::memory::Memory;
-use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered};
+use sluice_metastore::engine::{
+    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered,
+};
 use sluice_metastore::{Error, LeaseId, Revision, Store, StoreOptions};
 
 use super::common::*;
@@ -67,7 +69,7 @@ impl Engine for Late {
     fn recover_placed(
         &self,
         epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.memory.recover_placed(epoch, sink)
     }
@@ -99,7 +101,7 @@ impl Engine for Late {
         epoch: Epoch,
         at: Revision,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<Vec<Place>, Error> {
+    ) -> Result<Vec<Location>, Error> {
         let mut held = self.shared.0.lock();
         while held.is_holding && held.unsaid.is_empty() {
             self.shared.1.wait(&mut held);

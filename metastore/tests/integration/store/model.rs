@@ -15,7 +15,7 @@ use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::engine::memory::{Memory, Script};
 use sluice_metastore::events::Change;
 use sluice_metastore::read::{At, Projection, Range};
-use sluice_metastore::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
+use sluice_metastore::txn::{Compare, Delete, Op, OpResult, Put, Relation, Target, Txn, TxnResult};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision, Store, StoreOptions};
 
 use super::common::*;
@@ -192,10 +192,10 @@ fn held(record: &Record) -> Held {
 }
 
 /// The store's answers in the model's words.
-fn words(answer: &TxnAnswer, out: &mut Vec<String>) {
+fn words(answer: &TxnResult, out: &mut Vec<String>) {
     for answer in &answer.answers {
         match answer {
-            OpAnswer::Range(range) => {
+            OpResult::Range(range) => {
                 let all: Vec<_> = range
                     .records
                     .iter()
@@ -203,9 +203,9 @@ fn words(answer: &TxnAnswer, out: &mut Vec<String>) {
                     .collect();
                 out.push(format!("{all:?}"));
             }
-            OpAnswer::Put(previous) => out.push(format!("{:?}", previous.as_ref().map(held))),
-            OpAnswer::Delete(count, _) => out.push(count.to_string()),
-            OpAnswer::Txn(inner) => words(inner, out),
+            OpResult::Put(previous) => out.push(format!("{:?}", previous.as_ref().map(held))),
+            OpResult::Delete(count, _) => out.push(count.to_string()),
+            OpResult::Txn(inner) => words(inner, out),
         }
     }
 }
@@ -486,7 +486,7 @@ impl Run {
         let mut watcher = try_watch(&self.store, range.clone(), start).unwrap();
         let mut given = Vec::new();
         while watcher.through().get() < self.model.revision() {
-            let bell = watcher.bell();
+            let bell = watcher.wakeup();
             let Some(batch) = watcher.poll_now().unwrap() else {
                 if watcher.through().get() < self.model.revision() {
                     // Values are being read.

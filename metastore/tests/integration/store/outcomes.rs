@@ -8,11 +8,11 @@ use super::common::*;
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, Survival};
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::engine::memory::{Gate, Script};
-use sluice_metastore::txn::TxnAnswer;
+use sluice_metastore::txn::TxnResult;
 use sluice_metastore::{Error, LeaseId, Store, StoreOptions};
 use tokio::task::JoinHandle;
 
-type Answer = JoinHandle<Result<TxnAnswer, Error>>;
+type Answer = JoinHandle<Result<TxnResult, Error>>;
 
 /// Sends a write on its way without waiting for it.
 fn start(store: &Store, request: sluice_metastore::txn::Txn) -> Answer {

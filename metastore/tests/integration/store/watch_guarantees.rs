@@ -92,7 +92,7 @@ async fn write(store: Store, truth: Arc<Truth>, seed: u64, rounds: u64) {
             .iter()
             .zip(write.clone())
             .filter_map(|(answer, (name, _))| {
-                let is_nothing = matches!(answer, sluice_metastore::txn::OpAnswer::Delete(0, _));
+                let is_nothing = matches!(answer, sluice_metastore::txn::OpResult::Delete(0, _));
                 is_nothing.then_some(name)
             });
         for name in deletes {

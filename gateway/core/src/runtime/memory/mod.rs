@@ -40,11 +40,13 @@ pub use level::Level;
 #[doc(hidden)]
 pub use monitor::watch;
 #[doc(hidden)]
-pub use reclaim::give_back;
-pub use reclaim::stir;
-pub use reservations::Newcomer;
+pub use reclaim::reclaim_periodically;
+pub use reclaim::trigger_collection;
+pub use reservations::Reservation;
 #[doc(hidden)]
 pub use source::Source;
+
+pub use crate::compat::{Newcomer, give_back, stir};
 
 /// When memory is tight but stable, one in this many of the requests that would fit pass per
 /// sample. If they make usage grow, none pass after the next sample.
@@ -72,7 +74,7 @@ pub struct Memory {
 impl Memory {
     /// No limit: every request is admitted.
     #[must_use]
-    pub fn boundless() -> Arc<Self> {
+    pub fn unlimited() -> Arc<Self> {
         Arc::default()
     }
 
@@ -139,7 +141,7 @@ impl Memory {
         self: &Arc<Self>,
         info: &RequestInfo,
         noise: u128,
-    ) -> Result<Option<Newcomer>, Refusal> {
+    ) -> Result<Option<Reservation>, Refusal> {
         if self.limit.is_none() {
             return Ok(None);
         }
@@ -151,7 +153,7 @@ impl Memory {
             return Ok(None);
         }
         match self.reservations.reserve() {
-            Some(sample) => Ok(Some(Newcomer::of(self, sample))),
+            Some(sample) => Ok(Some(Reservation::of(self, sample))),
             None if level == Level::Calm => Err(self.refuse(level, noise)),
             // The few that pass while memory is tight need no reservation.
             None => Ok(None),
@@ -169,7 +171,7 @@ impl Memory {
         user: &UserInfo,
         impersonator: Option<&UserInfo>,
         noise: u128,
-    ) -> Result<Option<Newcomer>, Refusal> {
+    ) -> Result<Option<Reservation>, Refusal> {
         if self.limit.is_some() && impersonator.is_none() && shed::is_essential_from(info, user) {
             return Ok(None);
         }

@@ -74,7 +74,7 @@ fn sample_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &Ca
         if level > Level::Calm {
             drop(std::hint::black_box(vec![0_u8; PURGE_TRIGGER_BYTES]));
             if now.saturating_duration_since(last_reclaim) >= RECLAIM_INTERVAL {
-                reclaim::stir(workers);
+                reclaim::trigger_collection(workers);
                 last_reclaim = now;
             }
         }

@@ -22,25 +22,25 @@ const SLOW_PATH_BYTES: usize = 4 * 1024;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Periodically reclaims memory on the current runtime. Never returns.
-pub async fn give_back() {
+pub async fn reclaim_periodically() {
     let mut due = tokio::time::interval(INTERVAL);
     loop {
         due.tick().await;
-        stir(&Handle::current());
+        trigger_collection(&Handle::current());
     }
 }
 
 /// Triggers a collection on every lane, and on whichever of `workers`' threads are free.
-pub fn stir(workers: &Handle) {
+pub fn trigger_collection(workers: &Handle) {
     for _ in 0..workers.metrics().num_workers() {
-        workers.spawn(async { trigger_collection() });
+        workers.spawn(async { collect_on_this_thread() });
     }
     for lane in crate::runtime::lanes::all() {
-        lane.spawn(async { trigger_collection() });
+        lane.spawn(async { collect_on_this_thread() });
     }
 }
 
-fn trigger_collection() {
+fn collect_on_this_thread() {
     for _ in 0..COLLECT_THRESHOLD {
         drop(black_box(Vec::<u8>::with_capacity(SLOW_PATH_BYTES)));
     }

@@ -27,7 +27,7 @@ pub(super) struct Reservations {
 
 /// One request's memory reservation, which is released on drop.
 #[derive(Debug)]
-pub struct Newcomer {
+pub struct Reservation {
     memory: Arc<super::Memory>,
     sample: u32,
 }
@@ -91,16 +91,16 @@ impl Reservations {
     }
 }
 
-impl Newcomer {
+impl Reservation {
     pub(super) fn of(memory: &Arc<super::Memory>, sample: u32) -> Self {
-        Newcomer {
+        Reservation {
             memory: Arc::clone(memory),
             sample,
         }
     }
 }
 
-impl Drop for Newcomer {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.memory.reservations.release(self.sample);
     }

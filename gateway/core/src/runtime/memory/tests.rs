@@ -173,7 +173,7 @@ fn some_lists_pass_while_usage_is_stable() {
 }
 
 /// Admits lists until one is rejected, and returns their reservations.
-fn admit_burst(fixture: &Fixture) -> Vec<Newcomer> {
+fn admit_burst(fixture: &Fixture) -> Vec<Reservation> {
     let list = request("GET", "/api/v1/pods");
     let all = (0..10_000).map(|_| fixture.memory.enter(&list, 0));
     all.map_while(Result::ok).flatten().collect()
@@ -231,7 +231,7 @@ fn reservations_expire_after_eight_samples() {
 
 #[test]
 fn without_a_limit_nothing_is_refused() {
-    let memory = Memory::boundless();
+    let memory = Memory::unlimited();
     assert_eq!((memory.level(), memory.limit()), (Level::Calm, None));
     assert!(memory.enter(&request("GET", "/api/v1/pods"), 0).is_ok());
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use sluice_core::context::Connection;
-use sluice_core::runtime::drain::Carries;
+use sluice_core::runtime::drain::LongRunningKind;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -50,7 +50,7 @@ impl Serving {
         let connection = builder(&self.options).serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection.with_upgrades());
         let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
-        let mut drain_signal = pin!(self.drain.paced(&info.drain, Carries::Sessions));
+        let mut drain_signal = pin!(self.drain.paced(&info.drain, LongRunningKind::Sessions));
         let mut cut = pin!(self.drain.cut());
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         loop {

@@ -20,8 +20,8 @@ use hyper::server::conn::http2::Builder;
 use hyper_util::rt::TokioIo;
 use sluice_core::context::Connection;
 use sluice_core::net::socket;
-use sluice_core::runtime::drain::Carries;
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::drain::LongRunningKind;
+use sluice_core::runtime::log_limit::may_warn;
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -80,7 +80,7 @@ impl Serving {
         let mut cut = AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::select! {
                 () = drain.cut() => return,
-                () = drain.paced(&part, Carries::Watches) => drop(leave.send(())),
+                () = drain.paced(&part, LongRunningKind::Watches) => drop(leave.send(())),
             }
             drain.cut().await;
         }));

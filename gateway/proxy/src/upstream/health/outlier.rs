@@ -32,7 +32,7 @@ const TRIAL_MAX: Duration = Duration::from_secs(10);
 /// One trial at a time, and full traffic as soon as it succeeds.
 const TRIALS: BreakerPolicy = BreakerPolicy {
     open_for: TRIAL_MAX,
-    ..BreakerPolicy::BY_HAND
+    ..BreakerPolicy::MANUAL
 };
 
 /// What a request says about its endpoint.

@@ -59,18 +59,18 @@ impl Source {
 
 /// A location in a file.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Location {
     /// The file.
     pub source: Arc<Source>,
     /// The offset in the file.
     pub offset: u64,
 }
 
-impl Place {
+impl Location {
     /// The location `bytes` further on.
     #[must_use]
     pub fn after(&self, bytes: u64) -> Self {
-        Place {
+        Location {
             source: Arc::clone(&self.source),
             offset: self.offset + bytes,
         }

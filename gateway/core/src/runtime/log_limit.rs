@@ -14,19 +14,19 @@ use crate::runtime::clock;
 const BURST_SECONDS: u64 = 120;
 
 /// The limit on warnings about individual requests and connections.
-static WARNINGS: LazyLock<Ration> = LazyLock::new(|| Ration::per_second(10));
+static WARNINGS: LazyLock<LogRateLimit> = LazyLock::new(|| LogRateLimit::per_second(10));
 
 /// A rate limit on log output.
-pub struct Ration {
+pub struct LogRateLimit {
     epoch: Epoch,
     debt: Debt,
     rate: NonZeroU64,
 }
 
-impl Ration {
+impl LogRateLimit {
     /// Allows `units` per second.
     pub fn per_second(units: u64) -> Self {
-        Ration {
+        LogRateLimit {
             epoch: Epoch::new(clock::now()),
             debt: Debt::default(),
             rate: NonZeroU64::new(units).unwrap_or(NonZeroU64::MIN),
@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn a_flood_gets_the_burst_and_then_the_rate() {
-        let (began, ration) = (clock::now(), Ration::per_second(10));
-        let taken: u64 = (0..100_000).map(|_| u64::from(ration.take(1))).sum();
+        let (began, limit) = (clock::now(), LogRateLimit::per_second(10));
+        let taken: u64 = (0..100_000).map(|_| u64::from(limit.take(1))).sum();
         let since = 10 * (began.elapsed().as_secs() + 1);
         assert!((1_200..=1_201 + since).contains(&taken), "{taken}");
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 /// An extension on a 101 response, of which the tunnel keeps a clone. The stored value is dropped
 /// with the last clone.
 #[derive(Clone, Default)]
-pub struct Tenure {
+pub struct TunnelGuard {
     held: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     traffic: Arc<Traffic>,
 }
@@ -51,7 +51,7 @@ impl Traffic {
     }
 }
 
-impl Tenure {
+impl TunnelGuard {
     /// Keeps `what` alive until the tunnel closes. Only the first call has an effect.
     pub fn hold(self, what: impl Send + Sync + 'static) {
         // Only the pipeline calls this, and only once.
@@ -65,8 +65,8 @@ impl Tenure {
     }
 }
 
-impl std::fmt::Debug for Tenure {
+impl std::fmt::Debug for TunnelGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tenure")
+        f.write_str("TunnelGuard")
     }
 }

@@ -1,0 +1,18 @@
+//! The names of earlier releases.
+
+use crate::events::{Wakeup, Watcher};
+
+pub use crate::backup::PieceSink as Pieces;
+pub use crate::engine::Location as Place;
+pub use crate::events::Wakeup as Bell;
+pub use crate::import::ImportCounters as Standing;
+pub use crate::read::RangeResult as RangeAnswer;
+pub use crate::txn::{OpResult as OpAnswer, TxnResult as TxnAnswer};
+
+impl Watcher {
+    /// The former name of [`Watcher::wakeup`].
+    #[deprecated(note = "use `wakeup`")]
+    pub fn bell(&self) -> Wakeup {
+        self.wakeup()
+    }
+}
