@@ -224,7 +224,7 @@ fn only_bootstrap_and_control_name_config_types() {
 const MODULES: [(&str, &str); 6] = [
     (
         "gateway",
-        "direct_api snapshot aggregated_apis global_limits live publish pipeline admin control bootstrap cli",
+        "direct_api snapshot aggregated_apis global_limits publish live pipeline admin control bootstrap cli",
     ),
     (
         "gateway/bin",

@@ -54,7 +54,7 @@ async fn misconfigured_successor_exits_before_the_old_process_drains() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn successor_does_not_wait_for_a_draining_process() {
-    let (fixture, mut gateway) = serving(UPGRADES).await;
+    let (fixture, mut gateway) = serving(&format!("{UPGRADES}shutdownDelay: 1ms\n")).await;
     let _watch = Lines::open(&fixture.site.user(), WATCH).await.unwrap();
     gateway.process().unwrap().signal(Signal::TERM);
     wait_for_log(gateway.process().unwrap(), "draining").await;
@@ -96,7 +96,7 @@ async fn resuming_after_a_failed_handover_keeps_requests_and_limits() {
     // The slow request still holds the only permit.
     assert_eq!(status(&fixture.site.user(), "GET", QUICK).await, 429);
     gateway.process().unwrap().signal(Signal::TERM);
-    wait_for_log(gateway.process().unwrap(), "ending: ended").await;
+    wait_for_log(gateway.process().unwrap(), "shutdown: ended").await;
     fixture.slow.add_permits(1);
     assert_eq!(in_flight.await.unwrap(), 200);
 }

@@ -14,4 +14,5 @@ mod handover;
 mod reloads;
 mod restart;
 mod shutdown;
+mod supervised;
 mod upstream;

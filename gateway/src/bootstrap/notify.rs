@@ -12,6 +12,11 @@ pub(super) fn notify(state: &str) {
     }
 }
 
+/// Whether a supervisor follows this process through its notifications.
+pub(super) fn is_supervised() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 fn try_notify(state: &str) -> std::io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
         return Ok(());

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use sluice_core::runtime::drain::Drain;
 use sluice_observe::telemetry::Traces;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::handover::{HandoverRequest, HandoverServer, spawn_successor};
-use super::notify::notify;
+use super::notify::{is_supervised, notify};
 use super::process::Process;
 use super::sockets::Sockets;
 use super::{BootstrapError, ShutdownSignals};
@@ -35,6 +36,10 @@ const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests to the embedded API server may take to finish before the data directory is
 /// handed over. They take milliseconds, and new connections wait in the kernel's backlog meanwhile.
 const STORE_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long watches and sessions get when nobody can serve their clients until this process exits.
+/// With the exit and the next start, the gap is about a second.
+const SHORT_DRAIN: Duration = Duration::from_millis(500);
 
 /// How the process stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +87,7 @@ impl Process {
         upgrades: &mut tokio::signal::unix::Signal,
         spare: Sockets,
     ) -> Result<ServeOutcome, BootstrapError> {
+        let failed_successor = watch::Sender::new(None);
         let cause = loop {
             tokio::select! {
                 biased; // a shutdown takes priority over an upgrade
@@ -99,6 +105,8 @@ impl Process {
                         // Otherwise systemd would stop the service when this process exits.
                         if let Some(pid) = successor {
                             notify(&format!("MAINPID={pid}"));
+                            let (failed, drain) = (failed_successor.subscribe(), self.drain.clone());
+                            tokio::spawn(exit_if_successor_fails(pid, failed, drain));
                         }
                         let _ = stopped.send(());
                         break ShutdownCause::HandedOver;
@@ -107,7 +115,7 @@ impl Process {
                         return Ok(ServeOutcome::Restart(spare, self.drain_in_background().await));
                     }
                 },
-                Some(()) = upgrades.recv() => self.start_upgrade(),
+                Some(()) = upgrades.recv() => self.start_upgrade(failed_successor.clone()),
             }
         };
         if cause == ShutdownCause::Requested {
@@ -139,15 +147,21 @@ impl Process {
 
     /// Drains the connections and closes the components, each after those that use it.
     async fn shut_down(self, cause: ShutdownCause, spare: Sockets) -> Result<(), BootstrapError> {
+        let mut budget = self.timeouts.drain;
         if cause == ShutdownCause::Requested {
             let withdrawn = crate::publish::withdraw(self.publisher);
-            tokio::join!(
+            let ((), has_other_replicas) = tokio::join!(
                 serve_while_unready(&self.drain, self.timeouts.delay),
                 withdrawn
             );
+            // Without a delay, there is no load balancer that could send the clients elsewhere.
+            if !has_other_replicas.unwrap_or(!self.timeouts.delay.is_zero()) {
+                budget = budget.min(SHORT_DRAIN);
+                tokio::spawn(close_streams_after(budget, self.drain.clone()));
+            }
         }
-        tracing::info!(budget = ?self.timeouts.drain, "draining");
-        self.drain.start(self.timeouts.drain);
+        tracing::info!(?budget, "draining");
+        self.drain.start(budget);
         self.gateway.await?;
         // A socket keeps listening while any duplicate is open. Close them all, so that new clients
         // are refused and try another replica instead of waiting in the backlog.
@@ -200,12 +214,12 @@ impl Process {
     }
 
     /// Handles SIGUSR2: starts a new process, if `upgradeSocket` is configured.
-    fn start_upgrade(&self) {
+    fn start_upgrade(&self, failed: watch::Sender<Option<i32>>) {
         if self.handover.is_none() {
             tracing::warn!(
                 "SIGUSR2 ignored: an upgrade requires `upgradeSocket` in the configuration file"
             );
-        } else if let Err(error) = spawn_successor() {
+        } else if let Err(error) = spawn_successor(failed) {
             tracing::error!(%error, "cannot start the new process");
         }
     }
@@ -256,6 +270,22 @@ impl Process {
             close_traces(self.traces).await;
             self.telemetry.close();
         })
+    }
+}
+
+/// Closes the long-running requests that the drain's schedule has left, such as followed logs.
+/// Other requests still get the whole `drainTimeout`.
+async fn close_streams_after(budget: Duration, drain: Drain) {
+    tokio::time::sleep(budget).await;
+    // All connections share this token.
+    drain.connection().closing.cancel();
+}
+
+/// Cuts the drain short if the process that took over fails. It is a child of this one, so systemd
+/// notices the failure, and restarts the service, only when both are gone.
+async fn exit_if_successor_fails(pid: i32, mut failed: watch::Receiver<Option<i32>>, drain: Drain) {
+    if is_supervised() && failed.wait_for(|it| *it == Some(pid)).await.is_ok() {
+        drain.finish(SHORT_DRAIN).await;
     }
 }
 

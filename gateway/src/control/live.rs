@@ -211,6 +211,11 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
             certificate: material(&config.listen.tls.cert_file),
             is_default: plan.is_default,
             hosts: plan.hosts,
+            is_wildcard: {
+                let advertised = service.and_then(|it| it.advertise_address.as_ref());
+                let address = advertised.map_or(config.listen.address.get(), |it| it.get());
+                address.ip().is_unspecified()
+            },
         }),
         print_rbac: format!("sluice check --config {file} --print-rbac {}", plan.name),
         spec: plan.upstream,

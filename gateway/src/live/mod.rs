@@ -59,6 +59,8 @@ pub(crate) struct PodEntry {
     pub(crate) certificate: Material,
     pub(crate) is_default: bool,
     pub(crate) hosts: Vec<String>,
+    /// Whether the address to publish is a wildcard, so that the host's own must be found.
+    pub(crate) is_wildcard: bool,
 }
 
 /// Something that is wrong.
@@ -194,6 +196,10 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     report.findings.extend(of_cas);
     if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
         report.findings.extend(settings(api, user, needs).await.0);
+        if needs.pods.as_ref().is_some_and(|it| it.is_wildcard) {
+            let finding = Box::pin(service::check_address(api, &responding)).await;
+            report.findings.extend(finding);
+        }
         Box::pin(cache::check(
             api,
             &needs.cache,

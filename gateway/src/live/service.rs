@@ -1,5 +1,7 @@
 //! Whether pods could use the gateway through the `kubernetes` Service.
 
+use std::sync::Arc;
+
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::ServerName;
@@ -9,6 +11,7 @@ use sluice_proxy::upstream::ClusterSpec;
 
 use super::{Finding, PodEntry, certificates};
 use crate::direct_api::{Api, text};
+use crate::publish::node_address;
 
 pub(super) const SUBJECT: &str = "kubernetesService";
 
@@ -47,6 +50,15 @@ pub(super) async fn check(
         }
     }
     Ok(findings)
+}
+
+/// Reports a host that has no address to publish. Other checks report a request that fails.
+pub(super) async fn check_address(api: &Api, endpoints: &[Arc<str>]) -> Option<Finding> {
+    let is_missing = matches!(node_address(api, endpoints).await, Ok(None));
+    is_missing.then(|| {
+        let problem = "cannot find this host's address, so the replica would not publish itself";
+        Finding::error(SUBJECT, problem, "set kubernetesService.advertiseAddress")
+    })
 }
 
 /// Pods verify the gateway as they verify an apiserver.

@@ -4,10 +4,11 @@
 //! in a shared Lease, and corrects the slice by compare-and-swap. The slice is read first, so every
 //! live replica that it lists has a heartbeat in the Lease. It is never left empty.
 
+mod address;
 mod members;
 mod objects;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use self::members::Members;
 use crate::direct_api::Api;
 
+pub(crate) use address::{local_address, node_address};
 pub(crate) use objects::Slice;
 
 /// The Lease in the namespace `default` that holds the heartbeats.
@@ -48,7 +50,7 @@ pub(crate) struct Replica {
 /// The running task.
 pub(crate) struct Publisher {
     leave: CancellationToken,
-    task: JoinHandle<Option<()>>,
+    task: JoinHandle<Option<Option<bool>>>,
 }
 
 impl Publisher {
@@ -62,6 +64,7 @@ impl Publisher {
             members: Members::default(),
             joined: None,
             is_listed: false,
+            has_other_replicas: None,
             warned: None,
         };
         let running = stop.run_until_cancelled_owned(Box::pin(task.run(leave.clone())));
@@ -70,29 +73,16 @@ impl Publisher {
     }
 }
 
-/// Takes this replica out of the Service, and returns when that is done or has timed out.
-pub(crate) async fn withdraw(publisher: Option<Publisher>) {
-    if let Some(Publisher { leave, task }) = publisher {
-        leave.cancel();
-        if tokio::time::timeout(WITHDRAW_MAX, task).await.is_err() {
-            tracing::warn!("could not withdraw from the kubernetes Service in time");
-        }
-    }
-}
-
-/// The local address from which `url` is reached. It sends no packet.
-pub(crate) async fn local_address(url: &str) -> Option<IpAddr> {
-    let url: http::Uri = url.parse().ok()?;
-    let host = url.host()?.trim_matches(['[', ']']);
-    let remote = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443))).await;
-    let remote = remote.ok()?.next()?;
-    let any = match remote {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+/// Takes this replica out of the Service. Returns whether other replicas remain in it, or `None` if
+/// that is unknown.
+pub(crate) async fn withdraw(publisher: Option<Publisher>) -> Option<bool> {
+    let Publisher { leave, task } = publisher?;
+    leave.cancel();
+    let Ok(finished) = tokio::time::timeout(WITHDRAW_MAX, task).await else {
+        tracing::warn!("could not withdraw from the kubernetes Service in time");
+        return None;
     };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(remote).ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|it| !it.is_loopback())
+    finished.ok().flatten().flatten()
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -116,13 +106,16 @@ struct Task {
     /// The address under which this replica may have a heartbeat.
     joined: Option<SocketAddr>,
     is_listed: bool,
+    /// What this replica saw in the Service when it withdrew.
+    has_other_replicas: Option<bool>,
     warned: Option<(String, Instant)>,
 }
 
 impl Task {
-    async fn run(mut self, leave: CancellationToken) {
+    async fn run(mut self, leave: CancellationToken) -> Option<bool> {
         while !self.replica.drain.is_handed_over() {
             let is_leaving = leave.is_cancelled();
+            self.has_other_replicas = None;
             let is_ready = !is_leaving && (self.replica.is_ready)();
             if (is_ready || self.joined.is_some())
                 && let Err(error) = self.step(is_ready).await
@@ -136,9 +129,10 @@ impl Task {
             } else if self.joined.is_some() {
                 tokio::time::sleep(INTERVAL / 10).await;
             } else {
-                return;
+                return self.has_other_replicas;
             }
         }
+        None
     }
 
     /// The connection is kept only after a success.
@@ -150,7 +144,7 @@ impl Task {
         };
         let own = match self.joined {
             Some(own) => own,
-            None => self.own_address(&cluster).await?,
+            None => self.own_address(&api, &cluster).await?,
         };
         self.joined = Some(own);
         match is_ready {
@@ -170,17 +164,16 @@ impl Task {
         Ok(api)
     }
 
-    async fn own_address(&self, cluster: &Cluster) -> Result<SocketAddr, PublishError> {
+    async fn own_address(&self, api: &Api, cluster: &Cluster) -> Result<SocketAddr, PublishError> {
         let address = self.replica.address;
         if !address.ip().is_unspecified() {
             return Ok(address);
         }
-        for endpoint in cluster.usable_endpoints() {
-            if let Some(ip) = local_address(&endpoint).await {
-                return Ok(SocketAddr::new(ip, address.port()));
-            }
-        }
-        Err(PublishError::NoAddress)
+        let ip = node_address(api, &cluster.usable_endpoints()).await?;
+        Ok(SocketAddr::new(
+            ip.ok_or(PublishError::NoAddress)?,
+            address.port(),
+        ))
     }
 
     async fn renew(&mut self, api: &Api, own: SocketAddr) -> Result<(), PublishError> {
@@ -220,6 +213,7 @@ impl Task {
         self.members.observe(heartbeats.into_iter());
         let others = self.members.others(&slice.listed, own);
         if slice.is_of_gateways && slice.listed.contains(&own) {
+            self.has_other_replicas = Some(!others.is_empty());
             if others.is_empty() {
                 tracing::warn!(
                     "this was the last replica in the kubernetes Service; pods cannot reach the API until a gateway is ready"

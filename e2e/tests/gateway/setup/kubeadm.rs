@@ -63,6 +63,7 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     println!("a killed replica was removed after {:?}", killed.elapsed());
     pods_work(&nodes, &token).await;
 
+    use_only_the_local_apiserver(&nodes);
     first = run(&nodes, 0);
     nodes.until_endpoints(&[0, 1], 8443).await;
     findings::check_names_each_mistake(&nodes).await;
@@ -173,6 +174,20 @@ async fn grant(nodes: &Nodes) {
     let passed = report.matches("authenticates the gateway as sluice-gateway");
     assert_eq!(passed.count(), 2, "{report}");
     assert!(!report.contains("warning"), "{report}");
+}
+
+/// As the chart does by default, which leaves no route to an apiserver to take the address from.
+fn use_only_the_local_apiserver(nodes: &Nodes) {
+    let file = "site-0/rules/cluster.yaml";
+    let cluster = nodes.read(file).replace(NODES[0], "127.0.0.1");
+    let is_kept = |line: &&str| !line.contains(NODES[1]) && !line.contains("serverName:");
+    let cluster = cluster
+        .lines()
+        .filter(is_kept)
+        .collect::<Vec<_>>()
+        .join("\n");
+    let cluster = cluster.replace("  tls:\n", "  tls:\n    serverName: kubernetes\n");
+    fs::write(nodes.path(file), cluster).unwrap();
 }
 
 /// Runs the third command.

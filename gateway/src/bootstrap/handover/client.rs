@@ -9,8 +9,9 @@ use tokio::net::UnixStream;
 use super::channel::Channel;
 use super::{
     HELLO, HandoverError, LEAVING, PassedSocket, READY, RELEASE_STORE, SOCKETS, STORE_RELEASED,
-    UNNAMED,
+    SUPERVISED, UNNAMED,
 };
+use crate::bootstrap::notify::is_supervised;
 
 /// A takeover in progress. If it is dropped before [`HandoverClient::ready`], the old process keeps
 /// serving.
@@ -52,6 +53,9 @@ impl HandoverClient {
                     }
                 });
                 let passed = passed.collect();
+                if words.any(|word| word == SUPERVISED) && !is_supervised() {
+                    return Err(HandoverError::Supervised);
+                }
                 Ok(Some((HandoverClient { channel }, passed)))
             }
         }

@@ -15,7 +15,8 @@
 //! ```
 //! The processes talk over a Unix socket that only their user can open. If any listening socket has
 //! a name, `sockets` is followed by one name per socket, with `-` for an unnamed one. Otherwise it
-//! is sent alone, as older releases expect.
+//! is sent alone, as older releases expect. A supervised process always sends the names, and then
+//! `supervised`, which older releases ignore.
 //!
 //! The listening sockets are never closed, so clients wait in the kernel's backlog while neither
 //! process accepts. The new process may fail at any point before `ready`. The old one then sees the
@@ -35,6 +36,7 @@ pub(super) use server::{HandoverRequest, HandoverServer, spawn_successor};
 /// The new process's first message. Its number is the protocol version.
 const HELLO: &str = "sluice-upgrade-1";
 const SOCKETS: &str = "sockets";
+const SUPERVISED: &str = "supervised";
 const RELEASE_STORE: &str = "store?";
 const STORE_RELEASED: &str = "store!";
 const READY: &str = "ready";
@@ -69,6 +71,11 @@ pub enum HandoverError {
         "--upgrade needs `upgradeSocket` in the configuration file of both the running and the new process"
     )]
     NoSocket,
+    /// The takeover would leave the gateway without its supervisor.
+    #[error(
+        "systemd supervises the running process, and would not supervise this one; upgrade with `systemctl kill -s USR2 --kill-whom=main UNIT`"
+    )]
+    Supervised,
     /// The running process sent an unexpected reply.
     #[error(
         "the running process is incompatible (it replied {said:?}); stop it and start this one without --upgrade"

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::channel::Channel;
 use super::{
     HELLO, HandoverError, LEAVING, PassedSocket, READY, RELEASE_STORE, SOCKETS, STORE_RELEASED,
-    UNNAMED,
+    SUPERVISED, UNNAMED,
 };
 use crate::bootstrap::activation;
+use crate::bootstrap::notify::is_supervised;
 
 /// How long a peer may take to send its first message. A new process sends it at once.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -226,17 +227,24 @@ fn duplicate(sockets: &[PassedSocket]) -> std::io::Result<Vec<PassedSocket>> {
 /// The message that accompanies the sockets.
 fn sockets_message(sockets: &[PassedSocket]) -> String {
     let mut message = SOCKETS.to_owned();
-    if sockets.iter().any(|it| it.name.is_some()) {
+    if is_supervised() || sockets.iter().any(|it| it.name.is_some()) {
         for it in sockets {
             message.push(' ');
             message.push_str(it.name.as_deref().unwrap_or(UNNAMED));
         }
     }
+    if is_supervised() {
+        message.push(' ');
+        message.push_str(SUPERVISED);
+    }
     message
 }
 
-/// Starts a new process with the same program path and arguments, plus `--upgrade`.
-pub(in crate::bootstrap) fn spawn_successor() -> std::io::Result<()> {
+/// Starts a new process with the same program path and arguments, plus `--upgrade`. If it fails,
+/// its PID is sent to `failed`.
+pub(in crate::bootstrap) fn spawn_successor(
+    failed: watch::Sender<Option<i32>>,
+) -> std::io::Result<()> {
     const UPGRADE: &str = "--upgrade";
     let mut args = std::env::args_os();
     // Not `current_exe`, which on Linux refers to the old binary after it has been replaced.
@@ -248,9 +256,13 @@ pub(in crate::bootstrap) fn spawn_successor() -> std::io::Result<()> {
     }
     let mut child = command.spawn()?;
     tracing::info!(process = child.id(), "started the new process");
+    let pid = child.id().and_then(|it| i32::try_from(it).ok());
     tokio::spawn(async move {
         if let Ok(status) = child.wait().await {
             tracing::warn!(%status, "the new process exited");
+            if !status.success() {
+                failed.send_replace(pid);
+            }
         }
     });
     Ok(())
