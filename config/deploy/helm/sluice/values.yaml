@@ -4,7 +4,7 @@
 mode: controlPlane
 
 image:
-  # No image is published. Build config/deploy/Containerfile and name yours here.
+  # No image is published. Load or push the one that `make dist` writes, and name it here.
   repository: sluice
   # Defaults to the chart's appVersion.
   tag: ""
@@ -12,7 +12,7 @@ image:
 imagePullSecrets: []
 
 # If unset, a DaemonSet runs one pod on each control-plane node. Off those nodes or off the host
-# network, the default is a Deployment of two. A number always selects a Deployment.
+# network, the default is a Deployment of two. A number selects a Deployment anywhere.
 # replicas: 2
 
 # An existing Secret with these files, as `sluice init` writes them: server.crt, server.key,
@@ -31,8 +31,8 @@ cluster:
   # Merged over the generated spec.
   spec: {}
 
-# Rule files by name, without .yaml. Changes apply without a restart. One named `cluster` replaces
-# the generated UpstreamCluster.
+# Rule files by name, without .yaml. An upgrade checks them first, and they apply without a restart.
+# One named `cluster` replaces the generated UpstreamCluster.
 #   --set-file rules.cache=site/rules/cache.yaml
 rules: {}
 
@@ -99,9 +99,14 @@ serviceMonitor:
   # A name in admin-server.crt.
   serverName: localhost
 
-# A volume source for the audit log, breakers, profiles and the recycle bin. The default is an
-# emptyDir, which is lost when the pod is replaced.
+# A volume source for the audit log, breakers, profiles and the recycle bin. Replicas must not share
+# it. On the host network, the default is the hostPath /var/lib/sluice-chart/NAME.NAMESPACE.
+# Otherwise it is an emptyDir, which is lost when the pod is replaced.
 stateVolume: {}
+# In place of stateVolume: the spec of a PersistentVolumeClaim. It selects a StatefulSet, with a
+# claim for each replica.
+#   stateClaim: { resources: { requests: { storage: 10Gi } } }
+stateClaim: {}
 
 # Sluice sheds load before it reaches the memory limit. The watch cache takes up to 1Gi by default.
 resources:

@@ -13,7 +13,7 @@ use sluice_e2e::sluice::{Gateway, binary};
 use sluice_e2e::stack::Stack;
 
 use super::kubelet::Mounted;
-use super::{deploy, json_of, metrics, repository, stack, succeeds, tool};
+use super::{deploy, fails_with, json_of, metrics, repository, stack, succeeds, tool};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm and promtool"]
@@ -39,7 +39,8 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
     let install = |kind: &str, values: Value| {
         fs::write(stack.dir.join("values.json"), values.to_string()).unwrap();
         let mut helm = tool("helm", &stack.dir);
-        helm.args(["upgrade", "--install", "sluice"])
+        // No kubelet would run the check before an upgrade.
+        helm.args(["upgrade", "--install", "--no-hooks", "sluice"])
             .arg(deploy("helm/sluice"));
         helm.args(["-f", "values.json", "--kubeconfig"])
             .arg(&kubectl.config);
@@ -52,16 +53,22 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
         );
         config
     };
-    install("daemonset", json!({ "publishService": true }));
+    let apiserver = stack.apiservers.first().unwrap().port;
+    let endpoints = [format!("https://127.0.0.1:{apiserver}")];
+    let values = json!({ "publishService": true, "cluster": { "endpoints": endpoints } });
+    // This apiserver is on loopback, and publishes no other address.
+    let mut check = Command::new(binary());
+    check.args(["check", "--live", "--config"]);
+    check.arg(install("daemonset", values));
+    fails_with(&mut check, "set kubernetesService.advertiseAddress");
 
     let (front, admin) = (ports::free(), ports::free());
-    let apiserver = stack.apiservers.first().unwrap().port;
     let limits = super::read(repository("config/examples/front/rules/limits.yaml"));
     let config = install(
         "deployment",
         json!({
             "hostNetwork": false,
-            "cluster": { "name": "prod", "endpoints": [format!("https://127.0.0.1:{apiserver}")] },
+            "cluster": { "name": "prod", "endpoints": endpoints },
             "rules": { "limits": limits },
             "admin": { "readOnlyUsers": ["system:serviceaccount:default:prometheus"] },
             "config": {

@@ -80,6 +80,11 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("observe=true", "init --observe"),
         ("mode=inCluster,observe={bin}", "observe"),
         ("service.clusterIP=None", "clusterIP"),
+        (
+            "stateVolume.persistentVolumeClaim.claimName=a",
+            "stateClaim",
+        ),
+        ("stateClaim.storageClassName=a", "resources"),
     ] {
         fails_with(&mut helm("template", values), expected);
     }
@@ -141,14 +146,60 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
             &["cache.yaml", r#"resources: ["*"], verbs"#],
         ),
     ];
+    assert_renderings(dir.path(), &cases);
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn helm_gives_each_replica_its_own_state_or_warns() {
+    let dir = tempfile::tempdir().unwrap();
+    let (chown, warning) = ("command: [chown", "are lost with its pod");
+    let cases: [(&str, &[&str], &[&str]); 6] = [
+        (
+            "--set=mode=controlPlane",
+            &["path: /var/lib/sluice-chart/sluice.default", chown],
+            &["emptyDir", warning],
+        ),
+        (
+            "--set=mode=inCluster",
+            &["emptyDir", warning],
+            &["hostPath", "runAsUser: 0"],
+        ),
+        (
+            "--set=mode=inCluster,stateVolume.hostPath.path=/state",
+            &[chown, "podAntiAffinity", "maxSurge: 0"],
+            &[warning],
+        ),
+        (
+            "--set=mode=inCluster,stateClaim.resources.requests.storage=1Gi",
+            &["kind: StatefulSet", "volumeClaimTemplates", "ReadWriteOnce"],
+            &["emptyDir", warning],
+        ),
+        (
+            "--set=replicas=1,stateVolume.persistentVolumeClaim.claimName=own",
+            &["claimName: own", "shutdownDelay: 0s"],
+            &[chown, warning],
+        ),
+        (
+            r#"--set-json=stateVolume={"emptyDir":{}}"#,
+            &["DaemonSet", warning],
+            &[chown],
+        ),
+    ];
+    assert_renderings(dir.path(), &cases);
+}
+
+/// Each case has Helm's flags, and what the objects and notes must and must not contain.
+#[track_caller]
+fn assert_renderings(dir: &Path, cases: &[(&str, &[&str], &[&str])]) {
     for (flags, present, absent) in cases {
-        let mut helm = tool("helm", dir.path());
-        helm.arg("template").arg(deploy("helm/sluice"));
-        let objects = succeeds(helm.args(flags.split(' ')));
-        for it in present {
+        let mut helm = tool("helm", dir);
+        helm.args(["install", "sluice", "--dry-run=client"]);
+        let objects = succeeds(helm.arg(deploy("helm/sluice")).args(flags.split(' ')));
+        for it in *present {
             assert!(objects.contains(it), "{flags}: no {it}");
         }
-        for it in absent {
+        for it in *absent {
             assert!(!objects.contains(it), "{flags}: {it}");
         }
     }

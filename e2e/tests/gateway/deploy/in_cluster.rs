@@ -80,7 +80,8 @@ async fn labelled_pods_use_the_gateway() {
     let pod = Mounted::new(&cluster.kubectl, pod, &dir.join("client"));
     assert!(read(pod.path(ACCOUNT).join("ca.crt")).contains(cluster.ca.trim()));
     // The pod is older than the gateway's certificate, so it connects only if the CA has stayed.
-    succeeds(&mut cluster.helm("upgrade"));
+    succeeds(cluster.helm("upgrade").arg("--no-hooks"));
+    a_typo_fails_the_upgrade(&cluster).await;
     let gateway = cluster.start_gateway().await;
     the_pod_is_served(&cluster, &pod, &gateway).await;
     only_suitable_pods_change(&cluster);
@@ -193,6 +194,45 @@ fn host(pod: &Value) -> Option<&str> {
     let mut env = items(pod, "/spec/containers/0/env").iter();
     let found = env.find(|it| text(it, "/name") == "KUBERNETES_SERVICE_HOST");
     found.map(|it| text(it, "/value"))
+}
+
+/// Runs the Job of the chart's hook as a kubelet would, and reports its failure to Helm.
+async fn a_typo_fails_the_upgrade(cluster: &Cluster) {
+    let kubectl = &cluster.kubectl;
+    let rules = || json_of(kubectl, &["-n", "sluice", "get", "cm", "sluice-rules"]);
+    let before = rules();
+    let typo = LIMITS.replace("perSecond", "persecond");
+    fs::write(cluster.dir.join("typo.yaml"), typo).unwrap();
+    let mut helm = cluster.helm("upgrade");
+    helm.arg("--set-file=rules.limits=typo.yaml");
+    let mut helm = Process::start("helm", &cluster.dir, &mut helm);
+    let job = eventually("the hook's Job", TIMEOUT, || async {
+        let output = kubectl.run(&["-n", "sluice", "get", "job", "sluice-check", "-ojson"]);
+        serde_json::from_slice::<Value>(&output.stdout).map_err(|_| format!("{output:?}"))
+    })
+    .await;
+    let pod = json!({"metadata": job.get("metadata"), "spec": job.pointer("/spec/template/spec")});
+    let pod = Mounted::new(kubectl, pod, &cluster.dir.join("check"));
+    let mut check = Command::new(binary());
+    check.arg(text(&pod.pod, "/spec/containers/0/args/0"));
+    check.arg("--config").arg(pod.config());
+    fails_with(&mut check, "did you mean `perSecond`?");
+    fs::write(pod.path("/etc/sluice/rules/limits.yaml"), LIMITS).unwrap();
+    succeeds(&mut check);
+
+    let condition =
+        |kind| json!({"type": kind, "status": "True", "reason": "BackoffLimitExceeded"});
+    let status = json!({"status": {
+        "failed": 1,
+        "startTime": job.pointer("/metadata/creationTimestamp"),
+        "conditions": [condition("FailureTarget"), condition("Failed")],
+    }});
+    let patch = "-n sluice patch job sluice-check --subresource=status --type=merge -p";
+    let (mut patch, status): (Vec<_>, _) = (patch.split(' ').collect(), status.to_string());
+    patch.push(&status);
+    kubectl.ok(&patch);
+    assert!(!helm.wait_exit(TIMEOUT).success(), "{}", helm.log_tail(10));
+    assert_eq!(rules(), before);
 }
 
 async fn the_pod_is_served(cluster: &Cluster, pod: &Mounted, gateway: &Gateway) {

@@ -53,7 +53,10 @@ rulesDir: ../rules
 stateDir: ../state
 lastGoodFile: ../state/last-good.json
 audit: { path: ../state/audit.log }
-shutdownDelay: 5s
+{{- $layout := include "sluice.layout" . | fromJson }}
+{{- /* Without another replica or an overlapping pod, nobody could take the clients. */}}
+{{- $isAlone := and (eq (int $layout.replicas) 1) (or $layout.hostNetwork .Values.stateClaim) }}
+shutdownDelay: {{ empty $isAlone | ternary "5s" "0s" }}
 {{- end }}
 
 {{- define "sluice.config" -}}

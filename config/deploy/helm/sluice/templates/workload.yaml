@@ -1,32 +1,19 @@
 {{- $inCluster := include "sluice.inCluster" . }}
-{{- $hostNetwork := and .Values.hostNetwork (not $inCluster) }}
-{{- $role := "node-role.kubernetes.io/control-plane" }}
-{{- $nodeSelector := deepCopy (.Values.nodeSelector | default dict) }}
-{{- $onControlPlane := and (hasKey $nodeSelector $role) (not $inCluster) }}
-{{- /* kubeadm leaves the label empty, and k3s and RKE2 set it to "true", so an affinity selects it. */}}
-{{- if not (get $nodeSelector $role) }}
-{{- $_ := unset $nodeSelector $role }}
+{{- $layout := include "sluice.layout" . | fromJson }}
+{{- $perNode := eq $layout.kind "DaemonSet" }}
+{{- $replicas := int $layout.replicas }}
+{{- $state := $layout.state }}
+{{- if and .Values.stateClaim .Values.stateVolume }}
+{{- fail "stateClaim replaces stateVolume; keep one or the other" }}
 {{- end }}
-{{- $perNode := and $hostNetwork $onControlPlane (not (hasKey .Values "replicas")) }}
-{{- $replicas := hasKey .Values "replicas" | ternary .Values.replicas 2 | int }}
-
-{{- $tolerations := list }}
-{{- if hasKey .Values "tolerations" }}
-{{- $tolerations = .Values.tolerations }}
-{{- else if $perNode }}
-{{- $tolerations = list (dict "operator" "Exists") }}
-{{- else if not $inCluster }}
-{{- $tolerations = list (dict "key" $role "operator" "Exists" "effect" "NoSchedule") }}
+{{- if and (or $state.persistentVolumeClaim $state.nfs) (or $perNode (gt $replicas 1)) }}
+{{- fail "all replicas would write to this one stateVolume; use stateClaim for a claim each, a hostPath, or replicas=1" }}
 {{- end }}
-{{- /* A node is not ready until its network plugin has reached the kubernetes Service. */}}
-{{- if and .Values.publishService (not (has (dict "operator" "Exists") $tolerations)) }}
-{{- range list "not-ready" "network-unavailable" }}
-{{- $tolerations = append $tolerations (dict "key" (print "node.kubernetes.io/" .) "operator" "Exists") }}
-{{- end }}
-{{- end -}}
+{{- /* On the host network, the ports already keep the replicas apart. */}}
+{{- $needsAntiAffinity := and $state.hostPath (not $layout.hostNetwork) (gt $replicas 1) -}}
 
 apiVersion: apps/v1
-kind: {{ $perNode | ternary "DaemonSet" "Deployment" }}
+kind: {{ $layout.kind }}
 metadata:
   name: {{ include "sluice.name" . }}
   namespace: {{ .Release.Namespace | quote }}
@@ -36,18 +23,24 @@ spec:
     matchLabels: {{- include "sluice.selector" . | nindent 6 }}
   # For kube-proxy and load balancers to notice a new pod before the next one stops.
   minReadySeconds: 5
-  {{- if $perNode }}
-  updateStrategy:
-  {{- else }}
+  {{- if not $perNode }}
   replicas: {{ $replicas }}
-  strategy:
   {{- end }}
-    {{- if $hostNetwork }}
-    # A new pod needs the ports of an old one.
+  {{- if .Values.stateClaim }}
+  serviceName: {{ include "sluice.name" . }}-admin
+  podManagementPolicy: Parallel
+  volumeClaimTemplates:
+  - metadata: { name: state }
+    spec: {{ merge (deepCopy .Values.stateClaim) (dict "accessModes" (list "ReadWriteOnce")) | toJson }}
+  {{- else }}
+  {{ $perNode | ternary "updateStrategy" "strategy" }}:
+    {{- if or $layout.hostNetwork $needsAntiAffinity }}
+    # A new pod needs the ports or the directory of an old one.
     rollingUpdate: { maxSurge: 0, maxUnavailable: 1 }
     {{- else }}
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
     {{- end }}
+  {{- end }}
   template:
     metadata:
       labels: {{- include "sluice.labels" . | nindent 8 }}
@@ -58,26 +51,23 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      automountServiceAccountToken: false
-      hostNetwork: {{ $hostNetwork }}
+      {{- include "sluice.podSettings" . | nindent 6 }}
       {{- if $inCluster }}
       serviceAccountName: {{ include "sluice.name" . }}
       {{- end }}
-      {{- if hasKey .Values "priorityClassName" }}
-      priorityClassName: {{ .Values.priorityClassName | quote }}
-      {{- else if not $inCluster }}
-      priorityClassName: system-cluster-critical
-      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson $nodeSelector }}
-      tolerations: {{ toJson $tolerations }}
-      {{- if $onControlPlane }}
+      {{- if or $layout.onControlPlane $needsAntiAffinity }}
       affinity:
-        nodeAffinity:
+        {{- if $layout.onControlPlane }}
+        {{- include "sluice.nodeAffinity" . | nindent 8 }}
+        {{- end }}
+        {{- if $needsAntiAffinity }}
+        podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-            - matchExpressions: [{ key: {{ $role }}, operator: Exists }]
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {{- include "sluice.selector" . | nindent 16 }}
+        {{- end }}
       {{- end }}
       {{- if not $perNode }}
       topologySpreadConstraints:
@@ -87,24 +77,30 @@ spec:
         labelSelector:
           matchLabels: {{- include "sluice.selector" . | nindent 12 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: { type: RuntimeDefault }
+      {{- if $state.hostPath }}
+      # The kubelet creates a hostPath for root, and ignores fsGroup there.
+      initContainers:
+      - name: own-state
+        {{- include "sluice.image" . | nindent 8 }}
+        command: [chown, "65532:65532", /state]
+        securityContext:
+          runAsNonRoot: false
+          runAsUser: 0
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: { drop: [ALL], add: [CHOWN] }
+        resources: {{ toJson .Values.resources }}
+        volumeMounts:
+        - { name: state, mountPath: /state }
+      {{- end }}
       containers:
       - name: sluice
-        image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        {{- include "sluice.image" . | nindent 8 }}
         args: [run, --config, /etc/sluice/config/sluice.yaml]
         ports:
         - { name: https, containerPort: {{ .Values.ports.gateway }} }
         - { name: admin, containerPort: {{ .Values.ports.admin }} }
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: { drop: [ALL] }
+        {{- include "sluice.containerSecurity" . | nindent 8 }}
         resources: {{ toJson .Values.resources }}
         startupProbe:
           httpGet: { scheme: HTTPS, port: admin, path: /livez }
@@ -118,14 +114,7 @@ spec:
           httpGet: { scheme: HTTPS, port: admin, path: /readyz }
           periodSeconds: 2
           timeoutSeconds: 5
-        volumeMounts:
-        - { name: config, mountPath: /etc/sluice/config, readOnly: true }
-        - { name: rules, mountPath: /etc/sluice/rules, readOnly: true }
-        - { name: tls, mountPath: /etc/sluice/tls, readOnly: true }
-        - { name: state, mountPath: /etc/sluice/state }
-        {{- if $inCluster }}
-        - { name: account, mountPath: /etc/sluice/account, readOnly: true }
-        {{- end }}
+        volumeMounts: {{- include "sluice.volumeMounts" . | nindent 8 }}
       volumes:
       {{- if $inCluster }}
       - name: account
@@ -141,8 +130,10 @@ spec:
         configMap: { name: {{ include "sluice.name" . }}-rules }
       - name: tls
         secret: { secretName: {{ .Values.tlsSecret | quote }}, defaultMode: 288 } # 0440
+      {{- with $state }}
       - name: state
-        {{- .Values.stateVolume | default (dict "emptyDir" dict) | toYaml | nindent 8 }}
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
 {{- if and (not $perNode) (gt $replicas 1) }}
 ---
 apiVersion: policy/v1
