@@ -4,13 +4,16 @@
 #   supply.sh audit       the default build against RustSec's advisories; ADVISORIES= names a copy of their
 #                         database where it cannot be fetched
 #   supply.sh dist        HEAD's binary, its bill of materials (CycloneDX), an archive of both with the
-#                         deployment files, and their digests, in target/dist
+#                         deployment files, an OCI image archive, the packaged chart and their digests, in
+#                         target/dist. SLUICE= packs that binary instead, without a bill of materials
 #   supply.sh reproduce   HEAD once more in another folder: the same bytes as in target/dist, or it fails
 #
-# The same bytes take the same Rust and C toolchains, which target/dist/TOOLCHAIN names.
+# The same bytes take the same Rust and C toolchains, which target/dist/TOOLCHAIN names, and for the
+# image the same Debian packages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 DIST=$PWD/target/dist
+SLUICE=${SLUICE:+$(realpath -e "$SLUICE")}
 TOOLS=${SLUICE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sluice}/tools
 PATH=$PATH:$TOOLS/bin
 
@@ -24,19 +27,24 @@ archive() {
     local out=$1 name
     name=$("$out/sluice" version | tr ' ' -)-linux-$(uname -m)
     mkdir -p "$name/config" "$name/gateway"
-    cp -r "$out/sluice" "$out/sluice.cdx.json" LICENSE README.md docs "$name/"
+    cp -r "$out/sluice" LICENSE README.md docs "$name/"
+    [ -n "$SLUICE" ] || cp "$out/sluice.cdx.json" "$name/"
     cp -r config/deploy config/examples config/REFERENCE.md "$name/config/"
     cp gateway/METRICS.md "$name/gateway/"
     "$out/sluice" schema --out "$name/config/deploy/schemas"
-    rm -f "$out"/sluice-*.tar.gz
     tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
         -c "$name" | gzip -n >"$out/$name.tar.gz"
+    e2e/image.sh sluice "$out/sluice" "$out/$name.oci.tar"
+    "$(.ci/tool.sh helm)" package config/deploy/helm/sluice --destination "$out" >/dev/null
 }
 
 # Builds what is committed into the folder $1, with no path and no time of this machine in it.
 build() {
     local out=$1 crates=${CARGO_HOME:-$HOME/.cargo}
-    need cargo-cyclonedx 0.5.10
+    [ -n "$SLUICE" ] || need cargo-cyclonedx 0.5.10
+    # Before the build, so that a missing tool costs no time.
+    .ci/tool.sh umoci >/dev/null
+    .ci/tool.sh helm >/dev/null
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
     SLUICE_REVISION=$(git rev-parse --short=12 HEAD)
     export SOURCE_DATE_EPOCH SLUICE_REVISION CARGO_TARGET_DIR=$WORK/target CARGO_INCREMENTAL=0
@@ -45,14 +53,19 @@ build() {
     git archive HEAD | tar -xC "$WORK"
     cd "$WORK"
     mkdir -p "$out"
-    cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries
-    sed "s|$WORK|/sluice|g" gateway/sluice_bin.cdx.json >"$out/sluice.cdx.json"
-    cargo build --locked --release --bin sluice
-    cp target/release/sluice "$out/"
-    { rustc --version && cc --version | sed -n 1p; } >"$out/TOOLCHAIN"
+    rm -f "$out"/{SHA256SUMS,TOOLCHAIN,sluice.cdx.json,sluice-*}
+    if [ -n "$SLUICE" ]; then
+        [ "$SLUICE" -ef "$out/sluice" ] || cp "$SLUICE" "$out/sluice"
+    else
+        cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries
+        sed "s|$WORK|/sluice|g" gateway/sluice_bin.cdx.json >"$out/sluice.cdx.json"
+        cargo build --locked --release --bin sluice
+        cp target/release/sluice "$out/"
+        { rustc --version && cc --version | sed -n 1p; } >"$out/TOOLCHAIN"
+    fi
     archive "$out"
     cd "$out"
-    sha256sum sluice sluice.cdx.json sluice-*.tar.gz | tee SHA256SUMS
+    sha256sum sluice* | tee SHA256SUMS
 }
 
 # Writes $WORK/Cargo.lock without the optional TiKV client and what only it needs.
