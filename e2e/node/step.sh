@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Runs one setup step or check, inside the namespaces that run.sh made.
+#
+# usage: step.sh NAME
+set -euo pipefail
+here=$(realpath "$(dirname "$0")")
+cd "${NODE_RUN:?run this through run.sh}"
+
+# shellcheck source=e2e/node/lib.sh
+. "$here/lib.sh"
+# shellcheck source=e2e/node/setup.sh
+. "$here/setup.sh"
+# shellcheck source=e2e/node/checks/host.sh
+. "$here/checks/host.sh"
+# shellcheck source=e2e/node/checks/chart.sh
+. "$here/checks/chart.sh"
+
+# Only run.sh's namespace has no other interface.
+! ip -o link | grep -vE '^[0-9]+: (lo|tap0|[a-z0-9_]+@NONE):' >/dev/null || fail "this is not the network namespace of run.sh"
+"${1//-/_}" "${@:2}"
