@@ -9,10 +9,10 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90
 export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build test test-unit test-observe test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
+.PHONY: help run demo rollout build test test-unit test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce release-check
 
 help: ## show this
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Optimization takes most of a build's time, and a first look does not need it.
 UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
@@ -39,6 +39,12 @@ test-unit: ## the tests that need no real parts, ARGS= to filter
 
 test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)
 	$(CARGO) test $(TEST_BUILD) --test gateway an_observing_gateway_responds_to_nothing_itself -- --ignored --nocapture
+
+test-control: test-build ## the ordinary day without the gateway, which checks its expectations (needs Go and helm)
+	$(CARGO) test $(TEST_BUILD) --test gateway control_run_without_the_gateway -- --ignored --nocapture
+
+test-node: dist ## the image, chart and archive on an emulated node, NAME= to choose (needs root, qemu and Go)
+	e2e/node/run.sh $(NAME)
 
 # The TiKV client brings a second network stack, which the other targets need not compile.
 test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv
@@ -103,8 +109,11 @@ rollout: test-build ## move the kubernetes Service to the gateways and back, wit
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit
 
-dist: ## HEAD's binary and release archive, with bill of materials and digests, in target/dist
+dist: ## HEAD's binary, archive, image and chart, with bill of materials and digests, in target/dist; SLUICE= to pack a built binary
 	e2e/supply.sh dist
 
 reproduce: ## build HEAD again elsewhere, and compare with target/dist
 	e2e/supply.sh reproduce
+
+release-check: ## every suite that `make verify test` leaves out, PART= to choose (needs root, many hours)
+	e2e/release-check.sh $(PART)

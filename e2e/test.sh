@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Runs the tests with cargo-nextest, scheduled by .config/nextest.toml. A test that cannot run on
-# this machine is left out and reported as skipped.
+# this machine is left out, and named at the end.
 #
 # usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...
 #   TEST_THREADS   slots for concurrent tests (default: three per core)
+# shellcheck disable=SC2329 # include_if calls the can_ functions
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scope=${1:?usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...}
@@ -53,6 +54,10 @@ can_mount() {
     return "$status"
 }
 
+can_link_namespaces() {
+    has ip nsenter && unshare --net ip link add type veth
+}
+
 can_make_cgroup() {
     local dir=/sys/fs/cgroup/memory/sluice-probe-$$
     mkdir "$dir" 2>/dev/null && rmdir "$dir"
@@ -80,6 +85,17 @@ unrunnable_replica_tests() {
 # that can run here are included.
 optional='none()'
 include() { optional+=" | test($1)"; }
+
+# include_if TESTS NEEDS COMMAND...: includes the tests if the command succeeds, or says what they need.
+include_if() {
+    if "${@:3}" 2>/dev/null; then
+        include "$1"
+    else
+        echo "skipping $1: it needs $2" >&2
+    fi
+}
+
+include_with() { include_if "$1" "${*:2} on PATH" has "${@:2}"; }
 
 # Seconds per test binary, summed over its tests, and the slowest tests.
 print_times() {
@@ -117,11 +133,12 @@ all)
         unrunnable=$(unrunnable_replica_tests)
         optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
         has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
-        has_tools 'the chart in mode inCluster' helm && unshare --map-root-user --mount true 2>/dev/null && include deploy::in_cluster
+        has_tools 'the chart in mode inCluster' helm &&
+            include_if deploy::in_cluster 'a mount namespace' unshare --map-root-user --mount true
         has_tools 'an ordinary day' helm && include an_ordinary_day
         has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
-        has ip nsenter && unshare --net ip link add type veth 2>/dev/null && include three_commands_protect_a_kubeadm_cluster
-        has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
+        include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
+        include_with a_few_groups_of_kubernetes_own_kubectl_suite go jq openssl curl script tput
     else
         echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2
         filter+=' | binary(robustness)'
@@ -130,16 +147,12 @@ all)
     has_tools 'the Helm chart' helm && include deploy::files::helm
     has_tools 'the alert rules' promtool && include deploy::files::promtool
     has_tools 'the systemd units' systemd-analyze && include deploy::files::systemd
-    if has chromium node npm; then
-        include a_flood_is_found_tripped_and_ramped_in_a_browser
-    else
-        echo "skipping the dashboard's browser test: it needs chromium, node and npm on PATH" >&2
-    fi
-    has jq zip unzip xz bzip2 zstd && include the_conversion_that_an_error_names_works
-    has nginx && include nginx_and_the_gateway_see_the_same_requests
-    has haproxy && include haproxy_and_the_gateway_see_the_same_requests
-    can_mount && include a_full_disk_refuses_writes_until_there_is_room
-    can_make_cgroup && include cgroup_memory_limit_sheds_load
+    include_with a_flood_is_found_tripped_and_ramped_in_a_browser chromium node npm
+    include_with the_conversion_that_an_error_names_works jq zip unzip xz bzip2 zstd
+    include_with nginx_and_the_gateway_see_the_same_requests nginx
+    include_with haproxy_and_the_gateway_see_the_same_requests haproxy
+    include_if a_full_disk_refuses_writes_until_there_is_room 'the right to mount' can_mount
+    include_if cgroup_memory_limit_sheds_load 'a cgroup v1 memory controller' can_make_cgroup
     ;;
 *)
     echo "unknown scope '$scope': use all, unit, replicas, tikv or faults" >&2
@@ -148,8 +161,8 @@ all)
 esac
 
 # A filter cannot name the #[ignore] attribute, so the ignored tests that stay out are listed by name.
-left_out=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "not ($optional)" |
-    awk '{ printf " | (binary_id(=%s) & test(=%s))", $1, $2 }')
+ignored=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "not ($optional)")
+left_out=$(awk 'NF { printf " | (binary_id(=%s) & test(=%s))", $1, $2 }' <<<"$ignored")
 
 # The Go programs under test spend less CPU on garbage collection, and more memory.
 export GOGC=${GOGC:-300}
@@ -158,4 +171,9 @@ status=0
 rm -f "$report"
 "${nextest[@]}" --run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@" || status=$?
 [ ! -f "$report" ] || print_times
+if [ "$scope" = all ]; then
+    echo "Left out: tests that this host cannot run, and the long ones of make release-check:"
+    # A child_ test is not a test, but the process that another one starts.
+    awk 'NF && $2 !~ /::child_/ { print "  " $0 }' <<<"$ignored"
+fi
 exit $status
