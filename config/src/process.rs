@@ -58,6 +58,10 @@ pub struct GatewayConfig {
     /// How long requests in flight get to finish on shutdown.
     #[serde(default = "default_drain_timeout")]
     pub drain_timeout: TimeSpan,
+    /// No other replica can take this one's clients, so a shutdown closes their watches at once
+    /// instead of spreading that over `drainTimeout`.
+    #[serde(default)]
+    pub single_gateway: bool,
     /// The process's own log, on standard error.
     #[serde(default)]
     pub log: Log,

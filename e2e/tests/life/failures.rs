@@ -54,7 +54,7 @@ async fn misconfigured_successor_exits_before_the_old_process_drains() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn successor_does_not_wait_for_a_draining_process() {
-    let (fixture, mut gateway) = serving(&format!("{UPGRADES}shutdownDelay: 1ms\n")).await;
+    let (fixture, mut gateway) = serving(UPGRADES).await;
     let _watch = Lines::open(&fixture.site.user(), WATCH).await.unwrap();
     gateway.process().unwrap().signal(Signal::TERM);
     wait_for_log(gateway.process().unwrap(), "draining").await;

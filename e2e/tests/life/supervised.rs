@@ -25,7 +25,7 @@ async fn supervised() -> (Fixture, Gateway, UnixDatagram) {
         .replace("drainTimeout: 2s", "drainTimeout: 10h");
     site.write(
         "sluice.yaml",
-        &format!("{config}upgradeSocket: upgrade.sock\n"),
+        &format!("{config}upgradeSocket: upgrade.sock\nsingleGateway: true\n"),
     );
     let path = site.path("notify.sock");
     let supervisor = UnixDatagram::bind(&path).unwrap();

@@ -340,6 +340,7 @@ impl<'a> BaseComponents<'a> {
             timeouts: ShutdownTimeouts {
                 delay: config.shutdown_delay.get(),
                 drain: config.drain_timeout.get(),
+                is_single: config.single_gateway,
             },
             gateway,
             admin,

@@ -76,6 +76,8 @@ pub(super) struct ShutdownTimeouts {
     pub(super) delay: Duration,
     /// `drainTimeout`: how long connections get to finish.
     pub(super) drain: Duration,
+    /// `singleGateway`: nobody else can take the clients, so the drain is not spread.
+    pub(super) is_single: bool,
 }
 
 impl Process {
@@ -154,8 +156,8 @@ impl Process {
                 serve_while_unready(&self.drain, self.timeouts.delay),
                 withdrawn
             );
-            // Without a delay, there is no load balancer that could send the clients elsewhere.
-            if !has_other_replicas.unwrap_or(!self.timeouts.delay.is_zero()) {
+            // What the Service shows is more current than the configuration.
+            if !has_other_replicas.unwrap_or(!self.timeouts.is_single) {
                 budget = budget.min(SHORT_DRAIN);
                 tokio::spawn(close_streams_after(budget, self.drain.clone()));
             }

@@ -80,10 +80,6 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("observe=true", "init --observe"),
         ("mode=inCluster,observe={bin}", "observe"),
         ("service.clusterIP=None", "clusterIP"),
-        (
-            "stateVolume.persistentVolumeClaim.claimName=a",
-            "stateClaim",
-        ),
         ("stateClaim.storageClassName=a", "resources"),
     ] {
         fails_with(&mut helm("template", values), expected);
@@ -154,7 +150,12 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
 fn helm_gives_each_replica_its_own_state_or_warns() {
     let dir = tempfile::tempdir().unwrap();
     let (chown, warning) = ("command: [chown", "are lost with its pod");
-    let cases: [(&str, &[&str], &[&str]); 6] = [
+    let cases: [(&str, &[&str], &[&str]); 7] = [
+        (
+            "--set=stateVolume.persistentVolumeClaim.claimName=shared",
+            &["all replicas write to this one", "singleGateway: false"],
+            &[chown],
+        ),
         (
             "--set=mode=controlPlane",
             &["path: /var/lib/sluice-chart/sluice.default", chown],
@@ -177,7 +178,7 @@ fn helm_gives_each_replica_its_own_state_or_warns() {
         ),
         (
             "--set=replicas=1,stateVolume.persistentVolumeClaim.claimName=own",
-            &["claimName: own", "shutdownDelay: 0s"],
+            &["claimName: own", "shutdownDelay: 0s", "singleGateway: true"],
             &[chown, warning],
         ),
         (

@@ -58,6 +58,7 @@ fn address(address: ListenAddress) -> String {
 fn process(args: &InitArgs, name: &str) -> String {
     let (listen, admin) = (address(args.listen), address(args.admin_listen));
     let off = if args.publish_service { "" } else { "# " };
+    let is_single = !args.publish_service;
     format!(
         "\
 # Changes to this file need a restart. Rules and certificates are reloaded when they change.
@@ -80,6 +81,9 @@ rulesDir: rules
 stateDir: state
 lastGoodFile: state/last-good.json    # used if the rules are invalid at a start
 audit: {{path: state/audit.log}}
+
+# Keeps a restart to about a second. Set it to false when you add a replica.
+singleGateway: {is_single}
 
 # Replicas share deletion counts, latches and overrides through a Lease in kube-system.
 sharedGuardState: {{}}

@@ -6,9 +6,6 @@
 {{- if and .Values.stateClaim .Values.stateVolume }}
 {{- fail "stateClaim replaces stateVolume; keep one or the other" }}
 {{- end }}
-{{- if and (or $state.persistentVolumeClaim $state.nfs) (or $perNode (gt $replicas 1)) }}
-{{- fail "all replicas would write to this one stateVolume; use stateClaim for a claim each, a hostPath, or replicas=1" }}
-{{- end }}
 {{- /* On the host network, the ports already keep the replicas apart. */}}
 {{- $needsAntiAffinity := and $state.hostPath (not $layout.hostNetwork) (gt $replicas 1) -}}
 
