@@ -1,9 +1,10 @@
-//! Rate limits on reviews, so that a flood of invalid tokens or names does not reach the
-//! apiservers.
+//! Rate limits on reviews, so that a flood of invalid tokens or denied impersonations does not
+//! reach the apiservers.
 //!
-//! Each source (an IPv4 address, an IPv6 /64 network or a user) is charged for its rejections, and
-//! gets no more reviews while it is over its limit. Cached results bypass these limits, so known
-//! callers are not affected. Sources beyond [`SOURCES_MAX`] share one limit.
+//! Each source (an IPv4 address, an IPv6 /64 network or a user) gets no more reviews while it is
+//! over its limit. Only rejections are charged, except that constrained impersonation also limits
+//! all reviews of a user. Cached results bypass these limits, so known callers are not affected.
+//! Sources beyond [`SOURCES_MAX`] share one limit.
 
 use std::net::IpAddr;
 use std::num::{NonZeroU32, NonZeroU64};

@@ -91,7 +91,8 @@ impl ClientAuthority {
     }
 
     /// Like [`ClientAuthority::load`], and also rejects the certificates that the revocation lists
-    /// in `lists` name. A CA needs no list, and a list still applies after its `nextUpdate` time.
+    /// in `lists` name. A CA without a list is still trusted, and a list still applies after its
+    /// `nextUpdate` time.
     ///
     /// # Errors
     /// As for [`ClientAuthority::load`], or the lists are unreadable or invalid.
@@ -198,7 +199,8 @@ impl ClientAuthority {
         }
         let (result, until) = match self.verify(chain, wall) {
             Ok((user, until)) => (Ok(Arc::new(user)), until),
-            // It can become valid later, when its validity starts or the clock is corrected.
+            // Cache a rejection only briefly: the certificate may not be valid yet, or the clock
+            // may be wrong.
             Err(reason) => (
                 Err(Arc::from(format!("{:.REASON_MAX$}", reason.to_string()))),
                 wall.saturating_add(REJECTION_LIFETIME),
@@ -229,7 +231,8 @@ impl ClientAuthority {
             }
             false => self.verify_with_all_roots(chain, wall)?,
         };
-        // webpki's path is not available here, so use the next expiry of any possible issuer.
+        // The verifier does not return the chain that it built, so verify again when any possible
+        // issuer expires.
         let issuers = chain.iter().skip(1).map(expiry);
         let later = issuers
             .chain(self.expiries.iter().copied())

@@ -56,7 +56,8 @@ const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// The timeout for [`ReviewWait::Long`].
 const LONG_WAIT: Duration = Duration::from_secs(5);
 
-/// How long short waits skip their review after one has failed or timed out.
+/// After a review of a known token fails or times out, [`ReviewWait::Short`] sends none for this
+/// long, so that an outage does not delay every request.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long an acceptance is cached near or after the token's expiry. kube-apiserver accepts a
@@ -125,7 +126,7 @@ pub enum Confirmation {
 pub struct TokenReviews {
     reviewer: Arc<dyn Reviewer>,
     options: TokenReviewsOptions,
-    /// How long after its start a review lets the gateway act for the caller.
+    /// The maximum age of a review that [`super::Authenticator::confirm_token`] accepts.
     recent_for: Duration,
     accepted: Cache<TokenDigest, Accepted>,
     rejected: Cache<TokenDigest, TokenRejection>,
@@ -141,7 +142,8 @@ pub struct TokenReviews {
     created: Instant,
     /// When the [`OUTAGE_PAUSE`] ends, in milliseconds after `created`.
     paused_until: AtomicU64,
-    /// Whether a long wait has timed out, and no review has finished since.
+    /// Whether a [`ReviewWait::Long`] review has failed slowly or timed out, and no known token has
+    /// been reviewed since.
     is_stuck: AtomicBool,
     counts: TokenReviewCounts,
 }
