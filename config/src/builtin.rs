@@ -1,4 +1,4 @@
-//! The built-in resources of Kubernetes, for warnings about names that no request has.
+//! The built-in resources of Kubernetes, for warnings about resource names that can never match.
 //!
 //! Rules match the plural name in the request path. kubectl also accepts singular and short names,
 //! so people write them, and the rule then never matches.
@@ -151,8 +151,8 @@ pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
 }
 
 impl RuleSet {
-    /// The resources that the rules for `cluster` name and that only its discovery can confirm,
-    /// because they are neither built in nor covered by a warning. Each comes with its rule's ID.
+    /// The resources in the rules for `cluster` that are neither built in nor a misspelling of a
+    /// built-in one, each with its rule's ID. Only API discovery can show whether they exist.
     #[doc(hidden)]
     #[must_use]
     pub fn custom_resources(&self, cluster: &str) -> Vec<(String, ResourceName)> {

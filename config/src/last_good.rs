@@ -3,7 +3,7 @@
 //!
 //! The file has each rule file's text under its original path, so relative paths and error
 //! positions still apply. Certificates and tokens are read from their own files. KubeGateway
-//! objects can embed keys, so the file must be readable only by its owner.
+//! objects can embed private keys, so the file must be readable only by its owner.
 
 use std::fs;
 use std::io::Read as _;

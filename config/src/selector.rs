@@ -1,7 +1,7 @@
 //! The lists that select requests.
 //!
 //! All lists work alike. An absent list matches anything. An entry that starts with `-` or `!`
-//! excludes. A value matches if no entry excludes it and, if there are including entries, one of
+//! excludes. A value matches if no entry excludes it and, if the list has other entries, one of
 //! them matches. Order does not matter. One excluded group excludes the user. A list that can match
 //! nothing is an error.
 

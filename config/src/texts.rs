@@ -14,7 +14,7 @@ pub struct RuleTexts {
 }
 
 impl RuleSet {
-    /// Its files. Cheap: the texts are shared.
+    /// The rule files as they were loaded. Their text is shared, not copied.
     #[must_use]
     pub fn texts(&self) -> RuleTexts {
         RuleTexts {
@@ -25,13 +25,14 @@ impl RuleSet {
 }
 
 impl RuleTexts {
-    /// The text of each file. KubeGateway objects contain keys, so this is not for display.
+    /// The text of each file. KubeGateway objects can contain private keys and tokens, so this is
+    /// not for display.
     pub fn raw(&self) -> impl Iterator<Item = &str> {
         self.sources.iter().map(|it| it.text.as_str())
     }
 
     /// The name and text of each file. KubeGateway objects are converted, which leaves out their
-    /// keys. Parses every file.
+    /// private keys and tokens. Parses every file.
     #[must_use]
     pub fn without_secrets(&self) -> Vec<(String, String)> {
         let show = |source: &Arc<Source>| {

@@ -57,7 +57,7 @@ pub struct Imported {
     pub differences: Vec<Diagnostic>,
 }
 
-/// Converts files of KubeGateway objects. The output refers to embedded keys by paths under
+/// Converts files of KubeGateway objects. The output refers to embedded private keys by paths under
 /// `secrets`. No file is written.
 ///
 /// # Errors
@@ -74,7 +74,7 @@ pub fn import_global(files: &[&Path], secrets: &Path) -> Result<Imported, Diagno
     Ok(print_all(read(files)?, secrets, true))
 }
 
-/// Native objects as YAML, without their keys.
+/// Native objects as YAML, without their private keys and tokens.
 pub(crate) fn native(translations: impl Iterator<Item = Translation>, is_global: bool) -> String {
     print_all(translations, Path::new("secrets"), is_global).text
 }

@@ -1,4 +1,4 @@
-//! The admin listener's settings that depend on the rules.
+//! Checks that `admin.tokenReview.cluster` names an `UpstreamCluster` that reviews tokens.
 
 use crate::diagnostic::Diagnostic;
 use crate::load::{RuleSet, Sourced};

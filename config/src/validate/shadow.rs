@@ -4,8 +4,9 @@
 //! Only cases that are certain from comparing list entries are reported.
 //!
 //! There can be thousands of rules, such as one per user or namespace, so comparing all pairs is
-//! too slow. Earlier rules are indexed by the literal prefixes in one such list. A rule is compared
-//! only with those whose prefix fits, and with the few that have no such list.
+//! too slow. Earlier rules are indexed by the literal prefixes of their patterns in one match list,
+//! such as `users`. A rule is compared only with those that have a matching prefix, and with the
+//! few that are not indexed.
 
 use std::collections::HashMap;
 
@@ -43,7 +44,7 @@ pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
 
 type Owned<'a> = (&'a Sourced<RateRules>, &'a RateRule);
 
-/// The number of lists that can have many distinct values.
+/// The number of match lists that [`indexed`] returns.
 const INDEXED: usize = 5;
 
 /// The earlier enforced rules, indexed for finding those that could shadow a new one.
@@ -52,12 +53,11 @@ struct RuleIndex<'a> {
     rules: Vec<Owned<'a>>,
     /// For each list of [`indexed`], rule numbers by the part of an entry before its first star.
     by_prefix: [HashMap<&'a str, Vec<usize>>; INDEXED],
-    /// The rules that include nothing in any of those lists.
+    /// The rules that cannot be indexed, because each of those lists is absent or only excludes.
     others: Vec<usize>,
 }
 
-/// The indexed lists. A rule with an entry in one can shadow only rules whose entry there it
-/// covers.
+/// The match lists that can have many distinct values, and so are worth indexing.
 fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
     let Match {
         users,
@@ -74,7 +74,7 @@ fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
     [users, namespaces, names, groups, user_agents]
 }
 
-/// A list's including entries.
+/// The patterns of a list, without its exclusions.
 fn included(list: &List<Glob>) -> impl Iterator<Item = &str> {
     let terms = list.iter().flat_map(|list| list.iter());
     terms
