@@ -1,4 +1,5 @@
-//! Starts the audit writer with its sinks: the profiles, the tap, the report and the log file.
+//! Starts the audit writer with its sinks: the client profiles, the live request stream
+//! (`/admin/v1/tap`), the report and the log file.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Connects the watch cache to the rest of the process: the metastore and the metrics.
+//! Connects the watch cache to the rest of the process: the metastore, the admin API and the
+//! metrics.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
-/// The most batches of 512 changes that one read scans. A feed that is further behind uses a probe.
+/// The most batches of 512 changes that one read scans. For a feed that is further behind, the
+/// cache gets the current revision from an apiserver instead.
 const BATCHES_MAX: usize = 8;
 
 /// Gives the cache direct access to the store. This process must be the store's only writer.

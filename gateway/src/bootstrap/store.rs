@@ -25,8 +25,8 @@ use super::{BootstrapError, ShutdownSignals, runtime};
 /// never reclaimed, so with a single one a full store could never get back below its quota.
 const SEGMENTS_MIN: u64 = 8;
 
-/// Disk space reserved for deletes and compaction on a full disk. It fits tens of thousands of
-/// them.
+/// Disk space reserved for deletes and compaction on a full disk. It is enough for tens of
+/// thousands of deletes.
 const RESERVE_BYTES: u64 = 4 << 20;
 
 /// The store's location and limits.

@@ -5,7 +5,7 @@ use sluice_config::{Diagnostics, RecycleBinMode, RuleSet};
 
 use super::rate::entries;
 
-/// The settings of a cluster's bin; `None` if it has none. Blocking: it reads the key file.
+/// The settings of a cluster's recycle bin; `None` if it has none. Blocking: it reads the key file.
 pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Settings>, Diagnostics> {
     let named = |name: &str| rules.bins.iter().find(|it| *it.spec.cluster == name);
     // A bin for this cluster overrides the one for `*`, even if it is off.

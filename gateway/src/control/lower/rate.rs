@@ -233,7 +233,8 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
     extras
 }
 
-/// The default burst is ten seconds' worth, because one list often exceeds one second's.
+/// Converts a `cost` or `bytes` limit. The default burst is ten times the rate, because a single
+/// list request often exceeds the limit for one second.
 fn volume(per_second: NonZeroU64, burst: Option<u64>, key: &[config::KeyField]) -> VolumeSpec {
     let burst = burst.unwrap_or(per_second.get().saturating_mul(10));
     VolumeSpec::new(per_second, burst, lower_key(key), client_key(key))
@@ -265,8 +266,8 @@ fn lower_match(matches: &config::Match) -> MatchSpec {
     }
 }
 
-/// The entries as strings. An absent list gives none, which matches everything. Validation rejects
-/// explicitly empty lists.
+/// The entries of a match list as strings. An absent list becomes an empty one, which matches
+/// everything. Validation rejects explicitly empty lists.
 pub(super) fn entries<T: std::fmt::Display>(
     list: &Option<config::Located<config::Terms<T>>>,
 ) -> Vec<String> {
