@@ -1,4 +1,5 @@
-//! A single gateway that a supervisor restarts and upgrades. `make test-node` has the real systemd.
+//! A single gateway that a supervisor restarts and upgrades. The tests simulate the supervisor;
+//! `make test-node` uses a real systemd.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// The fake apiserver keeps any request with `watch=1` open.
 const FOLLOWED_LOG: &str = "/api/v1/namespaces/n/pods/p/log?follow=true&watch=1";
 
-/// A gateway whose paced drain would outlast the test, and the socket of its supervisor.
+/// Starts a gateway, and returns it with its `NOTIFY_SOCKET`. `drainTimeout` is ten hours, so a
+/// test times out if streams are closed gradually instead of at once.
 async fn supervised() -> (Fixture, Gateway, UnixDatagram) {
     let fixture = Fixture::of("").await;
     let site = &fixture.site;

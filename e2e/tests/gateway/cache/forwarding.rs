@@ -23,7 +23,8 @@ pub(super) async fn without_api_services(cluster: &Cluster) {
     assert!(feeds.iter().all(|it| it["resource"] == "pods"), "{feeds:?}");
 }
 
-/// The policy's `pods` also matches this group, as it does `pods.metrics.k8s.io`.
+/// An aggregated API is never cached, although the policy's `pods` also matches its resource, as it
+/// does `pods.metrics.k8s.io`.
 pub(super) async fn aggregated(cluster: &Cluster) {
     let (root, gateway) = ("/apis/usage.example.org/v1", &cluster.reader.gateway);
     let extension = Fake::start(0, &cluster.stack.pki.serving, move |request| {
@@ -61,18 +62,19 @@ pub(super) async fn aggregated(cluster: &Cluster) {
         .await;
 }
 
-/// All pods together are above this policy's threshold, and those of one namespace below it.
+/// A consistent read below `forwardBelow` is forwarded if the cache would make it wait. All pods
+/// together exceed the threshold, and those of one namespace do not.
 pub(super) async fn small_reads(cluster: &Cluster) {
     let gateway = &cluster.reader.gateway;
     cluster.reads(&PODS, Encoding::Json).warm().await;
     cluster.set_policy(RESOURCES, "forwardBelow: 100Ki").await;
     let (all, few) = (PODS.all(), PODS.select(Some("b"), "", ""));
-    // While nothing is written, the probe is all that a read waits for.
+    // Without writes, the cache is at the current revision, so it serves even small reads.
     for _ in 0..2 {
         gateway.cached(&all.with("")).await;
     }
     gateway.cached(&few.with("")).await;
-    // After this, only a bookmark proves that the pods are current.
+    // A write to another resource advances the revision, so a cached read must wait for a bookmark.
     let write_other = async || {
         let map = json!({"metadata": {"generateName": "other-"}});
         cluster
@@ -109,7 +111,8 @@ pub(super) async fn small_reads(cluster: &Cluster) {
     .await;
 }
 
-/// Needs the large ConfigMaps of the memory check.
+/// When SubjectAccessReviews fail, large lists are forwarded, and `maxForwardedLists` still limits
+/// them. Needs the large ConfigMaps that `operations::memory_limit` creates.
 pub(super) async fn failed_reviews(cluster: &Cluster) {
     let gateway = &cluster.reader.gateway;
     cluster.set_policy(RESOURCES, "maxForwardedLists: 1").await;

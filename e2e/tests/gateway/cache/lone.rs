@@ -13,7 +13,7 @@ use super::quiet::STREAMING;
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 const ACCOUNTS: &str = "/api/v1/namespaces/b/serviceaccounts";
 
-/// Needs the large ConfigMaps of the memory check.
+/// Needs the large ConfigMaps that `operations::memory_limit` creates.
 pub(super) async fn never_wait(cluster: &Cluster) {
     let gateway = &cluster.reader.gateway;
     cluster.set_policy(RESOURCES, "forwardBelow: 64Mi").await;

@@ -1,4 +1,5 @@
-//! What a kubelet does for a pod's first container, without a container runtime.
+//! Simulates a kubelet without a container runtime: writes the volumes of a pod's first container
+//! to a directory, and builds commands that run with its environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,8 +46,8 @@ impl Mounted {
         self.path(text(&self.pod, "/spec/containers/0/args/2"))
     }
 
-    /// Runs `program` with the container's environment and service account volume and nothing else,
-    /// in a mount namespace where `host` resolves to loopback.
+    /// A command that runs `program` with the container's environment and service account volume
+    /// and nothing else, in a mount namespace where `host` resolves to loopback.
     pub(super) fn command(&self, host: &str, program: &Path) -> Command {
         fs::write(self.path("hosts"), format!("127.0.0.1 {host}\n")).unwrap();
         let script =

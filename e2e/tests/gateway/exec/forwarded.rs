@@ -59,7 +59,7 @@ impl Forwarded {
         let command = variant.command(&["port-forward", address, POD, &ports]);
         let mut session = Session::start(command);
         let line = session.line().await;
-        // Forwarding from 127.0.0.1:1 -> 2
+        // kubectl prints `Forwarding from 127.0.0.1:LOCAL -> REMOTE`.
         let port = line.split([':', ' ']).nth(3).unwrap().parse();
         let port = port.unwrap_or_else(|_| panic!("{line}"));
         Forwarded { session, port }

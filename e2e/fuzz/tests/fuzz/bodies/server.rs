@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::check_response;
 
-/// The server, with an object named `a` of several kinds for updates and patches.
+/// The server, with one object named `a` for each of several kinds, to update and patch.
 pub(crate) struct Server {
     runtime: Runtime,
     api: Arc<ApiServer>,
@@ -114,7 +114,7 @@ impl Server {
         Ok(Box::pin(self.api.serve(&self.context, &info, request)).await)
     }
 
-    /// Sends a dry run, and checks that it wrote nothing. `None` if `media` is no valid header
+    /// Sends a dry run, and checks that it wrote nothing. `None` if `media` is not a valid header
     /// value.
     pub(crate) fn dry_run(
         &self,

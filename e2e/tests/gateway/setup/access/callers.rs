@@ -1,4 +1,5 @@
-//! The callers, their permissions, and the requests that they send.
+//! The callers of the access test, with their RBAC rules and requests. Each can call through the
+//! gateway or directly, so that the responses can be compared.
 
 use http_body_util::Full;
 use serde_json::{Value, json};
@@ -103,7 +104,7 @@ fn objects() -> Value {
         binding("temporary-act", "act", &[("User", "temporary")]),
         core("ServiceAccount", "stays"),
         core("ServiceAccount", "goes"),
-        // More than a connection takes in one write.
+        // Large enough that a response with it needs several writes to the connection.
         {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "large"}, "stringData": {"a": "x".repeat(40_000)}},
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "goes"}, "spec": pod},
         {"apiVersion": "apps/v1", "kind": "Deployment",
