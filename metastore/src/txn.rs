@@ -33,9 +33,9 @@ pub enum Relation {
     Equal,
     /// Not the same.
     NotEqual,
-    /// The key's is greater.
+    /// The key's field is greater than the given value.
     Greater,
-    /// The key's is less.
+    /// The key's field is less than the given value.
     Less,
 }
 
@@ -73,7 +73,7 @@ pub struct Delete {
     pub want_previous: bool,
 }
 
-/// One operation of a transaction; they see the effects of those before them.
+/// One operation of a transaction. It sees the effects of earlier operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Read.
@@ -86,8 +86,8 @@ pub enum Op {
     Txn(Txn),
 }
 
-/// Compare, then one branch. All its writes share one revision; if none has an effect, no revision
-/// is taken.
+/// A transaction: evaluates the compares, then runs one branch. All its writes share one revision.
+/// If none has an effect, the revision does not advance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
     /// All must hold for `success` to run.

@@ -89,23 +89,24 @@ pub enum Recovered {
 /// 2. After [`AppendOutcome::Durable`], every later recovery returns the batch, or a checkpoint
 ///    that replaces it.
 /// 3. A batch whose `previous` is not the last appended revision, or whose `last` is below its
-///    `previous`, is a bug in the caller and is reported as [`AppendOutcome::Failed`]. An engine
-///    that holds nothing yet takes any `previous`.
+///    `previous`, is a bug in the caller and is reported as [`AppendOutcome::Failed`]. An empty
+///    engine accepts any `previous`.
 /// 4. After `Failed` or `Fenced` every later append of that epoch reports the same.
-/// 5. Recovery returns exactly the durable batches in order, perhaps followed by ones whose
-///    outcome was never reported, was `Uncertain` or was `Failed` by a failed write or sync; never
-///    a part of a batch, never a gap.
-/// 6. A checkpoint that was not completed is as if it had never begun.
-/// 7. After `Uncertain`, every append but that same batch (equal revisions, equal bytes) reports
-///    `Uncertain` and is not written. Sent again, that batch is in the log once and `Durable`, or
-///    `Uncertain` once more.
-/// 8. After `NoSpace`, every append made before [`Engine::resume`] reports `NoSpace` and is not
-///    written, so that nothing built on a refused batch gets in without it.
-/// 9. A batch that takes no revision and stands at the checkpoint's own revision may come back
-///    though the checkpoint has it: housekeeping must be safe to apply again, in order, on top
-///    of its own outcome (assignments, not increments).
-/// 10. A checkpoint's `at` is the `last` of a durable batch, and what it holds has every batch that
-///     was in the log when the checkpoint before it returned, reported or not.
+/// 5. Recovery returns all durable batches in order, with no gaps and no partial batch. They may be
+///    followed by batches whose outcome was unreported, `Uncertain`, or `Failed` because of a
+///    failed write or sync.
+/// 6. An incomplete checkpoint has no effect.
+/// 7. After `Uncertain`, only a retry of the same batch (equal revisions and bytes) is accepted;
+///    other appends report `Uncertain` and are not written. The retry reports `Durable`, with the
+///    batch in the log exactly once, or `Uncertain` again.
+/// 8. After `NoSpace`, every append before [`Engine::resume`] reports `NoSpace` and is not written,
+///    because it may depend on the rejected batch.
+/// 9. Recovery may return a housekeeping batch (see [`Batch::last`]) at the checkpoint's revision
+///    even though the checkpoint includes it. Replaying such batches in order must therefore be
+///    idempotent: use assignments, not increments.
+/// 10. A checkpoint's `at` must be the `last` of a durable batch. The checkpoint must include every
+///     batch that was in the log when the previous checkpoint call returned, whether or not its
+///     outcome had been reported.
 pub trait Engine: Send + Sync + 'static {
     /// Takes the lock for `holder` and raises the epoch in the same step.
     ///
@@ -221,8 +222,9 @@ pub trait Engine: Send + Sync + 'static {
     /// `Io`. The log stays valid, but longer than necessary.
     fn trim(&self) -> Result<(), Error>;
 
-    /// Whether a batch did not fit and no space has been found since. The caller should then send
-    /// only requests that free space, because they use up the engine's reserve.
+    /// Whether the disk is full: a batch did not fit, and no space has been found since. Appends
+    /// then use up the engine's reserved space, so the caller should send only requests that free
+    /// space.
     fn is_short(&self) -> bool {
         false
     }

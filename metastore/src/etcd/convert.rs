@@ -29,7 +29,7 @@ pub(crate) fn key_range(key: &Bytes, end: &Bytes) -> KeyRange {
     }
 }
 
-/// A read.
+/// Converts a range request.
 pub(crate) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -73,7 +73,7 @@ fn bounds(least: i64, greatest: i64) -> (Option<Revision>, Option<Revision>) {
     (Revision::from_wire(least), greatest)
 }
 
-/// A write of one key.
+/// Converts a put request.
 pub(crate) fn put(request: &pb::PutRequest) -> Result<Put, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -92,7 +92,7 @@ pub(crate) fn put(request: &pb::PutRequest) -> Result<Put, Status> {
     })
 }
 
-/// A delete.
+/// Converts a delete request.
 pub(crate) fn delete(request: &pb::DeleteRangeRequest) -> Result<Delete, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -149,7 +149,8 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
         Ok(CompareResult::Greater) => Relation::Greater,
         Ok(CompareResult::Less) => Relation::Less,
         Ok(CompareResult::NotEqual) => Relation::NotEqual,
-        // In etcd an unknown relation is true, except for the value of a missing key.
+        // In etcd, a compare with an unknown operator succeeds, unless it checks the value of a
+        // missing key.
         Err(_) if request.target == i32::from(CompareTarget::Value) => {
             return Ok(Some(versions(request, Relation::Greater)));
         }
@@ -195,7 +196,7 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
             Some(TargetUnion::Lease(id)) => (Target::Lease(LeaseId(*id)), 0),
             _ => (Target::Lease(LeaseId::NONE), 0),
         },
-        // etcd treats an unknown target as equal.
+        // For an unknown target, etcd treats both sides as equal.
         Err(_) if relation == Relation::Equal => return Ok(None),
         Err(_) => return Ok(Some(versions(request, Relation::Less))),
     };
@@ -214,7 +215,8 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
     })
 }
 
-/// Compares versions with zero: `Less` is always false, and `Greater` is true if the keys exist.
+/// Builds a substitute compare of the version with zero. Pass `Less` for one that always fails, or
+/// `Greater` for one that succeeds if the keys exist.
 fn versions(request: &pb::Compare, relation: Relation) -> Compare {
     Compare {
         range: key_range(&request.key, &request.range_end),

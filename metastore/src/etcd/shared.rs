@@ -130,7 +130,8 @@ impl Shared {
         self.store.failure().or_else(of_replica)
     }
 
-    /// Waits for a store operation until the write timeout, and then reports an unknown outcome.
+    /// Waits for a store operation. After the write timeout it returns etcd's timeout error,
+    /// although the operation may still take effect.
     pub(crate) async fn settle<T>(
         &self,
         change: impl Future<Output = Result<T, Error>>,

@@ -33,6 +33,8 @@ const CHUNKS: usize = 64;
 pub struct Watcher {
     shared: Arc<Shared>,
     range: KeyRange,
+    /// The key prefix, such as `/registry/pods/`, that the whole range shares, if any. It lets the
+    /// watcher skip changes under other prefixes cheaply.
     family: Option<Family>,
     want_previous: bool,
     /// The compact revision when the watch started. Events up to it have no previous version.
@@ -54,7 +56,7 @@ impl Future for Wakeup {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.0 {
             Some(wakeup) => wakeup.as_mut().poll(cx),
-            // Unreachable, since every family has a slot. A spurious wakeup is safe anyway.
+            // Unreachable: the log has a notifier for every key prefix. Waking early is harmless.
             None => Poll::Ready(()),
         }
     }
@@ -161,11 +163,12 @@ impl Watcher {
             batch,
             missing,
         ));
-        // Without a runtime, the values have been loaded already.
+        // Outside a Tokio runtime, `begin` loads the values synchronously, so poll again.
         self.poll_now()
     }
 
-    /// Advances the cursor. Events with evicted values lack them, and are listed in `missing`.
+    /// Collects the next batch and advances the cursor. Values that were evicted from memory are
+    /// left out of their events and listed in `missing`, to be loaded from disk.
     fn collect_batch(&mut self, missing: &mut Missing) -> Result<Option<EventBatch>, Error> {
         let state = self.shared.view();
         if self.next > state.revision {
@@ -179,7 +182,7 @@ impl Watcher {
             if self.shared.log.is_overtaken(self.family, self.next) {
                 return Err(compacted(self.next, &state));
             }
-            // Only changes of other families were compacted, so skip ahead.
+            // Only changes under other key prefixes were compacted, so skip ahead.
             self.next = state.floor;
         }
         let mut events = Vec::new();
@@ -323,7 +326,7 @@ impl Watcher {
     }
 }
 
-/// Applies the injected bugs that corrupt events.
+/// Corrupts an event if a test has injected such a bug; see [`crate::faults`].
 fn inject_faults(event: &mut Event) {
     let Change::Put(record) = &event.change else {
         return;

@@ -18,15 +18,15 @@ use self::request::Waiting;
 use crate::Error;
 use crate::engine::{self, AppendOutcome};
 
-/// Waiting callers allowed per unit of capacity: far more than a busy apiserver has requests, at a
-/// few hundred bytes each.
+/// Waiting callers allowed per unit of capacity. The total is far above the concurrent requests of
+/// a busy apiserver, and each waiter costs only a few hundred bytes.
 const WAITERS_PER_UNIT: usize = 2;
 
 /// A message to the sequencer.
 pub(crate) enum Message {
     /// A caller's request.
     Request(Waiting),
-    /// The outcome of an append, and possibly the location of its payload.
+    /// An append's token, its outcome, and the location of its payload if the engine reports one.
     Outcome(u64, AppendOutcome, Option<engine::Location>),
     /// The background checkpoint has ended.
     Checkpointed(Result<(), Error>),
@@ -155,8 +155,8 @@ impl Inbox {
         self.queue.lock().messages.is_empty()
     }
 
-    /// Moves all messages to `into`. If there are none, waits up to `timeout` for `wanted`
-    /// requests or for any other message.
+    /// Moves all messages to `into`, which must be empty. If none are queued, waits up to `timeout`
+    /// until `wanted` requests or one message of another kind have arrived.
     pub(crate) fn take(&self, timeout: Option<Duration>, wanted: usize, into: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
         if queue.messages.is_empty() {

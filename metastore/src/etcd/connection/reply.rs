@@ -20,9 +20,10 @@ use crate::etcd::gate::Counted;
 const PIECE_BYTES: usize = 64 * 1024;
 /// How often a client that does not read is checked.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long any response may take while others wait for permits.
+/// How long a client may take to read a response while others wait for [`ResponseBudget`] permits.
 const GRACE: Duration = Duration::from_secs(10);
-/// Beyond that, the client must read this many bytes per second: one megabit.
+/// The minimum read rate in bytes per second (1 Mbit/s): each such amount extends [`GRACE`] by one
+/// second.
 const RATE_MIN: usize = 128 * 1024;
 
 /// A gRPC frame header: the compression flag and a 4-byte length.
@@ -64,10 +65,10 @@ pub(super) fn trailers() -> HeaderMap {
     trailers
 }
 
-/// The client's end of one call.
+/// The server's handle for responding to one call.
 pub(super) struct Caller {
     pub(super) respond: SendResponse<Bytes>,
-    /// `None` for plain HTTP requests.
+    /// Records the call in the gRPC metrics. `None` for plain HTTP requests.
     pub(super) counted: Option<Counted>,
     /// Whether a follower forwarded the request.
     pub(super) is_forwarded: bool,
@@ -122,8 +123,9 @@ pub(super) async fn send_large(
     }
 }
 
-/// Sends `bytes` in copied chunks, so that data queued in h2 does not keep the permits. Returns
-/// `false` if the client is too slow while others wait.
+/// Sends `bytes` in chunks. Each is copied, because a slice queued in h2 would keep the whole
+/// response in memory, and with it the permits. Returns `false` if the client reads too slowly
+/// while others wait for permits.
 pub(super) async fn send_pieces(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,

@@ -218,7 +218,7 @@ fn capacity_of(node: &Node<Item>) -> (usize, usize) {
     }
 }
 
-/// A million keys have sixty thousand leaves.
+/// Spare capacity adds up, because a million keys need tens of thousands of leaves.
 #[test]
 fn leaves_have_little_spare_capacity() {
     let mut tree = Tree::new();
