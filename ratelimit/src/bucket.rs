@@ -37,7 +37,7 @@ const OWED_MAX: Duration = Duration::from_secs(60);
 /// The state of a token bucket. The quota is passed to each call.
 #[derive(Debug)]
 pub struct Bucket {
-    /// When the bucket will be full, in nanoseconds since the epoch. Zero means unused.
+    /// When the bucket will be full, in nanoseconds since the process's epoch. Zero means unused.
     full_at: InMemoryState,
     /// With `burst`, the quota that `full_at` was computed with. A torn read matches no quota in
     /// use, and so leads to the lock.

@@ -1,8 +1,9 @@
 //! A bucket for costs that are known only afterwards, such as response bytes.
 //!
-//! A request is admitted while the bucket is not overdrawn, and is then charged its cost. Later
-//! requests wait until the debt is repaid. `governor` supports neither debits nor refunds. The
-//! state is one word: the time at which all charges will be repaid.
+//! A request is admitted while the debt is within the burst, and is then charged its cost. Beyond
+//! the burst, requests are rejected until enough is repaid. The state is one atomic: the time at
+//! which all charges will be repaid. The `governor` crate, which [`Bucket`](crate::Bucket) uses,
+//! can neither overdraw nor refund.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,7 @@ impl Debt {
     /// Admits a request if the debt is at most `burst` units, repaid at `per_second`.
     ///
     /// # Errors
-    /// A [`Rejection`] with the time until it is.
+    /// A [`Rejection`] with the time until the debt is down to `burst`.
     pub fn check(&self, per_second: NonZeroU64, burst: u64, now: Moment) -> Result<(), Rejection> {
         let owed = self.owed(now);
         let free = Duration::from_nanos(cost_nanos(burst, per_second));

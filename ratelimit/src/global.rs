@@ -6,10 +6,11 @@
 //! rate. Before their reports arrive, the processes can admit up to a burst each, which is repaid
 //! by later rejections.
 //!
-//! A process that has lost contact with its peers uses an equal share of each quota.
+//! A process that is disconnected from its peers uses an equal share of each quota.
 //!
-//! [`Keyed`] limits the number of buckets. Unreported usage is recorded only while in contact, and
-//! the caller that renews the contact also collects it. The transport is up to the caller.
+//! [`Keyed`] limits the number of buckets. Usage is recorded for peers only while connected, so it
+//! cannot pile up as long as whoever calls [`Global::set_connected_until`] also calls
+//! [`Global::take_usage`]. The caller provides the transport.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU32;
@@ -25,8 +26,9 @@ use crate::keyed::Keyed;
 use crate::moment::Moment;
 use crate::quota::Quota;
 
-/// A bucket's debt limit, in bursts per process: one, and another that refilled while the report
-/// was in transit. More means a backlog or a bug, and must not lock a client out for long.
+/// A bucket's debt limit, in bursts per process. A peer can admit one full burst, and a second that
+/// refills while its report is in transit. More debt means a backlog or a bug, and must not lock a
+/// client out for long.
 const BURSTS_OWED_MAX: u64 = 2;
 
 /// Identifies a bucket across processes.
@@ -67,8 +69,8 @@ pub struct Global {
 }
 
 impl Global {
-    /// Creates the state for one of `processes`, with up to `keys_max` keys. It starts out of
-    /// contact.
+    /// Creates the state for one of `processes`, with up to `keys_max` keys. It starts
+    /// disconnected.
     #[must_use]
     pub fn new(processes: NonZeroU32, keys_max: usize) -> Self {
         Global {
@@ -135,13 +137,13 @@ impl Global {
         }
     }
 
-    /// Sets until when this process counts as in contact with its peers.
+    /// Marks this process as connected to its peers until `until`.
     pub fn set_connected_until(&self, until: Moment) {
         self.connected_until
             .store(until.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Whether it is in contact, and so uses whole quotas instead of its share.
+    /// Whether this process is connected to its peers, and so uses whole quotas instead of a share.
     #[must_use]
     pub fn is_connected(&self, now: Moment) -> bool {
         now.as_nanos() < self.connected_until.load(Ordering::Relaxed)

@@ -1,20 +1,20 @@
 //! Staggers the retry delays of rejected requests.
 //!
 //! With one constant delay, clients that were rejected together return together
-//! (kubernetes/kubernetes#79805). Instead, the n-th rejected request gets the wait plus n token
-//! intervals, and this backlog shrinks as time passes. Beyond [`BACKLOG_MAX`], the delay is random
-//! within that range.
+//! (kubernetes/kubernetes#79805). Instead, the n-th rejected request is delayed by the time until
+//! the next token, plus n token intervals. This backlog shrinks as time passes. If the extra delay
+//! would exceed [`BACKLOG_MAX`], a random one up to that limit is used.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::moment::{Moment, nanos};
 
-/// The longest extra delay. kube-apiserver's own delays end at 32 seconds, and one bad client of a
-/// shared bucket must not turn the others away for longer.
+/// The longest extra delay. kube-apiserver's `Retry-After` is at most 32 seconds, and one
+/// misbehaving client of a shared bucket must not delay the others for longer.
 const BACKLOG_MAX: Duration = Duration::from_secs(32);
 
-/// The next free retry time, in nanoseconds since the epoch.
+/// The next unassigned retry time, as a [`Moment`] in nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Spread(AtomicU64);
 

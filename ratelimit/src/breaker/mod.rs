@@ -77,7 +77,7 @@ enum Phase {
         succeeded: u32,
         last_granted: Moment,
     },
-    /// Next: `Closed` when `over` has passed, `Open` (trip).
+    /// Next: `Closed` after [`Ramp::over`], or `Open` on a trip.
     Ramp(Ramp),
 }
 
@@ -310,7 +310,8 @@ impl Breaker {
         self.enter_locked(&mut self.state.lock(), phase, now);
     }
 
-    /// Opens it as if by an outcome, so that probes follow after `lasting`.
+    /// Opens the breaker as a failed probe would. Unlike after [`Breaker::trip`], it becomes
+    /// half-open after `lasting`, so probes must succeed before the ramp starts.
     #[doc(hidden)]
     pub fn suspend(&self, lasting: Duration, now: Moment) {
         let (cause, until) = (Cause::Probe, Some(now + lasting));
@@ -377,13 +378,14 @@ impl Breaker {
         }
     }
 
-    /// Whether the breaker is closed. A ramp that has ended counts only after the next other call.
+    /// Whether the breaker is closed. This reads no clock, so it stays `false` after a ramp ends
+    /// until a call such as [`Breaker::admit`] or [`Breaker::view`] updates the phase.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Applies the transitions that are due by time, each dated to when it was due.
+    /// Applies expired timers. A new phase starts when its timer expired, not at `now`.
     fn advance_locked(&self, state: &mut State, policy: &BreakerPolicy, now: Moment) {
         if let Phase::Open {
             cause,

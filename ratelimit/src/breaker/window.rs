@@ -15,7 +15,7 @@ struct Tally {
 /// The current and the previous window.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Window {
-    /// The index of the current window since the epoch.
+    /// The index of the current window, counted from [`Moment::ZERO`].
     number: u64,
     current: Tally,
     previous: Tally,
