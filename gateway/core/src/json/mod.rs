@@ -26,7 +26,8 @@ const DUPLICATES_MAX: usize = 16;
 /// Field names in a path are truncated to this, the length of the longest label key.
 const NAME_MAX: usize = 317;
 
-/// A value with its duplicate fields. It is deserialized within the budget of a request body.
+/// A parsed value and the fields that its input repeated. Its `Deserialize` implementation uses the
+/// memory budget of a request body.
 pub struct Written {
     /// The parsed value.
     pub value: Value,
@@ -34,10 +35,10 @@ pub struct Written {
     pub duplicates: Vec<String>,
 }
 
-/// Parses JSON, ignoring duplicate fields.
+/// Parses JSON. If a field is repeated, the last occurrence wins.
 ///
 /// # Errors
-/// `bytes` is not valid JSON, or exceeds [`Budget::for_input`].
+/// `bytes` is not valid JSON, has a [`RESERVED`] key, or exceeds [`Budget::for_input`].
 pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
     read_within(bytes, &Budget::for_input(bytes.len()))
 }
@@ -45,12 +46,12 @@ pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
 /// As [`read`], within the caller's budget.
 ///
 /// # Errors
-/// `bytes` is not valid JSON, or exceeds the budget.
+/// `bytes` is not valid JSON, has a [`RESERVED`] key, or exceeds the budget.
 pub fn read_within(bytes: &[u8], budget: &Budget) -> serde_json::Result<Value> {
     read_written(bytes, budget).map(|it| it.value)
 }
 
-/// As [`read_within`], with the duplicates.
+/// As [`read_within`], but also returns the paths of duplicate fields.
 ///
 /// # Errors
 /// As [`read_within`].

@@ -36,7 +36,7 @@ pub struct Limits {
 #[error("{0}")]
 pub struct HttpError(String);
 
-/// See the module. Cheap to clone.
+/// An HTTP/1.1 client that applies [`Limits`] to each request. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -72,7 +72,8 @@ impl HttpClient {
     }
 
     fn new(connector: HttpsConnector<HttpConnector>, limits: Limits) -> Self {
-        // Requests are rare and not retried, so none should fail on a stale idle connection.
+        // Keep no idle connections: a stale one would fail a request, and requests are not retried.
+        // They are rare, so reconnecting costs little.
         let client = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
             .build(connector);
@@ -82,7 +83,8 @@ impl HttpClient {
     /// Sends a request with an absolute URL and reads the whole response.
     ///
     /// # Errors
-    /// The connection fails, or the response exceeds the [`Limits`]. No HTTP status is an error.
+    /// The connection fails, or the response exceeds the [`Limits`]. A 4xx or 5xx response is
+    /// returned as `Ok`.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         self.in_time(async {
             let (parts, body) = self.begin(request).await?.into_parts();

@@ -31,9 +31,10 @@ use crate::status::{Refusal, Stage};
 pub use self::shape::ListShape;
 pub use self::verb::Verb;
 
-/// Twice the longest registered method, and a DNS name with a port. Both values are copied into
-/// responses, keys and spans before authentication.
+/// Twice the longest registered HTTP method. The method and the host need limits because they are
+/// copied into responses, keys and spans before authentication.
 const METHOD_BYTES_MAX: usize = 34;
+/// The longest DNS name, with a port.
 const HOST_BYTES_MAX: usize = 260;
 
 /// The attributes of one request. An absent attribute is an empty string.
@@ -56,7 +57,8 @@ impl RequestInfo {
     /// Parses a request line and its headers.
     ///
     /// # Errors
-    /// 400 if the host, length, path or query is ambiguous, or the path has a verb but no resource.
+    /// 400 if the method or host is too long, if the host, `Content-Length`, path or query is
+    /// ambiguous, or if the path has a verb but no resource.
     pub fn parse(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Self, Refusal> {
         if method.as_str().len() > METHOD_BYTES_MAX {
             return Err(refuse("method", ParseError::MethodTooLong));
@@ -208,7 +210,7 @@ impl RequestInfo {
         self.is_upgrade
     }
 
-    /// Whether the apiserver exempts it from its request timeout: watches, logs, tunnels, profiles.
+    /// Whether the apiserver exempts it from its request timeout: watches, logs, tunnels and pprof.
     #[must_use]
     pub fn is_long_running(&self) -> bool {
         if !self.parts.is_resource {

@@ -30,7 +30,8 @@ pub async fn reclaim_periodically() {
     }
 }
 
-/// Triggers a collection on every lane, and on whichever of `workers`' threads are free.
+/// Triggers a collection on each per-core runtime (see [`crate::runtime::lanes`]), and on whichever
+/// of `workers`' threads are free.
 pub fn trigger_collection(workers: &Handle) {
     for _ in 0..workers.metrics().num_workers() {
         workers.spawn(async { collect_on_this_thread() });

@@ -18,8 +18,8 @@ const RETRY_JITTER_SECONDS: u128 = 3;
 /// kube-apiserver's health endpoints. Their subpaths count too.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthz"];
 
-/// The longest URI of an essential request: twice that of a lease with the longest names and its
-/// options.
+/// The longest URI of an essential request: twice that of a Lease request with the longest names
+/// and query options. Essential requests are never shed, so their size must be limited.
 const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
 
 pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
@@ -65,7 +65,8 @@ fn is_essential(info: &RequestInfo) -> bool {
         )
 }
 
-/// Whether the request is essential because of its user.
+/// Whether the request is essential when this user sends it: a heartbeat, or the control plane's
+/// read of nodes or leases.
 pub(super) fn is_essential_from(info: &RequestInfo, user: &UserInfo) -> bool {
     info.uri().as_str().len() <= ESSENTIAL_URI_BYTES_MAX
         && (priority::is_heartbeat(info, user) || priority::is_node_monitoring(info, user))

@@ -156,7 +156,7 @@ fn some_lists_pass_while_usage_is_stable() {
     fixture.read(800, 25);
     assert_eq!(passed(&fixture), 0, "it has grown");
     fixture.read(800, 25);
-    // An eighth of the reservations that fit in 50 MiB.
+    // 50 MiB of headroom is enough for 100 reservations. An eighth of them is admitted.
     assert_eq!(passed(&fixture), 12);
     assert_eq!(passed(&fixture), 0, "until the next reading");
     fixture.read(802, 25);
