@@ -36,8 +36,8 @@ impl JsonPrefix {
         }
     }
 
-    /// Appends a stored object with its resource version. Returns `false` and appends nothing if
-    /// this server did not write the value.
+    /// Appends a stored object with its resource version, without parsing it. Returns `false` and
+    /// appends nothing if the value is not in the format that [`encode`] writes.
     pub fn splice(&self, out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> bool {
         let Some(rest) = metadata_at(stored).and_then(|at| stored.get(at..)) else {
             return false;

@@ -1,4 +1,5 @@
-//! Get and list.
+//! Handlers for get and list. A large list of whole objects is streamed from the stored bytes;
+//! tables and metadata-only lists are rendered in memory.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

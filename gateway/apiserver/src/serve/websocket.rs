@@ -31,7 +31,8 @@ use super::watch::{Batching, WatchStream};
 
 /// From the 101 response until the listener hands over the connection.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the closing handshake; less than the second that a drain allows after its timeout.
+/// The timeout of the closing handshake. It must fit in the one extra second that shutdown waits
+/// after the drain timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Clients send only pings and a close frame.
 const READ_BUFFER_BYTES: usize = 1 << 10;
@@ -48,7 +49,7 @@ pub(crate) fn is_requested(call: &Call<'_>) -> bool {
         && protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Returns the 101 response, and runs the watch in a task of its own.
+/// Returns the 101 response and runs the watch in its own task. An invalid handshake gets a 400.
 pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body>, Refusal> {
     let (upgrade, mut response) = match handshake(parts) {
         Ok(accepted) => accepted,
@@ -85,7 +86,8 @@ enum HandshakeError {
 
 fn handshake(parts: &Parts) -> Result<(OnUpgrade, Response<Body>), HandshakeError> {
     let mut request = Request::from_parts(parts.clone(), ());
-    // Already checked, on every header line; tungstenite reads only the first.
+    // `is_requested` found `upgrade` in one of the `Connection` headers, but tungstenite reads only
+    // the first, so replace them.
     let connection = HeaderValue::from_static("Upgrade");
     request.headers_mut().insert(CONNECTION, connection);
     let mut response = create_response_with_body(&request, || Body::Empty)?;
@@ -122,7 +124,7 @@ enum End {
 }
 
 impl End {
-    /// The value that the audit log has for a proxied tunnel that ends in the same way.
+    /// The reason recorded in the audit log. Proxied tunnels use the same values.
     fn audit_name(self) -> &'static str {
         match self {
             End::Closed => "closed",
@@ -152,6 +154,7 @@ struct Session {
     /// Keeps the request's permits, re-authentication and audit record until the session ends.
     guard: TunnelGuard,
     ending: CancellationToken,
+    /// Shows whether re-authentication has revoked the request.
     tether: Option<Arc<Cancellation>>,
 }
 
@@ -169,7 +172,8 @@ impl Session {
         let io = TokioIo::new(connection);
         let mut socket = Socket::from_raw_socket(io, Role::Server, Some(config)).await;
         let deadline = self.watch.deadline();
-        // The watch checks both too, but not while a write waits for a client that does not read.
+        // `WatchStream` also checks cancellation and the deadline, but is not polled while a write
+        // is blocked by a client that does not read.
         let result = tokio::select! {
             biased;
             () = self.ending.cancelled() => Ok(()),

@@ -21,8 +21,9 @@ impl Storage {
     /// Creates an object, named by its own `name` or `generateName`.
     ///
     /// # Errors
-    /// 409 if the name is taken, 404 or 403 for a missing or terminating namespace, 422 for invalid
-    /// fields, or any error from the check or the store.
+    /// 409 if the name is taken, 404 for a missing namespace or CRD, 403 for a terminating
+    /// namespace, 405 for a terminating CRD, 400 or 422 for an invalid object, or any error from
+    /// `options.check` or the store.
     pub async fn create(
         &self,
         target: Target<'_>,

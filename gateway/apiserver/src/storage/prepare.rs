@@ -1,8 +1,8 @@
 //! Sets server-managed fields and validates objects before they are stored.
 //!
-//! Besides the rules for all kinds, only the few that built-in kinds need as plain storage apply: a
-//! Secret's `stringData`, a Namespace's finalizer, and initial phases. kube-apiserver's other
-//! defaulting and validation of built-in kinds is not done.
+//! Most rules apply to all kinds. Built-in kinds get only a small part of kube-apiserver's
+//! defaulting and validation, such as a Secret's `stringData`, a Namespace's finalizer and label,
+//! initial phases, default replicas, ConfigMap and Secret data, and immutable fields.
 
 use std::collections::HashSet;
 
@@ -259,8 +259,8 @@ fn validate(kind: &ResourceKind, object: &mut Object, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates ConfigMap and Secret data. Keys must be valid file names, and values strings, in
-/// base64 if they are binary.
+/// Validates ConfigMap and Secret data. Keys must be valid file names. Values must be strings, and
+/// base64 in a Secret or in `binaryData`.
 fn check_data(kind: &ResourceKind, object: &Object, causes: &mut Vec<Cause>) {
     for (field, is_bytes) in [("data", kind.plural == "secrets"), ("binaryData", true)] {
         let map = match object.get(field) {
