@@ -44,8 +44,7 @@ impl Site {
         let _ = own.issue("sluice", &[], &names);
         let operator = own.issue("operator", &["system:masters"], &[]);
         let admin = users.issue("admin", &["system:masters"], &[]);
-        std::fs::create_dir(dir.path().join("the directory is writable"))
-            .expect("the folder is writable");
+        std::fs::create_dir(dir.path().join("rules")).expect("the folder is writable");
         let ports = [ports::free(), ports::free(), ports::free()];
         let site = Site {
             dir,
