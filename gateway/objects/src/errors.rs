@@ -167,7 +167,7 @@ pub fn bad_request(message: impl Into<String>) -> Refusal {
     Refusal::bad_request(Stage::Api, message)
 }
 
-/// 405: this is not done to such things.
+/// 405: the resource does not support this verb.
 #[must_use]
 pub fn method_not_allowed(kind: &ResourceKind, verb: &str) -> Refusal {
     let message = format!(
