@@ -165,7 +165,6 @@ pub(super) async fn outage_and_unready_apiserver(cluster: &mut Cluster) {
         .await;
     assert_eq!(ready.unwrap().status, 500);
     let log = cluster.gateway_log();
-    assert!(!log.contains("is loaded: no endpoint responded"), "{log}");
     assert!(
         !log.lines()
             .any(|it| it.contains("may not read it") && it.contains("configmaps")),

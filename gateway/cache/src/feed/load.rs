@@ -21,26 +21,11 @@ pub(super) struct Loaded {
     pub(super) version: Option<Bytes>,
 }
 
-/// Lists at the first endpoint that responds. The caller pauses longer after each failure, which an
-/// endpoint that is down must not cause while another works.
 pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
-    let (mut endpoints, usable) = (feed.endpoints(), feed.shared.cluster.usable_endpoints());
-    endpoints.retain(|it| usable.is_empty() || usable.contains(it));
-    let mut error = SourceError::Unreachable("the cluster has no endpoint".to_owned());
-    for endpoint in &endpoints {
-        match load_unless_starting(feed, endpoint).await {
-            Err(Stop::Source(next @ (SourceError::Unreachable(_) | SourceError::NotReady))) => {
-                if !matches!(error, SourceError::NotReady) {
-                    error = next;
-                }
-            }
-            result => return result,
-        }
-    }
-    Err(error.into())
-}
-
-async fn load_unless_starting(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
+    let endpoints = feed.endpoints();
+    let endpoint = endpoints
+        .first()
+        .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;
     match load_from(feed, endpoint).await {
         Err(Stop::Source(error @ (SourceError::Forbidden | SourceError::NotFound))) => {
             let state = EndpointState::of(&feed.shared.cluster, endpoint).await;

@@ -266,11 +266,15 @@ impl Feed {
         endpoints
     }
 
-    /// In the balancer's order, but with the avoided ones last among those that are usable.
+    /// In the balancer's order, but with the avoided ones last among those that work.
     fn ranked_endpoints(&self) -> Vec<Arc<str>> {
-        let usable = self.shared.cluster.usable_endpoints();
-        let mut endpoints = self.shared.cluster.endpoints_by_preference();
-        endpoints.sort_by_cached_key(|it| (!usable.contains(it), self.avoided_since(it)));
+        let cluster = &self.shared.cluster;
+        let mut working = cluster.usable_endpoints();
+        if working.is_empty() {
+            working = cluster.serving_endpoints(None);
+        }
+        let mut endpoints = cluster.endpoints_by_preference();
+        endpoints.sort_by_cached_key(|it| (!working.contains(it), self.avoided_since(it)));
         endpoints
     }
 

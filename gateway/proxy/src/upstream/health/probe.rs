@@ -92,7 +92,7 @@ pub(in crate::upstream) struct ProbeStatus {
     may_have_restarted: watch::Sender<bool>,
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
-    /// The newest probe could not connect, or lost its connection. A timeout does not count.
+    /// The newest probe failed to connect or lost its connection, and was not merely slow.
     is_down: AtomicBool,
     pub(in crate::upstream) peer: Peer,
     pub(super) latency: LatencyConnection,
