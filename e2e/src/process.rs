@@ -121,8 +121,8 @@ impl Process {
         let stat = read("stat");
         // Skip the command name, which is in parentheses and may contain spaces.
         let (_, after) = stat
-            .rsplit_once("a command name in parentheses")
-            .expect("a name in brackets");
+            .rsplit_once(") ")
+            .expect("a command name in parentheses");
         let mut fields = after.split(' ').skip(11);
         let ticks = number(fields.next()).zip(number(fields.next()));
         let (user, system) = ticks.expect("utime and stime");
