@@ -67,7 +67,7 @@ fn levels_rise_immediately_and_fall_after_a_delay() {
     assert_eq!(
         fixture.read(760, 500),
         Level::Tight,
-        "to the one that holds"
+        "down to the level that applies"
     );
 }
 
@@ -163,13 +163,21 @@ fn some_lists_pass_while_usage_is_stable() {
     assert_eq!(passed(&fixture), 0, "it has grown");
     fixture.now += Duration::from_millis(25);
     fixture.memory.note(802 * MIB + MIB / 2, Level::Tight);
-    assert_eq!(passed(&fixture), 11, "as a store does that is written to");
+    assert_eq!(
+        passed(&fixture),
+        11,
+        "memory grows, as in a store that takes writes"
+    );
     fixture.read(849, 25);
     fixture.read(849, 25);
-    assert_eq!(passed(&fixture), 2, "never nobody");
+    assert_eq!(passed(&fixture), 2, "some requests are always admitted");
     fixture.read(900, 25);
     fixture.read(899, 25);
-    assert_eq!(passed(&fixture), 0, "scarce is scarce");
+    assert_eq!(
+        passed(&fixture),
+        0,
+        "none is admitted while memory is scarce"
+    );
 }
 
 /// Admits lists until one is rejected, and returns their reservations.
