@@ -106,10 +106,12 @@ impl Cluster {
         for node in [STEADY, DYING, DRAINED] {
             kubelets.push(Kubelet::register(&kit, server, node).await);
         }
+        let connection = apiserver.direct.http2().await.unwrap();
+        tokio::spawn(keep_open(connection.clone()));
         let mut cluster = Cluster {
             kubectl: kit.kubectl(server),
             admin: Client::new(server.port, server.ca, Some(&pki.admin)),
-            direct: apiserver.direct.http2().await.unwrap(),
+            direct: connection,
             port: server.port,
             nodes_ready_at: String::new(),
             kubelets,
@@ -438,4 +440,11 @@ pub(crate) async fn succeeds(mut command: Command) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{line}: {errors}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// An apiserver closes a connection after 90 idle seconds, and a step can take that long.
+async fn keep_open(connection: Http2) {
+    while connection.send("GET", "/version", "").await.is_ok() {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
 }
