@@ -153,8 +153,8 @@ fn helm_gives_each_replica_its_own_state_or_warns() {
     let cases: [(&str, &[&str], &[&str]); 7] = [
         (
             "--set=stateVolume.persistentVolumeClaim.claimName=shared",
-            &["all replicas write to this one", "singleGateway: false"],
-            &[chown],
+            &["all replicas write to this one"],
+            &[chown, "singleGateway:"],
         ),
         (
             "--set=mode=controlPlane",

@@ -57,7 +57,9 @@ audit: { path: ../state/audit.log }
 {{- /* Without another replica or an overlapping pod, nobody could take the clients. */}}
 {{- $isAlone := and (eq (int $layout.replicas) 1) (or $layout.hostNetwork .Values.stateClaim) }}
 shutdownDelay: {{ empty $isAlone | ternary "5s" "0s" }}
-singleGateway: {{ not (empty $isAlone) }}
+{{- if $isAlone }}
+singleGateway: true
+{{- end }}
 {{- end }}
 
 {{- define "sluice.config" -}}
