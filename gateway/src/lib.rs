@@ -21,7 +21,7 @@ pub mod snapshot;
 #[expect(deprecated, reason = "the old path stays")]
 pub use compat::flow;
 pub use sluice_apiserver as api;
-pub use sluice_core::net::{forwarded, material, networks};
+pub use sluice_core::net::{file_or_inline, forwarded, material, networks};
 pub use sluice_core::runtime::{clock, drain, memory};
 pub use sluice_core::{body, context, identity, request, status};
 pub use sluice_migrate as migrate;

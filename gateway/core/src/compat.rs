@@ -2,6 +2,7 @@
 
 #![expect(deprecated, reason = "these items refer to each other")]
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,11 +10,14 @@ use http_body::Body as HttpBody;
 
 use crate::body::{Body, BodyError};
 use crate::context::Cancellation;
+use crate::net::file_or_inline::FileOrInline;
 use crate::request::RequestInfo;
-use crate::runtime::memory::Memory;
+use crate::runtime::memory::{Level, Memory, Source};
 
 pub use crate::body::BodyObserver as Witness;
 pub use crate::context::Cancellation as Tether;
+pub use crate::json::{Parsed as Written, deeply_nested as abyss};
+pub use crate::net::certificate::parse_v1 as of_version_one;
 pub use crate::runtime::drain::LongRunningKind as Carries;
 pub use crate::runtime::memory::{
     Reservation as Newcomer, reclaim_periodically as give_back, trigger_collection as stir,
@@ -27,6 +31,33 @@ pub mod tenure {
 /// The former name of [`crate::runtime::log_limit`].
 pub mod ration {
     pub use crate::runtime::log_limit::{LogRateLimit as Ration, may_warn};
+}
+
+/// The former name of [`crate::runtime::workers`].
+pub mod lanes {
+    pub use crate::runtime::workers::{WorkerId as Lane, all, here, open, spawn};
+}
+
+/// The former name of [`crate::net::file_or_inline`].
+pub mod material {
+    pub use crate::net::file_or_inline::FileOrInline as Material;
+}
+
+impl FileOrInline {
+    /// The former name of [`FileOrInline::location`].
+    #[deprecated(note = "use `location`")]
+    #[must_use]
+    pub fn place(&self) -> &Path {
+        self.location()
+    }
+}
+
+impl Source {
+    /// The former name of `cgroup`.
+    #[deprecated(note = "use `cgroup`")]
+    pub fn group() -> Option<Self> {
+        Self::cgroup()
+    }
 }
 
 impl Cancellation {
@@ -50,6 +81,13 @@ impl Memory {
     #[must_use]
     pub fn boundless() -> Arc<Self> {
         Self::unlimited()
+    }
+
+    /// The former name of `record_sample`.
+    #[deprecated(note = "use `record_sample`")]
+    #[doc(hidden)]
+    pub fn note(&self, used: u64, level: Level) {
+        self.record_sample(used, level);
     }
 }
 

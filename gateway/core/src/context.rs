@@ -112,7 +112,8 @@ pub struct RequestContext {
     pub user: Arc<UserInfo>,
     /// The real caller, if the request uses impersonation.
     pub impersonator: Option<Arc<UserInfo>>,
-    /// Cancels this request independently of its connection. Set for long-running requests.
+    /// The request's own cancellation handle, which ends it independently of its connection. Only
+    /// long-running requests have one.
     pub tether: Option<Arc<Cancellation>>,
 }
 

@@ -3,7 +3,7 @@
 use crate::identity::UserInfo;
 use crate::request::{RequestInfo, Verb};
 
-/// The priority class of a request, highest first. Unrelated to [`crate::runtime::lanes`].
+/// The priority class of a request, highest first. The docs and metrics call it a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Lane {

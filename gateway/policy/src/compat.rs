@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use sluice_core::identity::UserInfo;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::request::RequestInfo;
 
 use crate::authn::jwt::{LocalResult, LocalTokens};
@@ -24,8 +24,8 @@ impl ClientAuthority {
     /// The certificates or the lists are unreadable or invalid.
     #[deprecated(note = "use `load_with_crls`")]
     pub fn revoking(
-        from: &Material,
-        lists: Option<&Material>,
+        from: &FileOrInline,
+        lists: Option<&FileOrInline>,
     ) -> Result<Self, ClientAuthorityError> {
         Self::load_with_crls(from, lists)
     }

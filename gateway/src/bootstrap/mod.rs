@@ -165,10 +165,10 @@ async fn run_until_shutdown(
 fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, BootstrapError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores > 1 {
-        // Lanes are single-threaded runtimes, which suit requests that are only forwarded. The
-        // embedded API server has slow requests, which would block the others on their lane.
+        // Workers are single-threaded runtimes, which suit requests that are only forwarded. The
+        // embedded API server has slow requests, which would block the others on their worker.
         if config.api.is_none() {
-            sluice_core::runtime::lanes::open(cores)?;
+            sluice_core::runtime::workers::open(cores)?;
         }
         return runtime();
     }
@@ -310,7 +310,7 @@ fn watch_memory(
                 None
             }
         },
-        None => memory::Source::group(),
+        None => memory::Source::cgroup(),
     };
     let Some(source) = source else {
         return Ok(Memory::unlimited());

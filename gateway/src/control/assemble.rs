@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use sluice_bin::Bin;
 use sluice_cache::{Cache, Metastore};
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::Pem;
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::{Authenticator, ClientCas};
@@ -473,7 +473,7 @@ pub(super) fn listen_spec(
     rules: &RuleSet,
 ) -> Result<TlsSpec, AssembleError> {
     let plan = lower_listen(config);
-    let mut authorities: Vec<Material> = plan.client_ca_file.iter().cloned().collect();
+    let mut authorities: Vec<FileOrInline> = plan.client_ca_file.iter().cloned().collect();
     let cluster_plans = rules.clusters.iter().map(|c| lower_cluster(c, None).authn);
     for authn in cluster_plans.chain(lower_api(config).map(|api| api.authn)) {
         for authority in authn.authorities() {
@@ -515,14 +515,14 @@ fn serving_identity(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, Assemb
 /// The TLS settings of the admin or webhook listener. They are checked here because a reload
 /// applies them last, when it can no longer be undone.
 pub(super) fn mutual_tls_spec(plan: &TlsPlan) -> Result<TlsSpec, AssembleError> {
-    let authorities: Vec<Material> = plan.client_ca_file.iter().cloned().collect();
+    let authorities: Vec<FileOrInline> = plan.client_ca_file.iter().cloned().collect();
     let spec = tls_spec(plan, &authorities)?;
     TlsSource::new(&spec)?;
     Ok(spec)
 }
 
 /// Reads a listener's files.
-fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, AssembleError> {
+fn tls_spec(plan: &TlsPlan, authorities: &[FileOrInline]) -> Result<TlsSpec, AssembleError> {
     let identity = ServerIdentity {
         certificate_pem: read(&plan.cert_file)?,
         key_pem: read(&plan.key_file)?,
@@ -530,7 +530,11 @@ fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, Assembl
     };
     check_identity(&identity, &plan.cert_file, &plan.key_file)?;
     let client_cas_pem: Vec<_> = authorities.iter().map(read).collect::<Result<_, _>>()?;
-    for (file, text) in authorities.iter().map(Material::place).zip(&client_cas_pem) {
+    for (file, text) in authorities
+        .iter()
+        .map(FileOrInline::location)
+        .zip(&client_cas_pem)
+    {
         Pem { file, text }
             .roots()
             .map_err(|error| TlsError::Unusable {
@@ -548,8 +552,8 @@ fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, Assembl
 /// Checks a certificate and its key alone, so that an error can name their files.
 fn check_identity(
     identity: &ServerIdentity,
-    cert: &Material,
-    key: &Material,
+    cert: &FileOrInline,
+    key: &FileOrInline,
 ) -> Result<(), TlsError> {
     let alone = TlsSpec {
         identities: vec![identity.clone()],
@@ -558,16 +562,16 @@ fn check_identity(
     TlsSource::new(&alone).map(drop).map_err(|mut error| {
         if let TlsError::Unreadable { reason, .. } | TlsError::Unusable { reason, .. } = &mut error
         {
-            let (cert, key) = (cert.place().display(), key.place().display());
+            let (cert, key) = (cert.location().display(), key.location().display());
             *reason = format!("{reason} (certFile {cert}, keyFile {key})");
         }
         error
     })
 }
 
-fn read(from: &Material) -> Result<Vec<u8>, AssembleError> {
+fn read(from: &FileOrInline) -> Result<Vec<u8>, AssembleError> {
     from.read().map_err(|source| AssembleError::File {
-        path: from.place().to_owned(),
+        path: from.location().to_owned(),
         source,
     })
 }

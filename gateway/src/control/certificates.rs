@@ -5,9 +5,9 @@
 //! them, so their files are read at each scrape.
 
 use sluice_config::{ClusterSpec, FilePath, GatewayConfig, RuleSet};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 
-use super::lower::material;
+use super::lower::file_or_inline;
 use crate::snapshot::Certificate;
 
 /// Whether a file takes effect at a reload, or as soon as it changes.
@@ -24,13 +24,13 @@ type ConfiguredFile<'a> = (&'static str, Option<&'a FilePath>, Read);
 pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> {
     let mut all = Vec::new();
     let mut add = |cluster: &str, (key, file, read): ConfiguredFile<'_>| {
-        let Some(mut pem) = file.map(material) else {
+        let Some(mut pem) = file.map(file_or_inline) else {
             return;
         };
         if read == Read::AtReload
             && let Ok(bytes) = pem.read()
         {
-            pem = Material::inline(pem.place().to_owned(), bytes.into());
+            pem = FileOrInline::inline(pem.location().to_owned(), bytes.into());
         }
         let cluster = cluster.to_owned();
         all.push(Certificate { cluster, key, pem });

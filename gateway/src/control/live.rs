@@ -11,7 +11,7 @@ use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, 
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
-use super::lower::{lower_cache, lower_cluster, lower_guards, material};
+use super::lower::{file_or_inline, lower_cache, lower_cluster, lower_guards};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::client_cas::ClientCaFiles;
@@ -110,9 +110,16 @@ pub(crate) fn distrust(config: &GatewayConfig, rules: &RuleSet) -> Vec<Finding> 
         let serving = spec.serving.as_ref().map(|it| &it.cert_file);
         certificates::check_trust(
             cluster.metadata.name.as_str(),
-            &material(serving.unwrap_or(&config.listen.tls.cert_file)),
-            spec.clients.serving_ca_file.as_ref().map(material).as_ref(),
-            spec.tls.as_ref().map(|it| material(&it.ca_file)).as_ref(),
+            &file_or_inline(serving.unwrap_or(&config.listen.tls.cert_file)),
+            spec.clients
+                .serving_ca_file
+                .as_ref()
+                .map(file_or_inline)
+                .as_ref(),
+            spec.tls
+                .as_ref()
+                .map(|it| file_or_inline(&it.ca_file))
+                .as_ref(),
             clock::wall(),
         )
     });
@@ -208,7 +215,7 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
         cache: lower_cache(rules, &plan.name),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
-            certificate: material(&config.listen.tls.cert_file),
+            certificate: file_or_inline(&config.listen.tls.cert_file),
             is_default: plan.is_default,
             hosts: plan.hosts,
             is_wildcard: {
@@ -277,7 +284,7 @@ fn files(prefix: &str, named: &[ConfiguredFile<'_>]) -> Vec<CertificateFile> {
     let configured = named.iter().filter_map(|&(key, file, usage)| {
         Some(CertificateFile {
             key: format!("{prefix}{key}"),
-            file: material(file?),
+            file: file_or_inline(file?),
             usage,
         })
     });

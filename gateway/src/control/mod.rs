@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use sluice_config::{Diagnostics, GatewayConfig, LastGoodError, Loaded, RuleSet, Sourced};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_policy::rules::LiveState;
 use sluice_proxy::listener::{TlsError, TlsSource};
@@ -470,8 +470,8 @@ fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
     }
 }
 
-fn file_of(material: &Material) -> Option<PathBuf> {
-    material.file().map(Path::to_owned)
+fn file_of(source: &FileOrInline) -> Option<PathBuf> {
+    source.file().map(Path::to_owned)
 }
 
 /// Requests reloads from the task started by [`Control::spawn`].

@@ -7,7 +7,7 @@ use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest as _, Sha256};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::{Pem, client_config};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
@@ -32,7 +32,7 @@ pub(crate) enum Usage {
 pub(crate) struct CertificateFile {
     /// The configuration key that names it.
     pub(crate) key: String,
-    pub(crate) file: Material,
+    pub(crate) file: FileOrInline,
     pub(crate) usage: Usage,
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
 }
 
 /// The common name of the first certificate.
-pub(crate) fn common_name(file: &Material) -> Option<String> {
+pub(crate) fn common_name(file: &FileOrInline) -> Option<String> {
     let all = parse(&file.read().ok()?);
     let (_, leaf) = parse_x509_certificate(all.first()?).ok()?;
     let name = leaf.subject().iter_common_name().next()?;
@@ -72,28 +72,28 @@ pub(crate) fn describe(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// Whether the files hold a certificate and its key.
-pub(super) fn is_pair(certificate: &Material, key: &Material) -> bool {
+pub(super) fn is_pair(certificate: &FileOrInline, key: &FileOrInline) -> bool {
     let (Ok(certificate_text), Ok(key_text)) = (certificate.read(), key.read()) else {
         return false;
     };
     let pem = |file, text| Pem { file, text };
-    let certificate = pem(certificate.place(), &certificate_text);
+    let certificate = pem(certificate.location(), &certificate_text);
     client_config(
         certificate,
-        Some((certificate, pem(key.place(), &key_text))),
+        Some((certificate, pem(key.location(), &key_text))),
     )
     .is_ok()
 }
 
 /// Why a client with these CAs rejects a serving certificate. Unreadable files give `None`.
 pub(crate) fn distrust(
-    certificate: &Material,
-    authorities: &Material,
+    certificate: &FileOrInline,
+    authorities: &FileOrInline,
     wall: Duration,
 ) -> Option<rustls::Error> {
     let chain = parse(&certificate.read().ok()?);
     let (leaf, intermediates) = chain.split_first()?;
-    let (file, text) = (authorities.place(), &authorities.read().ok()?);
+    let (file, text) = (authorities.location(), &authorities.read().ok()?);
     // Go trusts a certificate that is itself among the CAs.
     if parse(text).contains(leaf) {
         return None;
@@ -110,14 +110,17 @@ pub(crate) fn distrust(
 /// they are assumed to be the apiservers', and a failure is only a warning.
 pub(crate) fn check_trust(
     cluster: &str,
-    certificate: &Material,
-    declared: Option<&Material>,
-    of_apiservers: Option<&Material>,
+    certificate: &FileOrInline,
+    declared: Option<&FileOrInline>,
+    of_apiservers: Option<&FileOrInline>,
     wall: Duration,
 ) -> Option<Finding> {
     let authorities = declared.or(of_apiservers)?;
     let error = distrust(certificate, authorities, wall)?;
-    let (file, ca) = (certificate.place().display(), authorities.place().display());
+    let (file, ca) = (
+        certificate.location().display(),
+        authorities.location().display(),
+    );
     Some(Finding {
         is_error: declared.is_some(),
         subject: format!("cluster {cluster}"),
@@ -146,7 +149,7 @@ fn check(file: &CertificateFile, now: i64) -> Vec<Finding> {
     let Some(certificate) = certificate else {
         return Vec::new();
     };
-    let name = format!("the certificate in {}", file.file.place().display());
+    let name = format!("the certificate in {}", file.file.location().display());
     let (key, validity) = (&file.key, certificate.validity());
     let (from, until) = (validity.not_before, validity.not_after);
     let notice = NOTICE_SECONDS.min((until.timestamp() - from.timestamp()) / 10);
@@ -218,7 +221,7 @@ mod tests {
         ] {
             let file = CertificateFile {
                 key: "key".to_owned(),
-                file: Material::inline("a.crt".into(), pem.as_bytes().into()),
+                file: FileOrInline::inline("a.crt".into(), pem.as_bytes().into()),
                 usage,
             };
             match (check(&file, now).as_slice(), expected) {

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use http::{HeaderMap, StatusCode};
 use rustls_pki_types::CertificateDer;
 use sluice_core::identity::ANONYMOUS;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Path, Request};
 use sluice_policy::authn::{ClientAuthority, ClientCas};
@@ -37,9 +37,9 @@ type Root = CertificateDer<'static>;
 /// `clientCAFile` and `clientCAProbes`.
 #[derive(Clone)]
 pub(crate) struct ClientCaFiles {
-    pub(crate) file: Material,
+    pub(crate) file: FileOrInline,
     /// Certificates and their keys.
-    pub(crate) probes: Vec<(Material, Material)>,
+    pub(crate) probes: Vec<(FileOrInline, FileOrInline)>,
 }
 
 /// What an apiserver did with a probe.
@@ -52,8 +52,8 @@ enum Response {
 }
 
 struct Probe {
-    certificate: Material,
-    key: Material,
+    certificate: FileOrInline,
+    key: FileOrInline,
     /// The CAs that it tests; none if it is unusable.
     roots: Vec<Root>,
     /// The last result of each endpoint that is asked. `Unknown` replaces no other.
@@ -88,7 +88,7 @@ impl Probe {
 struct Prober<'a> {
     cluster: &'a Cluster,
     authority: &'a ClientAuthority,
-    file: &'a Material,
+    file: &'a FileOrInline,
     probes: Vec<Probe>,
     endpoints: Vec<Arc<str>>,
 }
@@ -166,9 +166,9 @@ impl<'a> Prober<'a> {
 
     fn findings(&self, retired: &[Root]) -> Vec<Finding> {
         let subject = format!("cluster {}: spec.clients", self.cluster.name());
-        let (file, mut findings) = (self.file.place().display(), Vec::new());
+        let (file, mut findings) = (self.file.location().display(), Vec::new());
         for probe in self.probes.iter().filter(|it| it.roots.is_empty()) {
-            let (probe, key) = (probe.certificate.place(), probe.key.place());
+            let (probe, key) = (probe.certificate.location(), probe.key.location());
             let problem = format!(
                 "the probe {} is not used: it is no valid client certificate from a CA in {file} with the key {}",
                 probe.display(),
@@ -202,8 +202,8 @@ impl<'a> Prober<'a> {
 async fn present(
     cluster: &Cluster,
     endpoint: &str,
-    certificate: &Material,
-    key: &Material,
+    certificate: &FileOrInline,
+    key: &FileOrInline,
 ) -> Response {
     let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await else {
         return Response::Unknown;
@@ -307,7 +307,7 @@ mod tests {
             (&[Rejected], Unknown),
             (&[Unknown, Unknown], Unknown),
         ] {
-            let empty = Material::inline("probe".into(), [].into());
+            let empty = FileOrInline::inline("probe".into(), [].into());
             let probe = Probe {
                 certificate: empty.clone(),
                 key: empty,

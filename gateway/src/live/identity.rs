@@ -127,10 +127,10 @@ pub(crate) fn unauthenticated(spec: &ClusterSpec, endpoint: &str) -> Finding {
     } else if let Some(file) = &credentials.client_cert_file {
         format!(
             "replace {} with a valid certificate for clientAuth, signed by a CA in the apiserver's --client-ca-file",
-            file.place().display()
+            file.location().display()
         )
     } else if let Some(file) = &credentials.token_file {
-        format!("put a valid token in {}", file.place().display())
+        format!("put a valid token in {}", file.location().display())
     } else {
         "set spec.credentials".to_owned()
     };

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{
     Access, Cluster, ClusterSpec, EndpointView, ProbeFailure, ProbeState,
@@ -56,7 +56,7 @@ pub(crate) struct Needs {
 /// How requests of pods reach a cluster.
 pub(crate) struct PodEntry {
     /// The listener's certificate, which clients get that connect to an IP address.
-    pub(crate) certificate: Material,
+    pub(crate) certificate: FileOrInline,
     pub(crate) is_default: bool,
     pub(crate) hosts: Vec<String>,
     /// Whether the address to publish is a wildcard, so that the host's own must be found.

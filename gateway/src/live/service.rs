@@ -63,7 +63,7 @@ pub(super) async fn check_address(api: &Api, endpoints: &[Arc<str>]) -> Option<F
 
 /// Pods verify the gateway as they verify an apiserver.
 fn check_certificate(entry: &PodEntry, spec: &ClusterSpec, names: &[&str]) -> Vec<Finding> {
-    let file = entry.certificate.place().display();
+    let file = entry.certificate.location().display();
     let fix = format!(
         "issue listen.tls.certFile from the CA of the apiservers' certificates, for {}",
         names.join(" and ")

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 
 use super::Finding;
 use super::certificates::NOTICE_SECONDS;
@@ -19,7 +19,7 @@ pub(crate) struct Lifetime {
 
 impl Lifetime {
     /// `None` for a token that is opaque or does not expire. Blocking.
-    pub(crate) fn of(file: &Material) -> Option<Self> {
+    pub(crate) fn of(file: &FileOrInline) -> Option<Self> {
         let token = file.read().ok()?;
         let claims = token.split(|&it| it == b'.').nth(1)?;
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()
@@ -31,10 +31,10 @@ impl Lifetime {
 }
 
 /// The kubelet replaces a projected token with a fifth of its lifetime left, so a tenth is quiet.
-pub(super) fn check(key: &str, file: &Material, now: i64) -> Option<Finding> {
+pub(super) fn check(key: &str, file: &FileOrInline, now: i64) -> Option<Finding> {
     let lifetime = Lifetime::of(file)?;
     let Lifetime { issued, expires } = lifetime;
-    let name = format!("the token in {}", file.place().display());
+    let name = format!("the token in {}", file.location().display());
     let until = lifetime.end()?;
     let fix = "replace it; a running gateway picks up the new file";
     let notice = NOTICE_SECONDS.min(expires.saturating_sub(issued) / 10);
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn a_token_is_reported_in_the_last_tenth_of_its_life() {
         let claims = URL_SAFE_NO_PAD.encode(r#"{"iat": 1000, "exp": 4600}"#);
-        let file = |text: &str| Material::inline("token".into(), text.as_bytes().into());
+        let file = |text: &str| FileOrInline::inline("token".into(), text.as_bytes().into());
         let token = file(&format!("e30.{claims}.c2ln\n"));
         for (now, is_error) in [(3900, None), (4300, Some(false)), (4601, Some(true))] {
             let finding = check("key", &token, now);

@@ -63,7 +63,7 @@ pub(super) struct Exchange {
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
-    pub(super) tether: Option<Arc<Cancellation>>,
+    pub(super) cancellation: Option<Arc<Cancellation>>,
     /// Kept for the response, since the request is gone by then.
     accept: Option<HeaderValue>,
     client_audit_id: Option<HeaderValue>,
@@ -117,7 +117,7 @@ impl Exchange {
             may_only_read_stale: false,
             is_unverified: false,
             admission: Admission::default(),
-            tether: None,
+            cancellation: None,
         })
     }
 
@@ -132,7 +132,7 @@ impl Exchange {
             received: self.trace.received(),
             user: Arc::clone(&caller.user),
             impersonator: caller.impersonator.clone(),
-            tether: self.tether.clone(),
+            tether: self.cancellation.clone(),
         }
     }
 

@@ -57,12 +57,14 @@ impl Reauthentication {
         caller: Caller,
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
         interval: Duration,
-        tether: Arc<Cancellation>,
+        cancellation: Arc<Cancellation>,
     ) -> Self {
         let task = tokio::spawn(async move {
             let drained = async {
                 if caller.info.is_watch() {
-                    tether.end_watch_on_drain(&caller.connection.drain).await;
+                    cancellation
+                        .end_watch_on_drain(&caller.connection.drain)
+                        .await;
                 }
                 std::future::pending::<()>().await;
             };
@@ -74,7 +76,7 @@ impl Reauthentication {
             let (request, trace_id) = (caller.names.id, caller.names.trace_id());
             let user = &caller.user.load().name;
             tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
-            tether.revoke();
+            cancellation.revoke();
         });
         Reauthentication(task.abort_handle())
     }

@@ -2,7 +2,7 @@
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
@@ -12,7 +12,7 @@ pub(crate) struct Certificate {
     pub(crate) cluster: String,
     /// The configuration key.
     pub(crate) key: &'static str,
-    pub(crate) pem: Material,
+    pub(crate) pem: FileOrInline,
 }
 
 impl Certificate {

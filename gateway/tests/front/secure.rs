@@ -10,8 +10,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use sluice_gateway::body::Body;
 use sluice_gateway::context::Connection;
 use sluice_gateway::drain::Drain;
+use sluice_gateway::file_or_inline::FileOrInline;
 use sluice_gateway::listener::{Handler, Listener, TlsSource};
-use sluice_gateway::material::Material;
 use sluice_gateway::upstream::{
     CallOptions, ClusterSpec, CredentialsSpec, IdentityMode, UpstreamError,
 };
@@ -60,7 +60,7 @@ impl Upstream {
         Upstream { url, dir }
     }
 
-    fn path(&self, name: &str) -> Option<Material> {
+    fn path(&self, name: &str) -> Option<FileOrInline> {
         Some(self.dir.path().join(name).into())
     }
 

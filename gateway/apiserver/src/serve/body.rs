@@ -7,7 +7,7 @@ use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
 use sluice_core::body::{Body, BodyError};
-use sluice_core::json::Written;
+use sluice_core::json::Parsed;
 use sluice_core::status::Refusal;
 
 use crate::errors;
@@ -163,7 +163,7 @@ pub(crate) fn decode(
 
 fn read_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Refusal> {
     serde_json::from_slice(bytes)
-        .map(|Written { value, duplicates }| (value, duplicates))
+        .map(|Parsed { value, duplicates }| (value, duplicates))
         .map_err(|error| {
             errors::bad_request(format!("the object provided is unrecognized: {error}"))
         })
@@ -173,7 +173,7 @@ fn read_yaml(bytes: &[u8]) -> Result<Value, Refusal> {
     let text =
         std::str::from_utf8(bytes).map_err(|_| errors::bad_request("the body is not UTF-8"))?;
     serde_saphyr::from_str(text)
-        .map(|Written { value, .. }| value)
+        .map(|Parsed { value, .. }| value)
         .map_err(|error| errors::bad_request(format!("error parsing YAML: {error}")))
 }
 

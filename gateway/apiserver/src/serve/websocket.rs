@@ -68,7 +68,7 @@ pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body
         watch: WatchStream::open(call, Batching::SingleEvents).await?,
         guard: TunnelGuard::default(),
         ending: call.ctx.ending(),
-        tether: call.ctx.tether.clone(),
+        cancellation: call.ctx.tether.clone(),
     };
     response.extensions_mut().insert(session.guard.clone());
     let tracker = &call.ctx.connection.drain.tracker;
@@ -155,7 +155,7 @@ struct Session {
     guard: TunnelGuard,
     ending: CancellationToken,
     /// Shows whether re-authentication has revoked the request.
-    tether: Option<Arc<Cancellation>>,
+    cancellation: Option<Arc<Cancellation>>,
 }
 
 impl Session {
@@ -185,7 +185,14 @@ impl Session {
                 tracing::debug!(%error, "WebSocket watch failed");
                 End::Failed
             }
-            Ok(()) if self.tether.as_deref().is_some_and(Cancellation::is_revoked) => End::Revoked,
+            Ok(())
+                if self
+                    .cancellation
+                    .as_deref()
+                    .is_some_and(Cancellation::is_revoked) =>
+            {
+                End::Revoked
+            }
             Ok(()) if self.ending.is_cancelled() => End::Drained,
             Ok(()) => End::Closed,
         };

@@ -1,6 +1,6 @@
 //! Tests of small requests that try to escalate privileges or exhaust memory, stack or CPU.
 
-use sluice_core::json::abyss;
+use sluice_core::json::deeply_nested;
 
 use super::access::{RBAC, get_as, send_as};
 use super::*;
@@ -47,7 +47,10 @@ fn assert_rejected(reply: &TestResponse, code: u16, why: &str) {
 async fn reserved_json_key_is_rejected() {
     let (client, one) = (Client::new().await, format!("{CONFIGMAPS}/a"));
     client.create(CONFIGMAPS, named("a")).await;
-    let deep = format!(r#"{{"metadata":{{"name":"a"}},"x":{}}}"#, abyss(200));
+    let deep = format!(
+        r#"{{"metadata":{{"name":"a"}},"x":{}}}"#,
+        deeply_nested(200)
+    );
     for (method, media) in [
         (Method::PUT, "application/json"),
         (Method::PUT, "application/yaml"),

@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 struct Client {
     server: Arc<ApiServer>,
     connection: Arc<Connection>,
-    tether: Option<Arc<Cancellation>>,
+    cancellation: Option<Arc<Cancellation>>,
 }
 
 /// A fully read response.
@@ -60,7 +60,7 @@ impl Client {
         Client {
             server,
             connection,
-            tether: None,
+            cancellation: None,
         }
     }
 
@@ -82,7 +82,7 @@ impl Client {
                 ..UserInfo::default()
             }),
             impersonator: None,
-            tether: self.tether.clone(),
+            tether: self.cancellation.clone(),
         };
         self.server.serve(&ctx, &info, request).await
     }

@@ -122,13 +122,13 @@ async fn a_dropped_connection_or_an_oversized_message_ends_the_watch() {
 #[tokio::test]
 async fn the_close_code_gives_the_reason() {
     let mut client = Client::new().await;
-    let tether = Cancellation::new(&client.connection.drain);
-    client.tether = Some(Arc::clone(&tether));
+    let cancellation = Cancellation::new(&client.connection.drain);
+    client.cancellation = Some(Arc::clone(&cancellation));
     let client = Arc::new(client);
     let mut socket = open(&client, "timeoutSeconds=1").await;
     assert_eq!(close_code(&mut socket).await, CloseCode::Normal);
     let mut socket = open(&client, "").await;
-    tether.revoke();
+    cancellation.revoke();
     assert_eq!(close_code(&mut socket).await, CloseCode::Policy);
 
     let client = Arc::new(Client::new().await);

@@ -73,7 +73,7 @@ pub(super) struct WatchBody {
     timer: Pin<Box<Sleep>>,
     /// Taken once the gateway has asked the watch to end.
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    tether: Option<Arc<Cancellation>>,
+    cancellation: Option<Arc<Cancellation>>,
 }
 
 impl WatchBody {
@@ -128,7 +128,7 @@ impl WatchBody {
             end_allowed: now + DURATION_MIN,
             timer: Box::pin(sleep_until(deadline)),
             ending: Some(Box::pin(context.ending().cancelled_owned())),
-            tether: context.tether.clone(),
+            cancellation: context.tether.clone(),
         };
         if options.sends_bookmarks {
             body.schedule_bookmark(now);
@@ -281,7 +281,9 @@ impl HttpBody for WatchBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
-        if this.stage == Stage::Closed || this.tether.as_ref().is_some_and(|it| it.is_revoked()) {
+        if this.stage == Stage::Closed
+            || this.cancellation.as_ref().is_some_and(|it| it.is_revoked())
+        {
             return Poll::Ready(None);
         }
         let mut out = Vec::new();

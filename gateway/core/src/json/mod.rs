@@ -17,6 +17,8 @@ use serde_json::{Map, Number, Value};
 pub use budget::{Budget, OverBudget};
 pub use share::{Busy, Share};
 
+pub use crate::compat::{Written, abyss};
+
 /// The prefix of the keys that `serde_json` treats specially.
 pub const RESERVED: &str = "$serde_json::private::";
 
@@ -28,7 +30,7 @@ const NAME_MAX: usize = 317;
 
 /// A parsed value and the fields that its input repeated. Its `Deserialize` implementation uses the
 /// memory budget of a request body.
-pub struct Written {
+pub struct Parsed {
     /// The parsed value.
     pub value: Value,
     /// The paths of duplicate fields. The last occurrence wins.
@@ -48,18 +50,18 @@ pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
 /// # Errors
 /// `bytes` is not valid JSON, has a [`RESERVED`] key, or exceeds the budget.
 pub fn read_within(bytes: &[u8], budget: &Budget) -> serde_json::Result<Value> {
-    read_written(bytes, budget).map(|it| it.value)
+    read_with_duplicates(bytes, budget).map(|it| it.value)
 }
 
 /// As [`read_within`], but also returns the paths of duplicate fields.
 ///
 /// # Errors
 /// As [`read_within`].
-pub fn read_written(bytes: &[u8], budget: &Budget) -> serde_json::Result<Written> {
+pub fn read_with_duplicates(bytes: &[u8], budget: &Budget) -> serde_json::Result<Parsed> {
     let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let written = Written::within(&mut reader, budget)?;
+    let parsed = Parsed::within(&mut reader, budget)?;
     reader.end()?;
-    Ok(written)
+    Ok(parsed)
 }
 
 /// Whether an object has a [`RESERVED`] key at any depth. For objects that this module did not
@@ -77,13 +79,13 @@ pub fn has_reserved(object: &Map<String, Value>) -> bool {
         .any(|(key, value)| key.starts_with(RESERVED) || within(value))
 }
 
-impl<'de> Deserialize<'de> for Written {
+impl<'de> Deserialize<'de> for Parsed {
     fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
-        Written::within(reader, &Budget::for_input(0))
+        Parsed::within(reader, &Budget::for_input(0))
     }
 }
 
-impl Written {
+impl Parsed {
     fn within<'de, D: Deserializer<'de>>(reader: D, budget: &Budget) -> Result<Self, D::Error> {
         let duplicates_seen = RefCell::default();
         let value = ValueBuilder {
@@ -92,7 +94,7 @@ impl Written {
             budget,
         }
         .deserialize(reader)?;
-        Ok(Written {
+        Ok(Parsed {
             value,
             duplicates: duplicates_seen.into_inner(),
         })
@@ -210,7 +212,7 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
 
 /// Test input that `Value`'s own deserializer nests `120 * rounds` levels deep.
 #[doc(hidden)]
-pub fn abyss(rounds: usize) -> String {
+pub fn deeply_nested(rounds: usize) -> String {
     (0..rounds).fold(String::new(), |inner, _| {
         let text = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
         format!(r#"{{"{RESERVED}RawValue":"{}{text}"}}"#, "[".repeat(120))
@@ -224,11 +226,8 @@ mod tests {
     #[test]
     fn yaml_parses_to_the_same_value_as_with_serde_json() {
         let text = "1: a\ntrue: ~\nb:\nc: [1, -1, 1.5, no, '2', null, {}]\nd: &x {e: 0x10}\nf: {<<: *x, 2.5: g}\n";
-        let written: Written = serde_saphyr::from_str(text).unwrap();
-        assert_eq!(
-            written.value,
-            serde_saphyr::from_str::<Value>(text).unwrap()
-        );
+        let parsed: Parsed = serde_saphyr::from_str(text).unwrap();
+        assert_eq!(parsed.value, serde_saphyr::from_str::<Value>(text).unwrap());
     }
 
     #[test]
@@ -254,7 +253,7 @@ mod tests {
         let text = format!("a: &a {}\nb: [{aliases}]\n", "x".repeat(50_000));
         let read = |limit| {
             serde_saphyr::with_deserializer_from_str(&text, |reader| {
-                Written::within(reader, &Budget::new(limit))
+                Parsed::within(reader, &Budget::new(limit))
             })
         };
         assert!(read(4 << 20).is_ok());
@@ -286,7 +285,7 @@ mod tests {
             fill(r#"{"from":["#, block, "]}"),
         ] {
             assert_eq!(
-                serde_json::from_str::<Written>(&text)
+                serde_json::from_str::<Parsed>(&text)
                     .err()
                     .map(|it| it.to_string()),
                 None

@@ -5,9 +5,11 @@ use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser as _;
 use x509_parser::x509::X509Version;
 
+pub use crate::compat::of_version_one;
+
 /// Parses `der` if it is a version 1 certificate. The input is unauthenticated, so extensions are
 /// not parsed.
-pub fn of_version_one(der: &[u8]) -> Option<X509Certificate<'_>> {
+pub fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
     let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
     let (rest, parsed) = parser.parse(der).ok()?;
     (rest.is_empty() && parsed.version() == X509Version::V1).then_some(parsed)

@@ -86,7 +86,7 @@ impl HttpClient {
     /// The connection fails, or the response exceeds the [`Limits`]. A 4xx or 5xx response is
     /// returned as `Ok`.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        self.in_time(async {
+        self.with_timeout(async {
             let (parts, body) = self.begin(request).await?.into_parts();
             let body = Limited::new(body, self.limits.body_bytes).collect().await?;
             Ok(Response::from_parts(parts, body.to_bytes()))
@@ -99,7 +99,7 @@ impl HttpClient {
     /// # Errors
     /// The connection fails, or the headers do not arrive in time.
     pub async fn stream(&self, request: Request<Bytes>) -> Result<Response<Incoming>, HttpError> {
-        self.in_time(self.begin(request)).await
+        self.with_timeout(self.begin(request)).await
     }
 
     async fn begin(&self, mut request: Request<Bytes>) -> Result<Response<Incoming>, BoxError> {
@@ -108,7 +108,7 @@ impl HttpClient {
         Ok(self.client.request(request.map(Full::new)).await?)
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         exchange: impl Future<Output = Result<T, BoxError>>,
     ) -> Result<T, HttpError> {

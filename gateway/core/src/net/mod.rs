@@ -2,10 +2,12 @@
 
 pub mod certificate;
 pub mod dns_names;
+pub mod file_or_inline;
 pub mod forwarded;
 pub mod http_client;
-pub mod material;
 pub mod networks;
 pub mod socket;
 pub mod tls;
 pub mod via;
+
+pub use crate::compat::material;

@@ -116,7 +116,7 @@ fn certified_key(
     let signer = signer.map_err(|error| key.error(error))?;
     let certified = CertifiedKey::new(chain.certificates()?, signer);
     let leaf = certified.cert.first();
-    let matches = match leaf.and_then(|leaf| certificate::of_version_one(leaf)) {
+    let matches = match leaf.and_then(|leaf| certificate::parse_v1(leaf)) {
         Some(leaf) => {
             let public = certified.key.public_key();
             public.is_none_or(|public| public.as_ref() == leaf.public_key().raw)

@@ -2,8 +2,8 @@
 
 pub mod clock;
 pub mod drain;
-pub mod lanes;
 pub mod log_limit;
 pub mod memory;
+pub mod workers;
 
-pub use crate::compat::ration;
+pub use crate::compat::{lanes, ration};

@@ -31,7 +31,7 @@ pub(super) fn decode(
     if media_type != APPLY && !media_type.ends_with("json") {
         return None;
     }
-    let written = json::read_written(bytes, budget).ok()?;
+    let written = json::read_with_duplicates(bytes, budget).ok()?;
     written.duplicates.is_empty().then_some(written.value)
 }
 

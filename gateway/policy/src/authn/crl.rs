@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use x509_parser::error::X509Error;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
@@ -34,7 +34,7 @@ pub(super) enum CrlError {
 /// Reads the CRLs in `from`, and removes the intermediate CAs that they revoke from `roots`.
 /// Blocks.
 pub(super) fn read(
-    from: &Material,
+    from: &FileOrInline,
     roots: &mut Vec<CertificateDer<'static>>,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, CrlError> {
     let pem = from.read()?;

@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use sluice_core::context::KnownCaller;
 use sluice_core::identity::{UserInfo, add_authenticated_group};
 use sluice_core::net::certificate;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{crl, x509_v1};
@@ -86,7 +86,7 @@ impl ClientAuthority {
     ///
     /// # Errors
     /// They cannot be read, there are none, or one cannot be used as a root.
-    pub fn load(from: &Material) -> Result<Self, ClientAuthorityError> {
+    pub fn load(from: &FileOrInline) -> Result<Self, ClientAuthorityError> {
         Self::load_with_crls(from, None)
     }
 
@@ -97,15 +97,15 @@ impl ClientAuthority {
     /// # Errors
     /// As for [`ClientAuthority::load`], or the lists are unreadable or invalid.
     pub fn load_with_crls(
-        from: &Material,
-        lists: Option<&Material>,
+        from: &FileOrInline,
+        lists: Option<&FileOrInline>,
     ) -> Result<Self, ClientAuthorityError> {
         let crl_error = |reason: String| ClientAuthorityError::Revocations {
-            path: lists.unwrap_or(from).place().to_owned(),
+            path: lists.unwrap_or(from).location().to_owned(),
             reason,
         };
         let ca_error = |reason: String| ClientAuthorityError::Unreadable {
-            path: from.place().to_owned(),
+            path: from.location().to_owned(),
             reason,
         };
         let pem = from.read().map_err(|e| ca_error(e.to_string()))?;
@@ -261,8 +261,8 @@ impl ClientAuthority {
             }
             Err(error) => {
                 // webpki rejects every version 1 certificate, so those are verified separately.
-                let v1 = certificate::of_version_one(leaf)
-                    .ok_or(CertificateRejection::Untrusted(error))?;
+                let v1 =
+                    certificate::parse_v1(leaf).ok_or(CertificateRejection::Untrusted(error))?;
                 x509_v1::verify(&v1, &self.roots, &self.crls, wall)
                     .map_err(|error| CertificateRejection::Untrusted(error.into()))?;
                 v1

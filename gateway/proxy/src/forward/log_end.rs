@@ -21,9 +21,9 @@ pub(super) fn wrap(body: Body, headers: &HeaderMap, ctx: &RequestContext) -> Bod
         && !headers.contains_key(CONTENT_ENCODING)
         && !headers.contains_key(CONTENT_LENGTH);
     match &ctx.tether {
-        Some(tether) if is_open_text && !body.is_end_stream() => Body::boxed(Log {
+        Some(cancellation) if is_open_text && !body.is_end_stream() => Body::boxed(Log {
             body: Some(body),
-            tether: Arc::clone(tether),
+            cancellation: Arc::clone(cancellation),
             request: ctx.id,
             is_at_line_start: true,
         }),
@@ -34,7 +34,7 @@ pub(super) fn wrap(body: Body, headers: &HeaderMap, ctx: &RequestContext) -> Bod
 struct Log {
     /// `None` after the last line.
     body: Option<Body>,
-    tether: Arc<Cancellation>,
+    cancellation: Arc<Cancellation>,
     request: RequestId,
     is_at_line_start: bool,
 }
@@ -51,7 +51,7 @@ impl HttpBody for Log {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(body).poll_frame(cx));
-        if self.tether.is_revoked() {
+        if self.cancellation.is_revoked() {
             self.body = None;
             let line = format!(
                 "{}sluice: log stream closed: the credential has expired or its access was revoked; \

@@ -43,7 +43,7 @@ pub(super) struct Tunnel {
     guard: TunnelGuard,
     names: Names,
     frame_tracker: FrameTracker,
-    tether: Option<Arc<Cancellation>>,
+    cancellation: Option<Arc<Cancellation>>,
 }
 
 impl Tunnel {
@@ -52,7 +52,7 @@ impl Tunnel {
         permit: TunnelPermit,
         (guard, names): (TunnelGuard, Names),
         frame_tracker: FrameTracker,
-        tether: Option<Arc<Cancellation>>,
+        cancellation: Option<Arc<Cancellation>>,
     ) -> Self {
         Tunnel {
             _ticket: ticket,
@@ -60,7 +60,7 @@ impl Tunnel {
             guard,
             names,
             frame_tracker,
-            tether,
+            cancellation,
         }
     }
 
@@ -78,7 +78,7 @@ impl Tunnel {
             guard,
             names,
             frame_tracker,
-            tether,
+            cancellation,
         } = self;
         let joined = async { tokio::try_join!(client, upstream) };
         let joined = tokio::time::timeout(HANDOVER_TIMEOUT, joined).await;
@@ -99,7 +99,11 @@ impl Tunnel {
         };
         let mut up = direction([&traffic.up, &permit.0.tunnel_bytes_up]);
         let mut down = direction([&traffic.down, &permit.0.tunnel_bytes_down]);
-        let end = close_reason(&ending, tether.as_deref(), idle_timer.expired(idle_max));
+        let end = close_reason(
+            &ending,
+            cancellation.as_deref(),
+            idle_timer.expired(idle_max),
+        );
         let end = end.inspect(|cause| traffic.over(cause.label())).shared();
         let upward = up.copy(&mut from_client, &mut to_upstream);
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
@@ -140,12 +144,12 @@ async fn both(
 /// Waits until the gateway has to close the tunnel.
 async fn close_reason(
     ending: &CancellationToken,
-    tether: Option<&Cancellation>,
+    cancellation: Option<&Cancellation>,
     idle: impl Future<Output = ()>,
 ) -> CloseReason {
     match ending.run_until_cancelled(idle).await {
         Some(()) => CloseReason::Idle,
-        None if tether.is_some_and(Cancellation::is_revoked) => CloseReason::Revoked,
+        None if cancellation.is_some_and(Cancellation::is_revoked) => CloseReason::Revoked,
         None => CloseReason::Stopping,
     }
 }

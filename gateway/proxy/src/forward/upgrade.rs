@@ -273,9 +273,9 @@ fn join(
     let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
     let chosen = chosen.or_else(|| response.headers().get(SPDY_PROTOCOL));
     let frame_tracker = FrameTracker::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
-    let tether = ctx.tether.clone();
+    let cancellation = ctx.tether.clone();
     let ends = (guard.clone(), ctx.names());
-    let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, tether);
+    let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, cancellation);
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
     let mut response = response.map(|_| Body::Empty);

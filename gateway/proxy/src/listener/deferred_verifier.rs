@@ -91,7 +91,7 @@ fn by_key_alone(
     signature: &DigitallySignedStruct,
     error: Error,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let old = certificate::of_version_one(leaf).ok_or(error)?;
+    let old = certificate::parse_v1(leaf).ok_or(error)?;
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     verify_tls13_signature_with_raw_key(
         message,

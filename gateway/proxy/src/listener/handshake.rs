@@ -129,7 +129,7 @@ mod tests {
     async fn silent_clients_are_shed_only_when_memory_is_short() {
         for (level, expected) in [(Level::Calm, GRACE * 10), (Level::Tight, GRACE)] {
             let memory = Memory::of(1 << 30);
-            memory.note(0, level);
+            memory.record_sample(0, level);
             let (handshakes, began) = (Handshakes::new(1, memory), Instant::now());
             let waited = handshakes
                 .wait_for::<()>(std::future::pending(), began + GRACE * 10)

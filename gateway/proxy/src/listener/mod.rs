@@ -36,8 +36,8 @@ pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use connection::Serving;
 use sluice_core::body::Body;
 use sluice_core::runtime::drain::Drain;
-use sluice_core::runtime::lanes;
 use sluice_core::runtime::memory::{Level, Memory};
+use sluice_core::runtime::workers;
 
 /// The service that handles requests; cloned for each one.
 pub type Handler = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
@@ -190,7 +190,7 @@ impl Listener {
             let serving = Arc::clone(&serving);
             let connection_drain = drain.connection();
             let tracked = connection_drain.tracker.token();
-            lanes::spawn(move || async move {
+            workers::spawn(move || async move {
                 let _held = (permit, tracked);
                 // Boxed, so that an idle connection does not keep the memory of its setup.
                 let begun = Box::pin(serving.begin(tcp, peer, connection_drain));
@@ -210,7 +210,7 @@ async fn accept(
     permits: &Arc<Semaphore>,
 ) -> Option<(TcpStream, SocketAddr, Permit)> {
     let permit = Arc::clone(permits).acquire_owned().await.ok()?;
-    // Detached from this runtime, because the connection's lane serves it.
+    // Detached from this runtime, because the connection's worker serves it.
     let accepted = socket.accept().await;
     match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
         Ok((stream, peer)) => Some((stream, peer, permit)),

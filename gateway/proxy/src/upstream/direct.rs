@@ -9,7 +9,7 @@ use http::header::{USER_AGENT, VIA};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use sluice_core::body::Body;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::via;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use tokio_util::task::AbortOnDropHandle;
@@ -48,8 +48,8 @@ impl Cluster {
     pub async fn connect_as(
         &self,
         endpoint: &str,
-        certificate: &Material,
-        key: &Material,
+        certificate: &FileOrInline,
+        key: &FileOrInline,
     ) -> Result<Direct, CallError> {
         let view = self.view();
         let connector = view.connector_with(CredentialsSpec {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_core::identity::RequestHeaders;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 
 /// A set of equivalent kube-apiservers.
 #[derive(Clone, Debug)]
@@ -157,7 +157,7 @@ pub enum SubsetMembers {
 #[derive(Clone, Debug, Default)]
 pub struct UpstreamTlsSpec {
     /// PEM bundle of the CAs; required for `https`.
-    pub ca_file: Option<Material>,
+    pub ca_file: Option<FileOrInline>,
     /// The name to verify, if it differs from the URL's host.
     pub server_name: Option<String>,
 }
@@ -166,11 +166,11 @@ pub struct UpstreamTlsSpec {
 #[derive(Clone, Debug, Default)]
 pub struct CredentialsSpec {
     /// PEM chain of the client certificate; goes with `client_key_file`.
-    pub client_cert_file: Option<Material>,
+    pub client_cert_file: Option<FileOrInline>,
     /// PEM key of the client certificate.
-    pub client_key_file: Option<Material>,
+    pub client_key_file: Option<FileOrInline>,
     /// A file that holds a bearer token.
-    pub token_file: Option<Material>,
+    pub token_file: Option<FileOrInline>,
 }
 
 /// How a caller's identity reaches the upstream.

@@ -4,7 +4,7 @@
 //! nothing, unless there is only one.
 
 use rustls_pki_types::CertificateDer;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_policy::authn::ClientAuthority;
 
@@ -48,7 +48,7 @@ fn read(file: Option<&std::path::PathBuf>) -> Result<Vec<Root>, ClientCaError> {
 
 /// The roots under which a client's chain is valid now.
 pub(super) fn issuers_among(roots: &[Root], chain: &[CertificateDer<'static>]) -> Vec<Root> {
-    let bundle = Material::inline("client CAs".into(), to_pem(roots).as_bytes().into());
+    let bundle = FileOrInline::inline("client CAs".into(), to_pem(roots).as_bytes().into());
     let authority = ClientAuthority::load(&bundle);
     authority.map_or(Vec::new(), |it| it.issuers_of(chain, clock::wall()))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::HeaderName;
 use sluice_core::identity::RequestHeaders;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, CredentialsSpec, IdentityMode};
 
 use super::InitArgs;
@@ -128,7 +128,12 @@ async fn find(args: &InitArgs, survey: &mut Survey) -> Option<Pair> {
     spec.identity = IdentityMode::FrontProxy;
     spec.request_headers = Arc::new(request_headers(survey)?);
     for (origin, pair) in candidates(args, survey) {
-        let inline = |bytes: &[u8]| Some(Material::inline(Path::new(&origin).into(), bytes.into()));
+        let inline = |bytes: &[u8]| {
+            Some(FileOrInline::inline(
+                Path::new(&origin).into(),
+                bytes.into(),
+            ))
+        };
         spec.credentials = CredentialsSpec {
             client_cert_file: inline(&pair.certificate),
             client_key_file: inline(&pair.key),

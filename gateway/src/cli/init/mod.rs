@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 
 use self::error::InitError;
 use self::identity::Mode;
@@ -213,7 +213,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
         "the recycle bin encrypts deleted Secrets with {}; keep a copy of that key",
         path(pki::BIN_KEY)
     ));
-    let token = args.token_file.clone().map(Material::from);
+    let token = args.token_file.clone().map(FileOrInline::from);
     if let Some(until) = token.and_then(|it| Lifetime::of(&it)?.end()) {
         notes.push(format!(
             "the gateway's token expires at {until}, and nothing renews {}; replace that file in time, or the gateway is locked out",

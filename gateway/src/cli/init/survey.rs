@@ -8,7 +8,7 @@ use http::StatusCode;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use sluice_config::EndpointUrl;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::{Pem, client_config};
 use sluice_kube::{Limits, Path, Request};
 use sluice_proxy::upstream::{
@@ -153,8 +153,8 @@ async fn as_endpoint(args: &InitArgs, target: &Target) -> Result<Option<String>,
 async fn behind(args: &InitArgs, api: &Api, seed: &mut ClusterSpec) -> Result<(), SurveyError> {
     let published = read(api, ROOT_CA).await?;
     let published = Some(text(&published, "/data/ca.crt")).filter(|it| !it.is_empty());
-    let published = published.map(|it| Material::inline(ROOT_CA.into(), it.as_bytes().into()));
-    let file = |path: &Option<std::path::PathBuf>| path.clone().map(Material::from);
+    let published = published.map(|it| FileOrInline::inline(ROOT_CA.into(), it.as_bytes().into()));
+    let file = |path: &Option<std::path::PathBuf>| path.clone().map(FileOrInline::from);
     seed.tls.ca_file = (file(&args.ca_cert).or(published)).or(seed.tls.ca_file.take());
     seed.tls.server_name = None;
     seed.credentials = CredentialsSpec {

@@ -16,7 +16,7 @@ use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use sluice_core::body::Body;
 use sluice_core::causes::causes;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::{Pem, PemError, client_config};
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use sluice_proxy::upstream::CredentialsSpec;
@@ -43,7 +43,7 @@ pub(super) struct Route {
     pub(super) server_name: Option<String>,
     pub(super) proxy: Option<String>,
     /// The server may have a certificate from any of these bundles.
-    pub(super) authorities: Vec<Material>,
+    pub(super) authorities: Vec<FileOrInline>,
     /// The `Impersonate-*` headers.
     pub(super) headers: HeaderMap,
 }
@@ -57,15 +57,15 @@ pub(in crate::cli) struct Connection {
     send: Sender,
 }
 
-fn read(material: &Material) -> Result<Vec<u8>, PemError> {
-    material.read().map_err(|error| PemError {
-        file: material.place().to_owned(),
+fn read(source: &FileOrInline) -> Result<Vec<u8>, PemError> {
+    source.read().map_err(|error| PemError {
+        file: source.location().to_owned(),
         reason: error.to_string(),
     })
 }
 
-fn pem<'a>(material: &'a Material, text: &'a [u8]) -> Pem<'a> {
-    let file = material.place();
+fn pem<'a>(source: &'a FileOrInline, text: &'a [u8]) -> Pem<'a> {
+    let file = source.location();
     Pem { file, text }
 }
 
@@ -87,7 +87,7 @@ impl Connection {
         let bundle = bundles.collect::<Result<Vec<_>, _>>()?.join(&b'\n');
         let roots = Pem {
             file: (route.authorities.first())
-                .map_or("certificate-authority".as_ref(), Material::place),
+                .map_or("certificate-authority".as_ref(), FileOrInline::location),
             text: &bundle,
         };
         let tls = match (&user.client_cert_file, &user.client_key_file) {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde_json::json;
 use sluice_config::EndpointUrl;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_metastore_client::system_ca_bundle;
 use sluice_proxy::upstream::{ClusterSpec, CredentialsSpec};
 
@@ -103,14 +103,14 @@ impl Target {
         let Some(headers) = headers(&context.impersonation) else {
             return Err(TargetError::InvalidImpersonation(origin));
         };
-        let own_ca = context.authority.take().map(material);
+        let own_ca = context.authority.take().map(file_or_inline);
         let authorities = match &own_ca {
             Some(ca) => vec![ca.clone()],
             None => {
                 let files = default_ca.map(Path::to_owned).into_iter();
                 files
                     .chain(system_ca_bundle())
-                    .map(Material::from)
+                    .map(FileOrInline::from)
                     .collect()
             }
         };
@@ -201,24 +201,24 @@ fn paths(given: Option<&Path>) -> Vec<PathBuf> {
     all
 }
 
-fn material(source: Source) -> Material {
+fn file_or_inline(source: Source) -> FileOrInline {
     match source {
-        Source::File(_, path) => Material::from(path),
-        Source::Inline(_, path, bytes) => Material::inline(path, bytes.into()),
+        Source::File(_, path) => FileOrInline::from(path),
+        Source::Inline(_, path, bytes) => FileOrInline::inline(path, bytes.into()),
     }
 }
 
 /// As in client-go, a token or certificate in the file takes precedence over a plugin.
 fn credentials(
     context: &mut Context,
-    ca: Option<&Material>,
+    ca: Option<&FileOrInline>,
 ) -> Result<CredentialsSpec, TargetError> {
     let has_own = context.token.is_some() || context.certificate.is_some();
     let Some((file, plugin)) = context.plugin.take().filter(|_| !has_own) else {
         return Ok(CredentialsSpec {
-            client_cert_file: context.certificate.take().map(material),
-            client_key_file: context.key.take().map(material),
-            token_file: context.token.take().map(material),
+            client_cert_file: context.certificate.take().map(file_or_inline),
+            client_key_file: context.key.take().map(file_or_inline),
+            token_file: context.token.take().map(file_or_inline),
         });
     };
     let cluster = json!({
@@ -235,7 +235,7 @@ fn credentials(
         error,
     })?;
     let inline = |text: String| {
-        (!text.is_empty()).then(|| Material::inline(file.clone(), text.into_bytes().into()))
+        (!text.is_empty()).then(|| FileOrInline::inline(file.clone(), text.into_bytes().into()))
     };
     Ok(CredentialsSpec {
         client_cert_file: inline(credential.client_certificate_data),

@@ -7,12 +7,12 @@ use std::time::Duration;
 use http::HeaderName;
 use sluice_config as config;
 use sluice_core::identity::RequestHeaders;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_policy::authn::jwt::ClaimMapping;
 use sluice_policy::authn::{ImpersonationHandling, ReauthorizerOptions, TokenReviewsOptions};
 use sluice_proxy::upstream::IdentityMode;
 
-use super::cluster::material;
+use super::cluster::file_or_inline;
 
 /// An apiserver caches a token for ten seconds itself, so a revocation takes effect within 15.
 const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
@@ -20,10 +20,10 @@ const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
 /// A cluster's client authentication settings. Reloads compare them to reuse the authenticator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::control) struct AuthnPlan {
-    pub(in crate::control) client_ca_file: Option<Material>,
+    pub(in crate::control) client_ca_file: Option<FileOrInline>,
     /// Pairs of certificate and key, used to test which CAs the apiservers still accept.
-    pub(in crate::control) client_ca_probes: Vec<(Material, Material)>,
-    pub(in crate::control) crl_file: Option<Material>,
+    pub(in crate::control) client_ca_probes: Vec<(FileOrInline, FileOrInline)>,
+    pub(in crate::control) crl_file: Option<FileOrInline>,
     pub(in crate::control) front_proxies: Option<FrontProxiesPlan>,
     pub(in crate::control) tokens: Option<TokenReviewsOptions>,
     /// The maximum age of a cached TokenReview when the gateway acts for the token's user.
@@ -40,7 +40,7 @@ pub(in crate::control) struct AuthnPlan {
 /// Authenticating proxies in front of the gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::control) struct FrontProxiesPlan {
-    pub(in crate::control) ca_file: Material,
+    pub(in crate::control) ca_file: FileOrInline,
     pub(in crate::control) allowed_names: Vec<String>,
     pub(in crate::control) headers: Arc<RequestHeaders>,
 }
@@ -85,7 +85,7 @@ impl AuthnPlan {
             .authorities()
             .chain(probes.flat_map(|(certificate, key)| [certificate, key]))
             .chain(&self.crl_file)
-            .filter_map(Material::file);
+            .filter_map(FileOrInline::file);
         certificate_files.chain(self.issuer_files())
     }
 
@@ -100,7 +100,7 @@ impl AuthnPlan {
     }
 
     /// The CA files for client certificates, including those of front proxies.
-    pub(in crate::control) fn authorities(&self) -> impl Iterator<Item = &Material> {
+    pub(in crate::control) fn authorities(&self) -> impl Iterator<Item = &FileOrInline> {
         let proxy_cas = self.front_proxies.iter().map(|proxies| &proxies.ca_file);
         self.client_ca_file.iter().chain(proxy_cas)
     }
@@ -156,7 +156,7 @@ pub(super) fn authn(
             allowed_names,
         } = proxy;
         FrontProxiesPlan {
-            ca_file: material(ca_file),
+            ca_file: file_or_inline(ca_file),
             allowed_names: allowed_names.clone(),
             headers: Arc::clone(headers),
         }
@@ -169,9 +169,9 @@ pub(super) fn authn(
         ImpersonationHandling::Judged
     };
     AuthnPlan {
-        client_ca_file: client_ca_file.as_ref().map(material),
+        client_ca_file: client_ca_file.as_ref().map(file_or_inline),
         client_ca_probes: client_ca_probes.iter().map(probe).collect(),
-        crl_file: crl_file.as_ref().map(material),
+        crl_file: crl_file.as_ref().map(file_or_inline),
         front_proxies,
         tokens,
         tokens_recent_for: (token_review.as_ref())
@@ -190,10 +190,10 @@ pub(super) fn authn(
     }
 }
 
-fn probe(configured: &config::ClientCaProbe) -> (Material, Material) {
+fn probe(configured: &config::ClientCaProbe) -> (FileOrInline, FileOrInline) {
     (
-        material(&configured.cert_file),
-        material(&configured.key_file),
+        file_or_inline(&configured.cert_file),
+        file_or_inline(&configured.key_file),
     )
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sluice_config as config;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_proxy::upstream::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamTlsSpec,
@@ -19,7 +19,7 @@ pub(in crate::control) struct ClusterPlan {
     pub(in crate::control) hosts: Vec<String>,
     pub(in crate::control) is_default: bool,
     /// The certificate and key that are presented for its hosts.
-    pub(in crate::control) serving: Option<(Material, Material)>,
+    pub(in crate::control) serving: Option<(FileOrInline, FileOrInline)>,
     pub(in crate::control) upstream: ClusterSpec,
     pub(in crate::control) ping: PingSpec,
     pub(in crate::control) passes_tokens: bool,
@@ -97,20 +97,20 @@ pub(in crate::control) fn lower_cluster(
 }
 
 /// Converts a file reference, which is either a path or inline content.
-pub(in crate::control) fn material(file: &config::FilePath) -> Material {
+pub(in crate::control) fn file_or_inline(file: &config::FilePath) -> FileOrInline {
     let path = file.as_path().to_owned();
     match file.as_inline() {
-        Some(text) => Material::inline(path, Arc::clone(text)),
-        None => Material::from(path),
+        Some(text) => FileOrInline::inline(path, Arc::clone(text)),
+        None => FileOrInline::from(path),
     }
 }
 
-fn serving_files(serving: &config::Serving) -> (Material, Material) {
+fn serving_files(serving: &config::Serving) -> (FileOrInline, FileOrInline) {
     let config::Serving {
         cert_file,
         key_file,
     } = serving;
-    (material(cert_file), material(key_file))
+    (file_or_inline(cert_file), file_or_inline(key_file))
 }
 
 fn endpoint(endpoint: &config::Endpoint) -> EndpointSpec {
@@ -172,7 +172,7 @@ fn upstream_tls(tls: &config::UpstreamTls) -> UpstreamTlsSpec {
         server_name,
     } = tls;
     UpstreamTlsSpec {
-        ca_file: Some(material(ca_file)),
+        ca_file: Some(file_or_inline(ca_file)),
         server_name: server_name.clone(),
     }
 }
@@ -184,9 +184,9 @@ fn credentials_spec(credentials: &config::Credentials) -> CredentialsSpec {
         token_file,
     } = credentials;
     CredentialsSpec {
-        client_cert_file: client_cert_file.as_ref().map(material),
-        client_key_file: client_key_file.as_ref().map(material),
-        token_file: token_file.as_ref().map(material),
+        client_cert_file: client_cert_file.as_ref().map(file_or_inline),
+        client_key_file: client_key_file.as_ref().map(file_or_inline),
+        token_file: token_file.as_ref().map(file_or_inline),
     }
 }
 

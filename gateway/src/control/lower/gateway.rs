@@ -3,19 +3,19 @@
 //! the rest.
 
 use sluice_config as config;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_migrate::etcd::{Access, TlsFiles};
 
 use super::AuthnPlan;
-use super::cluster::material;
+use super::cluster::file_or_inline;
 use crate::global_limits::ReplicasSpec;
 
 /// The TLS files of a listener.
 #[derive(Clone, Debug)]
 pub(in crate::control) struct TlsPlan {
-    pub(in crate::control) cert_file: Material,
-    pub(in crate::control) key_file: Material,
-    pub(in crate::control) client_ca_file: Option<Material>,
+    pub(in crate::control) cert_file: FileOrInline,
+    pub(in crate::control) key_file: FileOrInline,
+    pub(in crate::control) client_ca_file: Option<FileOrInline>,
 }
 
 /// The route of the embedded API server.
@@ -41,9 +41,9 @@ pub(in crate::control) fn lower_listen(gateway: &config::GatewayConfig) -> TlsPl
         client_ca_file,
     } = tls;
     TlsPlan {
-        cert_file: material(cert_file),
-        key_file: material(key_file),
-        client_ca_file: client_ca_file.as_ref().map(material),
+        cert_file: file_or_inline(cert_file),
+        key_file: file_or_inline(key_file),
+        client_ca_file: client_ca_file.as_ref().map(file_or_inline),
     }
 }
 
@@ -63,9 +63,9 @@ pub(in crate::control) fn lower_admin(gateway: &config::GatewayConfig) -> Option
         client_ca_file,
     } = tls;
     Some(TlsPlan {
-        cert_file: material(cert_file),
-        key_file: material(key_file),
-        client_ca_file: Some(material(client_ca_file)),
+        cert_file: file_or_inline(cert_file),
+        key_file: file_or_inline(key_file),
+        client_ca_file: Some(file_or_inline(client_ca_file)),
     })
 }
 
@@ -80,7 +80,7 @@ pub(in crate::control) fn lower_api(gateway: &config::GatewayConfig) -> Option<A
         hosts: hosts.iter().map(|host| host.as_str().to_owned()).collect(),
         is_default: **default,
         authn: AuthnPlan {
-            client_ca_file: client_ca_file.as_ref().or(listen_ca).map(material),
+            client_ca_file: client_ca_file.as_ref().or(listen_ca).map(file_or_inline),
             ..AuthnPlan::default()
         },
     })

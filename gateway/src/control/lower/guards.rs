@@ -4,7 +4,7 @@ use sluice_config as config;
 use sluice_guard::{Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec};
 
 use super::TlsPlan;
-use super::cluster::material;
+use super::cluster::file_or_inline;
 use super::rate::{entries, lower_mode};
 
 /// The guards of one cluster, in the order of their files.
@@ -124,8 +124,8 @@ fn window(window: &config::Window) -> WindowSpec {
 pub(in crate::control) fn lower_guard_webhook(gateway: &config::GatewayConfig) -> Option<TlsPlan> {
     let tls = &gateway.guard_webhook.as_ref()?.tls;
     Some(TlsPlan {
-        cert_file: material(&tls.cert_file),
-        key_file: material(&tls.key_file),
-        client_ca_file: Some(material(&tls.client_ca_file)),
+        cert_file: file_or_inline(&tls.cert_file),
+        key_file: file_or_inline(&tls.key_file),
+        client_ca_file: Some(file_or_inline(&tls.client_ca_file)),
     })
 }

@@ -16,7 +16,7 @@ mod rate;
 pub(crate) use bin::lower_bin;
 pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
-pub(super) use cluster::{ClusterPlan, lower_cluster, material};
+pub(super) use cluster::{ClusterPlan, file_or_inline, lower_cluster};
 pub(crate) use gateway::lower_replicas;
 pub(super) use gateway::{TlsPlan, lower_admin, lower_api, lower_listen};
 pub(super) use guards::{allowing_increases, lower_guard, lower_guard_webhook, lower_guards};

@@ -50,15 +50,16 @@ impl RequestStage for Reauthenticate {
             names: exchange.trace.names(),
         };
         let drain = &exchange.connection.drain;
-        let tether = if info.is_watch() {
+        let cancellation = if info.is_watch() {
             Cancellation::for_watch(drain)
         } else {
             Cancellation::new(drain)
         };
         let snapshot = Arc::clone(&self.snapshot);
-        let check = Reauthentication::of(caller, snapshot, self.interval, Arc::clone(&tether));
+        let check =
+            Reauthentication::of(caller, snapshot, self.interval, Arc::clone(&cancellation));
         exchange.trace.set_reauthentication(check);
-        exchange.tether = Some(tether);
+        exchange.cancellation = Some(cancellation);
         Ok(())
     }
 }

@@ -9,18 +9,18 @@
 
 use std::time::{Duration, Instant};
 
-/// The memory pressure level.
+/// The memory pressure level, lowest first. Logs and metrics use these names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Level {
-    /// No pressure.
+    /// No pressure: usage is below 75 % of the limit.
     #[default]
     Calm,
-    /// Lists and long-running requests are rejected.
+    /// Moderate pressure, from 75 %. Lists and long-running requests are rejected.
     Tight,
-    /// Only essential requests are admitted.
+    /// High pressure, from 85 %. Only essential requests are admitted.
     Scarce,
-    /// As `Scarce`, and new connections are also throttled.
+    /// Critical pressure, from 95 %. As `Scarce`, and new connections are also throttled.
     Spent,
 }
 

@@ -115,7 +115,7 @@ impl Memory {
 
     /// Records a sample and its level.
     #[doc(hidden)]
-    pub fn note(&self, used: u64, level: Level) {
+    pub fn record_sample(&self, used: u64, level: Level) {
         let before = self.used.swap(used, Ordering::Relaxed);
         if let Some(limit) = self.limit {
             let room = level::room(limit, used);
@@ -149,7 +149,7 @@ impl Memory {
         if shed::is_refused(level, info) && !(level == Level::Tight && self.passes()) {
             return Err(self.refuse(level, noise));
         }
-        if !shed::needs_room(info) {
+        if !shed::needs_reservation(info) {
             return Ok(None);
         }
         match self.reservations.reserve() {

@@ -67,7 +67,7 @@ fn sample_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &Ca
         let before = memory.level();
         let now = clock::now();
         let level = levels.read(used, now);
-        memory.note(used, level);
+        memory.record_sample(used, level);
         if level != before {
             log_change(before, level, used, source.limit());
         }

@@ -30,14 +30,14 @@ pub async fn reclaim_periodically() {
     }
 }
 
-/// Triggers a collection on each per-core runtime (see [`crate::runtime::lanes`]), and on whichever
+/// Triggers a collection on each per-core runtime (see [`crate::runtime::workers`]), and on whichever
 /// of `workers`' threads are free.
 pub fn trigger_collection(workers: &Handle) {
     for _ in 0..workers.metrics().num_workers() {
         workers.spawn(async { collect_on_this_thread() });
     }
-    for lane in crate::runtime::lanes::all() {
-        lane.spawn(async { collect_on_this_thread() });
+    for worker in crate::runtime::workers::all() {
+        worker.spawn(async { collect_on_this_thread() });
     }
 }
 

@@ -25,13 +25,13 @@ const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
 pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
     match level {
         Level::Calm => false,
-        Level::Tight => needs_room(info),
+        Level::Tight => needs_reservation(info),
         Level::Scarce | Level::Spent => !is_essential(info),
     }
 }
 
 /// Whether the request can use much memory and is not essential.
-pub(super) fn needs_room(info: &RequestInfo) -> bool {
+pub(super) fn needs_reservation(info: &RequestInfo) -> bool {
     is_heavy(info) && !is_essential(info)
 }
 

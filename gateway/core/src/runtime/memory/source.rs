@@ -34,7 +34,7 @@ enum Kind {
     /// `/proc/self/status`.
     Process(File),
     /// A cgroup's usage file and its `memory.stat`.
-    Group {
+    Cgroup {
         used: File,
         stat: File,
         reclaimable: [&'static str; 2],
@@ -77,13 +77,13 @@ impl Source {
     }
 
     /// Measures the process's cgroup. `None` if no cgroup has a limit.
-    pub fn group() -> Option<Self> {
+    pub fn cgroup() -> Option<Self> {
         let own = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        Source::group_of(&own, Path::new(CGROUP_MOUNT))
+        Source::cgroup_of(&own, Path::new(CGROUP_MOUNT))
     }
 
-    /// As [`Source::group`], given the contents of `/proc/self/cgroup` and the mount point.
-    pub(super) fn group_of(own: &str, mount: &Path) -> Option<Self> {
+    /// As [`Source::cgroup`], given the contents of `/proc/self/cgroup` and the mount point.
+    pub(super) fn cgroup_of(own: &str, mount: &Path) -> Option<Self> {
         let mut tightest: Option<(u64, PathBuf, CgroupFiles)> = None;
         for line in own.lines() {
             let mut fields = line.splitn(3, ':');
@@ -107,7 +107,7 @@ impl Source {
         let (limit, folder, names) = tightest?;
         let mut source = Source {
             limit,
-            kind: Kind::Group {
+            kind: Kind::Cgroup {
                 used: File::open(folder.join(names.used)).ok()?,
                 stat: File::open(folder.join("memory.stat")).ok()?,
                 reclaimable: names.reclaimable,
@@ -127,7 +127,7 @@ impl Source {
     pub fn name(&self) -> &'static str {
         match self.kind {
             Kind::Process(_) => "process",
-            Kind::Group { .. } => "control group",
+            Kind::Cgroup { .. } => "control group",
         }
     }
 
@@ -144,7 +144,7 @@ impl Source {
                 let kib = kib.ok_or_else(|| invalid_data("no RssAnon"))?;
                 Ok(kib.saturating_mul(1024))
             }
-            Kind::Group {
+            Kind::Cgroup {
                 used,
                 stat,
                 reclaimable,

@@ -37,7 +37,7 @@ impl Fixture {
         let used = used_mib * MIB;
         self.now += Duration::from_millis(after_millis);
         let level = self.levels.read(used, self.now);
-        self.memory.note(used, level);
+        self.memory.record_sample(used, level);
         level
     }
 
@@ -162,7 +162,9 @@ fn some_lists_pass_while_usage_is_stable() {
     fixture.read(802, 25);
     assert_eq!(passed(&fixture), 0, "it has grown");
     fixture.now += Duration::from_millis(25);
-    fixture.memory.note(802 * MIB + MIB / 2, Level::Tight);
+    fixture
+        .memory
+        .record_sample(802 * MIB + MIB / 2, Level::Tight);
     assert_eq!(
         passed(&fixture),
         11,
@@ -268,12 +270,12 @@ fn lowest_cgroup_limit_applies_and_page_cache_is_excluded() {
         ("a/b/memory.current", "300\n"),
         ("a/b/memory.stat", "anon 1\n"),
     ]);
-    let mut source = Source::group_of("0::/a/b\n", root.path()).unwrap();
+    let mut source = Source::cgroup_of("0::/a/b\n", root.path()).unwrap();
     assert_eq!((source.limit(), source.read().unwrap()), (700, 400));
     std::fs::write(root.path().join("a/memory.current"), "650\n").unwrap();
     assert_eq!(source.read().unwrap(), 550, "the file stays open");
     std::fs::write(root.path().join("a/b/memory.max"), "600").unwrap();
-    let source = Source::group_of("0::/a/b\n", root.path()).unwrap();
+    let source = Source::cgroup_of("0::/a/b\n", root.path()).unwrap();
     assert_eq!(source.limit(), 600);
 }
 
@@ -287,11 +289,11 @@ fn cgroup_v1_is_read_and_its_unlimited_value_ignored() {
         ("memory/x/memory.stat", stat),
     ]);
     let own = "9:name=systemd:/\n4:cpu,memory:/x\n0::/\n";
-    let mut source = Source::group_of(own, root.path()).unwrap();
+    let mut source = Source::cgroup_of(own, root.path()).unwrap();
     assert_eq!((source.limit(), source.read().unwrap()), (512 << 20, 1000));
-    assert!(Source::group_of("4:memory:/\n0::/\n", root.path()).is_none());
+    assert!(Source::cgroup_of("4:memory:/\n0::/\n", root.path()).is_none());
     for nonsense in ["", "0\n", ":::", "0::", "4:memory:/../../x"] {
-        let found = Source::group_of(nonsense, Path::new("/nowhere"));
+        let found = Source::cgroup_of(nonsense, Path::new("/nowhere"));
         assert!(found.is_none(), "{nonsense}");
     }
 }
@@ -304,7 +306,7 @@ fn host_cgroup_path_falls_back_to_the_mount_root() {
         ("memory.current", "5\n"),
         ("memory.stat", ""),
     ]);
-    let source = Source::group_of("0::/kubepods/pod1/c1\n", root.path()).unwrap();
+    let source = Source::cgroup_of("0::/kubepods/pod1/c1\n", root.path()).unwrap();
     assert_eq!(source.limit(), 4096);
 }
 
@@ -344,7 +346,7 @@ fn the_control_plane_reads_heartbeats_at_every_level() {
     let (manager, other) = (user("system:kube-controller-manager"), user("jane"));
     for level in [Level::Tight, Level::Scarce, Level::Spent] {
         let memory = Memory::of(LIMIT);
-        memory.note(LIMIT, level);
+        memory.record_sample(LIMIT, level);
         let passes = |uri, user, impersonator| {
             memory
                 .enter_as(&request("GET", uri), user, impersonator, 0)

@@ -10,7 +10,7 @@ use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use sluice_core::json::Written;
+use sluice_core::json::Parsed;
 
 use super::claims::Claims;
 
@@ -76,7 +76,7 @@ impl<'a> Compact<'a> {
     /// All claims, or none if they are malformed. They can take ninety times the token's size in
     /// memory, so verify a large token first.
     pub(super) fn claims(&self) -> Claims {
-        match insecure_decode_claims(self.token).map(|Written { value, .. }| value) {
+        match insecure_decode_claims(self.token).map(|Parsed { value, .. }| value) {
             Ok(Value::Object(claims)) => claims,
             _ => Claims::new(),
         }
@@ -86,13 +86,16 @@ impl<'a> Compact<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sluice_core::json::abyss;
+    use sluice_core::json::deeply_nested;
 
     #[test]
     fn deeply_nested_tokens_do_not_overflow_the_stack() {
         let plain = r#"{"alg":"RS256"}"#;
         for field in ["crit", "exp", "jwk", "unknown"] {
-            for value in [abyss(100), "[".repeat(100_000) + &"]".repeat(100_000)] {
+            for value in [
+                deeply_nested(100),
+                "[".repeat(100_000) + &"]".repeat(100_000),
+            ] {
                 let deep = format!(r#"{{"alg":"RS256","iss":"i","{field}":{value}}}"#);
                 for parts in [[&deep, "{}", ""], [plain, &deep, ""]] {
                     let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");

@@ -4,8 +4,10 @@ use super::*;
 
 fn trusting(cas: &[&Ca]) -> Authenticator {
     let bundle: String = cas.iter().map(|it| it.issuer.pem()).collect();
-    let bundle =
-        sluice_core::net::material::Material::inline("cas".into(), bundle.as_bytes().into());
+    let bundle = sluice_core::net::file_or_inline::FileOrInline::inline(
+        "cas".into(),
+        bundle.as_bytes().into(),
+    );
     Authenticator::new(AuthenticatorOptions {
         authority: Some(Arc::new(ClientAuthority::load(&bundle).unwrap())),
         anonymous: true,

@@ -116,7 +116,7 @@ impl Connector {
 
     /// A connection whose stream limit is known.
     pub(crate) async fn http2(&self, to: &Address) -> Result<(Http2, Http2Driver), ConnectError> {
-        self.in_time(async {
+        self.with_timeout(async {
             let stream = self.stream(to, true).await?;
             let (sender, mut driver) = http2::handshake(stream, self.ping)
                 .await
@@ -129,7 +129,7 @@ impl Connector {
 
     /// A connection for one request, which may become a tunnel.
     pub(crate) async fn http1(&self, to: &Address) -> Result<(Http1, Http1Driver), ConnectError> {
-        self.in_time(async {
+        self.with_timeout(async {
             let stream = self.stream(to, false).await?;
             http1::Builder::new()
                 .handshake(TokioIo::new(stream))
@@ -139,7 +139,7 @@ impl Connector {
         .await
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         opening: impl Future<Output = Result<T, ConnectError>>,
     ) -> Result<T, ConnectError> {

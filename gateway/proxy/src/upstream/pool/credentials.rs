@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use rustls::ClientConfig;
-use sluice_core::net::material::Material;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::{Pem, client_config};
 
 use crate::upstream::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
@@ -67,7 +67,7 @@ impl Files {
         let Some(token) = &self.token else {
             return Ok(None);
         };
-        let path = place(credentials.token_file.as_ref());
+        let path = location(credentials.token_file.as_ref());
         let token = token.trim_ascii();
         if token.is_empty() {
             return Err(invalid(path, "it is empty; put a bearer token into it"));
@@ -90,11 +90,11 @@ impl Files {
             return Ok(None);
         };
         let ca = Pem {
-            file: ca_file.place(),
+            file: ca_file.location(),
             text: ca,
         };
-        let cert_file = place(credentials.client_cert_file.as_ref());
-        let key_file = place(credentials.client_key_file.as_ref());
+        let cert_file = location(credentials.client_cert_file.as_ref());
+        let key_file = location(credentials.client_key_file.as_ref());
         let client = self.client.as_ref().filter(|_| presents_certificate);
         let identity = client.map(|(cert, key)| {
             (
@@ -120,14 +120,14 @@ impl Files {
     }
 }
 
-fn read(material: &Material) -> Result<Vec<u8>, UpstreamError> {
-    material
+fn read(source: &FileOrInline) -> Result<Vec<u8>, UpstreamError> {
+    source
         .read()
-        .map_err(|error| invalid(material.place().to_owned(), error.to_string()))
+        .map_err(|error| invalid(source.location().to_owned(), error.to_string()))
 }
 
-fn place(material: Option<&Material>) -> PathBuf {
-    material.map_or_else(PathBuf::new, |it| it.place().to_owned())
+fn location(source: Option<&FileOrInline>) -> PathBuf {
+    source.map_or_else(PathBuf::new, |it| it.location().to_owned())
 }
 
 fn invalid(path: PathBuf, reason: impl Into<String>) -> UpstreamError {

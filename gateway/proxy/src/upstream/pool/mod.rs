@@ -6,9 +6,9 @@
 //! credentials are replaced; its streams run to completion. Bounds: [`CONNECTIONS_MAX`], and the
 //! connect timeout for waiting.
 //!
-//! A request prefers connections of its own lane (runtime). If those are full, it uses another
-//! lane's at once and starts a connect for later requests, so no lane waits or fails while another
-//! has capacity.
+//! A request prefers connections of its own worker (runtime). If those are full, it uses another
+//! worker's at once and starts a connect for later requests, so no worker waits or fails while
+//! another has capacity.
 
 pub(super) mod connect;
 pub(super) mod credentials;
@@ -24,7 +24,7 @@ use arc_swap::ArcSwap;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use sluice_core::runtime::lanes::{self, Lane};
+use sluice_core::runtime::workers::{self, WorkerId};
 use tokio::sync::Notify;
 
 use self::connect::{Address, ConnectError, Connector};
@@ -71,7 +71,7 @@ struct Opening {
 struct Pooled {
     sender: Http2,
     /// Where its driver runs.
-    lane: Lane,
+    worker: WorkerId,
     generation: u64,
     in_flight: AtomicUsize,
     streams_max: AtomicUsize,
@@ -93,7 +93,7 @@ impl Pool {
         connector: &Arc<Connector>,
     ) -> Result<Lease, ConnectError> {
         if let Some(lease) = self.inner.take(connector.generation) {
-            if lease.connection.lane != lanes::here() {
+            if lease.connection.worker != workers::here() {
                 self.inner.open_for_lane(to, connector);
             }
             return Ok(lease);
@@ -169,9 +169,9 @@ impl Drop for Pool {
 impl Inner {
     fn take(&self, generation: u64) -> Option<Lease> {
         let connections = self.connections.load();
-        let here = lanes::here();
-        let own = connections.iter().filter(|c| c.lane == here);
-        let others = connections.iter().filter(|c| c.lane != here);
+        let here = workers::here();
+        let own = connections.iter().filter(|c| c.worker == here);
+        let others = connections.iter().filter(|c| c.worker != here);
         let found = own.chain(others).find(|c| c.take(generation))?;
         Some(Lease {
             connection: Arc::clone(found),
@@ -205,7 +205,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Starts a background connect for the current lane, one at a time.
+    /// Starts a background connect for the current worker, one at a time.
     #[cold]
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
         let mut opening = self.opening.lock();
@@ -243,7 +243,7 @@ impl Inner {
             Ok((sender, driver)) => {
                 let connection = Arc::new(Pooled {
                     sender,
-                    lane: lanes::here(),
+                    worker: workers::here(),
                     generation,
                     in_flight: AtomicUsize::new(0),
                     streams_max: AtomicUsize::new(driver.streams_max().unwrap_or(0)),

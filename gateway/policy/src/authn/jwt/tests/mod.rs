@@ -220,7 +220,7 @@ fn unusable_keys_are_skipped_and_an_empty_set_is_an_error() {
 
 #[test]
 fn a_deeply_nested_key_set_is_an_error() {
-    let set = format!(r#"{{"keys":[{}]}}"#, sluice_core::json::abyss(100));
+    let set = format!(r#"{{"keys":[{}]}}"#, sluice_core::json::deeply_nested(100));
     let error = KeySet::read(set.as_bytes()).unwrap_err();
     assert!(matches!(error, KeySetError::Unreadable(_)), "{error}");
 }

@@ -9,31 +9,31 @@ use std::sync::Arc;
 
 /// PEM text or a token, with its source.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Material {
-    place: PathBuf,
+pub struct FileOrInline {
+    location: PathBuf,
     inline: Option<Arc<[u8]>>,
 }
 
-impl Material {
-    /// Inline text. `place` names its location in the configuration.
+impl FileOrInline {
+    /// Inline text. `location` names its location in the configuration.
     #[must_use]
-    pub fn inline(place: PathBuf, text: Arc<[u8]>) -> Self {
-        Material {
-            place,
+    pub fn inline(location: PathBuf, text: Arc<[u8]>) -> Self {
+        FileOrInline {
+            location,
             inline: Some(text),
         }
     }
 
     /// The file's path, or the inline text's location, for messages.
     #[must_use]
-    pub fn place(&self) -> &Path {
-        &self.place
+    pub fn location(&self) -> &Path {
+        &self.location
     }
 
     /// The file's path, or `None` for inline text.
     #[must_use]
     pub fn file(&self) -> Option<&Path> {
-        self.inline.is_none().then_some(&*self.place)
+        self.inline.is_none().then_some(&*self.location)
     }
 
     /// Reads the current contents. Blocking.
@@ -43,22 +43,22 @@ impl Material {
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match &self.inline {
             Some(text) => Ok(text.to_vec()),
-            None => std::fs::read(&self.place),
+            None => std::fs::read(&self.location),
         }
     }
 }
 
-impl From<PathBuf> for Material {
+impl From<PathBuf> for FileOrInline {
     fn from(file: PathBuf) -> Self {
-        Material {
-            place: file,
+        FileOrInline {
+            location: file,
             inline: None,
         }
     }
 }
 
-impl fmt::Debug for Material {
+impl fmt::Debug for FileOrInline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Material").field(&self.place).finish()
+        f.debug_tuple("FileOrInline").field(&self.location).finish()
     }
 }
