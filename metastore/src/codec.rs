@@ -9,7 +9,7 @@
 //! | 2 | delete | revision, length, key |
 //! | 3 | grant | lease id, time to live in ms |
 //! | 4 | revoke | lease id |
-//! | 5 | floor | the compact revision |
+//! | 5 | compaction | the compact revision |
 //! | 6 | mark | the checkpoint's revision, the next lease id to assign |
 //! | 7 | order | revision, number of its changes, the sorted position of each change's key |
 //!
@@ -27,7 +27,7 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const GRANT: u8 = 3;
 const REVOKE: u8 = 4;
-const FLOOR: u8 = 5;
+const COMPACT_REVISION: u8 = 5;
 const MARK: u8 = 6;
 const ORDER: u8 = 7;
 
@@ -46,7 +46,7 @@ pub(crate) enum Entry<'a> {
     /// A lease was revoked. The deletes of its keys precede this entry.
     Revoke(LeaseId),
     /// History below this revision was compacted.
-    Floor(Revision),
+    CompactRevision(Revision),
     /// The first entry of a checkpoint.
     Mark { revision: Revision, next_lease: i64 },
     /// In a checkpoint, the order of a revision that did not write in key order. See [`order`].
@@ -99,8 +99,8 @@ impl<'a> Entry<'a> {
                 out.put_u8(REVOKE);
                 put_varint(out, id.0.cast_unsigned());
             }
-            Entry::Floor(at) => {
-                out.put_u8(FLOOR);
+            Entry::CompactRevision(at) => {
+                out.put_u8(COMPACT_REVISION);
                 put_varint(out, at.get());
             }
             Entry::Mark {
@@ -138,7 +138,7 @@ impl<'a> Entry<'a> {
                 ttl: Duration::from_millis(reader.varint()?),
             },
             REVOKE => Entry::Revoke(LeaseId(reader.varint()?.cast_signed())),
-            FLOOR => Entry::Floor(Revision::new(reader.varint()?)),
+            COMPACT_REVISION => Entry::CompactRevision(Revision::new(reader.varint()?)),
             MARK => Entry::Mark {
                 revision: Revision::new(reader.varint()?),
                 next_lease: reader.varint()?.cast_signed(),
@@ -241,7 +241,7 @@ mod tests {
                 ttl: Duration::from_secs(5),
             },
             Entry::Revoke(LeaseId(4)),
-            Entry::Floor(Revision::new(128)),
+            Entry::CompactRevision(Revision::new(128)),
             Entry::Mark {
                 revision: Revision::new(1 << 40),
                 next_lease: 12,

@@ -46,7 +46,7 @@ pub enum Fault {
     FloorForgotten,
     /// Compaction removes versions that are readable at the compact revision.
     FloorSweptAway,
-    /// A watch with a future start gets earlier events (etcd 20221).
+    /// A watch that starts at a future revision is sent events from before it (etcd 20221).
     FutureWatchTold,
     /// A read returns stale data (etcd 20418).
     StaleRead,

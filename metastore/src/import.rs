@@ -138,7 +138,7 @@ impl Import {
             revision,
             next_lease: next_lease.max(1),
         })?;
-        import.entry(&Entry::Floor(compacted))?;
+        import.entry(&Entry::CompactRevision(compacted))?;
         Ok(import)
     }
 

@@ -235,18 +235,18 @@ impl Loading {
         let mut obsolete: Vec<Bytes> = Vec::new();
         let mut walk = state.index.iter();
         while let Some(history) = walk.next_value() {
-            if history.has_obsolete_versions(state.floor) {
+            if history.has_obsolete_versions(state.compact_revision) {
                 obsolete.push(Bytes::copy_from_slice(history.key()));
             }
         }
         for key in obsolete {
-            state.sweep_key(&key, state.floor);
+            state.sweep_key(&key, state.compact_revision);
         }
         state.swept = SweepMark {
-            revision: state.floor,
+            revision: state.compact_revision,
             done: 0,
         };
-        changes.settle(state.floor);
+        changes.trim_and_sort(state.compact_revision);
         RecoveredState {
             state,
             changes,
@@ -262,7 +262,7 @@ pub(crate) fn inject_faults(state: &mut State) {
         state.revision = state.revision.prev();
     }
     if injected(Fault::FloorForgotten) {
-        state.floor = Revision::ZERO;
+        state.compact_revision = Revision::ZERO;
     }
     if injected(Fault::LeaseForgotten) {
         for id in state.lease_ids() {
@@ -276,7 +276,7 @@ pub(crate) fn inject_faults(state: &mut State) {
 /// # Errors
 /// `Corrupt` if a revision's stored order does not match its changes.
 pub(crate) fn rebuild_log(found: &RecoveredState, log: &Log) -> Result<(), Error> {
-    log.drop_below(found.state.floor);
+    log.drop_below(found.state.compact_revision);
     extend_log(found, log, Revision::ZERO)
 }
 
@@ -313,7 +313,7 @@ pub(crate) fn extend_log(found: &RecoveredState, log: &Log, after: Revision) -> 
 /// Produces a checkpoint's chunks on demand. It blocks on evicted values, and fails if one cannot
 /// be loaded.
 pub(crate) struct Checkpoint<'a> {
-    head: Option<BytesMut>,
+    header: Option<BytesMut>,
     keys: Box<dyn Iterator<Item = (&'a [u8], &'a History)> + 'a>,
     log: &'a Log,
     /// The next revision whose order must be checked.
@@ -329,10 +329,10 @@ impl<'a> Checkpoint<'a> {
     /// is below a durable compact revision, and so not needed.
     pub(crate) fn of(state: &'a State, log: &'a Log) -> Self {
         Checkpoint {
-            head: Some(state.head()),
+            header: Some(state.checkpoint_header()),
             keys: Box::new(state.index.iter()),
             log,
-            next: state.floor,
+            next: state.compact_revision,
             last: state.revision,
             puts: state.residence.is_some().then(Vec::new),
             chunks: 0,
@@ -341,7 +341,7 @@ impl<'a> Checkpoint<'a> {
 
     /// Once the checkpoint is durable, points the values to it, so that older files can be
     /// released.
-    pub(crate) fn settle(self, chunks: &[Location]) {
+    pub(crate) fn relocate_values(self, chunks: &[Location]) {
         for (stored_record, chunk, at) in self.puts.into_iter().flatten() {
             if let Some(chunk) = chunks.get(chunk as usize) {
                 stored_record.move_to(chunk.after(u64::from(at)));
@@ -432,8 +432,8 @@ impl Iterator for Checkpoint<'_> {
     type Item = Result<Bytes, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let out = match self.head.take() {
-            Some(head) => head,
+        let out = match self.header.take() {
+            Some(header) => header,
             None => {
                 let mut out = codec::payload(CHUNK_BYTES + CHUNK_BYTES / 4);
                 if let Err(error) = self.put_keys(&mut out) {
@@ -473,7 +473,7 @@ mod tests {
             let record = Record::new(key.as_bytes(), &[1; 200], at, at, 1, lease);
             state.set(&Fields::of(record.encoded()).unwrap(), None);
         }
-        state.raise_floor(Revision::new(50));
+        state.raise_compact_revision(Revision::new(50));
         let mut loading = Loading::new(State::new());
         let mut chunks = 0;
         for chunk in Checkpoint::of(&state, &Log::new(0)) {
@@ -485,7 +485,7 @@ mod tests {
         let mut loaded = loading.state;
         assert!(chunks > 2, "{chunks} chunks do not test their borders");
         assert_eq!(loaded.revision, state.revision);
-        assert_eq!(loaded.floor, state.floor);
+        assert_eq!(loaded.compact_revision, state.compact_revision);
         assert_eq!(loaded.bytes, state.bytes);
         assert_eq!(loaded.next_lease, state.next_lease);
         assert_eq!(loaded.lease_keys(LeaseId(9)), state.lease_keys(LeaseId(9)));

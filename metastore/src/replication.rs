@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::engine::{AppendDone, Batch, Engine, Epoch, Location, PlacedDone, Recovered};
+use crate::engine::{
+    AppendDone, AppendDoneWithLocation, Batch, Engine, Epoch, Location, Recovered,
+};
 use crate::stats::Timings;
 use crate::txn::{Txn, TxnResult};
 use crate::{Error, LeaseId, LeaseView, Revision};
@@ -142,7 +144,7 @@ pub struct ReplicaCounts {
 impl ReplicaStatus {
     /// Why the replica is not ready to serve, if it is not.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub fn unready_reason(&self) -> Option<String> {
         match (&self.isolated, &self.leader, &self.engine_error) {
             (Some(reason), ..) => Some(reason.clone()),
             (None, None, Some(error)) => Some(format!("no leader: {error}")),
@@ -197,7 +199,7 @@ impl Engine for SharedLog {
         Ok(())
     }
 
-    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone) {
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: AppendDoneWithLocation) {
         let done = move |outcome| done(outcome, None);
         self.0.append(epoch, batch, Box::new(done));
     }

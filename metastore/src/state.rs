@@ -90,7 +90,7 @@ pub(crate) struct State {
     /// In a replicated store, the number of batches in it.
     pub(crate) position: u64,
     /// The compact revision: the oldest that can still be read.
-    pub(crate) floor: Revision,
+    pub(crate) compact_revision: Revision,
     /// Where the sweep continues.
     pub(crate) swept: SweepMark,
     /// Keys to their versions.
@@ -122,7 +122,7 @@ impl State {
             residence,
             revision: Revision::FIRST,
             position: 0,
-            floor: Revision::ZERO,
+            compact_revision: Revision::ZERO,
             swept: SweepMark::default(),
             index: Tree::new(),
             leases: Tree::new(),
@@ -298,32 +298,34 @@ impl State {
     }
 
     /// Raises the compact revision. It never decreases.
-    pub(crate) fn raise_floor(&mut self, at: Revision) {
-        self.floor = self.floor.max(at);
+    pub(crate) fn raise_compact_revision(&mut self, at: Revision) {
+        self.compact_revision = self.compact_revision.max(at);
     }
 
     /// Like [`State::sweep_key`], but frees a limited number of versions. The sweep visits the key
     /// once per change, so later visits free the rest.
-    pub(crate) fn sweep_oldest(&mut self, key: &[u8], floor: Revision) {
+    pub(crate) fn sweep_oldest(&mut self, key: &[u8], compact_revision: Revision) {
         let history = self.index.get(key);
         let beyond = history.and_then(|history| history.versions().nth(SWEPT_VERSIONS));
-        let until = beyond.map_or(floor, |version| floor.min(version.revision()));
+        let until = beyond.map_or(compact_revision, |version| {
+            compact_revision.min(version.revision())
+        });
         self.sweep_key(key, until);
     }
 
-    /// Frees the versions of a key that no read at or above `floor` can see.
-    pub(crate) fn sweep_key(&mut self, key: &[u8], floor: Revision) {
+    /// Frees the versions of a key that no read at or above `compact_revision` can see.
+    pub(crate) fn sweep_key(&mut self, key: &[u8], compact_revision: Revision) {
         if !self
             .index
             .get(key)
-            .is_some_and(|history| history.has_obsolete_versions(floor))
+            .is_some_and(|history| history.has_obsolete_versions(compact_revision))
         {
             return;
         }
         let (mut freed, mut is_empty) = (0, false);
         self.index.upsert(key, |present| {
             if let Some(history) = present {
-                (freed, is_empty) = history.truncate(floor);
+                (freed, is_empty) = history.truncate(compact_revision);
             }
             None
         });
@@ -357,7 +359,7 @@ impl State {
             Entry::Put(_) | Entry::Delete { .. } => {}
             Entry::Grant { id, ttl } => self.grant(id, ttl),
             Entry::Revoke(id) => self.forget_lease(id),
-            Entry::Floor(at) => self.raise_floor(at),
+            Entry::CompactRevision(at) => self.raise_compact_revision(at),
             Entry::Mark { .. } | Entry::Order { .. } => {
                 return Err(Error::Corrupt {
                     reason: "a checkpoint's entry inside the log; restore from a backup".to_owned(),
@@ -407,7 +409,7 @@ impl State {
             Entry::Put(_) | Entry::Delete { .. } => {}
             Entry::Grant { id, ttl } => self.grant(id, ttl),
             Entry::Revoke(id) => self.forget_lease(id),
-            Entry::Floor(at) => self.raise_floor(at),
+            Entry::CompactRevision(at) => self.raise_compact_revision(at),
             Entry::Mark {
                 revision,
                 next_lease,
@@ -421,14 +423,14 @@ impl State {
     }
 
     /// The first chunk of a checkpoint: everything except the keys.
-    pub(crate) fn head(&self) -> BytesMut {
+    pub(crate) fn checkpoint_header(&self) -> BytesMut {
         let mut out = payload(0);
         let mark = Entry::Mark {
             revision: self.revision,
             next_lease: self.next_lease,
         };
         mark.encode(&mut out);
-        Entry::Floor(self.floor).encode(&mut out);
+        Entry::CompactRevision(self.compact_revision).encode(&mut out);
         for id in self.lease_ids() {
             if let Some(Lease { ttl, .. }) = self.lease(id) {
                 Entry::Grant { id, ttl }.encode(&mut out);

@@ -94,7 +94,7 @@ impl Counters {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         StoreStats {
             revision: state.revision,
-            compacted: state.floor,
+            compacted: state.compact_revision,
             keys: state.index.count(b"", None, u64::MAX),
             leases: state.lease_count(),
             batches: get(&self.batches),

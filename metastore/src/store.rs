@@ -142,7 +142,7 @@ impl Store {
     /// The compact revision: the oldest that can still be read.
     #[must_use]
     pub fn compacted(&self) -> Revision {
-        self.shared().view.load().floor
+        self.shared().view.load().compact_revision
     }
 
     /// The newest visible revision, to wait on.

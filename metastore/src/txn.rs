@@ -118,6 +118,6 @@ pub struct TxnResult {
     pub revision: Revision,
     /// Whether the compares held.
     pub succeeded: bool,
-    /// One result per operation of the branch that ran.
+    /// The result of each operation of the branch that ran, in order: etcd's `responses`.
     pub answers: Vec<OpResult>,
 }

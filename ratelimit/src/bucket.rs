@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use crate::decision::{Reason, Rejection};
 use crate::moment::{Moment, nanos};
 use crate::quota::Quota;
-use crate::spread::Spread;
+use crate::retry_schedule::RetrySchedule;
 
 /// The longest that reports from other processes can keep a bucket empty. Clients time out by then.
 const OWED_MAX: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ pub struct Bucket {
     burst: AtomicU32,
     /// Held while the quota changes, and while a rejection is confirmed.
     quota_lock: Mutex<()>,
-    spread: Spread,
+    retry_schedule: RetrySchedule,
 }
 
 impl Bucket {
@@ -57,16 +57,16 @@ impl Bucket {
             interval_nanos: AtomicU64::new(quota.interval_nanos()),
             burst: AtomicU32::new(quota.burst().get()),
             quota_lock: Mutex::new(()),
-            spread: Spread::default(),
+            retry_schedule: RetrySchedule::default(),
         }
     }
 
     /// Takes one token.
     ///
     /// # Errors
-    /// A [`Rejection`] if the bucket is empty. `noise` adds jitter to its retry delay.
-    pub fn check(&self, quota: &Quota, now: Moment, noise: u64) -> Result<(), Rejection> {
-        self.decide(quota, now, noise, |limiter| {
+    /// A [`Rejection`] if the bucket is empty. `random` adds jitter to its retry delay.
+    pub fn check(&self, quota: &Quota, now: Moment, random: u64) -> Result<(), Rejection> {
+        self.decide(quota, now, random, |limiter| {
             limiter
                 .check()
                 .map_err(|it| it.wait_time_from(to_nanos(now)))
@@ -83,9 +83,9 @@ impl Bucket {
         quota: &Quota,
         cost: NonZeroU32,
         now: Moment,
-        noise: u64,
+        random: u64,
     ) -> Result<(), Rejection> {
-        self.decide(quota, now, noise, |limiter| {
+        self.decide(quota, now, random, |limiter| {
             match limiter.check_n(cost.min(quota.burst())) {
                 Ok(Ok(())) | Err(_) => Ok(()),
                 Ok(Err(until)) => Err(until.wait_time_from(to_nanos(now))),
@@ -98,7 +98,7 @@ impl Bucket {
         &self,
         quota: &Quota,
         now: Moment,
-        noise: u64,
+        random: u64,
         take: impl Fn(&Limiter<'_>) -> Result<(), Duration>,
     ) -> Result<(), Rejection> {
         let limiter = self.limiter(quota, now);
@@ -113,7 +113,7 @@ impl Bucket {
         }
         let taken = take(&limiter);
         drop(held);
-        taken.map_err(|wait| self.reject(quota, wait, now, noise))
+        taken.map_err(|wait| self.reject(quota, wait, now, random))
     }
 
     /// Deducts tokens that another process used, given as their refill time in nanoseconds. The
@@ -153,9 +153,11 @@ impl Bucket {
         )
     }
 
-    fn reject(&self, quota: &Quota, wait: Duration, now: Moment, noise: u64) -> Rejection {
+    fn reject(&self, quota: &Quota, wait: Duration, now: Moment, random: u64) -> Rejection {
         Rejection {
-            retry_after: self.spread.next(now, wait, quota.interval_nanos(), noise),
+            retry_after: self
+                .retry_schedule
+                .next(now, wait, quota.interval_nanos(), random),
             reason: Reason::Rate,
         }
     }

@@ -1,9 +1,29 @@
 //! The names of earlier releases.
 
-use crate::{BreakerPolicy, Global, Moment, Usage};
+use std::time::Duration;
 
+use crate::{Admission, Breaker, BreakerPolicy, Global, Moment, Usage};
+
+pub use crate::breaker::Admission as Pass;
 pub use crate::global::Usage as Spent;
 pub use crate::inflight::QueueSlot as Place;
+
+impl Breaker {
+    /// The former name of [`Breaker::admit_if_closed`].
+    #[deprecated(note = "use `admit_if_closed`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pass_if_closed(&self) -> Option<Admission> {
+        self.admit_if_closed()
+    }
+
+    /// The former name of [`Breaker::open_until_probed`].
+    #[deprecated(note = "use `open_until_probed`")]
+    #[doc(hidden)]
+    pub fn suspend(&self, duration: Duration, now: Moment) {
+        self.open_until_probed(duration, now);
+    }
+}
 
 impl BreakerPolicy {
     /// The former name of [`BreakerPolicy::MANUAL`].
@@ -14,8 +34,8 @@ impl BreakerPolicy {
 impl Global {
     /// The former name of [`Global::take_usage`].
     #[deprecated(note = "use `take_usage`")]
-    pub fn tell(&self, most: usize) -> Vec<Usage> {
-        self.take_usage(most)
+    pub fn tell(&self, keys_max: usize) -> Vec<Usage> {
+        self.take_usage(keys_max)
     }
 
     /// The former name of [`Global::deduct_peer_usage`].

@@ -49,11 +49,11 @@ impl Debt {
     /// Charges an estimate, and returns the debt that this added, for [`Debt::refund`].
     pub fn reserve(&self, cost: u64, per_second: NonZeroU64, burst: u64, now: Moment) -> Duration {
         let price = cost_nanos(cost, per_second);
-        let most = cost_nanos(burst, per_second).saturating_add(nanos(DEBT_MAX));
+        let debt_max = cost_nanos(burst, per_second).saturating_add(nanos(DEBT_MAX));
         let mut added = 0;
         let pay = |at: u64| {
             let start = at.max(now.as_nanos());
-            let ceiling = now.as_nanos().saturating_add(most).max(start);
+            let ceiling = now.as_nanos().saturating_add(debt_max).max(start);
             added = price.min(ceiling - start);
             Some(start + added)
         };

@@ -63,11 +63,11 @@ pub fn decide(
     in_flight: Option<(&Arc<InFlight>, u32)>,
     rate: impl FnOnce() -> Result<(), Rejection>,
     now: Moment,
-    noise: u64,
+    random: u64,
 ) -> Decision {
     let permit = match in_flight {
         None => Permit::unlimited(),
-        Some((in_flight, max)) => match in_flight.acquire(max, now, noise) {
+        Some((in_flight, max)) => match in_flight.acquire(max, now, random) {
             Ok(permit) => permit,
             Err(rejection) => return Decision::Reject(rejection),
         },

@@ -84,19 +84,19 @@ impl Global {
     /// Takes one token.
     ///
     /// # Errors
-    /// A [`Rejection`] if the bucket is empty. `noise` adds jitter to its retry delay.
+    /// A [`Rejection`] if the bucket is empty. `random` adds jitter to its retry delay.
     pub fn check(
         &self,
         key: GlobalKey,
         quota: &Quota,
         now: Moment,
-        noise: u64,
+        random: u64,
     ) -> Result<(), Rejection> {
         let bucket = self.buckets.get(&key.local(), now, || Bucket::new(quota));
         if !self.is_connected(now) {
-            return bucket.check(&quota.part(self.processes), now, noise);
+            return bucket.check(&quota.share(self.processes), now, random);
         }
-        bucket.check(quota, now, noise)?;
+        bucket.check(quota, now, random)?;
         let mut unreported = self.unreported.entry(key).or_insert((*quota, 0));
         *unreported = (*quota, unreported.1.saturating_add(1));
         Ok(())
@@ -108,21 +108,21 @@ impl Global {
         match self.buckets.peek(&key.local()) {
             Some(bucket) => bucket.available(now),
             None if self.is_connected(now) => quota.burst().get().into(),
-            None => quota.part(self.processes).burst().get().into(),
+            None => quota.share(self.processes).burst().get().into(),
         }
     }
 
-    /// Returns and clears the usage since the last call. Only the `most` keys that used the largest
-    /// share of their rate are returned; the others count only locally.
-    pub fn take_usage(&self, most: usize) -> Vec<Usage> {
+    /// Returns and clears the usage since the last call. Only the `keys_max` keys that used the
+    /// largest share of their rate are returned; the others count only locally.
+    pub fn take_usage(&self, keys_max: usize) -> Vec<Usage> {
         let mut all = Vec::new();
         self.unreported.retain(|&key, &mut (quota, count)| {
             all.push(Usage { key, quota, count });
             false
         });
-        if all.len() > most {
-            all.select_nth_unstable_by_key(most, |usage| Reverse(usage.nanos()));
-            all.truncate(most);
+        if all.len() > keys_max {
+            all.select_nth_unstable_by_key(keys_max, |usage| Reverse(usage.nanos()));
+            all.truncate(keys_max);
         }
         all
     }
@@ -131,7 +131,7 @@ impl Global {
     pub fn deduct_peer_usage(&self, usage: &Usage, now: Moment) {
         let make = || Bucket::new(&usage.quota);
         // Drop the report if the map is full. Overflow buckets for peers' rules would be unbounded.
-        if let Ok(bucket) = self.buckets.own(&usage.key.local(), now, make) {
+        if let Ok(bucket) = self.buckets.get_dedicated(&usage.key.local(), now, make) {
             let bursts = BURSTS_OWED_MAX * u64::from(self.processes.get());
             bucket.charge(usage.nanos(), bursts, now);
         }

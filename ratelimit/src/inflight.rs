@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::decision::{Reason, Rejection};
 use crate::moment::Moment;
-use crate::spread::Spread;
+use crate::retry_schedule::RetrySchedule;
 
 /// The assumed duration of a request, for retry delays. It is not measured here, and `Retry-After`
 /// is in whole seconds anyway.
@@ -32,7 +32,7 @@ const ONE_WAITER: u64 = 1 << 32;
 pub struct InFlight {
     /// Permits in the lower 32 bits, and waiters in the upper.
     counts: AtomicU64,
-    spread: Spread,
+    retry_schedule: RetrySchedule,
     queue: OnceLock<Box<Mutex<WaitQueue>>>,
 }
 
@@ -68,17 +68,17 @@ impl InFlight {
     /// Takes a permit if fewer than `max` are held. A `max` of zero admits nothing.
     ///
     /// # Errors
-    /// A [`Rejection`] at the limit. `noise` adds jitter to its retry delay.
+    /// A [`Rejection`] at the limit. `random` adds jitter to its retry delay.
     pub fn acquire(
         self: &Arc<Self>,
         max: u32,
         now: Moment,
-        noise: u64,
+        random: u64,
     ) -> Result<Permit, Rejection> {
         let take = |counts: u64| (held(counts) < max).then(|| counts + 1);
         match self.update(take) {
             Ok(_) => Ok(Permit(Some(Arc::clone(self)))),
-            Err(_) => Err(self.reject(max, now, noise)),
+            Err(_) => Err(self.reject(max, now, random)),
         }
     }
 
@@ -94,7 +94,7 @@ impl InFlight {
         self: &Arc<Self>,
         (max, places): (u32, u32),
         now: Moment,
-        noise: u64,
+        random: u64,
         call: impl FnOnce() -> C,
     ) -> Result<Joined, Rejection> {
         let is_free = |counts: u64| held(counts) < max && waiting(counts) == 0;
@@ -115,7 +115,7 @@ impl InFlight {
         };
         let Ok(before) = self.update(step) else {
             drop(queue);
-            return Err(self.reject(max, now, noise));
+            return Err(self.reject(max, now, random));
         };
         if is_free(before) {
             return Ok(Joined::Now(Permit(Some(Arc::clone(self)))));
@@ -139,13 +139,13 @@ impl InFlight {
     }
 
     /// The rejection for a request that got no permit, or none in time.
-    pub fn reject(&self, max: u32, now: Moment, noise: u64) -> Rejection {
+    pub fn reject(&self, max: u32, now: Moment, random: u64) -> Rejection {
         Rejection {
-            retry_after: self.spread.next(
+            retry_after: self.retry_schedule.next(
                 now,
                 Duration::from_nanos(ASSUMED_HOLD_NANOS),
                 ASSUMED_HOLD_NANOS / u64::from(max.max(1)),
-                noise,
+                random,
             ),
             reason: Reason::InFlight,
         }

@@ -85,7 +85,7 @@ impl<V: Idle> Keyed<V> {
     /// Returns the key's entry, creating it with `make` if necessary. If the map is full, returns
     /// the rule's overflow entry.
     pub fn get(&self, key: &Key, now: Moment, make: impl FnOnce() -> V) -> Arc<V> {
-        self.own(key, now, make).unwrap_or_else(|make| {
+        self.get_dedicated(key, now, make).unwrap_or_else(|make| {
             self.shared_hits.fetch_add(1, Ordering::Relaxed);
             let shared = self.shared.entry(key.rule());
             Arc::clone(&shared.or_insert_with(|| Arc::new(make())))
@@ -103,7 +103,7 @@ impl<V: Idle> Keyed<V> {
     }
 
     /// Returns the key's own entry, or gives `make` back if the map is full.
-    pub(crate) fn own<F: FnOnce() -> V>(
+    pub(crate) fn get_dedicated<F: FnOnce() -> V>(
         &self,
         key: &Key,
         now: Moment,

@@ -26,14 +26,14 @@ mod key;
 mod keyed;
 mod moment;
 mod quota;
-mod spread;
+mod retry_schedule;
 
 pub use breaker::{
-    Breaker, BreakerPolicy, BreakerView, Cause, FailureRatio, Outcome, Pass, Percent, PhaseView,
-    Ramp,
+    Admission, Breaker, BreakerPolicy, BreakerView, Cause, FailureRatio, Outcome, Percent,
+    PhaseView, Ramp,
 };
 pub use bucket::Bucket;
-pub use compat::{Place, Spent};
+pub use compat::{Pass, Place, Spent};
 pub use debt::Debt;
 pub use decision::{Decision, Reason, Rejection, decide};
 pub use global::{Global, GlobalKey, Usage};

@@ -84,11 +84,11 @@ impl Quota {
         self.gcra.burst_size()
     }
 
-    /// One of `of` equal shares, with a burst of at least one. Returns the whole quota if the share
-    /// would take too long to fill.
-    pub(crate) fn part(&self, of: NonZeroU32) -> Quota {
-        let burst = NonZeroU32::new(self.burst().get() / of).unwrap_or(NonZeroU32::MIN);
-        Quota::every(self.interval().saturating_mul(of.get()), burst).unwrap_or(*self)
+    /// One of `shares` equal shares, with a burst of at least one. Returns the whole quota if the
+    /// share would take too long to fill.
+    pub(crate) fn share(&self, shares: NonZeroU32) -> Quota {
+        let burst = NonZeroU32::new(self.burst().get() / shares).unwrap_or(NonZeroU32::MIN);
+        Quota::every(self.interval().saturating_mul(shares.get()), burst).unwrap_or(*self)
     }
 
     /// Nanoseconds between two admissions.

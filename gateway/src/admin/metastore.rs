@@ -85,7 +85,7 @@ fn status(store: &Store) -> StoreStatus {
         snapshots_failed: stats.snapshots_failed,
         last_snapshot: Some(stats.snapshot_at).filter(|at| *at != 0),
         replica: store.replica_status().map(|replica| Replica {
-            problem: replica.problem(),
+            problem: replica.unready_reason(),
             url: replica.url,
             leader: replica.leader,
             epoch: replica.epoch,

@@ -109,7 +109,7 @@ fn health(
     let checks = HealthChecks::new();
     if let Some(store) = store.clone().filter(Store::is_replicated) {
         checks.register("metastore-replica", Probe::Ready, move || {
-            let problem = store.replica_status().and_then(|it| it.problem());
+            let problem = store.replica_status().and_then(|it| it.unready_reason());
             problem.map_or(Ok(()), Err)
         });
     }

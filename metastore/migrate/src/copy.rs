@@ -320,7 +320,7 @@ impl Copying<'_> {
             if held.is_some() {
                 target = right.next().await?;
             }
-            self.settle(wanted, held).await?;
+            self.sync_key(wanted, held).await?;
         }
         self.flush().await?;
         while let Some(written) = self.writes.join_next().await {
@@ -330,7 +330,7 @@ impl Copying<'_> {
     }
 
     /// Makes the target's key what the source's is.
-    async fn settle(
+    async fn sync_key(
         &mut self,
         wanted: Option<Item>,
         held: Option<Item>,

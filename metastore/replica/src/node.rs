@@ -271,8 +271,8 @@ impl Node {
     }
 }
 
-/// The size of the log at which the next checkpoint is due. Waiting until the log is as large as the
-/// checkpoint keeps the cost per write constant, but the log must not use up the quota.
+/// The size of the log at which the next checkpoint is due. Waiting until the log is as large as
+/// the checkpoint keeps the cost per write constant, but the log must not use up the quota.
 fn checkpoint_threshold(wanted: u64, checkpoint: u64, quota: u64) -> u64 {
     let room = (quota.saturating_sub(checkpoint) / 2).max(quota / 16);
     wanted.max(checkpoint).min(room)
@@ -366,7 +366,7 @@ impl Replication for Node {
             Route::Local => status.leader = Some(self.options.url.clone()),
             Route::Remote(leader) => {
                 let (lease, now) = (self.options.lease, Instant::now());
-                status.forwarding_error = view.leader.problem(&leader.url, lease, now);
+                status.forwarding_error = view.leader.unreachable_reason(&leader.url, lease, now);
                 status.leader = Some(leader.url);
             }
         }

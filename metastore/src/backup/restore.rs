@@ -64,8 +64,8 @@ impl Contents {
         for id in &self.missing_leases {
             import.lease_gone(*id)?;
         }
-        self.versions(&mut import, compacted, progress)?;
-        self.orders(&mut import, compacted)?;
+        self.import_versions(&mut import, compacted, progress)?;
+        self.import_orders(&mut import, compacted)?;
         let made = import.finish()?;
         Ok(Restored {
             revision,
@@ -74,10 +74,10 @@ impl Contents {
         })
     }
 
-    fn versions(
+    fn import_versions(
         &self,
         import: &mut Import,
-        floor: Revision,
+        compact_revision: Revision,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<(), Error> {
         let all = self.summary().versions;
@@ -86,7 +86,7 @@ impl Contents {
             let rows_of_key: Vec<&Row> =
                 rows.iter().filter_map(|row| self.rows.get(*row)).collect();
             let key = rows.first().map_or(&[][..], |row| self.key(*row));
-            for row in readable(&rows_of_key, floor) {
+            for row in readable(&rows_of_key, compact_revision) {
                 if row.at.is_deletion {
                     import.delete(key, row.at.revision)?;
                 } else {
@@ -104,7 +104,7 @@ impl Contents {
     }
 
     /// Imports the order of changes within each uncompacted revision.
-    fn orders(&self, import: &mut Import, floor: Revision) -> Result<(), Error> {
+    fn import_orders(&self, import: &mut Import, compact_revision: Revision) -> Result<(), Error> {
         let mut at = 0;
         for changes in self
             .rows
@@ -115,7 +115,7 @@ impl Contents {
             let revision = changes
                 .first()
                 .map_or(Revision::ZERO, |row| row.at.revision);
-            if changes.len() < 2 || revision < floor {
+            if changes.len() < 2 || revision < compact_revision {
                 continue;
             }
             // If a revision changed a key twice, only the last change was imported.
@@ -129,9 +129,9 @@ impl Contents {
     }
 }
 
-/// Returns the versions of a key that can be read or watched from `floor` on. etcd lets a
-/// transaction write a key twice in one revision; the last write wins.
-fn readable<'a>(rows: &[&'a Row], floor: Revision) -> Vec<&'a Row> {
+/// Returns the versions of a key that can be read or watched from `compact_revision` on. etcd lets
+/// a transaction write a key twice in one revision; the last write wins.
+fn readable<'a>(rows: &[&'a Row], compact_revision: Revision) -> Vec<&'a Row> {
     let mut kept: Vec<&Row> = Vec::with_capacity(rows.len());
     for row in rows {
         let is_same = |last: &&mut &Row| last.at.revision == row.at.revision;
@@ -141,10 +141,10 @@ fn readable<'a>(rows: &[&'a Row], floor: Revision) -> Vec<&'a Row> {
             kept.push(row);
         }
     }
-    let seen = kept.partition_point(|row| row.at.revision <= floor);
-    // Keep the version that is current at `floor`, unless it is an older deletion.
+    let seen = kept.partition_point(|row| row.at.revision <= compact_revision);
+    // Keep the version that is current at `compact_revision`, unless it is an older deletion.
     let first = match seen.checked_sub(1).and_then(|at| kept.get(at)) {
-        Some(row) if row.at.is_deletion && row.at.revision < floor => seen,
+        Some(row) if row.at.is_deletion && row.at.revision < compact_revision => seen,
         _ => seen.saturating_sub(1),
     };
     kept.split_off(first.min(kept.len()))

@@ -124,10 +124,11 @@ impl Bucket for MemoryBucket {
     }
 }
 
-/// The order of changes in each revision that did not write in key order. It is known from `floor`
-/// on: the state's compact revision, or a later one if the change log was compacted meanwhile.
+/// The order of changes in each revision that did not write in key order. It is known from
+/// `compact_revision` on: the state's compact revision, or a later one if the change log was
+/// compacted meanwhile.
 pub(super) struct Orders {
-    floor: Revision,
+    compact_revision: Revision,
     positions: BTreeMap<Revision, Vec<usize>>,
 }
 
@@ -136,10 +137,10 @@ impl Orders {
     /// has been compacted past `state`.
     pub(super) fn of(state: &State, log: &Log) -> Option<Self> {
         let mut orders = Orders {
-            floor: state.floor,
+            compact_revision: state.compact_revision,
             positions: BTreeMap::new(),
         };
-        let mut next = state.floor;
+        let mut next = state.compact_revision;
         while next <= state.revision {
             let Some(chunks) = log.chunks_from(next, LOG_CHUNKS) else {
                 // A concurrent compaction dropped these changes, so start again at the new base.
@@ -147,7 +148,7 @@ impl Orders {
                 if next > state.revision {
                     return None;
                 }
-                orders.floor = next;
+                orders.compact_revision = next;
                 orders.positions.clear();
                 continue;
             };
@@ -174,8 +175,8 @@ impl Orders {
         }
     }
 
-    pub(super) fn floor(&self) -> Revision {
-        self.floor
+    pub(super) fn compact_revision(&self) -> Revision {
+        self.compact_revision
     }
 }
 
@@ -187,7 +188,7 @@ impl Versions {
     pub(super) fn of(state: &State, orders: &Orders) -> Result<Self, Error> {
         let mut rows: Vec<Row> = Vec::new();
         for (key, history) in state.index.iter() {
-            let least = oldest_visible(history, orders.floor);
+            let least = oldest_visible(history, orders.compact_revision);
             let seen = history.versions().filter(|v| v.revision() >= least);
             rows.extend(seen.map(|version| Row {
                 at: RowKey {
@@ -248,10 +249,12 @@ fn number(rows: Vec<Row>, revision: Revision, orders: &Orders) -> Result<Vec<Row
     Ok(rows)
 }
 
-/// The oldest revision of a key that a read or watch from `floor` on can see.
-fn oldest_visible(history: &History, floor: Revision) -> Revision {
-    match history.at(floor) {
-        Some(Version::Tombstone(gone)) if gone.mod_revision() < floor => gone.mod_revision().next(),
+/// The oldest revision of a key that a read or watch from `compact_revision` on can see.
+fn oldest_visible(history: &History, compact_revision: Revision) -> Revision {
+    match history.at(compact_revision) {
+        Some(Version::Tombstone(gone)) if gone.mod_revision() < compact_revision => {
+            gone.mod_revision().next()
+        }
         Some(seen) => seen.revision(),
         None => Revision::ZERO,
     }
@@ -276,7 +279,7 @@ pub(super) fn leases(state: &State) -> MemoryBucket {
 }
 
 /// The `meta` bucket.
-pub(super) fn meta(state: &State, floor: Revision) -> MemoryBucket {
+pub(super) fn meta(state: &State, compact_revision: Revision) -> MemoryBucket {
     let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let mut rows = vec![
         // Without Raft, the revision stands in for the index. etcd's restore replaces it anyway.
@@ -288,9 +291,15 @@ pub(super) fn meta(state: &State, floor: Revision) -> MemoryBucket {
         ),
         (layout::NEXT_LEASE, number(state.next_lease.cast_unsigned())),
     ];
-    if floor > Revision::ZERO {
-        rows.push((layout::SCHEDULED_COMPACT, layout::revision_value(floor)));
-        rows.push((layout::FINISHED_COMPACT, layout::revision_value(floor)));
+    if compact_revision > Revision::ZERO {
+        rows.push((
+            layout::SCHEDULED_COMPACT,
+            layout::revision_value(compact_revision),
+        ));
+        rows.push((
+            layout::FINISHED_COMPACT,
+            layout::revision_value(compact_revision),
+        ));
     }
     rows.sort_unstable_by_key(|(key, _)| *key);
     let rows = rows

@@ -44,7 +44,7 @@ impl Snapshot {
                 break (state, orders);
             }
         };
-        let compacted = orders.floor();
+        let compacted = orders.compact_revision();
         let versions = Versions::of(&state, &orders)?;
         let mut buckets: Vec<Box<dyn Bucket + Send + Sync>> = vec![
             Box::new(versions),

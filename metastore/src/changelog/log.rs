@@ -30,12 +30,12 @@ const PACKED_CHANGES_MAX: usize = 512;
 pub(crate) struct Stored {
     pub(crate) revision: Revision,
     pub(crate) family: Family,
-    pub(crate) held: Held,
+    pub(crate) content: ChangeContent,
 }
 
 /// How much of a change is in memory.
 #[derive(Clone, Debug)]
-pub(crate) enum Held {
+pub(crate) enum ChangeContent {
     /// A put: the new record and the previous version.
     Put(Record, Option<StoredRecord>),
     /// A delete. It is boxed because it is larger and rarer.
@@ -50,22 +50,22 @@ const _: () = assert!(std::mem::size_of::<Stored>() <= 40);
 impl Stored {
     pub(crate) fn new(event: ChangeEvent) -> Self {
         let (revision, family) = (event.change.revision(), Family::of(event.change.key()));
-        let held = match event.change {
-            Change::Put(record) => Held::Put(record, event.previous),
-            Change::Delete { .. } => Held::Delete(Box::new(event)),
+        let content = match event.change {
+            Change::Put(record) => ChangeContent::Put(record, event.previous),
+            Change::Delete { .. } => ChangeContent::Delete(Box::new(event)),
         };
         Stored {
             revision,
             family,
-            held,
+            content,
         }
     }
 
     pub(crate) fn key(&self) -> &[u8] {
-        match &self.held {
-            Held::Put(record, _) => record.key(),
-            Held::Delete(event) => event.change.key(),
-            Held::Key(key) => key.bytes(),
+        match &self.content {
+            ChangeContent::Put(record, _) => record.key(),
+            ChangeContent::Delete(event) => event.change.key(),
+            ChangeContent::Key(key) => key.bytes(),
         }
     }
 }
@@ -98,7 +98,7 @@ impl Chunk {
             mask: changes.iter().fold(0, |mask, c| mask | c.family.mask()),
             bytes: changes
                 .iter()
-                .map(|change| retained_bytes(&change.held))
+                .map(|change| retained_bytes(&change.content))
                 .sum(),
             // This also frees the vector's spare capacity.
             changes: Changes::Whole(changes.into()),
@@ -141,7 +141,7 @@ impl Chunk {
                 let stored = changes.into_iter().map(|(revision, key)| Stored {
                     revision,
                     family: Family::of(key.bytes()),
-                    held: Held::Key(key),
+                    content: ChangeContent::Key(key),
                 });
                 Cow::Owned(stored.collect())
             }
@@ -151,14 +151,14 @@ impl Chunk {
 
 /// The bytes that a change keeps alive. The previous record is shared with an earlier change, but
 /// is counted again because that one may be gone.
-fn retained_bytes(held: &Held) -> usize {
-    let (change, previous) = match held {
-        Held::Put(record, previous) => (record.encoded().len(), previous),
-        Held::Delete(event) => (
+fn retained_bytes(content: &ChangeContent) -> usize {
+    let (change, previous) = match content {
+        ChangeContent::Put(record, previous) => (record.encoded().len(), previous),
+        ChangeContent::Delete(event) => (
             std::mem::size_of::<ChangeEvent>() + event.change.key().len(),
             &event.previous,
         ),
-        Held::Key(_) => return 0,
+        ChangeContent::Key(_) => return 0,
     };
     let previous = previous.as_ref().map_or(0, StoredRecord::resident_bytes);
     std::mem::size_of::<Stored>() + change + previous
@@ -280,13 +280,13 @@ impl Log {
         while chunks.bytes > self.bytes_max && chunks.pack_oldest() {}
     }
 
-    /// Reduces the chunks that end at or before `floor` to their keys.
-    pub(crate) fn pack_through(&self, floor: Revision) {
+    /// Reduces the chunks that end at or before `compact_revision` to their keys.
+    pub(crate) fn pack_through(&self, compact_revision: Revision) {
         let mut chunks = self.chunks.write();
         while chunks
             .whole
             .front()
-            .is_some_and(|chunk| chunk.last <= floor)
+            .is_some_and(|chunk| chunk.last <= compact_revision)
             && chunks.pack_oldest()
         {}
     }
@@ -343,7 +343,7 @@ impl Log {
     }
 
     /// Records which families changed between the old and the new compact revision.
-    pub(crate) fn mark_compacted(&self, old: Revision, floor: Revision) {
+    pub(crate) fn mark_compacted(&self, old: Revision, compact_revision: Revision) {
         let chunks = self.chunks.read();
         let compacted = |mask, revision: Revision| {
             for slot in slots(mask) {
@@ -356,12 +356,20 @@ impl Log {
         // Go newest first, and unpack only chunks with a family not seen yet. A chunk's last
         // revision is too coarse: a watcher that saw its family's last change missed nothing.
         let mut seen: Mask = 0;
-        for chunk in chunks.from(old).rev().filter(|chunk| chunk.first < floor) {
+        for chunk in chunks
+            .from(old)
+            .rev()
+            .filter(|chunk| chunk.first < compact_revision)
+        {
             if chunk.mask & !seen == 0 {
                 continue;
             }
             let changes = chunk.changes_from(old);
-            for change in changes.iter().rev().filter(|it| it.revision < floor) {
+            for change in changes
+                .iter()
+                .rev()
+                .filter(|it| it.revision < compact_revision)
+            {
                 compacted(change.family.mask() & !seen, change.revision);
                 seen |= change.family.mask();
             }
@@ -389,11 +397,12 @@ impl Log {
         self.chunks.read().base
     }
 
-    /// Drops the chunks that end before `floor`.
-    pub(crate) fn drop_below(&self, floor: Revision) {
+    /// Drops the chunks that end before `compact_revision`.
+    pub(crate) fn drop_below(&self, compact_revision: Revision) {
         let mut chunks = self.chunks.write();
-        chunks.base = chunks.base.max(floor);
-        let is_below = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|c| c.last < floor);
+        chunks.base = chunks.base.max(compact_revision);
+        let is_below =
+            |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|c| c.last < compact_revision);
         while is_below(chunks.keys_only.front()) {
             chunks.keys_only.pop_front();
         }
@@ -451,8 +460,8 @@ mod tests {
         let stored: Vec<Stored> = all.iter().flat_map(|chunk| changes(chunk)).collect();
         assert!(stored.iter().map(|s| s.revision.get()).eq(2..100));
         assert!(stored.iter().all(|s| s.key() == b"/registry/pods/x"));
-        assert!(matches!(stored[0].held, Held::Key(_)));
-        assert!(matches!(stored[97].held, Held::Put(..)));
+        assert!(matches!(stored[0].content, ChangeContent::Key(_)));
+        assert!(matches!(stored[97].content, ChangeContent::Put(..)));
         assert!(
             all.len() < 20,
             "{} chunks: keys are not gathered",

@@ -22,7 +22,8 @@ use parking_lot::{Condvar, Mutex};
 
 use super::queue::Queue;
 use super::{
-    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered, misplaced_checkpoint,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered,
+    misplaced_checkpoint,
 };
 use crate::{Error, Revision};
 
@@ -134,7 +135,7 @@ enum Request {
     Append {
         epoch: Epoch,
         batch: Batch,
-        done: PlacedDone,
+        done: AppendDoneWithLocation,
     },
     Resume,
     Close(SyncSender<()>),
@@ -235,7 +236,7 @@ impl Engine for Memory {
         Ok(())
     }
 
-    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone) {
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: AppendDoneWithLocation) {
         self.shared
             .queue
             .push(Request::Append { epoch, batch, done });
@@ -254,7 +255,9 @@ impl Engine for Memory {
         let chunks = chunks.collect::<Result<_, _>>()?;
         let mut disk = self.shared.disk.lock();
         check_epoch(&disk, epoch)?;
-        if disk.tail().is_some_and(|tail| at > tail) || disk.floor().is_some_and(|old| at < old) {
+        if disk.tail().is_some_and(|tail| at > tail)
+            || disk.checkpoint_revision().is_some_and(|old| at < old)
+        {
             return Err(misplaced_checkpoint(at));
         }
         disk.checkpoint = Some((at, chunks));
@@ -265,7 +268,7 @@ impl Engine for Memory {
 
     fn trim(&self) -> Result<(), Error> {
         let mut disk = self.shared.disk.lock();
-        if let Some(at) = disk.floor() {
+        if let Some(at) = disk.checkpoint_revision() {
             let below = disk.batches.partition_point(|batch| batch.previous < at);
             let count = below.max(disk.covered);
             disk.batches.drain(..count);
@@ -315,13 +318,13 @@ fn check_epoch(disk: &Disk, epoch: Epoch) -> Result<(), Error> {
 }
 
 impl Disk {
-    fn floor(&self) -> Option<Revision> {
+    fn checkpoint_revision(&self) -> Option<Revision> {
         self.checkpoint.as_ref().map(|(at, _)| *at)
     }
 
     fn tail(&self) -> Option<Revision> {
         let last = self.batches.last().map(|batch| batch.last);
-        last.max(self.floor())
+        last.max(self.checkpoint_revision())
     }
 }
 

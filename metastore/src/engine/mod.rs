@@ -22,7 +22,7 @@ pub use self::location::{Location, Source};
 use self::timings::Timings;
 use crate::{Error, Revision};
 
-pub use crate::compat::Place;
+pub use crate::compat::{Place, PlacedDone};
 
 /// Increases whenever the lock is acquired. Appends with an older epoch are fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +68,7 @@ pub enum AppendOutcome {
 pub type AppendDone = Box<dyn FnOnce(AppendOutcome) + Send>;
 
 /// Like [`AppendDone`], with the location of a durable payload if the engine can read it back.
-pub type PlacedDone = Box<dyn FnOnce(AppendOutcome, Option<Location>) + Send>;
+pub type AppendDoneWithLocation = Box<dyn FnOnce(AppendOutcome, Option<Location>) + Send>;
 
 /// What recovery returns, in order: at most one checkpoint, then each batch after it.
 pub enum Recovered {
@@ -81,6 +81,9 @@ pub enum Recovered {
 }
 
 /// An ordered, durable log of batches with one writer at a time.
+///
+/// A method whose name ends in `_placed` also reports the [`Location`] of the data on disk, from
+/// which the store reloads the values that it evicted from memory.
 ///
 /// # Contract
 ///
@@ -164,8 +167,9 @@ pub trait Engine: Send + Sync + 'static {
         self.recover_placed(epoch, &mut |part, _place| sink(part))
     }
 
-    /// Queues a batch; `done` is called when its outcome is known. Never blocks on the disk.
-    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone);
+    /// Queues a batch; `done` is called with its outcome and its location on disk. Never blocks on
+    /// the disk.
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: AppendDoneWithLocation);
 
     /// Appends a batch on the caller's thread and waits for the disk. For a small batch, that is
     /// cheaper than a round trip to the log thread. Returns `None` if another batch is in flight or
@@ -222,9 +226,9 @@ pub trait Engine: Send + Sync + 'static {
     /// `Io`. The log stays valid, but longer than necessary.
     fn trim(&self) -> Result<(), Error>;
 
-    /// Whether the disk is full: a batch did not fit, and no space has been found since. Appends
-    /// then use up the engine's reserved space, so the caller should send only requests that free
-    /// space.
+    /// Whether the engine is short of disk space: a batch did not fit, and no space has been found
+    /// since. Appends then use up the engine's reserved space, so the caller should send only
+    /// requests that free space.
     fn is_short(&self) -> bool {
         false
     }

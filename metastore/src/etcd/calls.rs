@@ -91,7 +91,7 @@ impl Calls {
     }
 
     /// Each version with its numbers of unary and streaming calls.
-    pub(crate) fn versions(&self) -> Vec<(String, u64, u64)> {
+    pub(crate) fn requests_by_client_version(&self) -> Vec<(String, u64, u64)> {
         let versions = self.versions.lock();
         let counts = |(name, one): (&String, &Arc<Requests>)| {
             (name.clone(), one.unary.get(), one.stream.get())
@@ -120,7 +120,7 @@ mod tests {
             calls.requests_of(&format!("3.{n}")).unary.add(1);
         }
         calls.requests_of(&"x".repeat(65)).unary.add(1);
-        let versions = calls.versions();
+        let versions = calls.requests_by_client_version();
         assert_eq!(versions.len(), VERSIONS_MAX + 1);
         let counted: u64 = versions.iter().map(|(_, unary, _)| unary).sum();
         assert_eq!(counted, 1001, "none is lost");

@@ -152,7 +152,7 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
         // In etcd, a compare with an unknown operator succeeds, unless it checks the value of a
         // missing key.
         Err(_) if request.target == i32::from(CompareTarget::Value) => {
-            return Ok(Some(versions(request, Relation::Greater)));
+            return Ok(Some(version_against_zero(request, Relation::Greater)));
         }
         Err(_) => return Ok(None),
     };
@@ -198,7 +198,7 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
         },
         // For an unknown target, etcd treats both sides as equal.
         Err(_) if relation == Relation::Equal => return Ok(None),
-        Err(_) => return Ok(Some(versions(request, Relation::Less))),
+        Err(_) => return Ok(Some(version_against_zero(request, Relation::Less))),
     };
     let range = key_range(&request.key, &request.range_end);
     if number >= 0 {
@@ -211,13 +211,13 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
     // Every version and revision is greater than a negative number.
     Ok(match relation {
         Relation::Greater | Relation::NotEqual => None,
-        Relation::Less | Relation::Equal => Some(versions(request, Relation::Less)),
+        Relation::Less | Relation::Equal => Some(version_against_zero(request, Relation::Less)),
     })
 }
 
 /// Builds a substitute compare of the version with zero. Pass `Less` for one that always fails, or
 /// `Greater` for one that succeeds if the keys exist.
-fn versions(request: &pb::Compare, relation: Relation) -> Compare {
+fn version_against_zero(request: &pb::Compare, relation: Relation) -> Compare {
     Compare {
         range: key_range(&request.key, &request.range_end),
         relation,

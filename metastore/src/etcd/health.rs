@@ -47,7 +47,7 @@ impl Health for HealthService {
 }
 
 fn now(shared: &Shared) -> HealthCheckResponse {
-    let is_healthy = shared.problem().is_none() && !shared.stopping.is_cancelled();
+    let is_healthy = shared.unready_reason().is_none() && !shared.stopping.is_cancelled();
     state(if is_healthy {
         ServingStatus::Serving
     } else {

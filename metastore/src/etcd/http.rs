@@ -13,7 +13,7 @@ use super::alarms;
 use super::metrics;
 use super::probes::{self, Probe};
 use super::proto::etcdserverpb::AlarmType;
-use super::shared::{Shared, VERSION, VERSION_MINOR};
+use super::shared::{CLUSTER_SEMVER, Shared, VERSION};
 
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const METRICS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
@@ -63,7 +63,7 @@ async fn only_get(request: Request, next: Next) -> Response {
 
 async fn version() -> Response {
     let body = format!(
-        r#"{{"etcdserver":"{VERSION}","etcdcluster":"{VERSION_MINOR}","storage":"{VERSION_MINOR}"}}"#
+        r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_SEMVER}","storage":"{CLUSTER_SEMVER}"}}"#
     );
     ([(header::CONTENT_TYPE, JSON)], body).into_response()
 }

@@ -28,15 +28,15 @@ const INLINE_RECORDS_MAX: usize = 512;
 pub(crate) struct KvService(pub(crate) Arc<Shared>);
 
 impl KvService {
-    /// Whether a read runs inline.
-    pub(crate) fn is_short(&self, query: &Range) -> bool {
+    /// Whether a read is cheap enough to run without a blocking thread.
+    pub(crate) fn runs_inline(&self, query: &Range) -> bool {
         query.projection == Projection::CountOnly
             || matches!(query.range, KeyRange::Key(_))
             || self.is_small(query)
     }
 
     pub(crate) async fn read(&self, query: Range) -> Result<RangeResult, Status> {
-        let outcome = if self.is_short(&query) {
+        let outcome = if self.runs_inline(&query) {
             self.0.store.read(&query).await
         } else {
             let store = self.0.store.clone();
@@ -164,7 +164,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::PutResponse>, Status> {
         let request = within_limit(request, self.0.request_bytes_max)?;
         let put = convert::put(&request)?;
-        let done = self.0.settle(self.0.store.put(put)).await?;
+        let done = self.0.with_write_timeout(self.0.store.put(put)).await?;
         Ok(Response::new(self.put_response(done)))
     }
 
@@ -173,7 +173,10 @@ impl Kv for KvService {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let delete = convert::delete(&within_limit(request, self.0.request_bytes_max)?)?;
-        let done = self.0.settle(self.0.store.delete(delete)).await?;
+        let done = self
+            .0
+            .with_write_timeout(self.0.store.delete(delete))
+            .await?;
         Ok(Response::new(self.delete_response(done)))
     }
 
@@ -184,7 +187,7 @@ impl Kv for KvService {
         access::check_txn(request.extensions(), request.get_ref())?;
         let request = within_limit(request, self.0.request_bytes_max)?;
         let txn = convert::txn(&request, self.0.txn_ops_max)?;
-        let done = self.0.settle(self.0.store.txn(txn)).await?;
+        let done = self.0.with_write_timeout(self.0.store.txn(txn)).await?;
         Ok(Response::new(self.txn_response(done, Some(&request))))
     }
 
@@ -195,7 +198,7 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let at = Revision::from_wire(request.into_inner().revision).unwrap_or(Revision::ZERO);
-        let current = self.0.settle(self.0.store.compact(at)).await?;
+        let current = self.0.with_write_timeout(self.0.store.compact(at)).await?;
         Ok(Response::new(pb::CompactionResponse {
             header: self.0.header(current),
         }))

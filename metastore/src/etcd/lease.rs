@@ -32,7 +32,7 @@ impl Lease for LeaseService {
         let request = request.into_inner();
         let ttl = Duration::from_secs(u64::try_from(request.ttl).unwrap_or(0));
         let grant = self.0.store.lease_grant(LeaseId(request.id), ttl);
-        let (id, ttl) = self.0.settle(grant).await?;
+        let (id, ttl) = self.0.with_write_timeout(grant).await?;
         self.0.counters.leases_granted.add(1);
         Ok(Response::new(pb::LeaseGrantResponse {
             header: self.0.header_now(),
@@ -47,7 +47,10 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let id = LeaseId(request.into_inner().id);
-        let revision = self.0.settle(self.0.store.lease_revoke(id)).await?;
+        let revision = self
+            .0
+            .with_write_timeout(self.0.store.lease_revoke(id))
+            .await?;
         self.0.counters.leases_revoked.add(1);
         Ok(Response::new(pb::LeaseRevokeResponse {
             header: self.0.header(revision),

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use super::proto::etcdserverpb::maintenance_server::Maintenance;
-use super::shared::{CLUSTER_VERSION, Shared, VERSION, VERSION_MINOR};
+use super::shared::{CLUSTER_SEMVER, CLUSTER_VERSION, Shared, VERSION};
 use super::{access, alarms, errors};
 
 /// The size of an empty store's lock file. etcdctl divides by the size, so it must not be zero.
@@ -38,7 +38,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let revision = self.0.store.revision();
         let size = self.0.store.size();
-        let mut problems: Vec<String> = self.0.problem().into_iter().collect();
+        let mut problems: Vec<String> = self.0.unready_reason().into_iter().collect();
         let (leader, term) = self.0.leader();
         for alarm in alarms::list(&self.0) {
             let (id, name) = (alarm.member_id, alarms::name(&alarm));
@@ -56,7 +56,7 @@ impl Maintenance for MaintenanceService {
             errors: problems,
             db_size_in_use: bytes(size.in_use),
             is_learner: false,
-            storage_version: VERSION_MINOR.to_owned(),
+            storage_version: CLUSTER_SEMVER.to_owned(),
             db_size_quota: bytes(self.0.store.quota_bytes()),
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))

@@ -255,7 +255,7 @@ fn calls(page: &mut Page, shared: &Shared) {
         counters.sent.get(),
     );
     page.family("etcd_server_client_requests_total", Counter);
-    for (version, unary, stream) in shared.calls.versions() {
+    for (version, unary, stream) in shared.calls.requests_by_client_version() {
         for (kind, count) in [("unary", unary), ("stream", stream)] {
             let labels = [("client_api_version", version.as_str()), ("type", kind)];
             if count > 0 {

@@ -25,7 +25,6 @@ mod errors;
 mod exposition;
 #[doc(hidden)]
 pub mod forwarded;
-mod gate;
 mod hash;
 mod health;
 mod http;
@@ -42,6 +41,7 @@ mod proto;
 mod range_stream;
 mod response;
 mod routes;
+mod session;
 mod shape;
 mod shared;
 mod snapshot;

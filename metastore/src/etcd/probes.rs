@@ -95,7 +95,7 @@ pub(crate) fn read(shared: &Shared) -> Result<(), CheckError> {
     if shared.stopping.is_cancelled() {
         return Err(CheckError::Draining);
     }
-    match shared.problem() {
+    match shared.unready_reason() {
         Some(reason) => Err(CheckError::Unavailable { reason }),
         None => local_read(shared),
     }

@@ -19,8 +19,8 @@ use tonic::Status;
 
 /// The etcd version reported to clients, which select features by it. 3.7 adds streamed lists.
 pub const VERSION: &str = "3.7.3";
-/// The cluster and storage version.
-pub(crate) const VERSION_MINOR: &str = "3.7.0";
+/// The cluster and storage version: [`VERSION`] with its patch number at zero, as etcd reports it.
+pub(crate) const CLUSTER_SEMVER: &str = "3.7.0";
 /// The version in downgrade responses.
 pub(crate) const CLUSTER_VERSION: &str = "3.7";
 /// The Raft term in headers. Clients only need it to be non-zero.
@@ -113,7 +113,7 @@ impl Shared {
         if is_serializable || !self.store.is_replicated() {
             return Ok(());
         }
-        self.settle(self.store.barrier()).await
+        self.with_write_timeout(self.store.barrier()).await
     }
 
     /// The leader's member ID, or zero for none, and its term.
@@ -125,14 +125,14 @@ impl Shared {
     }
 
     /// Why the store cannot serve writes and linearizable reads, if it cannot.
-    pub(crate) fn problem(&self) -> Option<String> {
-        let of_replica = || self.store.replica_status()?.problem();
+    pub(crate) fn unready_reason(&self) -> Option<String> {
+        let of_replica = || self.store.replica_status()?.unready_reason();
         self.store.failure().or_else(of_replica)
     }
 
     /// Waits for a store operation. After the write timeout it returns etcd's timeout error,
     /// although the operation may still take effect.
-    pub(crate) async fn settle<T>(
+    pub(crate) async fn with_write_timeout<T>(
         &self,
         change: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Status> {

@@ -12,7 +12,7 @@ use tokio::sync::futures::OwnedNotified;
 use super::catch_up::{Missing, PendingBatch};
 use super::{Change, Event, EventBatch, Watch};
 use crate::changelog::family::Family;
-use crate::changelog::log::{Chunk, Held, Stored};
+use crate::changelog::log::{ChangeContent, Chunk, Stored};
 use crate::cold::StoredRecord;
 use crate::faults::{Fault, injected};
 use crate::index::Version;
@@ -72,14 +72,14 @@ impl Watcher {
         if injected(Fault::ResumeSkips) && next <= state.revision {
             next = next.next();
         }
-        if next < state.floor {
+        if next < state.compact_revision {
             return Err(compacted(next, &state));
         }
         Ok(Watcher {
             family: Family::of_range(&watch.range),
             range: watch.range,
             want_previous: watch.want_previous,
-            no_previous_through: state.floor,
+            no_previous_through: state.compact_revision,
             next,
             pending: None,
             shared,
@@ -178,12 +178,12 @@ impl Watcher {
             self.next = state.revision.next();
             return Ok(None);
         }
-        if self.next < state.floor {
+        if self.next < state.compact_revision {
             if self.shared.log.is_overtaken(self.family, self.next) {
                 return Err(compacted(self.next, &state));
             }
             // Only changes under other key prefixes were compacted, so skip ahead.
-            self.next = state.floor;
+            self.next = state.compact_revision;
         }
         let mut events = Vec::new();
         let mut scanned = 0;
@@ -257,7 +257,7 @@ impl Watcher {
             }
             scanned += 1;
             if self.wants(stored) {
-                let event = self.take(stored, state, events.len(), missing)?;
+                let event = self.build_event(stored, state, events.len(), missing)?;
                 let is_lost = stored.revision == self.no_previous_through
                     && matches!(event.change, Change::Delete { .. });
                 if !(is_lost && injected(Fault::DeleteAtFloorLost)) {
@@ -276,7 +276,7 @@ impl Watcher {
     }
 
     /// Builds the event for a change, which will have index `at` in the batch.
-    fn take(
+    fn build_event(
         &self,
         stored: &Stored,
         state: &State,
@@ -284,16 +284,16 @@ impl Watcher {
         missing: &mut Missing,
     ) -> Result<Event, Error> {
         let wants_previous = self.want_previous && stored.revision > self.no_previous_through;
-        let (change, previous) = match &stored.held {
-            Held::Put(record, previous) => {
+        let (change, previous) = match &stored.content {
+            ChangeContent::Put(record, previous) => {
                 let previous = previous.as_ref().filter(|_| wants_previous);
                 (Change::Put(record.clone()), previous)
             }
-            Held::Delete(delete) => {
+            ChangeContent::Delete(delete) => {
                 let previous = delete.previous.as_ref().filter(|_| wants_previous);
                 (delete.change.clone(), previous)
             }
-            Held::Key(key) => {
+            ChangeContent::Key(key) => {
                 let swept = || compacted(stored.revision, &self.shared.view());
                 let history = state.index.get(key.bytes()).ok_or_else(swept)?;
                 let change = match history.exactly(stored.revision).ok_or_else(swept)? {
@@ -344,6 +344,6 @@ fn inject_faults(event: &mut Event) {
 fn compacted(requested: Revision, state: &State) -> Error {
     Error::Compacted {
         requested,
-        compacted: state.floor,
+        compacted: state.compact_revision,
     }
 }

@@ -43,7 +43,7 @@ const STEPS: [(&str, Step); 9] = [
     ("answered", Step::Answered),
     ("expiring", Step::Expiring),
     ("compacting", Step::Compacting),
-    ("floor-durable", Step::FloorDurable),
+    ("floor-durable", Step::CompactionDurable),
     ("sweeping", Step::Sweeping),
     ("checkpointing", Step::Checkpointing),
     ("checkpointed", Step::Checkpointed),

@@ -14,7 +14,7 @@ pub(crate) enum Step {
     /// A compaction has been requested.
     Compacting,
     /// A new compact revision is durable, but not visible.
-    FloorDurable,
+    CompactionDurable,
     /// The sweep has freed some versions.
     Sweeping,
     /// A checkpoint has its state, but has written nothing.

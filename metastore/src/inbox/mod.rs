@@ -44,7 +44,7 @@ struct Queue {
     is_asleep: bool,
     /// The number of messages at which a request wakes the sequencer. Other messages always do.
     wanted: usize,
-    is_shut: bool,
+    is_closed: bool,
 }
 
 impl Queue {
@@ -123,7 +123,7 @@ impl Inbox {
     /// Queues all `messages` in order. If the inbox is closed, they are left in place.
     pub(crate) fn send_all(&self, messages: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
-        if queue.is_shut {
+        if queue.is_closed {
             return;
         }
         queue.messages.append(messages);
@@ -137,7 +137,7 @@ impl Inbox {
     /// Queues a message, or returns `false` if the inbox is closed.
     pub(crate) fn send(&self, message: Message) -> bool {
         let mut queue = self.queue.lock();
-        if queue.is_shut {
+        if queue.is_closed {
             return false;
         }
         let is_urgent = !matches!(message, Message::Request(_));
@@ -173,9 +173,9 @@ impl Inbox {
     }
 
     /// Closes the inbox, and returns the remaining messages.
-    pub(crate) fn shut(&self) -> Vec<Message> {
+    pub(crate) fn close(&self) -> Vec<Message> {
         let mut queue = self.queue.lock();
-        queue.is_shut = true;
+        queue.is_closed = true;
         std::mem::take(&mut queue.messages)
     }
 }

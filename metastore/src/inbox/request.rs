@@ -123,7 +123,7 @@ impl Decided {
     }
 
     /// Sets the revision of a result that depends only on visible data.
-    pub(crate) fn settle_at(&mut self, revision: Revision) {
+    pub(crate) fn set_revision(&mut self, revision: Revision) {
         if let Answer::Txn(answer) = &mut self.answer {
             restamp(answer, revision);
         }

@@ -1,14 +1,14 @@
 //! The versions of one key, oldest first, as a persistent data structure.
 //!
-//! This is what remains as the compact revision (`floor`) rises. `a` and `b` are puts, and `x` is a
+//! This is what remains as the compact revision rises. `a` and `b` are puts, and `x` is a
 //! tombstone:
 //!
 //! ```text
 //! revisions          2a 5b 7x 9a
-//! floor 4:           2a 5b 7x 9a     2a is still what a read at 4 sees
-//! floor 5:              5b 7x 9a
-//! floor 7:                 7x 9a     a watch from 7 must still see the delete
-//! floor 8:                    9a
+//! compact 4:         2a 5b 7x 9a     2a is still what a read at 4 sees
+//! compact 5:            5b 7x 9a
+//! compact 7:               7x 9a     a watch from 7 must still see the delete
+//! compact 8:                  9a
 //! ```
 //!
 //! A key can be written thousands of times between compactions. Older versions are therefore in
@@ -157,11 +157,11 @@ impl History {
         chunks.chain(tail).chain([self.newest()])
     }
 
-    /// Drops the versions that no read at or above `floor` sees. Returns the bytes freed, and
-    /// whether the key can be removed from the index.
-    pub(crate) fn truncate(&mut self, floor: Revision) -> (u64, bool) {
-        let gone = match self.at(floor) {
-            Some(Version::Tombstone(record)) if record.mod_revision() < floor => {
+    /// Drops the versions that no read at or above `compact_revision` sees. Returns the bytes
+    /// freed, and whether the key can be removed from the index.
+    pub(crate) fn truncate(&mut self, compact_revision: Revision) -> (u64, bool) {
+        let gone = match self.at(compact_revision) {
+            Some(Version::Tombstone(record)) if record.mod_revision() < compact_revision => {
                 record.mod_revision().next()
             }
             Some(seen) => seen.revision(),
@@ -178,16 +178,16 @@ impl History {
         (freed, self.newest().revision() < gone)
     }
 
-    /// Whether truncating at `floor` would change anything. Checking first avoids copying tree
-    /// nodes.
-    pub(crate) fn has_obsolete_versions(&self, floor: Revision) -> bool {
+    /// Whether truncating at `compact_revision` would change anything. Checking first avoids
+    /// copying tree nodes.
+    pub(crate) fn has_obsolete_versions(&self, compact_revision: Revision) -> bool {
         if matches!(self, History::One(Version::Put(_))) {
             // The common case, which needs no access to the record.
             return false;
         }
         let oldest = self.versions().next().unwrap_or(self.newest());
-        match self.at(floor) {
-            Some(Version::Tombstone(record)) if record.mod_revision() < floor => true,
+        match self.at(compact_revision) {
+            Some(Version::Tombstone(record)) if record.mod_revision() < compact_revision => true,
             Some(seen) => oldest.revision() < seen.revision(),
             None => false,
         }
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn truncation_matches_the_documented_example() {
-        for (floor, left) in [
+        for (compact_revision, left) in [
             (1, vec![2, 5, 7, 9]),
             (4, vec![2, 5, 7, 9]),
             (5, vec![5, 7, 9]),
@@ -320,11 +320,11 @@ mod tests {
             (20, vec![9]),
         ] {
             let mut history = example();
-            let spent = history.has_obsolete_versions(Revision::new(floor));
-            let (_, gone) = history.truncate(Revision::new(floor));
-            assert_eq!(revisions(&history), left, "floor {floor}");
+            let spent = history.has_obsolete_versions(Revision::new(compact_revision));
+            let (_, gone) = history.truncate(Revision::new(compact_revision));
+            assert_eq!(revisions(&history), left, "at {compact_revision}");
             assert!(!gone);
-            assert_eq!(spent, left.len() < 4, "floor {floor}");
+            assert_eq!(spent, left.len() < 4, "at {compact_revision}");
         }
     }
 
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_goes_only_when_the_floor_is_past_it() {
+    fn tombstone_is_dropped_only_below_the_compact_revision() {
         let mut history = History::new(put(2));
         history.push(Version::Tombstone(Record::tombstone(
             b"k",
@@ -358,11 +358,11 @@ mod tests {
             let seen = history.at(Revision::new(revision));
             assert_eq!(seen.map(|v| v.revision().get()), expected);
         }
-        for floor in [9, 15, 20, 777, 3205, 4999] {
-            history.truncate(Revision::new(floor));
-            let least = (floor / 10 * 10).max(10);
+        for compact_revision in [9, 15, 20, 777, 3205, 4999] {
+            history.truncate(Revision::new(compact_revision));
+            let least = (compact_revision / 10 * 10).max(10);
             let expected: Vec<u64> = (least / 10..=500).map(|n| n * 10).collect();
-            assert_eq!(revisions(&history), expected, "floor {floor}");
+            assert_eq!(revisions(&history), expected, "at {compact_revision}");
         }
         assert_eq!(shared.versions().count(), 500, "a copy is not reached");
     }

@@ -29,8 +29,8 @@ pub(crate) struct Expiry {
 impl Expiry {
     /// Starts a lease's TTL.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: Duration, now: Instant) {
-        let is_short = injected(Fault::LeaseEarly);
-        let deadline = now + if is_short { ttl / 2 } else { ttl };
+        let expires_early = injected(Fault::LeaseEarly);
+        let deadline = now + if expires_early { ttl / 2 } else { ttl };
         let term = Term {
             ttl,
             deadline,

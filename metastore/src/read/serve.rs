@@ -130,8 +130,8 @@ pub(crate) fn check(state: &State, query: &Range) -> Result<Revision, Error> {
         let current = state.revision;
         return Err(Error::Future { requested, current });
     }
-    if requested < state.floor {
-        let compacted = state.floor;
+    if requested < state.compact_revision {
+        let compacted = state.compact_revision;
         return Err(Error::Compacted {
             requested,
             compacted,

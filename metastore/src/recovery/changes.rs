@@ -23,9 +23,10 @@ impl Changes {
         self.keys.extend_from_slice(key);
     }
 
-    /// Drops the changes below `floor`, and sorts the rest by revision.
-    pub(super) fn settle(&mut self, floor: Revision) {
-        self.list.retain(|(revision, _)| *revision >= floor);
+    /// Drops the changes below `compact_revision`, and sorts the rest by revision.
+    pub(super) fn trim_and_sort(&mut self, compact_revision: Revision) {
+        self.list
+            .retain(|(revision, _)| *revision >= compact_revision);
         // A stable sort keeps the order within each revision.
         self.list.sort_by_key(|(revision, _)| *revision);
     }
@@ -66,7 +67,7 @@ mod tests {
         for (revision, key) in noted {
             changes.note(Revision::new(revision), key.as_bytes());
         }
-        changes.settle(Revision::new(3));
+        changes.trim_and_sort(Revision::new(3));
         let found: Vec<(u64, Vec<&[u8]>)> = changes
             .by_revision()
             .map(|(revision, keys)| (revision.get(), keys.collect()))

@@ -167,7 +167,7 @@ impl Sequencer {
         };
         // A replica may have been deposed without knowing. Only an append proves that it was not.
         if evaluation.depends_on <= self.visible && self.role.is_none() {
-            decided.settle_at(self.visible);
+            decided.set_revision(self.visible);
             decided.respond(&mut self.wake_list);
         } else {
             open.decided.push(decided);
@@ -177,7 +177,7 @@ impl Sequencer {
     fn decide_compact(&mut self, requested: Revision, open: &mut OpenBatch) -> Evaluation {
         // Only a durable revision can be compacted.
         let current = self.visible;
-        let compacted = self.state.floor;
+        let compacted = self.state.compact_revision;
         if requested > current {
             return Evaluation::after_batch(Answer::Refused(Error::Future { requested, current }));
         }
@@ -188,8 +188,8 @@ impl Sequencer {
             };
             return Evaluation::after_batch(Answer::Refused(error));
         }
-        self.state.raise_floor(requested);
-        Entry::Floor(requested).encode(&mut open.payload);
+        self.state.raise_compact_revision(requested);
+        Entry::CompactRevision(requested).encode(&mut open.payload);
         Evaluation::after_batch(Answer::Revision(self.state.revision))
     }
 

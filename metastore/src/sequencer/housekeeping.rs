@@ -42,7 +42,7 @@ impl Sequencer {
 
     /// Whether versions below the durable compact revision remain to be freed.
     pub(super) fn has_sweep(&self) -> bool {
-        self.shared.failure.get().is_none() && self.swept_for < self.durable_floor()
+        self.shared.failure.get().is_none() && self.swept_for < self.durable_compact_revision()
     }
 
     /// The time until the sweep continues. It does not pause while a defragment or a full disk
@@ -55,23 +55,23 @@ impl Sequencer {
         }
     }
 
-    fn durable_floor(&self) -> Revision {
-        self.shared.view.load().floor
+    fn durable_compact_revision(&self) -> Revision {
+        self.shared.view.load().compact_revision
     }
 
     /// Frees some versions below the compact revision. It uses only the durable one, so that a
     /// crash never reveals missing versions. Changes at exactly that revision are visited again
     /// after the next compaction, because a delete there must stay for watches.
     pub(super) fn sweep(&mut self) {
-        let floor = self.durable_floor();
-        if self.swept_for >= floor || !self.sweep_pause().is_zero() {
+        let compact_revision = self.durable_compact_revision();
+        if self.swept_for >= compact_revision || !self.sweep_pause().is_zero() {
             return;
         }
         let begun = Instant::now();
-        self.sweep_step(floor);
+        self.sweep_step(compact_revision);
         // The memory is freed only once readers no longer see those versions.
         self.refresh_view();
-        if self.swept_for >= floor {
+        if self.swept_for >= compact_revision {
             self.sweep_pace.end();
         } else {
             let is_pressing = self.shared.is_nearly_full();
@@ -79,7 +79,7 @@ impl Sequencer {
         }
     }
 
-    fn sweep_step(&mut self, floor: Revision) {
+    fn sweep_step(&mut self, compact_revision: Revision) {
         let bytes_after = self.state.bytes.saturating_sub(SWEEP_BYTES);
         let mut mark = self.state.swept;
         let mut left = SWEEP_STEP;
@@ -89,7 +89,7 @@ impl Sequencer {
         for chunk in &chunks {
             let from_mark = chunk.changes_from(mark.revision);
             for change in from_mark.iter().skip(mark.done) {
-                if change.revision > floor {
+                if change.revision > compact_revision {
                     is_over = true;
                     break;
                 }
@@ -98,7 +98,11 @@ impl Sequencer {
                 }
                 left -= 1;
                 let is_greedy = injected(Fault::FloorSweptAway);
-                let spent = if is_greedy { floor.next() } else { floor };
+                let spent = if is_greedy {
+                    compact_revision.next()
+                } else {
+                    compact_revision
+                };
                 self.state.sweep_oldest(change.key(), spent);
                 if self.state.bytes < bytes_after {
                     left = 0;
@@ -116,11 +120,11 @@ impl Sequencer {
             mark.revision = chunk.last.next();
             mark.done = 0;
         }
-        is_over |= left > 0 && mark.revision > floor;
+        is_over |= left > 0 && mark.revision > compact_revision;
         if is_over {
-            mark.revision = floor;
+            mark.revision = compact_revision;
             mark.done = 0;
-            self.swept_for = floor;
+            self.swept_for = compact_revision;
         }
         self.state.swept = mark;
         reached(Step::Sweeping);
@@ -186,11 +190,11 @@ impl Sequencer {
                 }
                 let places =
                     engine.checkpoint_placed(epoch, state.revision, &mut unless_closing)?;
-                chunks.settle(&places);
+                chunks.relocate_values(&places);
                 if shared.residence.is_some() {
                     // These events' previous values may be in no checkpoint, and would keep old
                     // files open.
-                    shared.log.pack_through(state.floor);
+                    shared.log.pack_through(state.compact_revision);
                 }
                 reached(Step::Checkpointed);
                 engine.trim()

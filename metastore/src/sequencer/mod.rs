@@ -125,7 +125,7 @@ impl Sequencer {
             spares: Spares::default(),
             token: 0,
             resend: None,
-            swept_for: found.state.floor,
+            swept_for: found.state.compact_revision,
             sweep_pace: Pace::new(Instant::now()),
             is_view_stale: false,
             bytes_since_checkpoint: found.replayed,
@@ -171,7 +171,7 @@ impl Sequencer {
         for message in messages.drain(..) {
             self.receive(message);
         }
-        if !self.settle_all() {
+        if !self.handle_outcomes_or_stop() {
             return;
         }
         self.run_commands();
@@ -182,7 +182,7 @@ impl Sequencer {
             self.evaluate();
         }
         // A small batch may have been synced on this thread.
-        if !self.settle_all() {
+        if !self.handle_outcomes_or_stop() {
             return;
         }
         self.sweep();
@@ -191,8 +191,8 @@ impl Sequencer {
     }
 
     /// Handles the known outcomes. Returns `false` if the store has stopped.
-    fn settle_all(&mut self) -> bool {
-        self.settle();
+    fn handle_outcomes_or_stop(&mut self) -> bool {
+        self.handle_outcomes();
         let is_running = self.shared.failure.get().is_none();
         if !is_running {
             self.refuse_queued();
@@ -288,7 +288,7 @@ impl Sequencer {
         self.shared.engine.close();
         // Keep an earlier reason, if there is one.
         let _earlier = self.shared.failure.set("the store was closed".to_owned());
-        for message in self.shared.inbox.shut() {
+        for message in self.shared.inbox.close() {
             self.receive(message);
         }
         self.refuse_queued();

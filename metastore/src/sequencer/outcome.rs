@@ -108,14 +108,14 @@ impl Sequencer {
     }
 
     /// Handles outcomes in order, until the oldest batch waits for the engine again.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn handle_outcomes(&mut self) {
         loop {
             match self.window.next_step() {
                 NextStep::Wait => return,
                 NextStep::Publish => {
-                    if let Some(head) = self.window.pop() {
-                        self.delay = self.delay_after(&head);
-                        self.publish(head);
+                    if let Some(oldest) = self.window.pop() {
+                        self.delay = self.delay_after(&oldest);
+                        self.publish(oldest);
                     }
                     self.resend = None;
                 }
@@ -146,57 +146,64 @@ impl Sequencer {
     }
 
     /// Only a shared log is worth a delay, and only after a batch that was not full.
-    fn delay_after(&self, head: &InFlight) -> Option<Delay> {
+    fn delay_after(&self, oldest: &InFlight) -> Option<Delay> {
         let limit = self.shared.replication.as_ref()?.batch_delay();
-        let concurrency = head.decided.len() + self.queue.len();
-        let is_full = head.batch.payload.len() >= BATCH_BYTES || concurrency >= BATCH_REQUESTS;
+        let concurrency = oldest.decided.len() + self.queue.len();
+        let is_full = oldest.batch.payload.len() >= BATCH_BYTES || concurrency >= BATCH_REQUESTS;
         Delay::after(concurrency, limit, Instant::now()).filter(|_| !is_full)
     }
 
     fn send_head_again(&mut self) {
-        let Some(batch) = self.window.batches.front().map(|head| head.batch.clone()) else {
+        let Some(batch) = self
+            .window
+            .batches
+            .front()
+            .map(|oldest| oldest.batch.clone())
+        else {
             return;
         };
         let token = self.append(batch);
-        if let Some(head) = self.window.batches.front_mut() {
-            head.token = token;
-            head.phase = Phase::Sent;
+        if let Some(oldest) = self.window.batches.front_mut() {
+            oldest.token = token;
+            oldest.phase = Phase::Sent;
         }
     }
 
     /// Makes a durable batch visible, then responds. The order matters: the change log first, then
     /// the state, and only then the watchers and callers.
-    pub(super) fn publish(&mut self, head: InFlight) {
+    pub(super) fn publish(&mut self, oldest: InFlight) {
         reached(Step::Durable);
         add(&self.shared.counters.batches, 1);
-        if let Some(payload) = head.place {
-            for (put, at) in &head.puts {
+        if let Some(payload) = oldest.place {
+            for (put, at) in &oldest.puts {
                 put.move_to(payload.after(*at));
             }
         }
-        self.spares.give(head.batch.payload);
-        let mask = head.chunk.as_ref().map_or(0, |chunk| chunk.mask);
-        if let Some(chunk) = head.chunk {
+        self.spares.give(oldest.batch.payload);
+        let mask = oldest.chunk.as_ref().map_or(0, |chunk| chunk.mask);
+        if let Some(chunk) = oldest.chunk {
             self.shared.log.push(chunk);
         }
-        let floor = self.shared.view.load().floor;
-        if head.state.floor > floor {
-            reached(Step::FloorDurable);
-            self.shared.log.mark_compacted(floor, head.state.floor);
+        let compact_revision = self.shared.view.load().compact_revision;
+        if oldest.state.compact_revision > compact_revision {
+            reached(Step::CompactionDurable);
+            self.shared
+                .log
+                .mark_compacted(compact_revision, oldest.state.compact_revision);
         }
-        let is_new = head.state.revision > self.visible;
-        self.visible = head.state.revision;
-        self.show(head.state);
+        let is_new = oldest.state.revision > self.visible;
+        self.visible = oldest.state.revision;
+        self.show(oldest.state);
         reached(Step::Shown);
-        self.shared.counters.commits.add(head.sent.elapsed());
-        self.begin_and_end_leases(&head.decided);
+        self.shared.counters.commits.add(oldest.sent.elapsed());
+        self.begin_and_end_leases(&oldest.decided);
         if is_new {
             self.shared.newest.send_replace(self.visible);
             self.shared.log.notify(mask);
         }
-        for mut decided in head.decided {
+        for mut decided in oldest.decided {
             if injected(Fault::BatchRevision) {
-                decided.settle_at(self.visible);
+                decided.set_revision(self.visible);
             }
             decided.respond(&mut self.wake_list);
         }
@@ -216,7 +223,7 @@ impl Sequencer {
 
     /// Publishes a state to readers, and drops the changes that the sweep has passed.
     pub(super) fn show(&mut self, state: State) {
-        let least = state.swept.revision.min(state.floor);
+        let least = state.swept.revision.min(state.compact_revision);
         let is_lower = self.shared.view.load().swept.revision < least;
         self.shared.view.store(Arc::new(state));
         if is_lower {

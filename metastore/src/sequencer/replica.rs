@@ -185,18 +185,18 @@ impl Sequencer {
     /// Watchers continue across a reload, unless the changes they missed have been compacted.
     fn reload(&mut self, loading: Loading, position: u64) -> Result<(), Error> {
         let found = loading.finish();
-        let (log, floor) = (&self.shared.log, found.state.floor);
+        let (log, compact_revision) = (&self.shared.log, found.state.compact_revision);
         log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
-        if floor > self.visible.next() {
-            log.mark_all_compacted(floor.prev());
+        if compact_revision > self.visible.next() {
+            log.mark_all_compacted(compact_revision.prev());
         } else {
-            log.mark_compacted(self.shared.view.load().floor, floor);
+            log.mark_compacted(self.shared.view.load().compact_revision, compact_revision);
         }
         self.state = found.state;
         self.state.position = position;
         self.visible = self.state.revision;
-        self.swept_for = floor;
+        self.swept_for = compact_revision;
         self.show(self.state.clone());
         self.shared.newest.send_replace(self.visible);
         self.shared.log.notify_every_watcher();

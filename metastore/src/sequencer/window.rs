@@ -46,7 +46,7 @@ pub(crate) struct InFlight {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Waiting to be resent.
-    Held,
+    AwaitingResend,
     /// Waiting for the engine.
     Sent,
     /// The engine has reported its outcome.
@@ -131,11 +131,11 @@ impl Window {
 
     /// What the outcomes known so far require.
     pub(crate) fn next_step(&self) -> NextStep {
-        let Some(head) = self.batches.front() else {
+        let Some(oldest) = self.batches.front() else {
             return NextStep::Wait;
         };
-        let outcome = match &head.phase {
-            Phase::Held => return NextStep::Resend,
+        let outcome = match &oldest.phase {
+            Phase::AwaitingResend => return NextStep::Resend,
             Phase::Sent => return NextStep::Wait,
             Phase::Known(outcome) => outcome,
         };
@@ -146,7 +146,7 @@ impl Window {
             AppendOutcome::Fenced => NextStep::Stop("another holder took the lock".to_owned()),
             AppendOutcome::Failed { reason } => NextStep::Stop(reason.clone()),
             _ if !all_known => NextStep::Wait,
-            AppendOutcome::NoSpace if !head.was_uncertain => NextStep::Undo,
+            AppendOutcome::NoSpace if !oldest.was_uncertain => NextStep::Undo,
             AppendOutcome::NoSpace => NextStep::Unknown("no room to settle it".to_owned()),
             AppendOutcome::Uncertain { reason } => NextStep::Unknown(reason.clone()),
         }
@@ -156,7 +156,7 @@ impl Window {
     pub(crate) fn mark_all_uncertain(&mut self) {
         for batch in &mut self.batches {
             batch.was_uncertain = true;
-            batch.phase = Phase::Held;
+            batch.phase = Phase::AwaitingResend;
         }
     }
 }

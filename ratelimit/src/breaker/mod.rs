@@ -36,7 +36,7 @@ const ALL: u64 = Percent::ALL.basis_points();
 /// Why a breaker is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Tripped manually, with the operator's reason.
+    /// Tripped by hand, through [`Breaker::trip`], with the operator's reason.
     Hand(String),
     /// This many consecutive requests failed.
     Consecutive(u32),
@@ -59,7 +59,7 @@ pub enum Outcome {
 /// unreported probe times out after the policy's `open_for`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct Pass {
+pub struct Admission {
     /// The number of the phase in which it was issued.
     phase: u64,
 }
@@ -109,7 +109,7 @@ pub enum PhaseView {
 pub struct BreakerView {
     /// Its phase.
     pub phase: PhaseView,
-    /// The time spent in this phase.
+    /// How long ago this phase began.
     pub since: Duration,
     /// The number of requests rejected since it was created.
     pub refused: u64,
@@ -158,7 +158,7 @@ impl Breaker {
         }
     }
 
-    /// Decides whether to admit a request. During a ramp, the random `noise` selects which ones.
+    /// Decides whether to admit a request. During a ramp, `random` selects which ones.
     ///
     /// # Errors
     /// A [`Rejection`] if it is open, all probes are taken, or the ramp did not select this
@@ -167,12 +167,12 @@ impl Breaker {
         &self,
         policy: &BreakerPolicy,
         now: Moment,
-        noise: u64,
-    ) -> Result<Pass, Rejection> {
-        if let Some(pass) = self.pass_if_closed() {
-            return Ok(pass);
+        random: u64,
+    ) -> Result<Admission, Rejection> {
+        if let Some(admission) = self.admit_if_closed() {
+            return Ok(admission);
         }
-        let decided = self.admit_with_lock(policy, now, noise);
+        let decided = self.admit_with_lock(policy, now, random);
         if decided.is_err() {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
@@ -182,17 +182,17 @@ impl Breaker {
     /// Returns a pass if the breaker is closed. Never takes a probe.
     #[doc(hidden)]
     #[must_use]
-    pub fn pass_if_closed(&self) -> Option<Pass> {
+    pub fn admit_if_closed(&self) -> Option<Admission> {
         let phase = self.phase_number.load(Ordering::Acquire);
-        self.is_closed().then_some(Pass { phase })
+        self.is_closed().then_some(Admission { phase })
     }
 
     fn admit_with_lock(
         &self,
         policy: &BreakerPolicy,
         now: Moment,
-        noise: u64,
-    ) -> Result<Pass, Rejection> {
+        random: u64,
+    ) -> Result<Admission, Rejection> {
         let mut state = self.state.lock();
         self.advance_locked(&mut state, policy, now);
         let since = state.since;
@@ -220,19 +220,25 @@ impl Breaker {
                 *last_granted = now;
             }
             Phase::Ramp(ramp) => {
-                if noise % ALL >= admitting(ramp, now.since(since)) {
+                if random % ALL >= admitting(ramp, now.since(since)) {
                     return reject(Duration::from_secs(1), Reason::BreakerRamp);
                 }
             }
         }
-        Ok(Pass {
+        Ok(Admission {
             phase: self.phase_number.load(Ordering::Acquire),
         })
     }
 
     /// Reports the outcome of an admitted request.
-    pub fn report(&self, policy: &BreakerPolicy, pass: Pass, outcome: Outcome, now: Moment) {
-        let is_current = self.phase_number.load(Ordering::Acquire) == pass.phase;
+    pub fn report(
+        &self,
+        policy: &BreakerPolicy,
+        admission: Admission,
+        outcome: Outcome,
+        now: Moment,
+    ) {
+        let is_current = self.phase_number.load(Ordering::Acquire) == admission.phase;
         if !is_current {
             return;
         }
@@ -246,7 +252,7 @@ impl Breaker {
         }
         let mut state = self.state.lock();
         // The phase may have changed before the lock was taken.
-        if self.phase_number.load(Ordering::Acquire) == pass.phase {
+        if self.phase_number.load(Ordering::Acquire) == admission.phase {
             self.record_outcome_locked(&mut state, policy, outcome, now);
         }
     }
@@ -301,20 +307,20 @@ impl Breaker {
         by_ratio.then_some(Cause::Ratio)
     }
 
-    /// Opens the breaker manually, for `lasting` or until it is reset or ramped.
-    pub fn trip(&self, reason: String, lasting: Option<Duration>, now: Moment) {
+    /// Opens the breaker manually, for `duration` or until it is reset or ramped.
+    pub fn trip(&self, reason: String, duration: Option<Duration>, now: Moment) {
         let phase = Phase::Open {
             cause: Cause::Hand(reason),
-            until: lasting.map(|span| now + span),
+            until: duration.map(|span| now + span),
         };
         self.enter_locked(&mut self.state.lock(), phase, now);
     }
 
     /// Opens the breaker as a failed probe would. Unlike after [`Breaker::trip`], it becomes
-    /// half-open after `lasting`, so probes must succeed before the ramp starts.
+    /// half-open after `duration`, so probes must succeed before the ramp starts.
     #[doc(hidden)]
-    pub fn suspend(&self, lasting: Duration, now: Moment) {
-        let (cause, until) = (Cause::Probe, Some(now + lasting));
+    pub fn open_until_probed(&self, duration: Duration, now: Moment) {
+        let (cause, until) = (Cause::Probe, Some(now + duration));
         self.enter_locked(&mut self.state.lock(), Phase::Open { cause, until }, now);
     }
 

@@ -42,10 +42,10 @@ fn phase(breaker: &Breaker, now: Moment) -> PhaseView {
     breaker.view(&POLICY, now).phase
 }
 
-/// How many of 10,000 requests with evenly spread noise are admitted.
+/// How many of 10,000 requests with evenly spread random numbers are admitted.
 fn passing(breaker: &Breaker, now: Moment) -> usize {
     (0..10_000)
-        .filter(|noise| breaker.admit(&POLICY, now, *noise).is_ok())
+        .filter(|random| breaker.admit(&POLICY, now, *random).is_ok())
         .count()
 }
 

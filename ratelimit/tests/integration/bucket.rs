@@ -137,14 +137,14 @@ fn thundering_herd_is_served_within_a_minute() {
     let mut due: BinaryHeap<Reverse<u64>> = (0..1000).map(|_| Reverse(SECOND)).collect();
     let (mut tries, mut last) = (0, 0);
     while let Some(Reverse(now)) = due.pop() {
-        let noise = rng.u64(..);
+        let random = rng.u64(..);
         tries += 1;
         last = now;
-        if let Err(rejection) = bucket.check(&quota, Moment::from_nanos(now), noise) {
+        if let Err(rejection) = bucket.check(&quota, Moment::from_nanos(now), random) {
             let seconds = rejection.retry_after.as_nanos().div_ceil(1_000_000_000);
             // Some ten milliseconds of network.
             due.push(Reverse(
-                now + u64::try_from(seconds).unwrap() * SECOND + (noise >> 40),
+                now + u64::try_from(seconds).unwrap() * SECOND + (random >> 40),
             ));
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::engine::{
-    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered,
 };
 use sluice_metastore::read::{At, Range};
 use sluice_metastore::txn::{Delete, Put};
@@ -122,7 +122,7 @@ impl Engine for ScriptedEngine {
         })
     }
 
-    fn append_placed(&self, _epoch: Epoch, _batch: Batch, done: PlacedDone) {
+    fn append_placed(&self, _epoch: Epoch, _batch: Batch, done: AppendDoneWithLocation) {
         std::thread::spawn(move || done(AppendOutcome::Durable, None));
     }
 

@@ -27,7 +27,12 @@ pub(crate) struct Reachability {
 impl Reachability {
     /// Why writes do not reach the leader at `url`. A dead leader is replaced within `lease`, so
     /// shorter failures do not count.
-    pub(crate) fn problem(&self, url: &str, lease: Duration, now: Instant) -> Option<String> {
+    pub(crate) fn unreachable_reason(
+        &self,
+        url: &str,
+        lease: Duration,
+        now: Instant,
+    ) -> Option<String> {
         let reason = match &self.failing {
             None if self.was_reached => return None,
             None => "it has not responded yet",
@@ -135,13 +140,18 @@ mod tests {
     fn a_follower_is_ready_after_one_success_until_failures_outlast_the_lease() {
         let (start, mut leader) = (Instant::now(), Reachability::default());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let problem = |it: &Reachability, now| it.problem("url", Duration::from_secs(3), at(now));
-        assert!(problem(&leader, 0).is_some());
+        let unreachable_reason =
+            |it: &Reachability, now| it.unreachable_reason("url", Duration::from_secs(3), at(now));
+        assert!(unreachable_reason(&leader, 0).is_some());
         assert!(!leader.record(None, at(0)));
-        assert_eq!(problem(&leader, 9), None);
+        assert_eq!(unreachable_reason(&leader, 9), None);
         assert!(leader.record(Some("first".to_owned()), at(10)));
         assert!(!leader.record(Some("second".to_owned()), at(12)));
-        assert_eq!(problem(&leader, 13), None);
-        assert!(problem(&leader, 14).unwrap().ends_with("at url: second"));
+        assert_eq!(unreachable_reason(&leader, 13), None);
+        assert!(
+            unreachable_reason(&leader, 14)
+                .unwrap()
+                .ends_with("at url: second")
+        );
     }
 }

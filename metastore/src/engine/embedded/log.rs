@@ -19,7 +19,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::super::queue::Queue;
-use super::super::{AppendOutcome, Batch, Epoch, Location, PlacedDone, Source};
+use super::super::{AppendDoneWithLocation, AppendOutcome, Batch, Epoch, Location, Source};
 use super::files::{File, Files, Lock};
 use super::frame::{self, Builder, Kind, Position};
 use super::segment::{self, Info};
@@ -39,7 +39,7 @@ pub(super) enum Request {
     Append {
         epoch: Epoch,
         batch: Batch,
-        done: PlacedDone,
+        done: AppendDoneWithLocation,
     },
     Resume(Epoch),
     Close(SyncSender<()>),
@@ -60,7 +60,7 @@ pub(super) struct Log {
     state: State,
     frame: Builder,
     /// The callback of each batch in the frame, with its payload's offset.
-    callbacks: VecDeque<(PlacedDone, u64)>,
+    callbacks: VecDeque<(AppendDoneWithLocation, u64)>,
 }
 
 enum State {
@@ -235,7 +235,7 @@ impl Log {
 
     /// Writes a batch together with those queued behind it. Each is dropped once copied, so that
     /// its sender can reuse the buffer when the callback runs.
-    fn commit(&mut self, first: Batch, done: PlacedDone, work: &mut VecDeque<Request>) {
+    fn commit(&mut self, first: Batch, done: AppendDoneWithLocation, work: &mut VecDeque<Request>) {
         self.frame.begin();
         let at = self.frame.push(&first);
         self.callbacks.push_back((done, at));

@@ -54,7 +54,7 @@ use self::spare::Spares;
 use super::queue::Queue;
 use super::timings::{SharedTimings, Timings};
 use super::{
-    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered, Source,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered, Source,
     misplaced_checkpoint,
 };
 use crate::{Error, Revision};
@@ -354,7 +354,7 @@ impl Engine for Embedded {
         Ok(true)
     }
 
-    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone) {
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: AppendDoneWithLocation) {
         self.shared
             .queue
             .push(Request::Append { epoch, batch, done });
@@ -433,7 +433,7 @@ impl Engine for Embedded {
     }
 
     fn is_short(&self) -> bool {
-        self.shared.spares.is_short()
+        self.shared.spares.is_disk_full()
     }
 
     fn close(&self) {

@@ -199,8 +199,11 @@ pub(super) fn check_continuity(
     let newest = log.last().map_or(0, |last| last.sequence);
     let (is_reached, needed) = match (base, log.first()) {
         (Some(base), Some(first)) => {
-            let is_short = (1..first.sequence).contains(&base.needs_from);
-            (first.base <= base.at && !is_short, base.log_sequence)
+            let lacks_needed_segments = (1..first.sequence).contains(&base.needs_from);
+            (
+                first.base <= base.at && !lacks_needed_segments,
+                base.log_sequence,
+            )
         }
         (Some(base), None) => (true, base.log_sequence),
         (None, Some(first)) => (first.sequence == 1, 0),

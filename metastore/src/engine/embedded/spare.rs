@@ -51,7 +51,7 @@ struct State {
     is_stopped: bool,
     has_reserve: bool,
     /// A segment did not fit, and no space has been found since.
-    is_short: bool,
+    is_disk_full: bool,
 }
 
 impl Spares {
@@ -109,8 +109,8 @@ impl Spares {
     }
 
     /// Whether the store should send only requests that free space.
-    pub(super) fn is_short(&self) -> bool {
-        self.state.lock().is_short
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.state.lock().is_disk_full
     }
 
     /// Records that a segment did not fit, and returns whether that was already known.
@@ -121,7 +121,7 @@ impl Spares {
         let mut state = self.state.lock();
         state.is_requested = true;
         self.changed.notify_one();
-        std::mem::replace(&mut state.is_short, true)
+        std::mem::replace(&mut state.is_disk_full, true)
     }
 
     /// Claims the reserve, and returns whether there was one.
@@ -142,7 +142,7 @@ impl Spares {
             let _busy = {
                 let mut state = self.state.lock();
                 while !state.is_stopped && !state.is_requested {
-                    if state.is_short {
+                    if state.is_disk_full {
                         state.is_requested = self
                             .changed
                             .wait_for(&mut state, FREE_SPACE_CHECK_INTERVAL)
@@ -158,12 +158,12 @@ impl Spares {
                 self.busy.lock()
             };
             // Read this first: a shortage that starts during this pass must not be cleared by it.
-            let was_short = self.is_short();
+            let was_disk_full = self.is_disk_full();
             let reserve_exists = self.ensure_reserve(files);
             let spares_exist = self.make_spares(files);
-            if was_short && reserve_exists && spares_exist && self.segment_fits(files) {
+            if was_disk_full && reserve_exists && spares_exist && self.segment_fits(files) {
                 let mut state = self.state.lock();
-                if std::mem::take(&mut state.is_short) {
+                if std::mem::take(&mut state.is_disk_full) {
                     tracing::info!("there is space for log segments again");
                 }
             }
@@ -180,7 +180,7 @@ impl Spares {
         state.has_reserve = made.is_ok();
         if let Err(error) = made {
             // Stop puts now, before they use up the remaining space.
-            state.is_short = true;
+            state.is_disk_full = true;
             tracing::debug!(%error, "cannot reserve disk space");
             let _ = files.remove(SPARE_TEMPORARY);
         }

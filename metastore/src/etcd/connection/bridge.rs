@@ -21,7 +21,7 @@ use super::reading::Share;
 use super::reply::{self, Caller};
 use crate::etcd::admission::SMALL_RESPONSE_BYTES;
 use crate::etcd::shared::Shared;
-use crate::etcd::{errors, gate};
+use crate::etcd::{errors, session};
 
 /// A request body for the router. tonic buffers each message until it is complete, so incomplete
 /// messages count against the same budget as on the fast path.
@@ -47,7 +47,7 @@ impl Received {
 
     fn forward_chunk(&mut self, piece: Bytes) -> Result<Frame<Bytes>, BodyError> {
         self.partial.pass(&piece);
-        if self.share.hold(self.partial.held) {
+        if self.share.hold(self.partial.received) {
             Ok(Frame::data(piece))
         } else {
             Err(errors::too_many_requests().into())
@@ -61,35 +61,35 @@ type BodyError = Box<dyn std::error::Error + Send + Sync>;
 /// Tracks how many bytes of an incomplete message have been passed on.
 #[derive(Default)]
 struct Partial {
-    head: [u8; reply::FRAME_HEAD],
-    held: usize,
+    frame_header: [u8; reply::GRPC_HEADER_BYTES],
+    received: usize,
 }
 
 impl Partial {
     fn pass(&mut self, piece: &[u8]) {
         let mut left = piece;
         while let Some(byte) = left.first() {
-            if let Some(place) = self.head.get_mut(self.held) {
+            if let Some(place) = self.frame_header.get_mut(self.received) {
                 *place = *byte;
-                self.held += 1;
+                self.received += 1;
                 left = left.get(1..).unwrap_or_default();
             } else {
-                let missing = self.length().saturating_sub(self.held);
+                let missing = self.length().saturating_sub(self.received);
                 let step = missing.min(left.len());
-                self.held += step;
+                self.received += step;
                 left = left.get(step..).unwrap_or_default();
             }
-            if self.held >= self.length() && self.held >= self.head.len() {
-                self.held = 0;
+            if self.received >= self.length() && self.received >= self.frame_header.len() {
+                self.received = 0;
             }
         }
     }
 
     /// The length of the whole frame, valid once its header is complete.
     fn length(&self) -> usize {
-        let [_, length @ ..] = self.head;
+        let [_, length @ ..] = self.frame_header;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-        length.saturating_add(self.head.len())
+        length.saturating_add(self.frame_header.len())
     }
 }
 
@@ -162,15 +162,15 @@ pub(super) async fn pass(
         Err(never) => match never {},
     };
     let (mut parts, body) = answer.into_parts();
-    if let Some(code) = gate::code_of(&parts.headers) {
+    if let Some(code) = session::code_of(&parts.headers) {
         caller.ended(code);
     }
     let is_over = body.is_end_stream();
     if !is_over {
         set_content_length(&mut parts.headers, &body);
     }
-    let head = Response::from_parts(parts, ());
-    match caller.respond.send_response(head, is_over) {
+    let headers = Response::from_parts(parts, ());
+    match caller.respond.send_response(headers, is_over) {
         Ok(mut stream) if !is_over => {
             if let Err(error) = pump(&shared, body, &mut stream, &mut caller).await {
                 tracing::trace!(%error, "a call ended before its response");
@@ -213,7 +213,7 @@ async fn pump(
         };
         match frame.into_data() {
             Ok(data) if data.len() > SMALL_RESPONSE_BYTES => {
-                if !reply::send_pieces(stream, data, &shared.response_budget).await? {
+                if !reply::send_in_chunks(stream, data, &shared.response_budget).await? {
                     stream.send_reset(Reason::CANCEL);
                     return Ok(());
                 }
@@ -224,7 +224,7 @@ async fn pump(
             Ok(data) => send_piece(stream, data, body.is_end_stream()).await?,
             Err(frame) => {
                 if let Ok(trailers) = frame.into_trailers() {
-                    caller.ended(gate::code_of(&trailers).unwrap_or(Code::Unknown));
+                    caller.ended(session::code_of(&trailers).unwrap_or(Code::Unknown));
                     return stream.send_trailers(trailers);
                 }
             }
@@ -281,8 +281,11 @@ mod tests {
                 partial.pass(piece);
                 passed += piece.len();
                 let whole = ends.iter().rev().find(|end| **end <= passed);
-                let held = passed - whole.copied().unwrap_or(0);
-                assert_eq!(partial.held, held, "after {passed} in pieces of {size}");
+                let received = passed - whole.copied().unwrap_or(0);
+                assert_eq!(
+                    partial.received, received,
+                    "after {passed} in pieces of {size}"
+                );
             }
         }
     }

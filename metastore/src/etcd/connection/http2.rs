@@ -45,8 +45,8 @@ use crate::etcd::access::ReadOnly;
 use crate::etcd::admission::Budget;
 use crate::etcd::errors;
 use crate::etcd::forwarded;
-use crate::etcd::gate::Entry;
 use crate::etcd::kv::KvService;
+use crate::etcd::session::Entry;
 use crate::etcd::shared::Shared;
 use crate::replication::IS_FORWARDED;
 use crate::store::{InlineDelivery, Outcome, Pipeline, Submitted};
@@ -331,12 +331,12 @@ where
         };
         let mut caller = Caller {
             respond,
-            counted: None,
+            recorder: None,
             is_forwarded,
         };
         match entry {
             Entry::Plain => {}
-            Entry::Call(counted) => caller.counted = Some(counted),
+            Entry::Call(recorder) => caller.recorder = Some(recorder),
             Entry::Refused(status) => return reply::refuse(&mut caller, status),
         }
         // Transactions from read-only clients must be checked, which the routed handler does.

@@ -36,9 +36,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::gate::ClientSession;
 use super::meter::Metered;
 use super::options::EtcdOptions;
+use super::session::ClientSession;
 use super::shared::Shared;
 
 /// The timeout for the TLS handshake, for protocol detection, and for HTTP/1.1 request headers.

@@ -76,7 +76,7 @@ impl Pieces {
         } else {
             &self.rest[..]
         };
-        let [_, length @ ..] = *longest.first_chunk::<{ reply::FRAME_HEAD }>()?;
+        let [_, length @ ..] = *longest.first_chunk::<{ reply::GRPC_HEADER_BYTES }>()?;
         Some(u32::from_be_bytes(length))
     }
 
@@ -122,7 +122,7 @@ impl BodyReader {
             if usize::try_from(length).is_ok_and(|length| length > self.bytes_max) {
                 return Poll::Ready(End::TooLong(length));
             }
-            if self.read.len() > self.bytes_max.saturating_add(reply::FRAME_HEAD) {
+            if self.read.len() > self.bytes_max.saturating_add(reply::GRPC_HEADER_BYTES) {
                 return Poll::Ready(End::TooMuch);
             }
         }

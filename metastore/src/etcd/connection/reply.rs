@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::bridge;
 use crate::etcd::admission::ResponseBudget;
-use crate::etcd::gate::Counted;
+use crate::etcd::session::CallRecorder;
 
 /// The chunk size of a large response, equal to a stream's send buffer.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -27,7 +27,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const RATE_MIN: usize = 128 * 1024;
 
 /// A gRPC frame header: the compression flag and a 4-byte length.
-pub(super) const FRAME_HEAD: usize = 5;
+pub(super) const GRPC_HEADER_BYTES: usize = 5;
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
@@ -35,7 +35,7 @@ const OK: HeaderValue = HeaderValue::from_static("0");
 /// Encodes a message as a gRPC frame, in one allocation.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(FRAME_HEAD + length);
+    let mut frame = BytesMut::with_capacity(GRPC_HEADER_BYTES + length);
     frame.put_u8(0);
     // The size of a response is checked before this, and is below 4 GiB.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -45,17 +45,19 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
 
 /// Returns the message if the body is exactly one uncompressed frame.
 pub(super) fn unframed(body: &Bytes) -> Option<Bytes> {
-    let (head, message) = body.split_at_checked(FRAME_HEAD)?;
-    let [0, length @ ..] = head else { return None };
+    let (frame_header, message) = body.split_at_checked(GRPC_HEADER_BYTES)?;
+    let [0, length @ ..] = frame_header else {
+        return None;
+    };
     let length = u32::from_be_bytes(<[u8; 4]>::try_from(length).ok()?);
-    (usize::try_from(length) == Ok(message.len())).then(|| body.slice(FRAME_HEAD..))
+    (usize::try_from(length) == Ok(message.len())).then(|| body.slice(GRPC_HEADER_BYTES..))
 }
 
 /// The headers of a successful response.
-pub(super) fn head() -> Response<()> {
-    let mut head = Response::new(());
-    head.headers_mut().insert(header::CONTENT_TYPE, GRPC);
-    head
+pub(super) fn ok_headers() -> Response<()> {
+    let mut headers = Response::new(());
+    headers.headers_mut().insert(header::CONTENT_TYPE, GRPC);
+    headers
 }
 
 /// The trailers of a successful response.
@@ -69,7 +71,7 @@ pub(super) fn trailers() -> HeaderMap {
 pub(super) struct Caller {
     pub(super) respond: SendResponse<Bytes>,
     /// Records the call in the gRPC metrics. `None` for plain HTTP requests.
-    pub(super) counted: Option<Counted>,
+    pub(super) recorder: Option<CallRecorder>,
     /// Whether a follower forwarded the request.
     pub(super) is_forwarded: bool,
 }
@@ -77,8 +79,8 @@ pub(super) struct Caller {
 impl Caller {
     /// Counts the call's status code.
     pub(super) fn ended(&mut self, code: Code) {
-        if let Some(counted) = &mut self.counted {
-            counted.ended(code);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.ended(code);
         }
     }
 }
@@ -88,7 +90,7 @@ pub(super) fn send(caller: &mut Caller, frame: Bytes) {
     caller.ended(Code::Ok);
     let sent = caller
         .respond
-        .send_response(head(), false)
+        .send_response(ok_headers(), false)
         .and_then(|mut body| {
             body.send_data(frame, false)?;
             body.send_trailers(trailers())
@@ -105,8 +107,8 @@ pub(super) async fn send_large(
     frame: Bytes,
     response_budget: &ResponseBudget,
 ) {
-    match caller.respond.send_response(head(), false) {
-        Ok(mut stream) => match send_pieces(&mut stream, frame, response_budget).await {
+    match caller.respond.send_response(ok_headers(), false) {
+        Ok(mut stream) => match send_in_chunks(&mut stream, frame, response_budget).await {
             Ok(true) => {
                 caller.ended(Code::Ok);
                 if let Err(error) = stream.send_trailers(trailers()) {
@@ -126,7 +128,7 @@ pub(super) async fn send_large(
 /// Sends `bytes` in chunks. Each is copied, because a slice queued in h2 would keep the whole
 /// response in memory, and with it the permits. Returns `false` if the client reads too slowly
 /// while others wait for permits.
-pub(super) async fn send_pieces(
+pub(super) async fn send_in_chunks(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,
     response_budget: &ResponseBudget,
@@ -157,8 +159,8 @@ pub(super) async fn send_pieces(
 pub(super) fn refuse(caller: &mut Caller, status: Status) {
     caller.ended(status.code());
     let (parts, ()) = status.into_http::<()>().into_parts();
-    let head = Response::from_parts(parts, ());
-    if let Err(error) = caller.respond.send_response(head, true) {
+    let headers = Response::from_parts(parts, ());
+    if let Err(error) = caller.respond.send_response(headers, true) {
         tracing::trace!(%error, "the client stopped waiting for the error response");
     }
 }

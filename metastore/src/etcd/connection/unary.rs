@@ -113,7 +113,7 @@ fn range(kv: &KvService, request: pb::RangeRequest) -> Step {
         Err(status) => return Step::Refuse(status),
     };
     let is_local = request.serializable || !kv.0.store.is_replicated();
-    let now = if is_local && kv.is_short(&query) {
+    let now = if is_local && kv.runs_inline(&query) {
         kv.0.store.range_now(&query)
     } else {
         Ok(None)
@@ -198,7 +198,7 @@ fn sized(kv: &KvService, answer: impl Message + 'static) -> Answer {
 /// Runs a write that has to wait, through [`crate::Store::txn`].
 pub(super) fn write_later(shared: Arc<Shared>, txn: Txn, asked: WriteKind) -> Later {
     Box::pin(async move {
-        let done = shared.settle(shared.store.txn(txn)).await?;
+        let done = shared.with_write_timeout(shared.store.txn(txn)).await?;
         match written(&KvService(shared), done, &asked) {
             Answer::Frame(frame) => Ok(frame),
             Answer::Later(answer) => answer.await,

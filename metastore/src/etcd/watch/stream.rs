@@ -356,11 +356,11 @@ impl Sender {
         Ok(())
     }
 
-    fn send_compacted(&mut self, id: i64, floor: Revision) {
+    fn send_compacted(&mut self, id: i64, compact_revision: Revision) {
         let current = self.shared.store.revision();
         self.outbox.push_back(pb::WatchResponse {
             canceled: true,
-            compact_revision: floor.to_wire(),
+            compact_revision: compact_revision.to_wire(),
             ..self.empty_response(id, current)
         });
     }

@@ -1,4 +1,5 @@
-//! An engine that says late what it has done, or is slow at it, as a busy machine makes any engine be.
+//! An engine that says late what it has done, or is slow at it, as a busy machine makes any engine
+//! be.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::engine::{
-    AppendOutcome, Batch, Engine, Epoch, Location, PlacedDone, Recovered,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered,
 };
 use sluice_metastore::{Error, LeaseId, Revision, Store, StoreOptions};
 
@@ -24,7 +25,7 @@ struct Late {
 #[derive(Default)]
 struct Held {
     is_holding: bool,
-    unsaid: Vec<(PlacedDone, AppendOutcome)>,
+    unsaid: Vec<(AppendDoneWithLocation, AppendOutcome)>,
     appended: usize,
     /// Of each checkpoint, whether outcomes were unsaid when it began.
     checkpoints: Vec<bool>,
@@ -74,7 +75,7 @@ impl Engine for Late {
         self.memory.recover_placed(epoch, sink)
     }
 
-    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone) {
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: AppendDoneWithLocation) {
         self.change(|held| held.appended += 1);
         let late = self.clone();
         let late_done = move |outcome| {

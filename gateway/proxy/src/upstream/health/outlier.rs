@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use sluice_ratelimit::{Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Pass, Percent};
+use sluice_ratelimit::{Admission, Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Percent};
 
 use crate::upstream::spec::{BreakerSpec, EjectionSpec};
 
@@ -58,7 +58,7 @@ pub(crate) struct OutlierDetector {
 #[derive(Debug, Default)]
 struct History {
     /// The trial in progress.
-    trial: Option<Pass>,
+    trial: Option<Admission>,
     /// Ejections without a long healthy time between them.
     streak: u32,
     readmitted: Option<Moment>,
@@ -107,9 +107,9 @@ impl OutlierDetector {
         }
         let mut history = self.history.lock();
         if !self.breaker.is_closed()
-            && let Ok(pass) = self.breaker.admit(&TRIALS, self.epoch.moment(now), 0)
+            && let Ok(admission) = self.breaker.admit(&TRIALS, self.epoch.moment(now), 0)
         {
-            history.trial = Some(pass);
+            history.trial = Some(admission);
         }
     }
 
@@ -129,7 +129,7 @@ impl OutlierDetector {
             Outcome::Neutral => {
                 let mut history = self.history.lock();
                 if history.trial.take().is_some() {
-                    self.breaker.suspend(RETRIAL_AFTER, now);
+                    self.breaker.open_until_probed(RETRIAL_AFTER, now);
                 }
             }
         }
@@ -142,18 +142,19 @@ impl OutlierDetector {
         let mut history = self.history.lock();
         if self.breaker.is_closed() {
             let streak = history.streak_at(now);
-            self.breaker.suspend(ejection_time(ejection, streak), now);
+            self.breaker
+                .open_until_probed(ejection_time(ejection, streak), now);
             history.streak = streak.saturating_add(1);
         }
     }
 
     fn observe_success(&self, spec: &BreakerSpec, now: Moment) -> bool {
-        if let Some(pass) = self.breaker.pass_if_closed() {
+        if let Some(admission) = self.breaker.admit_if_closed() {
             // Counting for the ratio takes the breaker's lock, so it is done only after a failure.
             let ratio = self.is_in_window(now).then(|| ratio(spec)).flatten();
             self.breaker.report(
                 &BreakerPolicy { ratio, ..TRIALS },
-                pass,
+                admission,
                 sluice_ratelimit::Outcome::Success,
                 now,
             );
@@ -172,9 +173,9 @@ impl OutlierDetector {
 
     fn observe_failure(&self, ejection: &EjectionSpec, spec: &BreakerSpec, now: Moment) {
         let mut history = self.history.lock();
-        let (pass, streak) = match (history.trial.take(), self.breaker.pass_if_closed()) {
+        let (admission, streak) = match (history.trial.take(), self.breaker.admit_if_closed()) {
             (Some(trial), _) => (trial, history.streak),
-            (None, Some(pass)) => (pass, history.streak_at(now)),
+            (None, Some(admission)) => (admission, history.streak_at(now)),
             (None, None) => return,
         };
         if !self.is_in_window(now) {
@@ -189,7 +190,7 @@ impl OutlierDetector {
             ..TRIALS
         };
         self.breaker
-            .report(&policy, pass, sluice_ratelimit::Outcome::Failure, now);
+            .report(&policy, admission, sluice_ratelimit::Outcome::Failure, now);
         if !self.breaker.is_closed() {
             history.streak = streak.saturating_add(1);
         }

@@ -16,9 +16,9 @@ const BACKLOG_MAX: Duration = Duration::from_secs(32);
 
 /// The next unassigned retry time, as a [`Moment`] in nanoseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Spread(AtomicU64);
+pub(crate) struct RetrySchedule(AtomicU64);
 
-impl Spread {
+impl RetrySchedule {
     /// Returns the delay for one more rejected request. `wait` is the delay if it were alone, and
     /// one request is admitted per `interval_nanos`.
     pub(crate) fn next(
@@ -26,7 +26,7 @@ impl Spread {
         now: Moment,
         wait: Duration,
         interval_nanos: u64,
-        noise: u64,
+        random: u64,
     ) -> Duration {
         let first = now + wait;
         let last = first + BACKLOG_MAX;
@@ -40,15 +40,15 @@ impl Spread {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance)
         {
             Ok(end) => Moment::from_nanos(slot(end)).since(now),
-            Err(_) => wait + fraction(BACKLOG_MAX, noise),
+            Err(_) => wait + fraction(BACKLOG_MAX, random),
         };
         // Up to 25 % of jitter, because `Retry-After` rounds to whole seconds.
-        delay + fraction(delay / 4, noise.rotate_left(32))
+        delay + fraction(delay / 4, random.rotate_left(32))
     }
 }
 
-/// A random fraction of `span`, chosen by the low 32 bits of `noise`.
-fn fraction(span: Duration, noise: u64) -> Duration {
-    let part = u128::from(nanos(span)) * u128::from(noise & 0xffff_ffff);
+/// A random fraction of `span`, chosen by the low 32 bits of `random`.
+fn fraction(span: Duration, random: u64) -> Duration {
+    let part = u128::from(nanos(span)) * u128::from(random & 0xffff_ffff);
     Duration::from_nanos(u64::try_from(part >> 32).unwrap_or(u64::MAX))
 }

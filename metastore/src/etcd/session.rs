@@ -35,7 +35,7 @@ pub(crate) enum Entry {
     /// A plain HTTP request, which is not counted.
     Plain,
     /// An authorized gRPC call, whose end must be counted.
-    Call(Counted),
+    Call(CallRecorder),
     Refused(Status),
 }
 
@@ -58,15 +58,15 @@ impl ClientSession {
             return Entry::Plain;
         };
         self.shared.calls.started(method_index);
-        let mut counted = Counted {
+        let mut recorder = CallRecorder {
             shared: Arc::clone(&self.shared),
             method_index,
             is_over: false,
         };
         match self.admit(method, parts) {
-            Ok(()) => Entry::Call(counted),
+            Ok(()) => Entry::Call(recorder),
             Err(refusal) => {
-                counted.ended(refusal.code());
+                recorder.ended(refusal.code());
                 Entry::Refused(refusal)
             }
         }
@@ -143,13 +143,13 @@ pub(crate) fn code_of(headers: &HeaderMap) -> Option<Code> {
 }
 
 /// Counts the end of a call. If it is dropped first, the call counts as cancelled.
-pub(crate) struct Counted {
+pub(crate) struct CallRecorder {
     shared: Arc<Shared>,
     method_index: usize,
     is_over: bool,
 }
 
-impl Counted {
+impl CallRecorder {
     /// Counts the status code. Only the first call has an effect.
     pub(crate) fn ended(&mut self, code: Code) {
         if !std::mem::replace(&mut self.is_over, true) {
@@ -158,7 +158,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for CallRecorder {
     fn drop(&mut self) {
         self.ended(Code::Cancelled);
     }
