@@ -30,10 +30,10 @@ RECOVERY_SECONDS_MAX = 60
 
 def missed_while_pods_start(cluster: Cluster, nodes: Nodes, timed: Nodes, interval: float) -> list[str]:
     timed.report()
-    # Counted from when the last Deployment is due, so slow creations use it up too.
-    limit = (DEPLOYMENTS - 1) * interval + POD_START_SECONDS_MAX
+    seconds = DEPLOYMENTS * interval
     try:
-        row = cluster.measure("pods", nodes, 0, limit, lambda: cluster.deploy(DEPLOYMENTS, interval), lambda: cluster.has_ready_pods(DEPLOYMENTS))
+        row = cluster.measure("pods", nodes, seconds, seconds, lambda: cluster.deploy(DEPLOYMENTS, interval),
+                              lambda: cluster.has_ready_pods(DEPLOYMENTS), after_action=POD_START_SECONDS_MAX)
     except (OSError, http.client.HTTPException) as error:
         return [f"an application could not be created: {error}"]
     p99 = cluster.record("renewals", timed.report()).get("lease_p99_ms")

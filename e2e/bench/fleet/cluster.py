@@ -60,6 +60,10 @@ class Nodes:
         self.watches_min = self.report()["watches"] + WATCHES_PER_AGENT * self.count
         self.send("agents")
 
+    def allow_fewer_watches(self) -> None:
+        """Call it before pods are deleted, which ends the watches of their volumes."""
+        self.watches_min = min(self.watches_min, (WATCHES_PER_NODE + WATCHES_PER_AGENT) * self.count)
+
 
 class Cluster:
     """Starts the servers and controllers of a setup. `label` names the setup, and begins every row that is printed."""
@@ -93,8 +97,8 @@ class Cluster:
     def deploy(self, deployments: int, interval: float = 0) -> None:
         began = time.monotonic()
         for i in range(deployments):
+            time.sleep(max(0, began + i * interval - time.monotonic()))
             self.plane.create_application(self.ports[0], f"app-{i}", PODS_PER_DEPLOYMENT)
-            time.sleep(max(0, began + (i + 1) * interval - time.monotonic()))
 
     def has_ready_pods(self, deployments: int) -> bool:
         return self.plane.ready_pods(self.api) >= deployments * PODS_PER_DEPLOYMENT
@@ -105,19 +109,21 @@ class Cluster:
         return row
 
     def measure(self, phase: str, nodes: Nodes, at_least: float, at_most: float,
-                action: Callable[[], None] = lambda: None, goal: Callable[[], object] = lambda: True) -> Row:
+                action: Callable[[], None] = lambda: None, goal: Callable[[], object] = lambda: True, after_action: float = 0) -> Row:
         """Runs the action, and samples the nodes until the phase has settled, for `at_least` to `at_most` seconds in all.
 
         It has settled when the goal has been reached once and the watches are current. The row's
-        `settled_after` is the second from which that stayed true, or None.
+        `settled_after` is the second from which that stayed true, or None. However long the action
+        takes, the phase has `after_action` seconds more to settle.
         """
         servers = [it for it in SERVERS if it in self.plane.processes]
-        before, began = {it: self.plane.cpu_seconds(it) for it in servers}, time.monotonic()
+        before, began = {it: self.plane.cpu_seconds(it) for it in self.plane.processes}, time.monotonic()
         errors: collections.Counter[str] = collections.Counter()
         seen = {"lists": 0, "lease_p99_ms": 0, "event_delay_max_ms": 0}
         is_reached = False
         settled_after: int | None = None
         action()
+        at_most = max(at_most, time.monotonic() - began + after_action)
         while True:
             is_reached = is_reached or succeeds(goal)
             report = nodes.report()
@@ -134,8 +140,10 @@ class Cluster:
             if remaining <= 0:
                 break
             time.sleep(min(SAMPLE_SECONDS, remaining))
-        cpu = {it: round(self.plane.cpu_seconds(it) - before[it], 2) for it in servers}
-        return self.record(phase, {"cpu": round(sum(cpu.values()), 2), **cpu, "seconds": round(elapsed), "settled_after": settled_after,
+        spent = {it: round(self.plane.cpu_seconds(it) - seconds, 2) for it, seconds in before.items()}
+        cpu = {it: spent.pop(it) for it in servers}
+        return self.record(phase, {"cpu": round(sum(cpu.values()), 2), **cpu, "client_cpu": spent,
+                                   "seconds": round(elapsed), "settled_after": settled_after,
                                    "mib": {it: self.plane.resident_mib(it) for it in servers}, **seen, "errors": errors})
 
     def measure_restart(self, nodes: Nodes, at_least: float, at_most: float) -> Row:

@@ -47,9 +47,9 @@ var (
 var stats struct {
 	sync.Mutex
 	leaseMillis []float64
-	// How long after the first watch each watch received a change.
-	delayMillis []float64
-	errors      map[string]int
+	// The longest time between the first and a later watch to receive a change.
+	delayMillisMax float64
+	errors         map[string]int
 	// Watches that are wanted, those of them that are open and current, and full lists so far.
 	wanted, synced, lists atomic.Int64
 }
@@ -68,6 +68,9 @@ func failed(what string) {
 	stats.errors[what]++
 }
 
+// As client-go's own.
+var dialer = net.Dialer{Timeout: 30 * time.Second, KeepAlive: 30 * time.Second}
+
 // dial connects to a random address of --server that accepts, as a TCP load balancer does.
 func dial(ctx context.Context, network, address string) (connection net.Conn, err error) {
 	addresses := []string{address}
@@ -75,7 +78,7 @@ func dial(ctx context.Context, network, address string) (connection net.Conn, er
 		addresses = append(addresses, strings.Split(*others, ",")...)
 	}
 	for _, i := range mathrand.Perm(len(addresses)) {
-		if connection, err = (&net.Dialer{}).DialContext(ctx, network, addresses[i]); err == nil {
+		if connection, err = dialer.DialContext(ctx, network, addresses[i]); err == nil {
 			break
 		}
 	}
@@ -115,11 +118,9 @@ func report() {
 		slices.Sort(times)
 		line["lease_p50_ms"], line["lease_p99_ms"] = times[len(times)/2], times[len(times)*99/100]
 	}
-	if delays := stats.delayMillis; len(delays) > 0 {
-		line["event_delay_max_ms"] = slices.Max(delays)
-	}
+	line["event_delay_max_ms"] = stats.delayMillisMax
 	fmt.Println(string(must(json.Marshal(line))))
-	stats.leaseMillis, stats.delayMillis, stats.errors = nil, nil, map[string]int{}
+	stats.leaseMillis, stats.delayMillisMax, stats.errors = nil, 0, map[string]int{}
 }
 
 func main() {

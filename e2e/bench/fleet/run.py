@@ -58,6 +58,7 @@ def run(cluster: Cluster, args: argparse.Namespace) -> Run:
     restart_seconds = args.restart_seconds * scale
     if cluster.measure_restart(nodes, restart_seconds, restart_seconds)["settled_after"] is None:
         measure("late recovery", 0, goal=lambda: bool(cluster.plane.call(cluster.api, "GET", "/readyz")))
+    nodes.allow_fewer_watches()
     replace_application(cluster, deployments)
     verify(cluster, nodes, "verify again")
     return cluster.rows

@@ -19,6 +19,9 @@ import (
 // Watches get this long to receive what a direct list has shown.
 const catchUp = 3 * time.Second
 
+// There are two paths for each node, and a consistent list can wait 100 ms for the apiserver's cache.
+const concurrentLists = 64
+
 // objectVersion is one version of one object, which is known by the hash of its UID.
 type objectVersion struct{ uid, version uint64 }
 
@@ -67,11 +70,16 @@ func (m *mirror) apply(eventType watch.EventType, now objectVersion) {
 	before, known := m.versions[now.uid]
 	inOrder := known == (eventType != watch.Added) && before < now.version
 	if inOrder && known {
-		stored, _ := receipts.LoadOrStore(now, firstReceipt{before, time.Now()})
+		// All but one of the watches find the receipt.
+		stored, found := receipts.Load(now)
+		if !found {
+			stored, _ = receipts.LoadOrStore(now, firstReceipt{before, time.Now()})
+		}
 		first := stored.(firstReceipt)
 		inOrder = first.before == before
+		millis := float64(time.Since(first.at).Microseconds()) / 1000
 		stats.Lock()
-		stats.delayMillis = append(stats.delayMillis, float64(time.Since(first.at).Microseconds())/1000)
+		stats.delayMillisMax = max(stats.delayMillisMax, millis)
 		stats.Unlock()
 	}
 	if !inOrder && lostEvents.Add(1) <= 10 {
@@ -119,19 +127,31 @@ func listDirectly(client *rest.RESTClient, path string) (objects []objectVersion
 // verify prints how many events came out of sequence, and how many watches differ from a direct
 // list. No object may be created or deleted meanwhile.
 func verify(client *rest.RESTClient) {
-	lists := map[string][]objectVersion{}
+	lists := map[string]*[]objectVersion{}
 	var all []*mirror
+	var listing sync.WaitGroup
+	slots := make(chan struct{}, concurrentLists)
 	for key := range mirrors.Range {
 		m := key.(*mirror)
 		all = append(all, m)
-		if _, listed := lists[m.path]; !listed {
-			lists[m.path] = listDirectly(client, m.path)
+		if lists[m.path] != nil {
+			continue
 		}
+		list := new([]objectVersion)
+		lists[m.path] = list
+		slots <- struct{}{}
+		listing.Add(1)
+		go func() {
+			defer listing.Done()
+			*list = listDirectly(client, m.path)
+			<-slots
+		}()
 	}
+	listing.Wait()
 	time.Sleep(catchUp)
 	differing := 0
 	for _, m := range all {
-		if !m.has(lists[m.path]) {
+		if !m.has(*lists[m.path]) {
 			if differing++; differing <= 10 {
 				fmt.Fprintln(os.Stderr, m.path, "differs from a direct list")
 			}
