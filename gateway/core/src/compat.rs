@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body::Body as HttpBody;
+use tokio_util::sync::CancellationToken;
 
 use crate::body::{Body, BodyError};
-use crate::context::Cancellation;
+use crate::context::{Cancellation, RequestContext};
 use crate::net::file_or_inline::FileOrInline;
 use crate::request::RequestInfo;
 use crate::runtime::memory::{Level, Memory, Source};
+use crate::tunnel::Traffic;
 
 pub use crate::body::BodyObserver as Witness;
 pub use crate::context::Cancellation as Tether;
@@ -88,6 +90,31 @@ impl Memory {
     #[doc(hidden)]
     pub fn note(&self, used: u64, level: Level) {
         self.record_sample(used, level);
+    }
+}
+
+impl RequestContext {
+    /// The former name of [`RequestContext::close_token`].
+    #[deprecated(note = "use `close_token`")]
+    #[must_use]
+    pub fn ending(&self) -> CancellationToken {
+        self.close_token()
+    }
+
+    /// The former name of [`RequestContext::abort_token`].
+    #[deprecated(note = "use `abort_token`")]
+    #[must_use]
+    pub fn closing(&self) -> CancellationToken {
+        self.abort_token()
+    }
+}
+
+impl Traffic {
+    /// The former name of `record_end`.
+    #[deprecated(note = "use `record_end`")]
+    #[doc(hidden)]
+    pub fn over(&self, reason: &'static str) {
+        self.record_end(reason);
     }
 }
 

@@ -54,7 +54,7 @@ pub struct KnownCaller {
     pub authority: u64,
     /// When this result expires, as time since the Unix epoch. For a valid certificate, its expiry.
     pub until: Duration,
-    /// The authenticated user, or why the certificate is invalid.
+    /// The result of verification: the authenticated user, or why the certificate is invalid.
     pub verdict: Result<Arc<UserInfo>, Arc<str>>,
 }
 
@@ -129,14 +129,14 @@ impl RequestContext {
 
     /// Cancelled when a watch or tunnel should close gracefully.
     #[must_use]
-    pub fn ending(&self) -> CancellationToken {
+    pub fn close_token(&self) -> CancellationToken {
         let own = self.tether.as_ref().map(|it| &it.ending);
         own.unwrap_or(&self.connection.drain.ending).clone()
     }
 
     /// Cancelled when a request that is still running must be aborted.
     #[must_use]
-    pub fn closing(&self) -> CancellationToken {
+    pub fn abort_token(&self) -> CancellationToken {
         let own = self.tether.as_ref().map(|it| &it.closing);
         own.unwrap_or(&self.connection.drain.closing).clone()
     }

@@ -46,8 +46,8 @@ impl Traffic {
 
     /// Records why the tunnel closed. Only the first call has an effect.
     #[doc(hidden)]
-    pub fn over(&self, how: &'static str) {
-        let _ = self.end.set(how);
+    pub fn record_end(&self, reason: &'static str) {
+        let _ = self.end.set(reason);
     }
 }
 

@@ -134,7 +134,7 @@ impl WatchStream {
             bookmarks: options.bookmarks,
             bookmark_at: now + BOOKMARK_INTERVAL.min(last.saturating_sub(BOOKMARK_BEFORE_END)),
             ends_at: now + last,
-            drain: call.ctx.ending(),
+            drain: call.ctx.close_token(),
         };
         if let Err(refusal) = watch_stream.start(&call, options).await {
             // Report this as an ERROR event in a 200 response, like any later failure.

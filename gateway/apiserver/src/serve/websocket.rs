@@ -67,7 +67,7 @@ pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body
     let session = Session {
         watch: WatchStream::open(call, Batching::SingleEvents).await?,
         guard: TunnelGuard::default(),
-        ending: call.ctx.ending(),
+        close_token: call.ctx.close_token(),
         cancellation: call.ctx.tether.clone(),
     };
     response.extensions_mut().insert(session.guard.clone());
@@ -153,7 +153,7 @@ struct Session {
     watch: WatchStream,
     /// Keeps the request's permits, re-authentication and audit record until the session ends.
     guard: TunnelGuard,
-    ending: CancellationToken,
+    close_token: CancellationToken,
     /// Shows whether re-authentication has revoked the request.
     cancellation: Option<Arc<Cancellation>>,
 }
@@ -162,7 +162,7 @@ impl Session {
     async fn run(mut self, upgrade: OnUpgrade) {
         let traffic = self.guard.traffic();
         let Ok(Ok(connection)) = timeout(UPGRADE_TIMEOUT, upgrade).await else {
-            traffic.over(End::Failed.audit_name());
+            traffic.record_end(End::Failed.audit_name());
             return;
         };
         let config = WebSocketConfig::default()
@@ -176,7 +176,7 @@ impl Session {
         // is blocked by a client that does not read.
         let result = tokio::select! {
             biased;
-            () = self.ending.cancelled() => Ok(()),
+            () = self.close_token.cancelled() => Ok(()),
             () = sleep_until(deadline) => Ok(()),
             result = send_events(&mut self.watch, &mut socket, &traffic) => result,
         };
@@ -193,10 +193,10 @@ impl Session {
             {
                 End::Revoked
             }
-            Ok(()) if self.ending.is_cancelled() => End::Drained,
+            Ok(()) if self.close_token.is_cancelled() => End::Drained,
             Ok(()) => End::Closed,
         };
-        traffic.over(end.audit_name());
+        traffic.record_end(end.audit_name());
         let _ = timeout(CLOSE_TIMEOUT, close(&mut socket, end)).await;
     }
 }

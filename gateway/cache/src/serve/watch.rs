@@ -127,7 +127,7 @@ impl WatchBody {
             next_bookmark: None,
             end_allowed: now + DURATION_MIN,
             timer: Box::pin(sleep_until(deadline)),
-            ending: Some(Box::pin(context.ending().cancelled_owned())),
+            ending: Some(Box::pin(context.close_token().cancelled_owned())),
             cancellation: context.tether.clone(),
         };
         if options.sends_bookmarks {

@@ -665,7 +665,7 @@ impl Outgoing {
         }
         parts.version = Version::HTTP_11;
         let body = if self.shape.is_watch && parts.status == StatusCode::OK {
-            let ending = ctx.ending();
+            let ending = ctx.close_token();
             let min_duration = MinWatchDuration::begin(self.shape.is_streamed_list);
             body::watch(
                 upstream.incoming,
@@ -676,7 +676,7 @@ impl Outgoing {
             )
         } else {
             let timeout = if self.shape.is_long_running {
-                BodyTimeout::until(ctx.closing())
+                BodyTimeout::until(ctx.abort_token())
             } else {
                 BodyTimeout::of(view.spec.timeouts.head)
             };

@@ -85,7 +85,7 @@ impl Tunnel {
         let traffic = guard.traffic();
         let (request, trace_id) = (names.id, names.trace_id());
         let Ok(Ok((client, upstream))) = joined else {
-            traffic.over("left before it stood");
+            traffic.record_end("left before it stood");
             tracing::debug!(%request, trace_id, "one side disconnected before the tunnel was established");
             return;
         };
@@ -104,7 +104,9 @@ impl Tunnel {
             cancellation.as_deref(),
             idle_timer.expired(idle_max),
         );
-        let end = end.inspect(|cause| traffic.over(cause.label())).shared();
+        let end = end
+            .inspect(|cause| traffic.record_end(cause.label()))
+            .shared();
         let upward = up.copy(&mut from_client, &mut to_upstream);
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
@@ -115,11 +117,11 @@ impl Tunnel {
         let (up, down) = (traffic.up(), traffic.down());
         match copied {
             Ok(()) => {
-                traffic.over("closed");
+                traffic.record_end("closed");
                 tracing::debug!(%request, trace_id, up, down, "tunnel closed");
             }
             Err(error) => {
-                traffic.over("broken");
+                traffic.record_end("broken");
                 tracing::debug!(%request, trace_id, up, down, %error, "tunnel failed");
             }
         }

@@ -277,7 +277,7 @@ fn join(
     let ends = (guard.clone(), ctx.names());
     let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, cancellation);
     let tracker = &ctx.connection.drain.tracker;
-    tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
+    tracker.spawn(tunnel.run(client, upstream, ctx.close_token(), idle_max));
     let mut response = response.map(|_| Body::Empty);
     response.extensions_mut().insert(guard);
     let headers = response.headers_mut();
