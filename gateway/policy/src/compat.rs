@@ -1,5 +1,6 @@
 //! The paths and conventions of earlier releases.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -7,7 +8,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::request::RequestInfo;
 
-use crate::authn::jwt::{LocalResult, LocalTokens};
+use crate::authn::jwt::{KeyRing, KeySource, LocalResult, LocalTokens};
 use crate::authn::{ClientAuthority, ClientAuthorityError, Reauthorizer, TokenDigest};
 
 // Re-exports rather than type aliases, through which enum variants cannot be imported.
@@ -31,11 +32,20 @@ impl ClientAuthority {
     }
 }
 
+impl KeyRing {
+    /// The former name of [`KeyRing::from_source`].
+    #[deprecated(note = "use `from_source`")]
+    #[must_use]
+    pub fn following(source: Arc<dyn KeySource>, stale_for: Duration) -> Arc<Self> {
+        Self::from_source(source, stale_for)
+    }
+}
+
 impl LocalTokens {
     /// The former name of [`LocalTokens::verify`].
     #[deprecated(note = "use `verify`")]
-    pub async fn judge(&self, token: &str, digest: TokenDigest, wall: Duration) -> LocalResult {
-        self.verify(token, digest, wall).await
+    pub async fn judge(&self, token: &str, digest: TokenDigest, unix_now: Duration) -> LocalResult {
+        self.verify(token, digest, unix_now).await
     }
 }
 

@@ -123,7 +123,7 @@ fn build_issuer(
         KeysPlan::Files(files) => KeyRing::fixed(read_keys(files)?),
         KeysPlan::Cluster { stale_for } => match cluster {
             Some(cluster) => {
-                KeyRing::following(Arc::new(ClusterKeys(Arc::clone(cluster))), *stale_for)
+                KeyRing::from_source(Arc::new(ClusterKeys(Arc::clone(cluster))), *stale_for)
             }
             None => return Ok(None),
         },
@@ -143,7 +143,7 @@ fn build_issuer(
                 url: url.clone(),
                 source,
             })?;
-            KeyRing::following(Arc::new(source), *stale_for)
+            KeyRing::from_source(Arc::new(source), *stale_for)
         }
     };
     Ok(Some(Issuer {

@@ -41,7 +41,7 @@ impl FrontProxies {
         &self,
         connection: &Connection,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Option<UserInfo>, InvalidHeader> {
         // Check the headers first, so that ordinary clients cost no second verification.
         let names = self.headers.user.iter();
@@ -54,7 +54,7 @@ impl FrontProxies {
         }
         let (slot, chain) = (&connection.known_proxy, &connection.client_chain);
         // A certificate from another CA is an ordinary client's, whose headers are ignored.
-        let Ok(proxy) = self.authority.verify_cached(slot, chain, wall) else {
+        let Ok(proxy) = self.authority.verify_cached(slot, chain, unix_now) else {
             return Ok(None);
         };
         if !self.allowed_names.is_empty() && !self.allowed_names.contains(&proxy.name) {
@@ -99,8 +99,8 @@ impl FrontProxies {
     }
 }
 
-/// Percent-decodes the key of an extra from its header name. An invalid escape leaves the text
-/// unchanged, as in Go.
+/// Percent-decodes the key of an extra from its header name. An invalid escape stays as it is, and
+/// the others are still decoded. If the result is not UTF-8, the whole key stays unchanged.
 pub(super) fn unescape(key: &str) -> String {
     percent_decode_str(key)
         .decode_utf8()

@@ -167,7 +167,7 @@ impl Authenticator {
 
     /// Authenticates a request and authorizes its impersonation, if any.
     ///
-    /// `wall` is the current time since the Unix epoch. Invalid tokens count against the rate limit
+    /// `unix_now` is the current time since the Unix epoch. Invalid tokens count against the rate limit
     /// of `source`, the client's address.
     ///
     /// # Errors
@@ -177,9 +177,9 @@ impl Authenticator {
         source: IpAddr,
         connection: &Connection,
         (info, headers): (&RequestInfo, &HeaderMap),
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Caller, Refusal> {
-        let user = self.caller(source, connection, headers, wall).await?;
+        let user = self.caller(source, connection, headers, unix_now).await?;
         self.acting(user, info, headers).await
     }
 
@@ -229,9 +229,12 @@ impl Authenticator {
         source: IpAddr,
         connection: &Connection,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Arc<UserInfo>, Refusal> {
-        Ok(self.identify(source, connection, headers, wall).await?.0)
+        Ok(self
+            .identify(source, connection, headers, unix_now)
+            .await?
+            .0)
     }
 
     /// Authenticates the caller, without regard to impersonation.
@@ -244,11 +247,11 @@ impl Authenticator {
         source: IpAddr,
         connection: &Connection,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if let Some(proxies) = &self.front_proxies
             && let Some(user) = proxies
-                .user(connection, headers, wall)
+                .user(connection, headers, unix_now)
                 .map_err(unauthorized)?
         {
             return Ok((Arc::new(user), Credential::Certificate));
@@ -258,7 +261,7 @@ impl Authenticator {
             && !connection.client_chain.is_empty()
         {
             let verified = match cas.trusted().await? {
-                Some(it) => it.verify_cached(&connection.known, &connection.client_chain, wall),
+                Some(it) => it.verify_cached(&connection.known, &connection.client_chain, unix_now),
                 None => Err("the apiservers accept none of the gateway's client CAs".into()),
             };
             match verified {
@@ -269,7 +272,7 @@ impl Authenticator {
         }
         if let Some(token) = bearer::find(headers).map_err(unauthorized)? {
             // Boxed to keep the future small for requests with a certificate.
-            return Box::pin(self.authenticate_token(source, &token, wall)).await;
+            return Box::pin(self.authenticate_token(source, &token, unix_now)).await;
         }
         match (certificate_error, &self.anonymous) {
             (None, Some(anonymous)) => Ok((Arc::clone(anonymous), Credential::None)),
@@ -287,7 +290,7 @@ impl Authenticator {
         &self,
         digest: TokenDigest,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
         wait: ReviewWait,
     ) -> Result<Confirmation, Refusal> {
         let Some(tokens) = &self.tokens else {
@@ -299,7 +302,7 @@ impl Authenticator {
         let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
             return Ok(Confirmation::Unavailable);
         };
-        match tokens.review_known(&token, digest, wall, wait).await {
+        match tokens.review_known(&token, digest, unix_now, wait).await {
             Some(Ok(_)) => Ok(Confirmation::Renewed),
             Some(Err(rejection)) => Err(token_refusal(
                 rejection,
@@ -313,7 +316,7 @@ impl Authenticator {
     /// not prove that the token is invalid, because a webhook, a kubelet or a pod may have sent it.
     pub async fn expire_token(&self, digest: TokenDigest) {
         if let Some(tokens) = &self.tokens {
-            tokens.expire(digest).await;
+            tokens.require_new_review(digest).await;
         }
     }
 
@@ -325,14 +328,15 @@ impl Authenticator {
         &self,
         source: IpAddr,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Option<Arc<UserInfo>>, Refusal> {
         let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
             return Ok(None);
         };
-        let (user, credential) = Box::pin(self.authenticate_token(source, &token, wall)).await?;
+        let (user, credential) =
+            Box::pin(self.authenticate_token(source, &token, unix_now)).await?;
         if let Credential::ReviewedToken(digest) = credential {
-            Box::pin(self.confirm_token(digest, headers, wall, ReviewWait::Short)).await?;
+            Box::pin(self.confirm_token(digest, headers, unix_now, ReviewWait::Short)).await?;
         }
         Ok(Some(user))
     }
@@ -348,7 +352,7 @@ impl Authenticator {
         &self,
         source: IpAddr,
         token: &str,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(unauthorized("the bearer token is longer than 1 MiB"));
@@ -357,11 +361,11 @@ impl Authenticator {
             token,
             digest: TokenDigest::of(token),
             source,
-            wall,
+            unix_now,
         };
         let reviewed = Credential::ReviewedToken(presented.digest);
         if let Some(local) = &self.local {
-            match local.verify(token, presented.digest, wall).await {
+            match local.verify(token, presented.digest, unix_now).await {
                 LocalResult::NotOurs => {}
                 LocalResult::Accepted { user, confirm } => {
                     let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) else {
@@ -380,7 +384,7 @@ impl Authenticator {
                         .tokens
                         .as_ref()
                         .is_some_and(|it| it.is_reviewable(token));
-                    if !is_reviewable || !local.allows_review_fallback(token, wall) {
+                    if !is_reviewable || !local.allows_review_fallback(token, unix_now) {
                         return Err(unverifiable(reason));
                     }
                 }

@@ -161,16 +161,16 @@ impl ClientAuthority {
         Self::build(store, roots, self.crls.clone()).ok()
     }
 
-    /// The roots under which a client's chain is valid at `wall`, the time since the Unix epoch.
+    /// The roots under which a client's chain is valid at `unix_now`, the time since the Unix epoch.
     #[must_use]
     pub fn issuers_of(
         &self,
         chain: &[CertificateDer<'static>],
-        wall: Duration,
+        unix_now: Duration,
     ) -> Vec<CertificateDer<'static>> {
         let is_issuer = |root: &&CertificateDer<'static>| {
             let alone = self.filtered(|it| it == *root);
-            alone.is_some_and(|it| it.verify(chain, wall).is_ok())
+            alone.is_some_and(|it| it.verify(chain, unix_now).is_ok())
         };
         self.roots.iter().filter(is_issuer).cloned().collect()
     }
@@ -189,21 +189,21 @@ impl ClientAuthority {
         &self,
         slot: &ArcSwapOption<KnownCaller>,
         chain: &[CertificateDer<'static>],
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Arc<UserInfo>, Arc<str>> {
         if let Some(known) = slot.load().as_ref()
             && known.authority == self.generation
-            && wall < known.until
+            && unix_now < known.until
         {
             return known.verdict.clone();
         }
-        let (result, until) = match self.verify(chain, wall) {
+        let (result, until) = match self.verify(chain, unix_now) {
             Ok((user, until)) => (Ok(Arc::new(user)), until),
             // Cache a rejection only briefly: the certificate may not be valid yet, or the clock
             // may be wrong.
             Err(reason) => (
                 Err(Arc::from(format!("{:.REASON_MAX$}", reason.to_string()))),
-                wall.saturating_add(REJECTION_LIFETIME),
+                unix_now.saturating_add(REJECTION_LIFETIME),
             ),
         };
         let known = KnownCaller {
@@ -219,40 +219,42 @@ impl ClientAuthority {
     fn verify(
         &self,
         chain: &[CertificateDer<'static>],
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<(UserInfo, Duration), CertificateRejection> {
         // webpki ignores a root's expiry and kube-apiserver does not, so exclude expired roots.
-        let (user, until) = match self.expiries.iter().any(|it| *it < wall) {
+        let (user, until) = match self.expiries.iter().any(|it| *it < unix_now) {
             true => {
                 let expired =
                     CertificateRejection::Untrusted(rustls::CertificateError::Expired.into());
-                let current = self.filtered(|it| expiry(it) >= wall).ok_or(expired)?;
-                current.verify_with_all_roots(chain, wall)?
+                let current = self.filtered(|it| expiry(it) >= unix_now).ok_or(expired)?;
+                current.verify_with_all_roots(chain, unix_now)?
             }
-            false => self.verify_with_all_roots(chain, wall)?,
+            false => self.verify_with_all_roots(chain, unix_now)?,
         };
         // The verifier does not return the chain that it built, so verify again when any possible
         // issuer expires.
         let issuers = chain.iter().skip(1).map(expiry);
         let later = issuers
             .chain(self.expiries.iter().copied())
-            .filter(|it| *it >= wall);
+            .filter(|it| *it >= unix_now);
         Ok((user, later.fold(until, Duration::min)))
     }
 
     fn verify_with_all_roots(
         &self,
         chain: &[CertificateDer<'static>],
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<(UserInfo, Duration), CertificateRejection> {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(CertificateRejection::Unreadable(
                 "the chain is empty".to_owned(),
             ));
         };
-        let verified =
-            self.verifier
-                .verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(wall));
+        let verified = self.verifier.verify_client_cert(
+            leaf,
+            intermediates,
+            UnixTime::since_unix_epoch(unix_now),
+        );
         let parsed = match verified {
             Ok(_) => {
                 X509Certificate::from_der(leaf)
@@ -263,7 +265,7 @@ impl ClientAuthority {
                 // webpki rejects every version 1 certificate, so those are verified separately.
                 let v1 =
                     certificate::parse_v1(leaf).ok_or(CertificateRejection::Untrusted(error))?;
-                x509_v1::verify(&v1, &self.roots, &self.crls, wall)
+                x509_v1::verify(&v1, &self.roots, &self.crls, unix_now)
                     .map_err(|error| CertificateRejection::Untrusted(error.into()))?;
                 v1
             }

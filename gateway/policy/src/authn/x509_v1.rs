@@ -12,13 +12,13 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::X509Certificate;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// Checks that one of `roots` signed `leaf`, and that it is valid at `wall` and not revoked. The
+/// Checks that one of `roots` signed `leaf`, and that it is valid at `unix_now` and not revoked. The
 /// signatures of `lists` were verified when they were loaded.
 pub(super) fn verify(
     leaf: &X509Certificate<'_>,
     roots: &[CertificateDer<'_>],
     lists: &[CertificateRevocationListDer<'_>],
-    wall: Duration,
+    unix_now: Duration,
 ) -> Result<(), CertificateError> {
     // Version 1 allows no extensions, and RFC 5280 requires both algorithm fields to match.
     if !leaf.extensions().is_empty() || leaf.signature_algorithm != leaf.tbs_certificate.signature {
@@ -34,7 +34,7 @@ pub(super) fn verify(
     if !roots.any(|(_, root)| has_signed(&root, leaf)) {
         return Err(CertificateError::UnknownIssuer);
     }
-    let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
+    let now = i64::try_from(unix_now.as_secs()).unwrap_or(i64::MAX);
     if now < leaf.validity().not_before.timestamp() {
         return Err(CertificateError::NotValidYet);
     }

@@ -51,20 +51,20 @@ impl ClaimsError {
 /// It has expired, is not valid yet, or has no expiry.
 pub(super) fn valid_until(
     claims: &Claims,
-    wall: Duration,
+    unix_now: Duration,
     leeway: Duration,
 ) -> Result<Duration, ClaimsError> {
     let Some(expires) = expiry(claims) else {
         return Err(ClaimsError::NoExpiry);
     };
     let until = expires.saturating_add(leeway);
-    if until <= wall {
+    if until <= unix_now {
         return Err(ClaimsError::Expired);
     }
     match claims.get("nbf") {
         None | Some(Value::Null) => {}
         Some(not_before) => match timestamp(not_before) {
-            Some(not_before) if not_before <= wall.saturating_add(LEEWAY) => {}
+            Some(not_before) if not_before <= unix_now.saturating_add(LEEWAY) => {}
             _ => return Err(ClaimsError::NotYetValid),
         },
     }

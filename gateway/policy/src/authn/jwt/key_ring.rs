@@ -104,7 +104,7 @@ impl KeyRing {
 
     /// Keys from `source`, which stay valid for `stale_for` after the last successful fetch.
     #[must_use]
-    pub fn following(source: Arc<dyn KeySource>, stale_for: Duration) -> Arc<Self> {
+    pub fn from_source(source: Arc<dyn KeySource>, stale_for: Duration) -> Arc<Self> {
         Arc::new(KeyRing::new(Some(source), stale_for.max(REFRESH)))
     }
 

@@ -130,12 +130,17 @@ impl LocalTokens {
         }
     }
 
-    /// Verifies a token. `wall` is the current time since the Unix epoch.
-    pub async fn verify(&self, token: &str, digest: TokenDigest, wall: Duration) -> LocalResult {
+    /// Verifies a token. `unix_now` is the current time since the Unix epoch.
+    pub async fn verify(
+        &self,
+        token: &str,
+        digest: TokenDigest,
+        unix_now: Duration,
+    ) -> LocalResult {
         // A change of keys invalidates the entry, because its key may have been withdrawn.
         if let Some(accepted) = self.accepted.get(&digest).await
             && let Some(issuer) = self.issuers.get(accepted.issuer)
-            && wall < accepted.until
+            && unix_now < accepted.until
             && issuer.keys.generation() == Some(accepted.generation)
         {
             return LocalResult::Accepted {
@@ -167,7 +172,7 @@ impl LocalTokens {
                 return LocalResult::Refused(BAD_SIGNATURE);
             }
         };
-        match issuer.user(&jwt.claims(), wall) {
+        match issuer.user(&jwt.claims(), unix_now) {
             Err(error) => LocalResult::Refused(error.message()),
             Ok((user, until)) => {
                 let accepted = CachedUser {
@@ -190,13 +195,13 @@ impl LocalTokens {
     ///
     /// The cluster could map an OIDC token to another name, and a single missing key may have been
     /// withdrawn.
-    pub(super) fn allows_review_fallback(&self, token: &str, wall: Duration) -> bool {
+    pub(super) fn allows_review_fallback(&self, token: &str, unix_now: Duration) -> bool {
         Compact::parse(token).is_some_and(|jwt| {
             self.issuer(&jwt).is_some_and(|(_, issuer)| {
                 matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
                     && issuer.keys.generation().is_none()
                     && token.len() <= UNVERIFIED_BYTES_MAX
-                    && issuer.user(&jwt.claims(), wall).is_ok()
+                    && issuer.user(&jwt.claims(), unix_now).is_ok()
             })
         })
     }
@@ -216,18 +221,22 @@ impl Tokens {
 
 impl Issuer {
     /// Validates the claims. Returns the user, and when the token expires.
-    fn user(&self, claims: &Claims, wall: Duration) -> Result<(UserInfo, Duration), ClaimsError> {
+    fn user(
+        &self,
+        claims: &Claims,
+        unix_now: Duration,
+    ) -> Result<(UserInfo, Duration), ClaimsError> {
         if !has_audience(claims, &self.audiences) {
             return Err(ClaimsError::WrongAudience);
         }
         Ok(match &self.tokens {
             Tokens::ServiceAccounts { .. } => {
-                let until = valid_until(claims, wall, LEEWAY)?;
+                let until = valid_until(claims, unix_now, LEEWAY)?;
                 (service_account::user(claims)?, until)
             }
             // kube-apiserver allows no leeway for the expiry of OIDC tokens.
             Tokens::Oidc(mapping) => {
-                let until = valid_until(claims, wall, Duration::ZERO)?;
+                let until = valid_until(claims, unix_now, Duration::ZERO)?;
                 (oidc::user(claims, mapping)?, until)
             }
         })

@@ -34,7 +34,7 @@ async fn retired_ca_is_rejected_on_open_connections_and_after_a_reload() {
     cas.set_retired(Vec::new());
     assert_eq!(code(&authn, &olga).await, 200);
 
-    let issuers = |wall| cas.configured().issuers_of(&olga.client_chain, wall);
+    let issuers = |unix_now| cas.configured().issuers_of(&olga.client_chain, unix_now);
     assert_eq!(issuers(IN_2026), [old.issuer.der().clone()]);
     assert_eq!(issuers(IN_2031), []);
     cas.set_retired(issuers(IN_2026));

@@ -27,11 +27,11 @@ impl Authenticator {
         &self,
         connection: &Connection,
         headers: &HeaderMap,
-        wall: Duration,
+        unix_now: Duration,
     ) -> Result<Caller, Refusal> {
         let uri = "/api/v1/pods".parse().unwrap();
         let info = RequestInfo::parse(&http::Method::GET, &uri, headers).unwrap();
-        self.authenticate_from(connection.peer.ip(), connection, (&info, headers), wall)
+        self.authenticate_from(connection.peer.ip(), connection, (&info, headers), unix_now)
             .await
     }
 }

@@ -71,7 +71,7 @@ const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 pub struct TokenReviewsOptions {
     /// How long an acceptance is cached. A revoked token can stay valid this long.
     pub accepted_for: Duration,
-    /// How long a rejection is cached.
+    /// How long the rejection of a token is cached: the configuration's `negativeTTL`.
     pub refused_for: Duration,
     /// How much longer an acceptance is used while reviews are failing.
     pub stale_for: Duration,
@@ -132,7 +132,7 @@ pub struct TokenReviews {
     rejected: Cache<TokenDigest, TokenRejection>,
     /// Known tokens whose last review rejected them, or that got a 401. These entries do not
     /// expire, so a valid signature cannot restore such a token during an outage.
-    revoked: Cache<TokenDigest, TokenRejection>,
+    known_rejected: Cache<TokenDigest, TokenRejection>,
     unknown: SingleFlight<TokenDigest, ReviewResult>,
     known: SingleFlight<TokenDigest, ReviewResult>,
     /// Limits the rejected tokens of each client address.
@@ -144,7 +144,7 @@ pub struct TokenReviews {
     paused_until: AtomicU64,
     /// Whether a [`ReviewWait::Long`] review has failed slowly or timed out, and no known token has
     /// been reviewed since.
-    is_stuck: AtomicBool,
+    is_long_wait_disabled: AtomicBool,
     counts: TokenReviewCounts,
 }
 
@@ -195,7 +195,7 @@ pub(super) struct PresentedToken<'a> {
     pub(super) digest: TokenDigest,
     pub(super) source: IpAddr,
     /// The current time since the Unix epoch.
-    pub(super) wall: Duration,
+    pub(super) unix_now: Duration,
 }
 
 impl TokenReviews {
@@ -212,7 +212,7 @@ impl TokenReviews {
             recent_for: options.accepted_for,
             accepted: cache::user_cache(lifetime, |accepted: &Accepted| &accepted.user),
             rejected: rejected.build(),
-            revoked: Cache::builder()
+            known_rejected: Cache::builder()
                 .max_capacity(REJECTED_MAX)
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
@@ -223,7 +223,7 @@ impl TokenReviews {
             options,
             created,
             paused_until: AtomicU64::new(0),
-            is_stuck: AtomicBool::new(false),
+            is_long_wait_disabled: AtomicBool::new(false),
             counts: TokenReviewCounts::default(),
         }
     }
@@ -243,12 +243,14 @@ impl TokenReviews {
 
     /// Makes the token need a new review. It stays known, so that a client's 401s cannot use up the
     /// rate limit for unknown tokens.
-    pub(super) async fn expire(&self, digest: TokenDigest) {
+    pub(super) async fn require_new_review(&self, digest: TokenDigest) {
         if let Some(mut accepted) = self.accepted.get(&digest).await {
             accepted.got_401 = true;
             self.accepted.insert(digest, accepted).await;
         }
-        self.revoked.insert(digest, UNAUTHORIZED_UPSTREAM).await;
+        self.known_rejected
+            .insert(digest, UNAUTHORIZED_UPSTREAM)
+            .await;
     }
 
     pub(super) fn counts(&self) -> &TokenReviewCounts {
@@ -265,12 +267,15 @@ impl TokenReviews {
     ) -> Result<ReviewResult, ReviewError> {
         match self.accepted.get(&presented.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
-            Some(accepted) if self.is_usable_when_stale(&accepted, presented.wall) => {
+            Some(accepted) if self.is_usable_when_stale(&accepted, presented.unix_now) => {
                 let fallback = match accepted.got_401 {
                     true => Err(UNAUTHORIZED_UPSTREAM),
                     false => Ok(accepted.user),
                 };
-                Ok(self.review_briefly(presented).await.unwrap_or(fallback))
+                Ok(self
+                    .review_with_short_wait(presented)
+                    .await
+                    .unwrap_or(fallback))
             }
             _ => self.review_unknown(presented).await.inspect_err(|error| {
                 if matches!(error, ReviewError::Throttled(_)) {
@@ -291,10 +296,10 @@ impl TokenReviews {
         {
             return Ok(());
         }
-        match self.review_briefly(presented).await {
+        match self.review_with_short_wait(presented).await {
             Some(result) => result.map(drop),
             None => self
-                .revoked
+                .known_rejected
                 .get(&presented.digest)
                 .await
                 .map_or(Ok(()), Err),
@@ -302,13 +307,13 @@ impl TokenReviews {
     }
 
     /// Whether a stale acceptance may still be used if the next review fails.
-    fn is_usable_when_stale(&self, accepted: &Accepted, wall: Duration) -> bool {
+    fn is_usable_when_stale(&self, accepted: &Accepted, unix_now: Duration) -> bool {
         let age_max = self
             .options
             .accepted_for
             .saturating_add(self.options.stale_for);
         accepted.reviewed_at.elapsed() < age_max
-            && accepted.expiry.is_none_or(|expiry| wall < expiry)
+            && accepted.expiry.is_none_or(|expiry| unix_now < expiry)
     }
 
     /// A cached result that is recent enough to replace a review.
@@ -331,7 +336,11 @@ impl TokenReviews {
             return Ok(Err(TokenRejection::Invalid));
         }
         self.failure_limit.check(source)?;
-        let (this, token, wall) = (Arc::clone(self), presented.token.to_owned(), presented.wall);
+        let (this, token, unix_now) = (
+            Arc::clone(self),
+            presented.token.to_owned(),
+            presented.unix_now,
+        );
         let reviewing = async move {
             // Another review may have finished during the wait for a permit.
             if let Some(result) = this.cached(digest).await {
@@ -340,7 +349,8 @@ impl TokenReviews {
             // The source may have reached its limit during that wait.
             this.failure_limit.check(source)?;
             this.review_limit.take()?;
-            this.send_review(&token, digest, wall, Some(source)).await
+            this.send_review(&token, digest, unix_now, Some(source))
+                .await
         };
         self.unknown.run(digest, reviewing).await
     }
@@ -359,14 +369,15 @@ impl TokenReviews {
         }
     }
 
-    async fn review_briefly(
+    /// Reviews a known token. Returns `None` if there is no result within [`SHORT_WAIT`].
+    async fn review_with_short_wait(
         self: &Arc<Self>,
         presented: PresentedToken<'_>,
     ) -> Option<ReviewResult> {
         let reviewing = self.review_known(
             presented.token,
             presented.digest,
-            presented.wall,
+            presented.unix_now,
             ReviewWait::Short,
         );
         reviewing.await
@@ -377,14 +388,14 @@ impl TokenReviews {
         self: &Arc<Self>,
         token: &str,
         digest: TokenDigest,
-        wall: Duration,
+        unix_now: Duration,
         wait: ReviewWait,
     ) -> Option<ReviewResult> {
         if let Some(rejection) = self.rejected.get(&digest).await {
             return Some(Err(rejection));
         }
         let wait = match wait {
-            ReviewWait::Long if !self.is_stuck.load(Ordering::Relaxed) => LONG_WAIT,
+            ReviewWait::Long if !self.is_long_wait_disabled.load(Ordering::Relaxed) => LONG_WAIT,
             _ if self.elapsed_millis() < self.paused_until.load(Ordering::Relaxed) => return None,
             _ => SHORT_WAIT,
         };
@@ -393,13 +404,13 @@ impl TokenReviews {
             if let Some(result) = this.cached(digest).await {
                 return Ok(result);
             }
-            let result = this.send_review(&token, digest, wall, None).await?;
+            let result = this.send_review(&token, digest, unix_now, None).await?;
             // Even a late response shows that reviews work again.
             this.paused_until.store(0, Ordering::Relaxed);
-            this.is_stuck.store(false, Ordering::Relaxed);
+            this.is_long_wait_disabled.store(false, Ordering::Relaxed);
             match result {
-                Ok(_) => this.revoked.invalidate(&digest).await,
-                Err(rejection) => this.revoked.insert(digest, rejection).await,
+                Ok(_) => this.known_rejected.invalidate(&digest).await,
+                Err(rejection) => this.known_rejected.insert(digest, rejection).await,
             }
             Ok(result)
         });
@@ -412,7 +423,7 @@ impl TokenReviews {
         };
         // A quick failure delays nobody, so only a slow one disables long waits.
         if wait == LONG_WAIT && started.elapsed() > SHORT_WAIT {
-            self.is_stuck.store(true, Ordering::Relaxed);
+            self.is_long_wait_disabled.store(true, Ordering::Relaxed);
         }
         let until = self.elapsed_millis() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
         // Log only at the start of a pause.
@@ -433,7 +444,7 @@ impl TokenReviews {
         &self,
         token: &str,
         digest: TokenDigest,
-        wall: Duration,
+        unix_now: Duration,
         source: Option<Source<'_>>,
     ) -> Result<ReviewResult, ReviewError> {
         let review = json!({
@@ -467,7 +478,7 @@ impl TokenReviews {
         }
         increment(&self.counts.authenticated);
         let user = self
-            .cache_acceptance(token, digest, user, (reviewed_at, wall))
+            .cache_acceptance(token, digest, user, (reviewed_at, unix_now))
             .await;
         Ok(Ok(user))
     }
@@ -478,7 +489,7 @@ impl TokenReviews {
         token: &str,
         digest: TokenDigest,
         user: UserInfo,
-        (reviewed_at, wall): (Instant, Duration),
+        (reviewed_at, unix_now): (Instant, Duration),
     ) -> Arc<UserInfo> {
         let old = self.accepted.get(&digest).await;
         // Reuse the `Arc` of an unchanged user, because other caches compare users by pointer.
@@ -487,7 +498,7 @@ impl TokenReviews {
             _ => Arc::new(user),
         };
         let expiry = jwt::peek(token).and_then(|peeked| peeked.expiry);
-        let remaining = expiry.map_or(Duration::MAX, |expiry| expiry.saturating_sub(wall));
+        let remaining = expiry.map_or(Duration::MAX, |expiry| expiry.saturating_sub(unix_now));
         let accepted = Accepted {
             user: Arc::clone(&user),
             reviewed_at,

@@ -75,11 +75,11 @@ async fn status_at(
     authn: &Authenticator,
     connection: &Connection,
     token: &str,
-    wall: Duration,
+    unix_now: Duration,
 ) -> (u16, Option<u32>) {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
-    match authn.authenticate(connection, &headers, wall).await {
+    match authn.authenticate(connection, &headers, unix_now).await {
         Ok(_) => (200, None),
         Err(refusal) => (refusal.code.as_u16(), refusal.retry_after),
     }

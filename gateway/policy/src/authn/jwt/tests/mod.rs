@@ -37,13 +37,13 @@ fn verifier(keys: Arc<KeyRing>) -> LocalTokens {
     }])
 }
 
-async fn verify(tokens: &LocalTokens, token: &str, wall: Duration) -> LocalResult {
-    tokens.verify(token, TokenDigest::of(token), wall).await
+async fn verify(tokens: &LocalTokens, token: &str, unix_now: Duration) -> LocalResult {
+    tokens.verify(token, TokenDigest::of(token), unix_now).await
 }
 
 /// The result as text: the user's name, or the reason for the failure.
-async fn outcome(tokens: &LocalTokens, token: &str, wall: Duration) -> String {
-    match verify(tokens, token, wall).await {
+async fn outcome(tokens: &LocalTokens, token: &str, unix_now: Duration) -> String {
+    match verify(tokens, token, unix_now).await {
         LocalResult::NotOurs => "not ours".to_owned(),
         LocalResult::Accepted { user, .. } => user.name.clone(),
         LocalResult::Refused(reason) => reason.replace("the bearer token ", ""),

@@ -50,7 +50,7 @@ const STALE_FOR: Duration = Duration::from_secs(3600);
 
 fn verifier_for(issuer: &Arc<FakeIssuer>) -> LocalTokens {
     let source: Arc<dyn KeySource> = Arc::clone(issuer) as _;
-    verifier(KeyRing::following(source, STALE_FOR))
+    verifier(KeyRing::from_source(source, STALE_FOR))
 }
 
 const TOO_SOON: &str = "outage: its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
