@@ -28,7 +28,7 @@ mod openapi;
 mod serve;
 
 pub use server::{ApiOptions, ApiServer};
-pub use sluice_objects::{merge, meta, names, resource, seek, table};
+pub use sluice_objects::{json_path, merge, meta, names, resource, seek, table};
 
 use sluice_objects::{builtin, protobuf};
 

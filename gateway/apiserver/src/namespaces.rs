@@ -13,10 +13,10 @@ use sluice_metastore::Watcher;
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{At, Range};
 
+use super::json_path;
 use super::keys;
 use super::meta::Peek;
 use super::resource::{Registry, ResourceKind};
-use super::seek;
 use super::storage::{
     DeleteOptions, NAMESPACE_FINALIZER, Object, Part, Storage, Target, WriteOptions,
 };
@@ -115,7 +115,7 @@ fn stored_has_finalizer(stored: &[u8]) -> bool {
 }
 
 fn has_finalizer(object: &Object) -> bool {
-    let list = seek::value(object, "spec.finalizers").and_then(Value::as_array);
+    let list = json_path::value(object, "spec.finalizers").and_then(Value::as_array);
     list.is_some_and(|list| list.iter().any(|f| f == NAMESPACE_FINALIZER))
 }
 
@@ -140,10 +140,10 @@ async fn finalize(
     };
     let remove_finalizer = |old: &Object| {
         let mut new = old.clone();
-        let list = seek::value(old, "spec.finalizers").and_then(Value::as_array);
+        let list = json_path::value(old, "spec.finalizers").and_then(Value::as_array);
         let mut list = list.cloned().unwrap_or_default();
         list.retain(|f| f != NAMESPACE_FINALIZER);
-        seek::put(&mut new, "spec.finalizers", json!(list));
+        json_path::put(&mut new, "spec.finalizers", json!(list));
         Ok(new)
     };
     let options = WriteOptions::internal();

@@ -15,7 +15,7 @@ pub struct JsonPrefix(Vec<u8>);
 impl JsonPrefix {
     /// For a standalone object, which has `kind` and `apiVersion`.
     #[must_use]
-    pub fn alone(kind: &ResourceKind) -> Self {
+    pub fn standalone(kind: &ResourceKind) -> Self {
         JsonPrefix(
             format!(
                 "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{{",
@@ -30,7 +30,7 @@ impl JsonPrefix {
     #[must_use]
     pub fn item(kind: &ResourceKind) -> Self {
         if kind.is_custom {
-            JsonPrefix::alone(kind)
+            JsonPrefix::standalone(kind)
         } else {
             JsonPrefix(b"{\"metadata\":{".to_vec())
         }
@@ -100,7 +100,7 @@ mod tests {
         let stored = encode(&kind, &object);
         assert!(!String::from_utf8_lossy(&stored).contains("managedFields"));
         let mut out = Vec::new();
-        assert!(JsonPrefix::alone(&kind).splice(&mut out, &stored, Revision::new(1234)));
+        assert!(JsonPrefix::standalone(&kind).splice(&mut out, &stored, Revision::new(1234)));
         let back: Map<String, Value> = serde_json::from_slice(&out).unwrap();
         let metadata = object["metadata"].as_object_mut().unwrap();
         metadata.remove("managedFields");
@@ -123,7 +123,7 @@ mod tests {
         let (kind, _) = sample();
         let mut out = Vec::new();
         for foreign in [b"".as_ref(), b"k8s\0x", b"{}", b"{\"kind\":\"X\"}"] {
-            assert!(!JsonPrefix::alone(&kind).splice(&mut out, foreign, Revision::new(5)));
+            assert!(!JsonPrefix::standalone(&kind).splice(&mut out, foreign, Revision::new(5)));
         }
         assert!(out.is_empty());
     }

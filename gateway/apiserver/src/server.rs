@@ -26,14 +26,14 @@ use super::rbac::{self, Attributes, Authorizer, message};
 use super::resource::{Registry, ResourceKind};
 use super::reviews::{self, Review};
 use super::serve::{self, Call};
-use super::storage::{Part, Sources, Storage};
+use super::storage::{ClockAndRandom, Part, Storage};
 use super::view::Views;
 
 /// Options for [`ApiServer::open`].
 #[derive(Clone)]
 pub struct ApiOptions {
     /// The clock and the random number source.
-    pub sources: Sources,
+    pub sources: ClockAndRandom,
     /// The compaction interval, or `None` if something else compacts the store.
     pub compact_every: Option<Duration>,
 }
@@ -41,7 +41,7 @@ pub struct ApiOptions {
 impl Default for ApiOptions {
     fn default() -> Self {
         ApiOptions {
-            sources: Sources::default(),
+            sources: ClockAndRandom::default(),
             // A kube-apiserver's interval.
             compact_every: Some(Duration::from_secs(300)),
         }

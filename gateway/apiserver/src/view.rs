@@ -53,7 +53,7 @@ impl Views {
 #[derive(Debug)]
 pub struct View {
     kind: String,
-    alone: JsonPrefix,
+    standalone: JsonPrefix,
     frames: Mutex<Frames>,
 }
 
@@ -75,7 +75,7 @@ impl View {
     fn new(kind: &ResourceKind) -> Self {
         View {
             kind: kind.kind.clone(),
-            alone: JsonPrefix::alone(kind),
+            standalone: JsonPrefix::standalone(kind),
             frames: Mutex::default(),
         }
     }
@@ -88,7 +88,7 @@ impl View {
     #[must_use]
     pub fn object(&self, stored: &[u8], revision: Revision) -> Option<Bytes> {
         let mut out = Vec::new();
-        let is_ours = self.alone.splice(&mut out, stored, revision);
+        let is_ours = self.standalone.splice(&mut out, stored, revision);
         is_ours.then(|| Bytes::from(out))
     }
 
@@ -120,7 +120,7 @@ impl View {
         let mut out = Vec::with_capacity(watch_event.value.len() + 128);
         open_frame(&mut out, watch_event.told.as_str());
         if !self
-            .alone
+            .standalone
             .splice(&mut out, &watch_event.value, watch_event.revision)
         {
             return None;

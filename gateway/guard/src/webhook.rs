@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 use sluice_core::json::Share;
 use sluice_kube::admission::{self, IsAuthenticated, Webhook};
-use sluice_objects::seek;
+use sluice_objects::json_path;
 
 use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
 use crate::{ClusterGuards, Clusters};
@@ -53,7 +53,7 @@ async fn review(guards: &ClusterGuards, bytes: &Bytes) -> Option<Value> {
                 "code": 429, "reason": "TooManyRequests", "message": busy.to_string(),
                 "details": {"retryAfterSeconds": 1},
             });
-            let uid = seek::text(bytes, &seek::path("request.uid"));
+            let uid = json_path::text(bytes, &json_path::path("request.uid"));
             let is_allowed = !guards.table.enforces_any();
             return Some(json!({"uid": uid, "allowed": is_allowed, "status": status}));
         }

@@ -4,7 +4,9 @@
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
 pub mod builtin;
+mod compat;
 pub mod errors;
+pub mod json_path;
 pub mod merge;
 pub mod meta;
 pub mod names;
@@ -13,6 +15,7 @@ pub mod protobuf;
 pub mod raw;
 pub mod rbac;
 pub mod resource;
-pub mod seek;
 pub mod selectors;
 pub mod table;
+
+pub use compat::seek;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
+use sluice_gateway::api::json_path;
 use sluice_gateway::api::meta::Peek;
 use sluice_gateway::api::object::{self, JsonPrefix};
 use sluice_gateway::api::resource::{Registry, ResourceKind};
-use sluice_gateway::api::seek;
 use sluice_metastore::Revision;
 
 use crate::harness::{Target, Verdict};
@@ -83,7 +83,7 @@ fn check(kind: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
     {
         return differs("spliced", &String::from_utf8_lossy(&spliced));
     }
-    check_seek(&stored)?;
+    check_json_path(&stored)?;
     check_peek(&stored, &expected)?;
     Ok(Verdict::Accepted)
 }
@@ -106,7 +106,7 @@ fn expected(kind: &ResourceKind, mut object: Map<String, Value>) -> Map<String, 
 }
 
 /// Compares single-field lookups with a full parse.
-fn check_seek(stored: &[u8]) -> Result<(), String> {
+fn check_json_path(stored: &[u8]) -> Result<(), String> {
     let parsed: Map<String, Value> = serde_json::from_slice(stored).unwrap();
     let mut paths = vec!["metadata.name".to_owned(), "spec.a.b".to_owned()];
     for (key, value) in &parsed {
@@ -127,7 +127,7 @@ fn check_seek(stored: &[u8]) -> Result<(), String> {
             Some(scalar @ (Value::Bool(_) | Value::Number(_))) => scalar.to_string(),
             _ => String::new(),
         };
-        let found = seek::text(stored, &seek::path(&path));
+        let found = json_path::text(stored, &json_path::path(&path));
         if found != text {
             return Err(format!("{path} reads as {found:?} instead of {text:?}"));
         }

@@ -10,7 +10,7 @@ use sluice_metastore::store::{Store, StoreOptions};
 use super::{CLEANUP_FINALIZER, Definitions, GROUP, PLURAL};
 use crate::resource::Registry;
 use crate::storage::{
-    DeleteOptions, Deleted, Object, Part, Sources, Storage, Stored, Target, WriteOptions,
+    ClockAndRandom, DeleteOptions, Deleted, Object, Part, Storage, Stored, Target, WriteOptions,
 };
 
 struct Fixture {
@@ -21,11 +21,11 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Fixture {
-        Fixture::over(Store::open(Memory::new(), StoreOptions::default()).expect("a store"))
+        Fixture::with_store(Store::open(Memory::new(), StoreOptions::default()).expect("a store"))
     }
 
-    fn over(store: Store) -> Fixture {
-        let storage = Storage::new(store, Sources::default());
+    fn with_store(store: Store) -> Fixture {
+        let storage = Storage::new(store, ClockAndRandom::default());
         let registry = Arc::new(Registry::new());
         let definitions = Definitions::open(&storage, Arc::clone(&registry)).expect("open");
         Fixture {
@@ -150,7 +150,7 @@ async fn a_stored_definition_is_established_and_served() {
         .await;
     assert_eq!(refused.expect_err("wrong type").code, 422);
     // A second server on the same store, as after a restart.
-    let again = Fixture::over(fixture.storage.store().clone());
+    let again = Fixture::with_store(fixture.storage.store().clone());
     assert!(
         again
             .registry

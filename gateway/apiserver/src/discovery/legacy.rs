@@ -21,13 +21,13 @@ pub(crate) fn legacy(table: &Table) -> HashMap<String, Document> {
         }
         if !group.name.is_empty() {
             let group_entry = group_entry(group);
-            let mut alone = json!({"kind": "APIGroup", "apiVersion": "v1"});
-            if let (Some(alone), Some(group_entry)) =
-                (alone.as_object_mut(), group_entry.as_object())
+            let mut standalone = json!({"kind": "APIGroup", "apiVersion": "v1"});
+            if let (Some(standalone), Some(group_entry)) =
+                (standalone.as_object_mut(), group_entry.as_object())
             {
-                alone.extend(group_entry.clone());
+                standalone.extend(group_entry.clone());
             }
-            documents.insert(format!("apis/{}", group.name), Document::of(&alone));
+            documents.insert(format!("apis/{}", group.name), Document::of(&standalone));
             named.push(group_entry);
         }
     }

@@ -3,7 +3,7 @@
 pub(crate) mod websocket;
 
 mod body;
-mod form;
+mod format;
 mod options;
 mod patch;
 mod read;
@@ -12,7 +12,7 @@ mod strategic;
 mod watch;
 mod write;
 
-pub(crate) use form::json;
+pub(crate) use format::json;
 pub(crate) use read::{get, list};
 pub(crate) use scale::serve as scale;
 pub(crate) use watch::serve as watch;

@@ -14,7 +14,7 @@ use sluice_core::body::{Body, BodyError};
 use sluice_core::status::Refusal;
 use sluice_metastore::Record;
 
-use super::form::{self, Form};
+use super::format::{self, ResponseFormat};
 use super::{Call, options};
 use crate::errors;
 use crate::object::{self, JsonPrefix};
@@ -28,27 +28,31 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Handles a get.
 pub(crate) async fn get(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     if let Some(version) = options::get_version(call.info)? {
-        call.server.storage().reach(version).await?;
+        call.server.storage().wait_for_revision(version).await?;
     }
     let stored = call.server.storage().get(call.target())?;
-    form::object(&call, StatusCode::OK, &stored)
+    format::object(&call, StatusCode::OK, &stored)
 }
 
 /// Handles a list.
 pub(crate) async fn list(call: Call<'_>) -> Result<Response<Body>, Refusal> {
-    let form = Form::of(&call, Shape::List)?;
+    let format = ResponseFormat::of(&call, Shape::List)?;
     let selectors = options::selectors(&call)?;
     let options = options::list(call.info)?;
     let storage = call.server.storage();
     let listed = storage
         .list(call.kind, call.namespace(), &selectors, &options)
         .await?;
-    let body = body(&call, &form, listed)?;
-    Ok(form::json(StatusCode::OK, body))
+    let body = body(&call, &format, listed)?;
+    Ok(format::json(StatusCode::OK, body))
 }
 
 /// Renders a list in the requested format.
-pub(super) fn body(call: &Call<'_>, form: &Form, listed: Listed) -> Result<Body, Refusal> {
+pub(super) fn body(
+    call: &Call<'_>,
+    format: &ResponseFormat,
+    listed: Listed,
+) -> Result<Body, Refusal> {
     // Check every record first, because errors cannot be reported once streaming starts.
     for record in &listed.records {
         if object::metadata_at(record.value()).is_none() {
@@ -67,7 +71,7 @@ pub(super) fn body(call: &Call<'_>, form: &Form, listed: Listed) -> Result<Body,
         }
     }
     let metadata = metadata.to_string();
-    if let Form::Plain = form {
+    if let ResponseFormat::Plain = format {
         return Ok(plain(call, &metadata, listed.records));
     }
     let view = call.server.views().of(call.kind);
@@ -77,10 +81,10 @@ pub(super) fn body(call: &Call<'_>, form: &Form, listed: Listed) -> Result<Body,
         .filter_map(|r| view.object(r.value(), r.mod_revision()))
         .collect();
     let items = objects.iter().map(AsRef::as_ref);
-    let rendered = match form {
-        Form::Table(style) => table::render_list(style, &metadata, items),
-        Form::Partial(version) => table::render_partial_list(*version, &metadata, items),
-        Form::Plain => return Err(errors::internal("plain lists are not rendered")),
+    let rendered = match format {
+        ResponseFormat::Table(style) => table::render_list(style, &metadata, items),
+        ResponseFormat::Partial(version) => table::render_partial_list(*version, &metadata, items),
+        ResponseFormat::Plain => return Err(errors::internal("plain lists are not rendered")),
     };
     rendered
         .map(Body::from)
@@ -94,7 +98,7 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
         call.kind.api_version()
     );
     let mut list = ListEncoder {
-        opening: JsonPrefix::item(call.kind),
+        prefix: JsonPrefix::item(call.kind),
         head: Some(head),
         records: records.into(),
     };
@@ -110,7 +114,7 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
 
 /// Encodes a list in chunks, directly from the stored values.
 struct ListEncoder {
-    opening: JsonPrefix,
+    prefix: JsonPrefix,
     head: Option<String>,
     records: VecDeque<Record>,
 }
@@ -130,7 +134,7 @@ impl ListEncoder {
             if !std::mem::take(&mut is_first) {
                 out.push(b',');
             }
-            self.opening
+            self.prefix
                 .splice(&mut out, record.value(), record.mod_revision());
             if out.len() >= CHUNK_BYTES && !self.records.is_empty() {
                 return Some(Bytes::from(out));

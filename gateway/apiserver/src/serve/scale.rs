@@ -8,13 +8,13 @@ use sluice_core::status::Refusal;
 
 use super::body::{self, Expected, FieldValidation};
 use super::patch::Patch;
-use super::{Call, form};
+use super::{Call, format};
 use crate::errors::{self, Cause};
+use crate::json_path;
 use crate::meta;
 use crate::object;
 use crate::protobuf::TypeMeta;
 use crate::resource::Scale;
-use crate::seek;
 use crate::storage::{Object, Part, Stored};
 
 const SCALE: Expected<'static> = Expected::Other(TypeMeta {
@@ -45,7 +45,10 @@ pub(crate) async fn serve(call: Call<'_>, body: Body) -> Result<Response<Body>, 
     let whole = object::decode(call.kind, &stored.value, stored.revision);
     let whole = whole.ok_or_else(|| errors::internal("stored value is not an object"))?;
     let current = Value::Object(to_scale(scale, &whole)).to_string();
-    Ok(form::json(StatusCode::OK, Body::from(current.into_bytes())))
+    Ok(format::json(
+        StatusCode::OK,
+        Body::from(current.into_bytes()),
+    ))
 }
 
 async fn write(
@@ -63,7 +66,7 @@ async fn write(
         if !version.is_empty() {
             meta::set(&mut new, "resourceVersion", version);
         }
-        let replicas = seek::value(&wanted, "spec.replicas").and_then(Value::as_i64);
+        let replicas = json_path::value(&wanted, "spec.replicas").and_then(Value::as_i64);
         let replicas = replicas.unwrap_or(0);
         if replicas < 0 {
             let why = "must be greater than or equal to 0";
@@ -71,7 +74,7 @@ async fn write(
             let name = call.info.name();
             return Err(errors::invalid_as("autoscaling", "Scale", name, &[cause]));
         }
-        seek::put(&mut new, &scale.spec_replicas, replicas.into());
+        json_path::put(&mut new, &scale.spec_replicas, replicas.into());
         Ok(new)
     };
     call.server
@@ -83,7 +86,7 @@ async fn write(
 /// Builds an object's Scale.
 fn to_scale(scale: &Scale, object: &Object) -> Object {
     let count = |path: &str| {
-        seek::value(object, path)
+        json_path::value(object, path)
             .and_then(Value::as_i64)
             .unwrap_or(0)
     };
@@ -101,7 +104,7 @@ fn to_scale(scale: &Scale, object: &Object) -> Object {
         }
     }
     let mut status = json!({"replicas": count(&scale.status_replicas)});
-    let selector = seek::value(object, &scale.selector).map(selector_text);
+    let selector = json_path::value(object, &scale.selector).map(selector_text);
     if let (Some(map), Some(text)) = (status.as_object_mut(), selector) {
         map.insert("selector".into(), text.into());
     }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Call;
-use super::form::{self, Form};
+use super::format::{self, ResponseFormat};
 use super::options::{self, WatchOptions};
 use crate::errors;
 use crate::keys;
@@ -55,7 +55,7 @@ pub(crate) async fn serve(call: Call<'_>) -> Result<Response<Body>, Refusal> {
         let chunk = watch_stream.next().await?;
         Some((Ok::<_, BodyError>(Frame::data(chunk)), watch_stream))
     });
-    Ok(form::json(
+    Ok(format::json(
         StatusCode::OK,
         Body::boxed(StreamBody::new(frames)),
     ))
@@ -79,7 +79,7 @@ pub(super) struct WatchStream {
     prefix: String,
     selectors: Selectors,
     batching: Batching,
-    form: Form,
+    format: ResponseFormat,
     head: Head,
     /// Existing objects that have not been sent yet.
     initial: VecDeque<Record>,
@@ -104,7 +104,7 @@ enum Wakeup {
 
 impl WatchStream {
     pub(super) async fn open(call: Call<'_>, batching: Batching) -> Result<WatchStream, Refusal> {
-        let form = Form::of(&call, Shape::Watch)?;
+        let format = ResponseFormat::of(&call, Shape::Watch)?;
         let selectors = options::selectors(&call)?;
         let options = options::watch(call.info)?;
         let server = call.server;
@@ -123,7 +123,7 @@ impl WatchStream {
             prefix: keys::prefix(call.kind),
             selectors,
             batching,
-            form,
+            format,
             head: Head::Named,
             initial: VecDeque::new(),
             end_mark: None,
@@ -153,7 +153,7 @@ impl WatchStream {
         let store = self.storage.store().clone();
         let start = if options.initial {
             if let Some(version) = options.version {
-                self.storage.reach(version).await?;
+                self.storage.wait_for_revision(version).await?;
             }
             let result = store.read(&Range::of(range.clone())).await;
             let result = result.map_err(|e| errors::from_store(&e))?;
@@ -261,7 +261,7 @@ impl WatchStream {
             revision: record.mod_revision(),
             key: record.key_bytes(),
         };
-        let Form::Plain = self.form else {
+        let ResponseFormat::Plain = self.format else {
             return self.write_event(&watch_event, out);
         };
         let frame = self.view.encode(&watch_event).ok_or_else(undecodable)?;
@@ -270,7 +270,7 @@ impl WatchStream {
     }
 
     fn write_event(&mut self, watch_event: &WatchEvent, out: &mut BytesMut) -> Result<(), Refusal> {
-        if let Form::Plain = self.form {
+        if let ResponseFormat::Plain = self.format {
             out.extend_from_slice(&self.view.frame(watch_event).ok_or_else(undecodable)?);
             return Ok(());
         }
@@ -278,7 +278,7 @@ impl WatchStream {
             .view
             .object(&watch_event.value, watch_event.revision)
             .ok_or_else(undecodable)?;
-        let object = self.form.object(self.head, raw)?;
+        let object = self.format.object(self.head, raw)?;
         // Only the first Table event carries column definitions.
         self.head = Head::Bare;
         out.extend_from_slice(&frame_of(watch_event.told.as_str(), &object));
@@ -347,7 +347,7 @@ impl WatchStream {
             "metadata": metadata,
         });
         let raw = Bytes::from(object.to_string());
-        let object = self.form.object(self.head, raw)?;
+        let object = self.format.object(self.head, raw)?;
         self.head = Head::Bare;
         Ok(frame_of("BOOKMARK", &object))
     }

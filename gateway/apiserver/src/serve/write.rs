@@ -7,7 +7,7 @@ use sluice_core::body::Body;
 use sluice_core::status::Refusal;
 
 use super::body::{self, Decoded, Expected, FieldValidation};
-use super::form::{self, Form};
+use super::format::{self, ResponseFormat};
 use super::options;
 use super::patch::Patch;
 use super::{Call, read};
@@ -37,8 +37,8 @@ pub(crate) async fn create(call: Call<'_>, body: Body) -> Result<Response<Body>,
         .storage()
         .create(target, object, options)
         .await?;
-    let mut response = form::object(&call, StatusCode::CREATED, &stored)?;
-    form::warn(&mut response, &warnings);
+    let mut response = format::object(&call, StatusCode::CREATED, &stored)?;
+    format::warn(&mut response, &warnings);
     Ok(response)
 }
 
@@ -53,8 +53,8 @@ pub(crate) async fn update(call: Call<'_>, body: Body) -> Result<Response<Body>,
     let stored = storage
         .update(call.target(), call.part, options, change)
         .await?;
-    let mut response = form::object(&call, StatusCode::OK, &stored)?;
-    form::warn(&mut response, &warnings);
+    let mut response = format::object(&call, StatusCode::OK, &stored)?;
+    format::warn(&mut response, &warnings);
     Ok(response)
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn patch(call: Call<'_>, body: Body) -> Result<Response<Body>, 
     let stored = storage
         .update(call.target(), call.part, options, change)
         .await?;
-    form::object(&call, StatusCode::OK, &stored)
+    format::object(&call, StatusCode::OK, &stored)
 }
 
 /// Deletes an object.
@@ -90,8 +90,11 @@ pub(crate) async fn delete(call: Call<'_>, body: Body) -> Result<Response<Body>,
     let options = delete_options(&call, body).await?;
     let target = call.target();
     match call.server.storage().delete(target, &options).await? {
-        Deleted::Marked(stored) => form::object(&call, StatusCode::OK, &stored),
-        Deleted::Gone(stored) => Ok(form::json(StatusCode::OK, success_status(target, &stored))),
+        Deleted::Marked(stored) => format::object(&call, StatusCode::OK, &stored),
+        Deleted::Gone(stored) => Ok(format::json(
+            StatusCode::OK,
+            success_status(target, &stored),
+        )),
     }
 }
 
@@ -125,8 +128,8 @@ pub(crate) async fn delete_collection(
             }
         }
     }
-    let body = read::body(&call, &Form::Plain, listed)?;
-    Ok(form::json(StatusCode::OK, body))
+    let body = read::body(&call, &ResponseFormat::Plain, listed)?;
+    Ok(format::json(StatusCode::OK, body))
 }
 
 async fn decode(call: &Call<'_>, body: Body) -> Result<Decoded, Refusal> {

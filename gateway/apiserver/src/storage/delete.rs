@@ -9,10 +9,10 @@ use sluice_core::status::Refusal;
 use super::update::{check_uid, has_finalizers};
 use super::{ATTEMPTS_MAX, Storage, Stored, Target, decoded, prepare};
 use crate::errors;
+use crate::json_path;
 use crate::keys;
 use crate::meta;
 use crate::object;
-use crate::seek;
 
 /// Namespaces that cannot be deleted.
 const PROTECTED_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -57,7 +57,7 @@ impl Storage {
         options: &DeleteOptions,
     ) -> Result<Deleted, Refusal> {
         let Target { kind, name, .. } = target;
-        let is_namespace = prepare::is(kind, "", "namespaces");
+        let is_namespace = prepare::is_resource(kind, "", "namespaces");
         if is_namespace && PROTECTED_NAMESPACES.contains(&name) {
             return Err(errors::forbidden(
                 kind,
@@ -108,7 +108,7 @@ impl Storage {
     fn mark_deleted(&self, is_namespace: bool, object: &mut super::Object) {
         meta::set(object, "deletionTimestamp", self.sources.timestamp());
         if is_namespace {
-            seek::put(object, "status.phase", json!("Terminating"));
+            json_path::put(object, "status.phase", json!("Terminating"));
             return;
         }
         meta::set(object, "deletionGracePeriodSeconds", 0);

@@ -39,7 +39,7 @@ struct Current {
 impl Leases {
     /// The lease for a new write of `kind`, or [`LeaseId::NONE`] if the kind does not expire.
     pub(super) async fn of(&self, kind: &ResourceKind, store: &Store) -> Result<LeaseId, Refusal> {
-        if !prepare::is(kind, "", "events") {
+        if !prepare::is_resource(kind, "", "events") {
             return Ok(LeaseId::NONE);
         }
         let now = clock::now();

@@ -134,7 +134,7 @@ impl Storage {
             None => {}
             Some(Revision::ZERO) => cursor.limit = None,
             Some(version) => {
-                self.reach(version).await?;
+                self.wait_for_revision(version).await?;
                 let is_exact = match options.version_match {
                     VersionMatch::Unset => options.limit.is_some(),
                     VersionMatch::Exact => true,

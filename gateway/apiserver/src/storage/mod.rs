@@ -11,14 +11,16 @@ mod delete;
 mod expiry;
 mod list;
 mod prepare;
-mod reach;
 mod update;
+mod wait;
 pub mod watch;
 
 pub use delete::{DeleteOptions, Deleted};
 pub use list::{ListOptions, Listed, VersionMatch};
 pub(crate) use prepare::NAMESPACE_FINALIZER;
 pub use update::Part;
+
+pub use crate::compat::Sources;
 
 use std::sync::Arc;
 
@@ -45,27 +47,27 @@ pub type Object = Map<String, Value>;
 
 /// The clock and the random number source, which tests can replace.
 #[derive(Clone)]
-pub struct Sources {
+pub struct ClockAndRandom {
     /// The wall clock.
     pub now: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// Returns 128 random bits, for UIDs and name suffixes.
     pub random: Arc<dyn Fn() -> u128 + Send + Sync>,
 }
 
-impl Default for Sources {
+impl Default for ClockAndRandom {
     fn default() -> Self {
         let now = || {
             let seconds = i64::try_from(sluice_core::runtime::clock::wall().as_secs()).unwrap_or(0);
             Timestamp::from_second(seconds).unwrap_or_default()
         };
-        Sources {
+        ClockAndRandom {
             now: Arc::new(now),
             random: Arc::new(|| uuid::Uuid::new_v4().as_u128()),
         }
     }
 }
 
-impl Sources {
+impl ClockAndRandom {
     /// The current time in RFC 3339, in whole seconds.
     fn timestamp(&self) -> String {
         let now = (self.now)();
@@ -139,14 +141,14 @@ impl From<&Record> for Stored {
 #[derive(Clone)]
 pub struct Storage {
     store: Store,
-    sources: Sources,
+    sources: ClockAndRandom,
     leases: Leases,
 }
 
 impl Storage {
     /// Wraps a store.
     #[must_use]
-    pub fn new(store: Store, sources: Sources) -> Self {
+    pub fn new(store: Store, sources: ClockAndRandom) -> Self {
         Storage {
             store,
             sources,
@@ -162,7 +164,7 @@ impl Storage {
 
     /// The clock and the random number source.
     #[must_use]
-    pub fn sources(&self) -> &Sources {
+    pub fn sources(&self) -> &ClockAndRandom {
         &self.sources
     }
 

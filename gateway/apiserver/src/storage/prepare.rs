@@ -12,13 +12,13 @@ use serde_json::{Map, Value, json};
 use sluice_core::json::{RESERVED, has_reserved};
 use sluice_core::status::Refusal;
 
-use super::{Object, Part, Sources, Target};
+use super::{ClockAndRandom, Object, Part, Target};
 use crate::errors::{self, Cause};
+use crate::json_path;
 use crate::meta;
 use crate::names;
 use crate::object::{DEPTH_MAX, depth_of};
 use crate::resource::{Generation, ResourceKind};
-use crate::seek;
 
 /// The finalizer that keeps a namespace until it is empty.
 pub(crate) const NAMESPACE_FINALIZER: &str = "kubernetes";
@@ -35,19 +35,19 @@ const SYSTEM_METADATA: [&str; 6] = [
 ];
 
 /// Whether `kind` has this group and plural.
-pub(crate) fn is(kind: &ResourceKind, group: &str, plural: &str) -> bool {
+pub(crate) fn is_resource(kind: &ResourceKind, group: &str, plural: &str) -> bool {
     kind.group == group && kind.plural == plural
 }
 
 fn is_namespace(kind: &ResourceKind) -> bool {
-    is(kind, "", "namespaces")
+    is_resource(kind, "", "namespaces")
 }
 
 /// Prepares a client's object for creation. [`finish_create`] runs once the name is known.
 pub(super) fn create(
     target: Target<'_>,
     mut object: Object,
-    sources: &Sources,
+    sources: &ClockAndRandom,
 ) -> Result<Object, Refusal> {
     let kind = target.kind;
     if !matches!(meta::text(&object, "resourceVersion"), "" | "0") {
@@ -88,7 +88,7 @@ pub(super) fn finish_create(
     if is_namespace(kind) {
         object.insert("spec".into(), json!({"finalizers": [NAMESPACE_FINALIZER]}));
         object.insert("status".into(), json!({"phase": "Active"}));
-    } else if is(kind, "", "pods") {
+    } else if is_resource(kind, "", "pods") {
         object.insert("status".into(), json!({"phase": "Pending"}));
     }
     apply_defaults(kind, name, object);
@@ -110,9 +110,9 @@ pub(super) fn update(
     keep_other_parts(kind, part, old, new);
     drop_nulls(meta::of_mut(new));
     for field in SYSTEM_METADATA {
-        keep(meta::of(old), meta::of_mut(new), field);
+        copy_field(meta::of(old), meta::of_mut(new), field);
     }
-    keep(meta::of(old), meta::of_mut(new), "generation");
+    copy_field(meta::of(old), meta::of_mut(new), "generation");
     apply_defaults(kind, target.name, new);
     if meta::is_deleting(old) {
         let old_finalizers: HashSet<_> = meta::finalizers(old).into_iter().collect();
@@ -167,7 +167,8 @@ fn refuse(kind: &ResourceKind, name: &str, causes: &[Cause]) -> Result<(), Refus
     }
 }
 
-fn keep(old: Option<&Map<String, Value>>, new: &mut Map<String, Value>, field: &str) {
+/// Gives `field` its old value, or removes it if there was none.
+fn copy_field(old: Option<&Map<String, Value>>, new: &mut Map<String, Value>, field: &str) {
     match old.and_then(|old| old.get(field)) {
         Some(value) => new.insert(field.to_owned(), value.clone()),
         None => new.remove(field),
@@ -184,10 +185,10 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
     match part {
         Part::Main => {
             if kind.has_status {
-                keep(Some(old), new, "status");
+                copy_field(Some(old), new, "status");
             }
             if is_namespace(kind) {
-                keep(Some(old), new, "spec");
+                copy_field(Some(old), new, "spec");
             }
         }
         Part::Status => {
@@ -204,9 +205,9 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
             };
         }
         Part::Finalizers => {
-            let finalizers = seek::value(new, "spec.finalizers").cloned();
+            let finalizers = json_path::value(new, "spec.finalizers").cloned();
             *new = old.clone();
-            seek::put(
+            json_path::put(
                 new,
                 "spec.finalizers",
                 finalizers.unwrap_or_else(|| json!([])),
@@ -218,7 +219,7 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
 
 /// Applies kind-specific defaults, and converts a Secret's `stringData` to `data`.
 fn apply_defaults(kind: &ResourceKind, name: &str, object: &mut Object) {
-    if is(kind, "", "secrets") {
+    if is_resource(kind, "", "secrets") {
         if let Some(Value::Object(texts)) = object.remove("stringData") {
             let data = object.entry("data").or_insert_with(|| json!({}));
             for (key, text) in texts {
@@ -239,15 +240,15 @@ fn apply_defaults(kind: &ResourceKind, name: &str, object: &mut Object) {
     } else if kind.scale.is_some()
         && !kind.is_custom
         && object.get("spec").is_some_and(Value::is_object)
-        && seek::value(object, "spec.replicas").is_none_or(Value::is_null)
+        && json_path::value(object, "spec.replicas").is_none_or(Value::is_null)
     {
-        seek::put(object, "spec.replicas", 1.into());
+        json_path::put(object, "spec.replicas", 1.into());
     }
 }
 
 fn validate(kind: &ResourceKind, object: &mut Object, causes: &mut Vec<Cause>) {
     causes.extend(meta::check(object));
-    if is(kind, "", "secrets") || is(kind, "", "configmaps") {
+    if is_resource(kind, "", "secrets") || is_resource(kind, "", "configmaps") {
         check_data(kind, object, causes);
     }
     if let Some(schema) = &kind.schema {
@@ -300,14 +301,14 @@ fn check_data(kind: &ResourceKind, object: &Object, causes: &mut Vec<Cause>) {
 
 fn check_immutable(kind: &ResourceKind, old: &Object, new: &Object, causes: &mut Vec<Cause>) {
     let mut fixed: Vec<(&str, &str)> = Vec::new();
-    if is(kind, "", "secrets") {
+    if is_resource(kind, "", "secrets") {
         fixed.push(("type", "field is immutable"));
     }
     if kind.group == "rbac.authorization.k8s.io" {
         fixed.push(("roleRef", "cannot change roleRef"));
     }
     let is_immutable = old.get("immutable") == Some(&Value::Bool(true));
-    if is_immutable && (is(kind, "", "secrets") || is(kind, "", "configmaps")) {
+    if is_immutable && (is_resource(kind, "", "secrets") || is_resource(kind, "", "configmaps")) {
         let why = "field is immutable when `immutable` is set";
         fixed.extend([("data", why), ("binaryData", why), ("immutable", why)]);
     }

@@ -8,11 +8,11 @@ use super::{
     ATTEMPTS_MAX, Object, Storage, Stored, Target, WriteOptions, at_revision, decoded, prepare,
 };
 use crate::errors::{self, Cause};
+use crate::json_path;
 use crate::keys;
 use crate::meta;
 use crate::object;
 use crate::resource::ResourceKind;
-use crate::seek;
 
 /// The part of an object that a write can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub(super) fn is_finalized(kind: &ResourceKind, object: &Object) -> bool {
 
 /// Whether the object has finalizers, including a namespace's `spec.finalizers`.
 pub(super) fn has_finalizers(kind: &ResourceKind, object: &Object) -> bool {
-    let spec_finalizers = seek::value(object, "spec.finalizers").and_then(|f| f.as_array());
-    let is_namespace = prepare::is(kind, "", "namespaces");
+    let spec_finalizers = json_path::value(object, "spec.finalizers").and_then(|f| f.as_array());
+    let is_namespace = prepare::is_resource(kind, "", "namespaces");
     !meta::finalizers(object).is_empty()
         || (is_namespace && spec_finalizers.is_some_and(|f| !f.is_empty()))
 }
@@ -111,8 +111,8 @@ fn check_preconditions(
     if matches!(version, "" | "0") {
         // These kinds do not allow unconditional updates.
         let needs_version = kind.is_custom
-            || prepare::is(kind, "coordination.k8s.io", "leases")
-            || prepare::is(kind, "apiextensions.k8s.io", "customresourcedefinitions");
+            || prepare::is_resource(kind, "coordination.k8s.io", "leases")
+            || prepare::is_resource(kind, "apiextensions.k8s.io", "customresourcedefinitions");
         if needs_version && part != Part::Internal {
             let why = "must be specified for an update";
             let cause = Cause::invalid("metadata.resourceVersion", version, why);

@@ -48,12 +48,12 @@ struct TestResponse {
 impl Client {
     /// A client of a new, bootstrapped server.
     async fn new() -> Client {
-        let client = Client::over(store());
+        let client = Client::with_store(store());
         client.server.start().await.expect("bootstrap succeeds");
         client
     }
 
-    fn over(store: Store) -> Client {
+    fn with_store(store: Store) -> Client {
         let server = ApiServer::open(store, ApiOptions::default()).expect("store is readable");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let connection = Arc::new(Connection::new(address, address, clock::now()));

@@ -81,14 +81,14 @@ async fn namespace_deletion_resumes_after_a_restart() {
                 .enable_time()
                 .build();
             runtime.expect("a runtime").block_on(async {
-                let client = Client::over(store);
+                let client = Client::with_store(store);
                 client.create("/api/v1/namespaces", named("shop")).await;
                 client.delete("/api/v1/namespaces/shop").await.json
             })
         }
     });
     assert_eq!(first.await.unwrap()["status"]["phase"], "Terminating");
-    let client = Client::over(store);
+    let client = Client::with_store(store);
     gone(&client, "shop").await;
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sluice_objects::seek;
+use sluice_objects::json_path;
 
 use super::ledger::millis;
 use super::object::{Labelled as _, uid};
@@ -149,10 +149,10 @@ impl Population {
                 uids.len().saturating_sub(pending.count())
             }
             Population::Cached(count, snapshot) => {
-                let path = seek::path("metadata.uid");
+                let path = json_path::path("metadata.uid");
                 let pending = deletions.filter(|it| {
                     let json = snapshot.json(&it.namespace, &it.name);
-                    json.is_some_and(|json| seek::text(json, &path) == it.uid)
+                    json.is_some_and(|json| json_path::text(json, &path) == it.uid)
                 });
                 count.saturating_sub(pending.count())
             }

@@ -1,8 +1,8 @@
 //! Field selectors: `path=value` and `path!=value`, joined by commas; which paths there are
 //! depends on the kind. A field that is not there reads as empty.
 
+use super::super::json_path;
 use super::super::resource::ResourceKind;
-use super::super::seek;
 
 /// Terms that look into the object, which is read anew for each; names and namespaces are in the key.
 const SOUGHT_MAX: usize = 32;
@@ -97,7 +97,7 @@ impl FieldSelector {
             let equal = match &term.place {
                 Place::Namespace => place.0 == term.value,
                 Place::Name => place.1 == term.value,
-                Place::Path(path) => seek::text(stored, path) == term.value,
+                Place::Path(path) => json_path::text(stored, path) == term.value,
             };
             equal != term.is_negated
         })
@@ -149,7 +149,7 @@ fn place_of(kind: &ResourceKind, label: &str) -> Result<Place, FieldError> {
     }
     let known = kind.field_labels.iter().find(|known| known.label == label);
     match known {
-        Some(known) => Ok(Place::Path(seek::path(&known.path))),
+        Some(known) => Ok(Place::Path(json_path::path(&known.path))),
         None if kind.is_custom => Err(FieldError::UnsupportedOnCustomResource(label.to_owned())),
         None => Err(FieldError::Unsupported {
             label: label.to_owned(),

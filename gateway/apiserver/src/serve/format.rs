@@ -19,7 +19,7 @@ const ACCEPTED: &str = "application/json";
 
 /// The response format that a client requested.
 #[derive(Clone, Debug)]
-pub(crate) enum Form {
+pub(crate) enum ResponseFormat {
     /// Full objects.
     Plain,
     /// A Table, as `kubectl get` prints.
@@ -28,17 +28,17 @@ pub(crate) enum Form {
     Partial(MetaVersion),
 }
 
-impl Form {
+impl ResponseFormat {
     /// Negotiates the format from the `Accept` header.
-    pub(crate) fn of(call: &Call<'_>, shape: Shape) -> Result<Form, Refusal> {
+    pub(crate) fn of(call: &Call<'_>, shape: Shape) -> Result<ResponseFormat, Refusal> {
         match table::negotiate(call.headers, shape) {
-            Output::Json => Ok(Form::Plain),
-            Output::PartialMetadata(version) => Ok(Form::Partial(version)),
+            Output::Json => Ok(ResponseFormat::Plain),
+            Output::PartialMetadata(version) => Ok(ResponseFormat::Partial(version)),
             Output::NotAcceptable => Err(errors::not_acceptable(ACCEPTED)),
             Output::Table(version) => {
                 let include: Include = table::include_object(&call.query("includeObject"))?;
                 let own = call.kind.columns.clone();
-                Ok(Form::Table(Style {
+                Ok(ResponseFormat::Table(Style {
                     columns: own.unwrap_or_else(|| Columns::of(call.kind)),
                     version,
                     include,
@@ -51,9 +51,9 @@ impl Form {
     /// Renders one object.
     pub(crate) fn object(&self, head: Head, raw: Bytes) -> Result<Bytes, Refusal> {
         let rendered = match self {
-            Form::Plain => return Ok(raw),
-            Form::Table(style) => table::render_watch_object(style, head, &raw),
-            Form::Partial(version) => table::render_partial(*version, &raw),
+            ResponseFormat::Plain => return Ok(raw),
+            ResponseFormat::Table(style) => table::render_watch_object(style, head, &raw),
+            ResponseFormat::Partial(version) => table::render_partial(*version, &raw),
         };
         rendered.map_err(|error| errors::internal(format!("object could not be rendered: {error}")))
     }
@@ -65,12 +65,12 @@ pub(crate) fn object(
     code: StatusCode,
     stored: &Stored,
 ) -> Result<Response<Body>, Refusal> {
-    let form = Form::of(call, Shape::Object)?;
+    let format = ResponseFormat::of(call, Shape::Object)?;
     let view: Arc<View> = call.server.views().of(call.kind);
     let raw = view.object(&stored.value, stored.revision);
     let raw = raw.ok_or_else(|| errors::internal("stored value is not an object of this API"))?;
-    let mut bytes = form.object(Head::Named, raw)?;
-    if matches!(form, Form::Plain) {
+    let mut bytes = format.object(Head::Named, raw)?;
+    if matches!(format, ResponseFormat::Plain) {
         bytes = with_newline(bytes);
     }
     Ok(json(code, Body::from(bytes)))
