@@ -27,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Why the last known good rules cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LastGoodError {
-    /// The configuration file has no `lastGoodFile`, or is itself invalid.
+    /// No fallback is configured: the configuration file has no `lastGoodFile`, or is invalid.
     #[error("the configuration file has no lastGoodFile to fall back on")]
     NotKept,
     /// The file is missing or unreadable.

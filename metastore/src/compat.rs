@@ -8,6 +8,7 @@ pub use crate::engine::{AppendDoneWithLocation as PlacedDone, Location as Place}
 pub use crate::events::Wakeup as Bell;
 pub use crate::import::ImportCounters as Standing;
 pub use crate::read::RangeResult as RangeAnswer;
+pub use crate::store::PreloadedStore as StoreAhead;
 pub use crate::txn::{OpResult as OpAnswer, TxnResult as TxnAnswer};
 
 impl Watcher {

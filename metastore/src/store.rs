@@ -40,8 +40,9 @@ mod ahead;
 mod pipeline;
 mod replica;
 
+pub use crate::compat::StoreAhead;
 pub use crate::options::StoreOptions;
-pub use ahead::StoreAhead;
+pub use ahead::PreloadedStore;
 pub(crate) use pipeline::{InlineDelivery, Outcome, Pipeline, Submitted};
 pub use replica::{Loader, Replicator};
 

@@ -23,12 +23,12 @@ const FIRST_FD: usize = 3;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ActivationError {
-    /// `LISTEN_FDS` is missing or not a number.
+    /// The socket count is invalid: `LISTEN_FDS` is missing or not a number.
     #[error(
         "LISTEN_FDS={said:?} is not a number of sockets; the supervisor sets it with LISTEN_PID"
     )]
     Count {
-        /// Its value.
+        /// The value of `LISTEN_FDS`.
         said: String,
     },
     /// There are more sockets than listeners.
@@ -63,7 +63,7 @@ pub enum ActivationError {
         /// The socket's name.
         name: &'static str,
     },
-    /// Two sockets are named after the same listener.
+    /// A duplicate name: two sockets are named after the same listener.
     #[error(
         "the supervisor passed two sockets called {name:?}, but there is only one such listener"
     )]
@@ -71,7 +71,7 @@ pub enum ActivationError {
         /// Their name.
         name: &'static str,
     },
-    /// A descriptor is not a listening TCP socket.
+    /// A descriptor has the wrong type: it is not a listening TCP socket.
     #[error(
         "descriptor {number} of the supervisor ({name:?}) is not a listening TCP socket: {why}; use ListenStream= with an address and Accept=no"
     )]

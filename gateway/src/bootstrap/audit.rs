@@ -6,7 +6,7 @@ use std::path::Path;
 use sluice_config::{Audit, AuditFailure, GatewayConfig};
 use sluice_observe::audit::{self, FileOptions, FileSink, Policy, Recorder, Sink};
 use sluice_observe::profile::Profiles;
-use sluice_observe::report::Tally;
+use sluice_observe::report::Collector;
 
 use super::BootstrapError;
 use crate::admin::tap::Tap;
@@ -15,7 +15,7 @@ pub(super) fn start(
     config: &GatewayConfig,
     profiles: &Profiles,
     tap: &Tap,
-    tally: &Tally,
+    collector: &Collector,
 ) -> Result<Recorder, BootstrapError> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if config.profiles.enabled {
@@ -24,7 +24,7 @@ pub(super) fn start(
     // The tap and the report can be read only through the admin API.
     if config.admin.is_some() {
         sinks.push(Box::new(tap.clone()));
-        sinks.push(Box::new(tally.clone()));
+        sinks.push(Box::new(collector.clone()));
     }
     let mut blocks = false;
     if let Some(audit) = &config.audit {

@@ -11,9 +11,9 @@ pub enum BootstrapError {
     /// The rules are invalid, and the last known good rules cannot be loaded.
     #[error("{faults}\n{also}")]
     Rules {
-        /// The errors in the rules directory.
+        /// The validation errors in the rules directory.
         faults: sluice_config::Diagnostics,
-        /// Why the last known good rules cannot be loaded.
+        /// The second error: why the fallback to the last known good rules failed.
         also: sluice_config::LastGoodError,
     },
     /// The configuration is valid but cannot be applied.

@@ -43,7 +43,7 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{self, Memory};
 use sluice_metastore::backup::Schedule;
 use sluice_metastore::etcd::{EtcdOptions, EtcdTls};
-use sluice_metastore::store::{Store, StoreAhead};
+use sluice_metastore::store::{PreloadedStore, Store};
 use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -183,14 +183,17 @@ fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, Bo
 /// Loads the configuration. If only the rules are invalid, falls back to the last known good rules;
 /// `Control::open` logs the errors later.
 fn load(config: &Path) -> Result<Loaded, BootstrapError> {
-    let faults = match sluice_config::load(config) {
+    let rule_errors = match sluice_config::load(config) {
         Ok(loaded) => return Ok(loaded),
-        Err(faults) => faults,
+        Err(rule_errors) => rule_errors,
     };
     match sluice_config::load_last_good(config) {
         Ok(loaded) => Ok(loaded),
-        Err(LastGoodError::NotKept) => Err(faults.into()),
-        Err(also) => Err(BootstrapError::Rules { faults, also }),
+        Err(LastGoodError::NotKept) => Err(rule_errors.into()),
+        Err(fallback_error) => Err(BootstrapError::Rules {
+            faults: rule_errors,
+            also: fallback_error,
+        }),
     }
 }
 
@@ -236,7 +239,7 @@ fn lower_etcd(config: &sluice_config::Etcd) -> EtcdOptions {
 /// Opens the store, if one is configured. `preloaded` is what [`preload_store`] has already read.
 async fn open_store(
     config: &GatewayConfig,
-    preloaded: Option<StoreAhead>,
+    preloaded: Option<PreloadedStore>,
 ) -> Result<Option<Store>, BootstrapError> {
     let Some(spec) = store_spec(config) else {
         return Ok(None);
@@ -254,7 +257,7 @@ async fn open_store(
 }
 
 /// Reads the embedded store, if one is configured, while the old process still has it open.
-async fn preload_store(config: &GatewayConfig) -> Result<Option<StoreAhead>, BootstrapError> {
+async fn preload_store(config: &GatewayConfig) -> Result<Option<PreloadedStore>, BootstrapError> {
     let Some(spec) = store_spec(config).filter(|_| store::replica_options(config).is_none()) else {
         return Ok(None);
     };

@@ -15,7 +15,7 @@ use sluice_core::runtime::memory::Memory;
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
-use sluice_observe::report::Tally;
+use sluice_observe::report::Collector;
 use sluice_observe::telemetry::{Telemetry, Traces};
 use sluice_policy::breakers::Manual;
 use sluice_policy::rules::LiveState;
@@ -193,7 +193,7 @@ struct BaseComponents<'a> {
     limits: Limits,
     profiles: SavedProfiles,
     tap: admin::tap::Tap,
-    tally: Tally,
+    collector: Collector,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
     traces: Option<Traces>,
@@ -204,13 +204,13 @@ struct BaseComponents<'a> {
 impl<'a> BaseComponents<'a> {
     fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
         let (profiles, stop_background) = (SavedProfiles::open(config), CancellationToken::new());
-        let (tap, tally) = (admin::tap::Tap::default(), report::tally());
+        let (tap, collector) = (admin::tap::Tap::default(), report::collector());
         Ok(BaseComponents {
             config,
-            recorder: super::audit::start(config, &profiles.profiles, &tap, &tally)?,
+            recorder: super::audit::start(config, &profiles.profiles, &tap, &collector)?,
             profiles,
             tap,
-            tally,
+            collector,
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
             traces: super::start_traces(config)?,
@@ -232,7 +232,7 @@ impl<'a> BaseComponents<'a> {
             limits,
             profiles,
             tap,
-            tally,
+            collector,
             recorder,
             telemetry,
             traces,
@@ -292,7 +292,7 @@ impl<'a> BaseComponents<'a> {
             cache::admin_status(&snapshot)
         }));
         let (report, report_routes) =
-            SavedReport::serve(config, tally, &snapshot, &recorder, &stop_background);
+            SavedReport::serve(config, collector, &snapshot, &recorder, &stop_background);
         let routes = routes
             .merge(report_routes)
             .merge(admin::explain::routes(Arc::clone(&snapshot)))

@@ -10,7 +10,7 @@ use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_observe::audit::Recorder;
 use sluice_observe::report::{
-    Archive, Counter, Feature, FeatureMode, Next, Readings, Report, Tally,
+    Archive, Collector, Counter, Feature, FeatureMode, Next, Readings, Report,
 };
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -35,15 +35,15 @@ const SAVE_RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(super) struct SavedReport(Option<Arc<Archive>>);
 
-pub(super) fn tally() -> Tally {
-    Tally::new(process_readings(), clock::wall())
+pub(super) fn collector() -> Collector {
+    Collector::new(process_readings(), clock::wall())
 }
 
 impl SavedReport {
     /// Starts sampling and saving, and returns the admin route too.
     pub(super) fn serve(
         config: &GatewayConfig,
-        tally: Tally,
+        collector: Collector,
         snapshot: &Arc<ArcSwap<RoutingSnapshot>>,
         recorder: &Recorder,
         stop: &CancellationToken,
@@ -55,7 +55,7 @@ impl SavedReport {
         let directory = directory.map(|it| it.as_path().join(DIRECTORY));
         let (active, recorder) = (Arc::clone(snapshot), recorder.clone());
         let read = move || (readings(&active.load(), &recorder), clock::wall());
-        let archive = Arc::new(Archive::new(tally, directory, read));
+        let archive = Arc::new(Archive::new(collector, directory, read));
         let saved = SavedReport(Some(Arc::clone(&archive)));
         let running = saved.clone().run(Arc::clone(&archive));
         tokio::spawn(stop.child_token().run_until_cancelled_owned(running));

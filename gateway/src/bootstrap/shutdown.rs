@@ -48,7 +48,7 @@ pub enum Ended {
     Drained,
     /// It shut down gracefully after a new process took over.
     HandedOver,
-    /// The signal with this number forced it to exit without finishing the drain.
+    /// A forced exit: the signal with this number ended it before the drain finished.
     Cut(u8),
 }
 

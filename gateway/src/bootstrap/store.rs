@@ -11,7 +11,7 @@ use sluice_metastore::compactor::{self, Retention};
 use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::etcd::{EtcdOptions, Listener};
-use sluice_metastore::store::{Store, StoreAhead, StoreOptions};
+use sluice_metastore::store::{PreloadedStore, Store, StoreOptions};
 use sluice_observe::telemetry::Telemetry;
 use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
@@ -214,9 +214,9 @@ pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
 ///
 /// # Errors
 /// If the directory cannot be accessed.
-pub(super) fn preload(spec: &StoreSpec) -> Result<StoreAhead, BootstrapError> {
+pub(super) fn preload(spec: &StoreSpec) -> Result<PreloadedStore, BootstrapError> {
     let (engine, options) = engine_and_options(spec)?;
-    Ok(StoreAhead::read(engine, options))
+    Ok(PreloadedStore::read(engine, options))
 }
 
 fn engine_and_options(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapError> {

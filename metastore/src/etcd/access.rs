@@ -55,14 +55,14 @@ pub trait AccessLog: Send + Sync + Debug {
 /// An event for an [`AccessLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessEvent<'a> {
-    /// The listener has started in break-glass mode.
+    /// Break-glass mode is enabled: the listener has started in it. This is not a failure.
     Broken {
-        /// The reason and the expiry.
+        /// The break-glass settings: the reason and the expiry.
         glass: &'a BreakGlass,
     },
     /// A connection has write access only because of break-glass mode.
     Admitted {
-        /// The reason and the expiry.
+        /// The break-glass settings: the reason and the expiry.
         glass: &'a BreakGlass,
         /// The certificate's common name, or empty if it has none.
         name: &'a str,

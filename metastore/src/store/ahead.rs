@@ -8,19 +8,19 @@ use crate::recovery::{self, Loading};
 use crate::{Error, Revision};
 
 /// A store that has been read but not opened. It uses as much memory as the open store.
-pub struct StoreAhead {
+pub struct PreloadedStore {
     engine: Arc<dyn Engine>,
     options: StoreOptions,
     loading: Option<Box<Loading>>,
 }
 
-impl StoreAhead {
+impl PreloadedStore {
     /// Reads what the current holder has written so far, without changing anything. Blocks. Errors
-    /// are left for [`StoreAhead::open`] to report.
+    /// are left for [`PreloadedStore::open`] to report.
     #[must_use]
-    pub fn read(engine: Arc<dyn Engine>, options: StoreOptions) -> StoreAhead {
+    pub fn read(engine: Arc<dyn Engine>, options: StoreOptions) -> PreloadedStore {
         let loading = recovery::read_ahead(engine.as_ref(), &options);
-        StoreAhead {
+        PreloadedStore {
             engine,
             options,
             loading,
@@ -43,9 +43,9 @@ impl StoreAhead {
     }
 }
 
-impl std::fmt::Debug for StoreAhead {
+impl std::fmt::Debug for PreloadedStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StoreAhead")
+        f.debug_struct("PreloadedStore")
             .field("revision", &self.revision())
             .finish_non_exhaustive()
     }

@@ -13,7 +13,7 @@ use sluice_metastore::engine::memory::Gate;
 use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{At, Range};
-use sluice_metastore::store::StoreAhead;
+use sluice_metastore::store::PreloadedStore;
 use sluice_metastore::txn::{Delete, Put};
 use sluice_metastore::{KeyRange, LeaseId, Revision, Store, StoreOptions};
 
@@ -397,7 +397,7 @@ async fn a_store_that_was_read_ahead_is_the_store() {
             put(&store, number, 1, LeaseId::NONE).await;
         }
 
-        let ahead = StoreAhead::read(engine(), options(limit));
+        let ahead = PreloadedStore::read(engine(), options(limit));
         assert_eq!(ahead.revision(), Some(store.revision()));
         let at = store.revision().get();
         for number in 0..900 {
@@ -431,12 +431,12 @@ async fn a_store_that_changes_while_it_is_read_is_read_again() {
         put(&store, number, 0, LeaseId::NONE).await;
     }
     disk.fail(On::Read, ".log", 2, Io::NotFound);
-    let ahead = StoreAhead::read(open(&disk, 0), options(None));
+    let ahead = PreloadedStore::read(open(&disk, 0), options(None));
     assert_eq!(ahead.revision(), Some(store.revision()));
     for _ in 0..3 {
         disk.fail(On::Read, ".log", 0, Io::NotFound);
     }
-    let never = StoreAhead::read(open(&disk, 0), options(None));
+    let never = PreloadedStore::read(open(&disk, 0), options(None));
     assert_eq!(never.revision(), None, "it is given up");
     store.close().await;
     drop(never);

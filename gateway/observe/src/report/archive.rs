@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::collector::{Collector, Readings};
 use super::counts::{Counter, Counts, DAY, HOUR, Hours};
 use super::files::Files;
 use super::page::Report;
-use super::tally::{Readings, Tally};
 
 /// The longest period of a report: a month.
 pub const KEPT_DAYS: u64 = 31;
@@ -18,7 +18,7 @@ type Read = Box<dyn Fn() -> (Readings, Duration) + Send + Sync>;
 
 /// All counts of a gateway, over its restarts.
 pub struct Archive {
-    tally: Tally,
+    collector: Collector,
     files: Option<Files>,
     read: Read,
     /// Why the last save failed. Locked throughout each method, so that readings arrive in order
@@ -31,12 +31,12 @@ impl Archive {
     /// since the Unix epoch.
     #[must_use]
     pub fn new(
-        tally: Tally,
+        collector: Collector,
         directory: Option<PathBuf>,
         read: impl Fn() -> (Readings, Duration) + Send + Sync + 'static,
     ) -> Self {
         Archive {
-            tally,
+            collector,
             files: directory.map(Files),
             read: Box::new(read),
             save_error: Mutex::default(),
@@ -51,7 +51,7 @@ impl Archive {
 
     fn record(&self) -> Duration {
         let (readings, now) = (self.read)();
-        self.tally.record(readings, now);
+        self.collector.record(readings, now);
         now
     }
 
@@ -61,7 +61,7 @@ impl Archive {
         let mut save_error = self.save_error.lock();
         let now = self.record();
         let oldest = period_start(now, Duration::from_secs(KEPT_DAYS * DAY));
-        self.tally.trim(oldest, now);
+        self.collector.trim(oldest, now);
         let Some(files) = &self.files else {
             return true;
         };
@@ -82,11 +82,11 @@ impl Archive {
     }
 
     fn write(&self, files: &Files) -> io::Result<()> {
-        let (mut left, mut result): (Hours, _) = (self.tally.take(), Ok(()));
+        let (mut left, mut result): (Hours, _) = (self.collector.take(), Ok(()));
         while let Some(day) = left.keys().next_back().map(|hour| hour - hour % DAY) {
             let hours = left.split_off(&day);
             if let Err(error) = files.add(day, &hours) {
-                self.tally.put_back(&hours);
+                self.collector.put_back(&hours);
                 result = Err(error);
             }
         }
@@ -105,7 +105,7 @@ impl Archive {
             None => vec!["without `stateDir`, the counts start again at each restart".to_owned()],
         };
         warnings.extend(save_error.clone());
-        for counts in self.tally.copy_since(start) {
+        for counts in self.collector.copy_since(start) {
             sum.merge(&counts);
         }
         let lost = sum.get(Counter::LostEvents);
@@ -115,7 +115,7 @@ impl Archive {
             ));
         }
         let mut report = Report::of(&sum, now.as_secs());
-        report.offload.open_watches = self.tally.open_watches();
+        report.offload.open_watches = self.collector.open_watches();
         report.warnings = warnings;
         report
     }

@@ -28,7 +28,7 @@ const PODS: &str = "/api/v1/pods?resourceVersion=0";
 
 /// A process with its own clock, and one guard.
 struct Gateway {
-    tally: Tally,
+    collector: Collector,
     archive: Archive,
     now: Arc<AtomicU64>,
     denied: Arc<AtomicU64>,
@@ -37,7 +37,7 @@ struct Gateway {
 impl Gateway {
     fn start(directory: Option<&Path>) -> Self {
         let (now, denied) = (Arc::new(AtomicU64::new(START)), Arc::<AtomicU64>::default());
-        let tally = Tally::new(Readings::default(), Duration::from_secs(START));
+        let collector = Collector::new(Readings::default(), Duration::from_secs(START));
         let (clock, guard) = (Arc::clone(&now), Arc::clone(&denied));
         let read = move || {
             let mut readings = Readings::default();
@@ -45,8 +45,8 @@ impl Gateway {
             (readings, Duration::from_secs(clock.load(Relaxed)))
         };
         Gateway {
-            archive: Archive::new(tally.clone(), directory.map(Path::to_owned), read),
-            tally,
+            archive: Archive::new(collector.clone(), directory.map(Path::to_owned), read),
+            collector,
             now,
             denied,
         }
@@ -56,7 +56,7 @@ impl Gateway {
         let (mut event, mut details) =
             (event(user, uri, self.now.load(Relaxed)), Details::default());
         change(&mut event, &mut details);
-        self.tally.clone().detailed_event(&event, &details);
+        self.collector.clone().detailed_event(&event, &details);
     }
 
     fn read(&self) {

@@ -206,12 +206,12 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
         .unwrap_or_default();
     extras.cost = rule.cost.as_ref().map(|it| {
         let burst = it.burst.map(|it| it.get().get().into());
-        volume(it.per_second.get().into(), burst, &it.key)
+        volume_spec(it.per_second.get().into(), burst, &it.key)
     });
     extras.bytes = rule.bytes.as_ref().map(|it| {
         // Validation rejects zero.
         let per_second = NonZeroU64::new(it.per_second.bytes()).unwrap_or(NonZeroU64::MIN);
-        volume(per_second, it.burst.map(config::ByteSize::bytes), &it.key)
+        volume_spec(per_second, it.burst.map(config::ByteSize::bytes), &it.key)
     });
     extras.list_shape = rule.matches.list_shape.map(|configured| {
         let mut shape = ShapeMatch::default();
@@ -235,7 +235,7 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
 
 /// Converts a `cost` or `bytes` limit. The default burst is ten times the rate, because a single
 /// list request often exceeds the limit for one second.
-fn volume(per_second: NonZeroU64, burst: Option<u64>, key: &[config::KeyField]) -> VolumeSpec {
+fn volume_spec(per_second: NonZeroU64, burst: Option<u64>, key: &[config::KeyField]) -> VolumeSpec {
     let burst = burst.unwrap_or(per_second.get().saturating_mul(10));
     VolumeSpec::new(per_second, burst, lower_key(key), client_key(key))
 }

@@ -19,10 +19,10 @@ const OVERLOAD: &str = "overload/";
 /// A longer time between two readings is a step of the clock or a suspended process.
 const READING_GAP_MAX: Duration = Duration::from_secs(60);
 
-/// The counts that are not saved yet. Clones share them. Requests never take its lock: the audit
-/// thread does, and a report or a save for as long as a copy takes.
+/// Collects the report's counts until they are saved. Clones share them. Requests never take its
+/// lock: the audit thread does, and a report or a save for as long as a copy takes.
 #[derive(Clone)]
-pub struct Tally(Arc<Mutex<State>>);
+pub struct Collector(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -63,11 +63,11 @@ impl Readings {
     }
 }
 
-impl Tally {
+impl Collector {
     /// Counts what is added to `first` from `now` on.
     #[must_use]
     pub fn new(first: Readings, now: Duration) -> Self {
-        Tally(Arc::new(Mutex::new(State {
+        Collector(Arc::new(Mutex::new(State {
             last: first,
             last_at: now,
             ..State::default()
@@ -127,7 +127,7 @@ fn hour(hours: &mut Hours, at: Duration) -> &mut Counts {
     counts
 }
 
-impl Sink for Tally {
+impl Sink for Collector {
     fn event(&mut self, event: &Event) {
         self.detailed_event(event, &Details::default());
     }
