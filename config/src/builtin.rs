@@ -38,12 +38,12 @@ static BUILTINS: LazyLock<Vec<Builtin>> = LazyLock::new(|| {
 });
 
 impl Builtin {
-    fn is_called(&self, name: &str) -> bool {
+    fn matches_name(&self, name: &str) -> bool {
         self.plural == name || self.aliases.contains(&name)
     }
 
     /// Whether `text` is its group, possibly with a version, as in `apps`, `v1.apps` or `apps/v1`.
-    fn is_in(&self, text: &str) -> bool {
+    fn matches_group(&self, text: &str) -> bool {
         let labels: Vec<&str> = text
             .split(['.', '/'])
             .filter(|it| !is_version(it))
@@ -52,7 +52,7 @@ impl Builtin {
         group == self.group || (self.group.is_empty() && group == "core")
     }
 
-    fn spelled(&self, with_group: bool, subresource: Option<&str>) -> String {
+    fn canonical_name(&self, with_group: bool, subresource: Option<&str>) -> String {
         let mut name = self.plural.to_owned();
         if with_group && !self.group.is_empty() {
             name = format!("{name}.{}", self.group);
@@ -101,23 +101,23 @@ pub fn correction(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let (resource, group, subresource) = split(&text);
     let by_alias = || {
-        let it = BUILTINS
-            .iter()
-            .find(|it| it.is_called(resource) && group.is_none_or(|group| it.is_in(group)))?;
+        let it = BUILTINS.iter().find(|it| {
+            it.matches_name(resource) && group.is_none_or(|group| it.matches_group(group))
+        })?;
         let subresource = match subresource {
             Some(name) => Some(nearest(name, it.subresources.iter().copied())?),
             None => None,
         };
-        Some(it.spelled(group.is_some(), subresource))
+        Some(it.canonical_name(group.is_some(), subresource))
     };
     let by_path = || {
         let (group, resource) = text.rsplit_once('/')?;
         let it = BUILTINS
             .iter()
-            .find(|it| (resource == "*" || it.is_called(resource)) && it.is_in(group))?;
+            .find(|it| (resource == "*" || it.matches_name(resource)) && it.matches_group(group))?;
         Some(match resource {
             "*" => format!("*.{}", it.group),
-            _ => it.spelled(true, None),
+            _ => it.canonical_name(true, None),
         })
     };
     by_alias().or_else(by_path)
@@ -222,7 +222,7 @@ mod tests {
         );
         for it in BUILTINS.iter() {
             assert_eq!(correction(it.plural), None);
-            assert_eq!(correction(&it.spelled(true, None)), None);
+            assert_eq!(correction(&it.canonical_name(true, None)), None);
         }
         for text in [
             "*",

@@ -17,7 +17,7 @@ pub struct CachePolicy {
     pub api_version: String,
     /// Always `CachePolicy`.
     pub kind: String,
-    /// Its name.
+    /// The policy's name.
     #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
     /// The settings.
@@ -31,29 +31,30 @@ pub struct CachePolicy {
 pub struct CachePolicySpec {
     /// The name of an `UpstreamCluster`.
     pub cluster: Located<String>,
-    /// With `observe`, every read is forwarded, and the cache only counts and compares.
+    /// With `observe`, every read is forwarded. The cache only counts the reads that it could
+    /// serve, and compares its contents with the apiserver's.
     #[serde(default)]
     pub mode: Mode,
-    /// Each is `plural` or `plural.group`.
+    /// The resources to cache, each as `plural` or `plural.group`.
     pub resources: Located<Vec<Located<String>>>,
-    /// For everything that the cache holds or keeps alive.
+    /// The memory limit of this cluster's cache.
     #[serde(default = "default_memory_limit")]
     pub memory_limit: Located<ByteSize>,
-    /// How long reads are served while no apiserver is reachable.
+    /// How long reads that need no fresh data are served while no apiserver is reachable.
     pub stale_for: Option<Located<TimeSpan>>,
-    /// The interval between comparisons with the apiserver.
+    /// The interval between comparisons of the cache's contents with the apiserver's.
     #[serde(default = "default_verify_every")]
     pub verify_every: Located<TimeSpan>,
-    /// Large lists of these resources that may be forwarded at once.
+    /// The maximum number of large lists of these resources that are forwarded concurrently.
     #[serde(default = "default_max_forwarded_lists")]
     pub max_forwarded_lists: Count,
-    /// A consistent read with a smaller result is forwarded, unless others arrive with it or the
-    /// apiservers are short of capacity.
+    /// A consistent read whose result is smaller than this is forwarded, unless other reads arrive
+    /// at the same time or the apiservers are short of capacity.
     #[serde(default = "default_forward_below")]
     pub forward_below: ByteSize,
-    /// How long events may wait for further ones, for a client with 100 or more watches.
+    /// How long watch events may be delayed to batch them, for a client with 100 or more watches.
     pub batch_events: Option<Located<TimeSpan>>,
-    /// The apiservers' `--etcd-prefix`, if they store in this process's metastore.
+    /// The apiservers' `--etcd-prefix`. Set it only if their storage is this process's metastore.
     pub metastore_prefix: Option<Located<String>>,
     /// How cached reads are authorized.
     #[serde(default)]
@@ -68,15 +69,15 @@ pub struct CachePolicySpec {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct NodeLeases {
-    /// Lets the gateway write most renewals straight to its metastore. They then pass neither the
-    /// apiservers' audit log nor admission that is configured outside the API.
+    /// Lets the gateway write most renewals directly to its metastore. These bypass the apiservers'
+    /// audit log, and any admission control that is configured outside the API.
     pub local: Located<bool>,
 }
 
 impl Default for NodeLeases {
     fn default() -> Self {
         NodeLeases {
-            local: Located::unwritten(false),
+            local: Located::without_position(false),
         }
     }
 }
@@ -86,14 +87,14 @@ impl Default for NodeLeases {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct CacheAuthorization {
-    /// Declares that the apiservers authorize with Node and RBAC alone, so that the gateway may
-    /// allow reads by itself.
+    /// Declares that the apiservers use only the Node and RBAC authorizers, so that the gateway can
+    /// authorize most reads without a `SubjectAccessReview`.
     #[serde(default)]
     pub local: bool,
 }
 
 fn default_memory_limit() -> Located<ByteSize> {
-    Located::unwritten(ByteSize::from_mib(1024))
+    Located::without_position(ByteSize::from_mib(1024))
 }
 
 fn default_forward_below() -> ByteSize {
@@ -101,7 +102,7 @@ fn default_forward_below() -> ByteSize {
 }
 
 fn default_verify_every() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(600))
+    Located::without_position(TimeSpan::from_secs(600))
 }
 
 fn default_max_forwarded_lists() -> Count {

@@ -237,12 +237,12 @@ fn default_max_failures_per_second() -> Count {
 }
 
 fn default_confirm() -> Located<bool> {
-    Located::unwritten(true)
+    Located::without_position(true)
 }
 
 /// Long enough to cover a typical outage of the issuer.
 fn default_keys_stale_for() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(3600))
+    Located::without_position(TimeSpan::from_secs(3600))
 }
 
 impl Clients {

@@ -169,7 +169,7 @@ pub struct RequestHeaders {
 
 impl Default for RequestHeaders {
     fn default() -> Self {
-        let one = |name: &str| vec![Located::unwritten(name.to_owned())];
+        let one = |name: &str| vec![Located::without_position(name.to_owned())];
         RequestHeaders {
             username: one("X-Remote-User"),
             uid: one("X-Remote-Uid"),
@@ -211,9 +211,9 @@ pub struct Health {
 impl Default for Health {
     fn default() -> Self {
         Health {
-            path: Located::unwritten("/readyz".to_owned()),
-            interval: Located::unwritten(TimeSpan::from_secs(1)),
-            timeout: Located::unwritten(TimeSpan::from_secs(2)),
+            path: Located::without_position("/readyz".to_owned()),
+            interval: Located::without_position(TimeSpan::from_secs(1)),
+            timeout: Located::without_position(TimeSpan::from_secs(2)),
             rise: const { Count::of(2) },
             fall: const { Count::of(2) },
         }
@@ -234,7 +234,7 @@ impl Default for Ejection {
     fn default() -> Self {
         Ejection {
             consecutive_failures: const { Count::of(5) },
-            base_time: Located::unwritten(TimeSpan::from_secs(5)),
+            base_time: Located::without_position(TimeSpan::from_secs(5)),
         }
     }
 }
@@ -252,7 +252,7 @@ pub struct Breaker {
 impl Default for Breaker {
     fn default() -> Self {
         Breaker {
-            failure_percent: Located::unwritten(50),
+            failure_percent: Located::without_position(50),
             minimum_requests: const { Count::of(20) },
         }
     }
@@ -277,10 +277,10 @@ pub struct Timeouts {
 impl Default for Timeouts {
     fn default() -> Self {
         Timeouts {
-            connect: Located::unwritten(TimeSpan::from_secs(3)),
-            head: Located::unwritten(TimeSpan::from_secs(65)),
-            ping_interval: Located::unwritten(TimeSpan::from_secs(5)),
-            ping_timeout: Located::unwritten(TimeSpan::from_secs(15)),
+            connect: Located::without_position(TimeSpan::from_secs(3)),
+            head: Located::without_position(TimeSpan::from_secs(65)),
+            ping_interval: Located::without_position(TimeSpan::from_secs(5)),
+            ping_timeout: Located::without_position(TimeSpan::from_secs(15)),
         }
     }
 }

@@ -40,10 +40,10 @@ pub struct Slice {
 
 /// The usual TTL of cluster DNS.
 fn default_dns_interval() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(30))
+    Located::without_position(TimeSpan::from_secs(30))
 }
 
 /// A stopped apiserver leaves the slice after 15 seconds.
 fn default_slice_interval() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(5))
+    Located::without_position(TimeSpan::from_secs(5))
 }

@@ -8,20 +8,21 @@ use crate::located::Located;
 use crate::path::FilePath;
 use crate::units::Count;
 
-/// An etcd API that all replicas reach, for rates with `global: true`.
+/// The etcd API through which all replicas share the rate limits that have `global: true`.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GlobalLimits {
     /// The members of one etcd cluster, or a Sluice etcd listener, tried in order. At least one.
     pub endpoints: Located<Vec<Located<EndpointUrl>>>,
-    /// Required for `https` endpoints.
+    /// The TLS settings. Required for `https` endpoints.
     pub tls: Option<ClientTls>,
-    /// The key that replicas write and watch. Replicas with the same key share their limits.
+    /// The etcd key that replicas write and watch. Replicas with the same key share their limits.
     #[serde(default = "default_key")]
     pub key: Located<String>,
-    /// The number of replicas. While the store is unreachable, each admits that fraction of a rate.
+    /// The number of replicas. While the store is unreachable, each admits a global rate divided by
+    /// this number.
     pub replicas: Count,
-    /// Whether a breaker that is tripped, ramped or reset on one replica changes on all.
+    /// Whether a manual trip, ramp or reset of a circuit breaker applies to all replicas.
     #[serde(default)]
     pub share_breakers: bool,
 }
@@ -30,14 +31,14 @@ pub struct GlobalLimits {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClientTls {
-    /// CAs of the server's certificate, PEM.
+    /// The CAs that verify the server's certificate, in PEM.
     pub ca_file: FilePath,
-    /// Certificate chain, PEM, leaf first.
+    /// The client's certificate chain in PEM, leaf first.
     pub cert_file: FilePath,
-    /// Private key, PEM.
+    /// The client's private key, in PEM.
     pub key_file: FilePath,
 }
 
 fn default_key() -> Located<String> {
-    Located::unwritten("/sluice/limits".to_owned())
+    Located::without_position("/sluice/limits".to_owned())
 }

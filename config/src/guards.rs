@@ -131,7 +131,7 @@ pub struct DeletionLimit {
 }
 
 fn default_peak_window() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(3600))
+    Located::without_position(TimeSpan::from_secs(3600))
 }
 
 /// Settings of `changeWindow`.
@@ -175,7 +175,7 @@ pub struct Cel {
 }
 
 fn default_operations() -> Located<Vec<GuardedOperation>> {
-    Located::unwritten(vec![GuardedOperation::Update])
+    Located::without_position(vec![GuardedOperation::Update])
 }
 
 /// What a CEL condition is evaluated for.

@@ -56,7 +56,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Located<T> {
 
 impl<T> Located<T> {
     /// A default value, which has no position.
-    pub(crate) fn unwritten(value: T) -> Self {
+    pub(crate) fn without_position(value: T) -> Self {
         Located {
             value,
             at: Position::default(),
@@ -66,6 +66,6 @@ impl<T> Located<T> {
 
 impl<T: Default> Default for Located<T> {
     fn default() -> Self {
-        Located::unwritten(T::default())
+        Located::without_position(T::default())
     }
 }

@@ -18,55 +18,55 @@ pub struct OverloadPolicy {
     pub api_version: String,
     /// Always `OverloadPolicy`.
     pub kind: String,
-    /// Its name.
+    /// The policy's name.
     #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
     /// The settings.
     pub spec: OverloadSpec,
 }
 
-/// The cluster, and the few things that can be tuned.
+/// The settings of an `OverloadPolicy`.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct OverloadSpec {
     /// The name of an `UpstreamCluster`.
     pub cluster: Located<String>,
-    /// With `observe`, it only counts what it would have queued and shed.
+    /// With `observe`, no request is queued or rejected; those that would be are only counted.
     #[serde(default)]
     pub mode: Mode,
-    /// How long a request may wait for its turn.
+    /// How long a request may wait in the queue before it gets a 429.
     #[serde(default = "default_max_wait")]
     pub max_wait: Located<TimeSpan>,
-    /// Further users of the system lane.
+    /// Additional users whose requests have system priority.
     pub system_users: Option<Located<Terms<Glob>>>,
-    /// Further groups of the system lane.
+    /// Additional groups whose requests have system priority.
     pub system_groups: Option<Located<Terms<Glob>>>,
-    /// Trips the breakers of clients that cause a lasting overload.
+    /// Automatically trips the circuit breaker of a client that causes sustained overload.
     pub client_breakers: Option<ClientBreakers>,
 }
 
-/// When a client's breaker trips by itself, and how it is released.
+/// When a client's circuit breaker trips automatically, and how it closes again.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ClientBreakers {
-    /// How many times its fair share a client has to ask for.
+    /// The breaker trips when a client's demand is this many times its fair share.
     #[serde(default = "default_factor")]
     pub factor: Count,
-    /// For how long, during overload.
+    /// How long that demand must last, during overload, before the breaker trips.
     #[serde(default = "default_after")]
     pub after: Located<TimeSpan>,
     /// How long the breaker stays open.
     #[serde(default = "default_minute")]
     pub open_for: Located<TimeSpan>,
-    /// How long the ramp after that takes.
+    /// How long the client's admitted traffic then takes to rise from 5 % to 100 %.
     #[serde(default = "default_minute")]
     pub ramp_over: Located<TimeSpan>,
 }
 
 fn default_max_wait() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(10))
+    Located::without_position(TimeSpan::from_secs(10))
 }
 
 fn default_factor() -> Count {
@@ -74,9 +74,9 @@ fn default_factor() -> Count {
 }
 
 fn default_after() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(30))
+    Located::without_position(TimeSpan::from_secs(30))
 }
 
 fn default_minute() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(60))
+    Located::without_position(TimeSpan::from_secs(60))
 }

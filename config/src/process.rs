@@ -103,7 +103,7 @@ pub struct Listen {
 }
 
 fn default_max_header_size() -> Located<ByteSize> {
-    Located::unwritten(ByteSize::from_mib(1))
+    Located::without_position(ByteSize::from_mib(1))
 }
 
 /// HTTP/2 settings of client connections.
@@ -123,8 +123,8 @@ impl Default for Http2 {
     fn default() -> Self {
         Http2 {
             max_streams: Count::of(250),
-            ping_interval: Located::unwritten(TimeSpan::from_secs(15)),
-            ping_timeout: Located::unwritten(TimeSpan::from_secs(10)),
+            ping_interval: Located::without_position(TimeSpan::from_secs(15)),
+            ping_timeout: Located::without_position(TimeSpan::from_secs(10)),
         }
     }
 }
@@ -407,15 +407,15 @@ fn default_quota() -> ByteSize {
 }
 
 fn default_progress() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(5))
+    Located::without_position(TimeSpan::from_secs(5))
 }
 
 fn default_audit_size() -> Located<ByteSize> {
-    Located::unwritten(ByteSize::from_mib(100))
+    Located::without_position(ByteSize::from_mib(100))
 }
 
 fn default_snapshot_interval() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(6 * 3600))
+    Located::without_position(TimeSpan::from_secs(6 * 3600))
 }
 
 fn default_snapshots_kept() -> Count {

@@ -298,5 +298,5 @@ impl KeyField {
 }
 
 fn default_key() -> Located<Vec<KeyField>> {
-    Located::unwritten(vec![KeyField::User])
+    Located::without_position(vec![KeyField::User])
 }

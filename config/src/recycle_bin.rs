@@ -87,13 +87,13 @@ pub struct RecycleBinMatch {
 }
 
 fn default_keep_for() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(72 * 60 * 60))
+    Located::without_position(TimeSpan::from_secs(72 * 60 * 60))
 }
 
 fn default_max_size() -> Located<ByteSize> {
-    Located::unwritten(ByteSize::from_mib(1024))
+    Located::without_position(ByteSize::from_mib(1024))
 }
 
 fn default_max_wait() -> Located<TimeSpan> {
-    Located::unwritten(TimeSpan::from_secs(20))
+    Located::without_position(TimeSpan::from_secs(20))
 }

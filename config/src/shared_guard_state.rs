@@ -23,9 +23,9 @@ pub struct SharedGuardState {
 impl Default for SharedGuardState {
     fn default() -> Self {
         SharedGuardState {
-            namespace: Located::unwritten("kube-system".to_owned()),
-            name: Located::unwritten("sluice-guards".to_owned()),
-            timeout: Located::unwritten(TimeSpan::from_secs(3)),
+            namespace: Located::without_position("kube-system".to_owned()),
+            name: Located::without_position("sluice-guards".to_owned()),
+            timeout: Located::without_position(TimeSpan::from_secs(3)),
         }
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn translate(
     let tls = has_https.then(|| upstream_tls(client_config, (name, client_config_at), findings));
     let spec = ClusterSpec {
         hosts: hosts(name, secure_serving, findings),
-        default: Located::unwritten(false),
+        default: Located::without_position(false),
         endpoints: endpoints?,
         discovery: None,
         subsets: Vec::new(),
@@ -59,7 +59,7 @@ pub(super) fn translate(
         allow_local_proxy: false,
     };
     note_client_limits(client_config, findings);
-    findings.differs(
+    findings.difference(
         spec.endpoints.at,
         "servers are probed at /readyz every second, and two results in a row change their state",
         "KubeGateway probes /healthz every 5s, so a draining server keeps its traffic",
@@ -138,7 +138,7 @@ fn upstream_tls(
     if let Some(insecure) = is_insecure {
         let why = "this gateway never sends a credential to a server that it has not verified";
         match non_empty(&client_config.ca_data) {
-            Some(_) => findings.differs(insecure.at, "insecure is ignored", why),
+            Some(_) => findings.difference(insecure.at, "insecure is ignored", why),
             None => {
                 let help = "give `caData`, the CA of the servers' certificates";
                 findings.error(
@@ -186,7 +186,7 @@ fn credentials(
         return None;
     }
     if let (Some(_), Some(token)) = (&cert, &token) {
-        findings.differs(
+        findings.difference(
             token.at(),
             "bearerToken is ignored because there is a certificate",
             "kube-apiserver checks the certificate first",
@@ -211,13 +211,13 @@ fn clients(
         findings,
     );
     if client_ca_file.is_none() {
-        findings.differs(
+        findings.difference(
             at,
             "without clientCAData no client certificate is accepted",
             "KubeGateway falls back to its own client CA",
         );
     }
-    findings.differs(
+    findings.difference(
         at,
         "a valid token is reviewed again after 4s",
         "KubeGateway accepts a revoked token for up to 10m",
@@ -275,7 +275,7 @@ fn note_client_limits(client_config: &ClientConfig, findings: &mut Findings<'_>)
         &client_config.qps_divisor,
     ];
     if let Some(first) = limits.into_iter().flatten().next() {
-        findings.differs(
+        findings.difference(
             first.at,
             "qps, burst and qpsDivisor are ignored",
             "they throttle KubeGateway's own requests; Sluice caches and deduplicates its own",

@@ -133,7 +133,7 @@ fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<
         Some(_) => "its global bucket applies only if the configuration file has `globalLimits`",
         None => "its local limit applies, and no limiter service is called",
     };
-    findings.differs(at, format!("schema `{name}` is counted per replica"), why);
+    findings.difference(at, format!("schema `{name}` is counted per replica"), why);
     let message = format!("schema `{name}` is shared through `globalLimits`");
     let why = "without the store, each replica admits its part of the global rate, not tokenBucket";
     Some(GlobalSchema {
@@ -158,7 +158,7 @@ fn global_rate(bucket: &Located<Bucket>) -> Option<Rate> {
 
 fn in_flight(max: &Located<Max>, findings: &mut Findings<'_>) -> Option<Limit> {
     if max.max == 0 {
-        findings.differs(
+        findings.difference(
             max.at,
             "max: 0 rejects with 429 and Retry-After",
             "KubeGateway sends no Retry-After, so clients do not retry",
@@ -166,7 +166,7 @@ fn in_flight(max: &Located<Max>, findings: &mut Findings<'_>) -> Option<Limit> {
         return Some(Limit::Refuse(Refuse::Busy));
     }
     let count = count("maxRequestsInflight.max", max.max, max.at, findings)?;
-    findings.differs(
+    findings.difference(
         max.at,
         "watches, logs and tunnels have a separate limit of the same size",
         "in KubeGateway they occupy the permits of short requests",

@@ -200,7 +200,7 @@ impl Findings<'_> {
     }
 
     /// Records a difference from KubeGateway's behavior.
-    fn differs(&mut self, at: Position, message: impl Into<String>, why: &str) {
+    fn difference(&mut self, at: Position, message: impl Into<String>, why: &str) {
         let why = Some(why.to_owned());
         self.differences
             .push(self.source.diagnostic(at, message, why));

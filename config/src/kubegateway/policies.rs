@@ -38,7 +38,7 @@ pub(super) fn translate(
     findings: &mut Findings<'_>,
 ) -> (RateRules, Vec<Subset>) {
     let name = &cluster.metadata.name;
-    let is_denied = gates(cluster, findings);
+    let deny_all_at = gates(cluster, findings);
     log_mode(
         "logging.mode",
         cluster
@@ -56,7 +56,7 @@ pub(super) fn translate(
     let mut builder = RuleBuilder {
         rules: &mut rules,
         subsets: &mut subsets,
-        servers: cluster,
+        cluster,
         schemas,
     };
     for (number, policy) in policies.enumerate() {
@@ -65,10 +65,10 @@ pub(super) fn translate(
     if rules.is_empty() && findings.errors.is_empty() {
         findings.error(at, "spec.dispatchPolicies has no rule", "give at least one");
     }
-    if let Some(at) = is_denied {
+    if let Some(at) = deny_all_at {
         rules = vec![refusing("deny-all", Refuse::Busy, at)];
     } else if !matches_everything(&rules) {
-        findings.differs(
+        findings.difference(
             at,
             "requests that match no policy are rejected with 403",
             "KubeGateway returns 500, which clients retry",
@@ -155,13 +155,13 @@ fn report_gate(name: &str, at: Position, findings: &mut Findings<'_>) {
             "the audit log and metrics report request durations for all clusters",
         ),
     };
-    findings.differs(at, message, why);
+    findings.difference(at, message, why);
 }
 
 fn log_mode(field: &str, mode: Option<&Located<String>>, findings: &mut Findings<'_>) {
     match mode.map(|mode| (mode.as_str(), mode.at)) {
         None | Some(("", _)) => {}
-        Some(("on" | "off", at)) => findings.differs(
+        Some(("on" | "off", at)) => findings.difference(
             at,
             format!("{field} is ignored"),
             "`audit` in the configuration file logs all requests or none",
@@ -189,7 +189,7 @@ fn rule(name: String, matches: Match, at: Position) -> RateRule {
         name: Located { value: name, at },
         matches,
         mode: Mode::Enforce,
-        exempt: Located::unwritten(false),
+        exempt: Located::without_position(false),
         refuse: None,
         message: None,
         share: None,
@@ -233,7 +233,7 @@ enum Destination {
 struct RuleBuilder<'a> {
     rules: &'a mut Vec<RateRule>,
     subsets: &'a mut Vec<Subset>,
-    servers: &'a Cluster,
+    cluster: &'a Cluster,
     schemas: &'a Schemas,
 }
 
@@ -279,7 +279,7 @@ impl RuleBuilder<'_> {
         let Some(subset) = policy.upstream_subset.as_ref().filter(|it| !it.is_empty()) else {
             return Destination::Anywhere;
         };
-        let servers = self.servers.spec.servers.as_ref();
+        let servers = self.cluster.spec.servers.as_ref();
         let servers = || servers.iter().flat_map(|servers| servers.iter());
         let known = findings.errors.len();
         for url in subset.iter() {
@@ -313,7 +313,7 @@ impl RuleBuilder<'_> {
             .collect();
         if endpoints.is_empty() {
             let why = "all its servers are disabled; KubeGateway returns 503";
-            findings.differs(
+            findings.difference(
                 subset.at,
                 format!("policy {number} is refused with 429"),
                 why,
@@ -342,7 +342,7 @@ impl RuleBuilder<'_> {
     ) {
         if self.rules.iter().any(|it| covers(&it.matches, &matches)) {
             let message = format!("{name} is omitted: earlier rules match all its requests");
-            findings.differs(at, message, "KubeGateway never reaches it either");
+            findings.difference(at, message, "KubeGateway never reaches it either");
             return;
         }
         let mut native = rule(name, matches, at);
@@ -380,7 +380,7 @@ impl RuleBuilder<'_> {
 fn strategy(strategy: &Text, findings: &mut Findings<'_>) {
     match strategy.as_ref().map(|it| (it.as_str(), it.at)) {
         None | Some(("", _)) => {}
-        Some(("RoundRobin", at)) => findings.differs(
+        Some(("RoundRobin", at)) => findings.difference(
             at,
             "servers are picked by load: the less busy of two random ones",
             "KubeGateway uses round robin, regardless of load",
@@ -451,7 +451,7 @@ fn matches(name: &str, rule: &Located<Rule>, findings: &mut Findings<'_>) -> Vec
             Verbs::None => {
                 let message =
                     format!("{name} is omitted: its verbs do not apply to its resources or URLs");
-                findings.differs(rule.at, message, "it matches nothing in KubeGateway either");
+                findings.difference(rule.at, message, "it matches nothing in KubeGateway either");
                 continue;
             }
         };

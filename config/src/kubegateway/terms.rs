@@ -68,7 +68,7 @@ impl<'a> SplitList<'a> {
             return;
         };
         let message = format!("inverted entries of {field} exclude what they name");
-        findings.differs(*at, message, why);
+        findings.difference(*at, message, why);
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> M
         let stars = text.trim_end_matches(if has_stars { '*' } else { '\0' });
         if *text != "*" && stars.contains('*') {
             let message = format!("the star in `{text}` of {field} stands for any text");
-            findings.differs(*at, message, "KubeGateway treats it literally");
+            findings.difference(*at, message, "KubeGateway treats it literally");
         }
     }
     if halves.is_anything() && field != "nonResourceURLs" {

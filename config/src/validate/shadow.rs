@@ -42,23 +42,23 @@ pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
     }
 }
 
-type Owned<'a> = (&'a Sourced<RateRules>, &'a RateRule);
+type RuleWithSource<'a> = (&'a Sourced<RateRules>, &'a RateRule);
 
 /// The number of match lists that [`indexed`] returns.
-const INDEXED: usize = 5;
+const INDEXED_LISTS: usize = 5;
 
 /// The earlier enforced rules, indexed for finding those that could shadow a new one.
 #[derive(Default)]
 struct RuleIndex<'a> {
-    rules: Vec<Owned<'a>>,
+    rules: Vec<RuleWithSource<'a>>,
     /// For each list of [`indexed`], rule numbers by the part of an entry before its first star.
-    by_prefix: [HashMap<&'a str, Vec<usize>>; INDEXED],
+    by_prefix: [HashMap<&'a str, Vec<usize>>; INDEXED_LISTS],
     /// The rules that cannot be indexed, because each of those lists is absent or only excludes.
     others: Vec<usize>,
 }
 
 /// The match lists that can have many distinct values, and so are worth indexing.
-fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
+fn indexed(matches: &Match) -> [&List<Glob>; INDEXED_LISTS] {
     let Match {
         users,
         groups,
@@ -103,7 +103,11 @@ impl<'a> RuleIndex<'a> {
     }
 
     /// The first earlier rule that matches every request that `rule` does.
-    fn find_shadowing(&self, rates: &Sourced<RateRules>, rule: &RateRule) -> Option<Owned<'a>> {
+    fn find_shadowing(
+        &self,
+        rates: &Sourced<RateRules>,
+        rule: &RateRule,
+    ) -> Option<RuleWithSource<'a>> {
         let mut candidates = self.others.clone();
         let lists = indexed(&rule.matches).into_iter().zip(&self.by_prefix);
         for (list, by_prefix) in lists {
@@ -166,8 +170,8 @@ fn targets_cover((resources, paths): (&List<ResourceName>, &List<Glob>), narrow:
         || (resources.is_some() && list_covers(resources, &narrow.resources, Values::One));
     let covers_paths = narrow.non_resource_paths.is_none()
         || (paths.is_some() && list_covers(paths, &narrow.non_resource_paths, Values::One));
-    let is_narrow = narrow.resources.is_some() || narrow.non_resource_paths.is_some();
-    is_narrow && covers_resources && covers_paths
+    let narrow_has_targets = narrow.resources.is_some() || narrow.non_resource_paths.is_some();
+    narrow_has_targets && covers_resources && covers_paths
 }
 
 /// How many values of a field one request has.
