@@ -167,8 +167,8 @@ impl Authenticator {
 
     /// Authenticates a request and authorizes its impersonation, if any.
     ///
-    /// `unix_now` is the current time since the Unix epoch. Invalid tokens count against the rate limit
-    /// of `source`, the client's address.
+    /// `unix_now` is the current time since the Unix epoch. Invalid tokens count against the rate
+    /// limit of `source`, the client's address.
     ///
     /// # Errors
     /// Those of [`Authenticator::identify`] and [`Authenticator::impersonate`].

@@ -161,7 +161,8 @@ impl ClientAuthority {
         Self::build(store, roots, self.crls.clone()).ok()
     }
 
-    /// The roots under which a client's chain is valid at `unix_now`, the time since the Unix epoch.
+    /// The roots under which a client's chain is valid at `unix_now`, the time since the Unix
+    /// epoch.
     #[must_use]
     pub fn issuers_of(
         &self,

@@ -12,8 +12,8 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::X509Certificate;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// Checks that one of `roots` signed `leaf`, and that it is valid at `unix_now` and not revoked. The
-/// signatures of `lists` were verified when they were loaded.
+/// Checks that one of `roots` signed `leaf`, and that it is valid at `unix_now` and not revoked.
+/// The signatures of `lists` were verified when they were loaded.
 pub(super) fn verify(
     leaf: &X509Certificate<'_>,
     roots: &[CertificateDer<'_>],

@@ -13,7 +13,7 @@ use super::super::tests::Scripted;
 use super::super::{Authenticator, AuthenticatorOptions, ReviewFuture, ReviewerOutage};
 use super::*;
 
-const WALL: Duration = Duration::from_secs(1_790_000_000);
+const UNIX_NOW: Duration = Duration::from_secs(1_790_000_000);
 
 /// Accepts tokens that start with `good`. It can also fail, hang or revoke them.
 #[derive(Default)]
@@ -90,7 +90,7 @@ async fn status_of(
     connection: &Connection,
     token: &str,
 ) -> (u16, Option<u32>) {
-    status_at(authn, connection, token, WALL).await
+    status_at(authn, connection, token, UNIX_NOW).await
 }
 
 const OK: (u16, Option<u32>) = (200, None);
@@ -180,9 +180,9 @@ async fn cached_review_expires_soon_after_its_token() {
         tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
         ..AuthenticatorOptions::default()
     });
-    let token = unsigned_jwt(&json!({"iss": "i", "exp": WALL.as_secs() + 20}));
+    let token = unsigned_jwt(&json!({"iss": "i", "exp": UNIX_NOW.as_secs() + 20}));
     let client = connection_from("192.0.2.1");
-    while status_at(&authn, &client, &token, WALL + started.elapsed()).await == OK {
+    while status_at(&authn, &client, &token, UNIX_NOW + started.elapsed()).await == OK {
         advance(Duration::from_secs(1)).await;
     }
     assert!(
@@ -209,10 +209,10 @@ async fn expired_token_is_not_accepted_during_an_outage() {
         tokens: Some(Arc::new(TokenReviews::new(reviewer, no_rejection_cache()))),
         ..AuthenticatorOptions::default()
     });
-    let token = unsigned_jwt(&json!({"iss": "i", "exp": WALL.as_secs() + 150}));
+    let token = unsigned_jwt(&json!({"iss": "i", "exp": UNIX_NOW.as_secs() + 150}));
     let client = connection_from("192.0.2.1");
-    let later = |seconds| WALL + Duration::from_secs(seconds);
-    assert_eq!(status_at(&authn, &client, &token, WALL).await, OK);
+    let later = |seconds| UNIX_NOW + Duration::from_secs(seconds);
+    assert_eq!(status_at(&authn, &client, &token, UNIX_NOW).await, OK);
     advance(Duration::from_secs(140)).await;
     assert_eq!(status_at(&authn, &client, &token, later(140)).await, OK);
     advance(Duration::from_secs(10)).await;
@@ -321,7 +321,7 @@ fn with_signed_token(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, 
         ..AuthenticatorOptions::default()
     });
     let claims = json!({
-        "iss": "i", "aud": "i", "exp": WALL.as_secs() + 3600,
+        "iss": "i", "aud": "i", "exp": UNIX_NOW.as_secs() + 3600,
         "kubernetes.io": {"namespace": "ns", "serviceaccount": {"name": "sa"}},
     });
     (authn, signer.sign(&claims))
@@ -508,7 +508,7 @@ fn with_recent_reviews(cluster: &Arc<FakeCluster>) -> Authenticator {
 
 async fn confirm(authn: &Authenticator) -> Result<Confirmation, u16> {
     let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
-    let confirming = authn.confirm_token(digest, &headers, WALL, ReviewWait::Long);
+    let confirming = authn.confirm_token(digest, &headers, UNIX_NOW, ReviewWait::Long);
     confirming.await.map_err(|it| it.code.as_u16())
 }
 
@@ -531,7 +531,7 @@ async fn confirmation_needs_a_newer_review_than_authentication() {
     FakeCluster::set(&cluster.is_down, false);
     FakeCluster::set(&cluster.revokes, true);
     let (source, headers) = (client.peer.ip(), bearer("good"));
-    let for_the_admin_api = authn.bearer_user(source, &headers, WALL).await;
+    let for_the_admin_api = authn.bearer_user(source, &headers, UNIX_NOW).await;
     assert!(for_the_admin_api.is_ok(), "reviews are paused");
     assert_eq!(confirm(&authn).await, Err(401));
     assert_eq!(status_of(&authn, &client, "good").await, UNAUTHORIZED);

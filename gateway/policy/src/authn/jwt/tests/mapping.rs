@@ -11,7 +11,7 @@ async fn user(tokens: Tokens, claims: &Value) -> Result<UserInfo, LocalResult> {
         keys,
         tokens,
     }]);
-    match verify(&tokens, &signer.sign(claims), WALL).await {
+    match verify(&tokens, &signer.sign(claims), UNIX_NOW).await {
         LocalResult::Accepted { user, .. } => Ok((*user).clone()),
         other => Err(other),
     }

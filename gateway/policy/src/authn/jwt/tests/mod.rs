@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::*;
 use signer::Signer;
 
-const WALL: Duration = Duration::from_secs(1_790_000_000);
+const UNIX_NOW: Duration = Duration::from_secs(1_790_000_000);
 const ISSUER: &str = "https://kubernetes.default.svc";
 
 /// The claims of a service account token that is valid for an hour.
@@ -64,13 +64,21 @@ async fn each_algorithm_verifies_with_json_and_pem_keys() {
             let keys = KeyRing::fixed(KeySet::read(text.as_bytes()).unwrap());
             let tokens = verifier(keys);
             let token = signer.sign(&service_account_claims());
-            assert_eq!(outcome(&tokens, &token, WALL).await, SA, "{name} {text}");
+            assert_eq!(
+                outcome(&tokens, &token, UNIX_NOW).await,
+                SA,
+                "{name} {text}"
+            );
             // A token signed by another key, and one with a changed payload.
             let (header, rest) = token.split_once('.').unwrap();
             let forged = Signer::new(name, "k").sign(&service_account_claims());
             let tampered = format!("{header}.{}", rest.replacen('I', "J", 1));
-            assert_eq!(outcome(&tokens, &forged, WALL).await, NOT_SIGNED, "{name}");
-            assert_ne!(outcome(&tokens, &tampered, WALL).await, SA, "{name}");
+            assert_eq!(
+                outcome(&tokens, &forged, UNIX_NOW).await,
+                NOT_SIGNED,
+                "{name}"
+            );
+            assert_ne!(outcome(&tokens, &tampered, UNIX_NOW).await, SA, "{name}");
         }
     }
 }
@@ -85,7 +93,7 @@ async fn unsupported_or_mismatched_algorithms_are_rejected() {
         let token =
             signer.sign_with_header(&json!({"alg": alg, "kid": "k"}), &service_account_claims());
         assert_eq!(
-            outcome(&tokens, &token, WALL).await,
+            outcome(&tokens, &token, UNIX_NOW).await,
             not_accepted,
             "{alg:?}"
         );
@@ -94,19 +102,23 @@ async fn unsupported_or_mismatched_algorithms_are_rejected() {
     for alg in ["PS256", "RS512", "ES256"] {
         let token =
             signer.sign_with_header(&json!({"alg": alg, "kid": "k"}), &service_account_claims());
-        assert_eq!(outcome(&tokens, &token, WALL).await, NOT_SIGNED, "{alg}");
+        assert_eq!(
+            outcome(&tokens, &token, UNIX_NOW).await,
+            NOT_SIGNED,
+            "{alg}"
+        );
     }
     // A missing or malformed signature.
     let token = signer.sign(&service_account_claims());
     let (signed, _) = token.rsplit_once('.').unwrap();
     assert_eq!(
-        outcome(&tokens, &format!("{signed}."), WALL).await,
+        outcome(&tokens, &format!("{signed}."), UNIX_NOW).await,
         NOT_SIGNED
     );
     for malformed in ["=", "!", "A"] {
         let token = format!("{signed}.{malformed}");
         assert_eq!(
-            outcome(&tokens, &token, WALL).await,
+            outcome(&tokens, &token, UNIX_NOW).await,
             NOT_SIGNED,
             "{malformed}"
         );
@@ -114,7 +126,7 @@ async fn unsupported_or_mismatched_algorithms_are_rejected() {
     // A critical extension, which is not supported.
     let header = json!({"alg": "RS256", "kid": "k", "crit": ["b64"], "b64": false});
     let token = signer.sign_with_header(&header, &service_account_claims());
-    assert_eq!(outcome(&tokens, &token, WALL).await, "not ours");
+    assert_eq!(outcome(&tokens, &token, UNIX_NOW).await, "not ours");
 }
 
 #[tokio::test]
@@ -145,7 +157,11 @@ async fn non_jwts_and_unknown_issuers_are_left_to_token_review() {
         "e30.e30.e30",
         "\u{e9}.\u{e9}.\u{e9}",
     ] {
-        assert_eq!(outcome(&tokens, token, WALL).await, "not ours", "{token}");
+        assert_eq!(
+            outcome(&tokens, token, UNIX_NOW).await,
+            "not ours",
+            "{token}"
+        );
     }
 }
 
@@ -175,15 +191,15 @@ async fn validity_period_and_audience_are_checked() {
     for (claim, value, expected) in rows {
         let token = signer.sign(&with(service_account_claims(), claim, value.clone()));
         assert_eq!(
-            outcome(&tokens, &token, WALL).await,
+            outcome(&tokens, &token, UNIX_NOW).await,
             expected,
             "{claim} {value}"
         );
     }
     // A cached result expires with its token.
     let token = signer.sign(&service_account_claims());
-    let minutes = |n: u64| WALL + Duration::from_secs(60 * n);
-    assert_eq!(outcome(&tokens, &token, WALL).await, SA);
+    let minutes = |n: u64| UNIX_NOW + Duration::from_secs(60 * n);
+    assert_eq!(outcome(&tokens, &token, UNIX_NOW).await, SA);
     assert_eq!(outcome(&tokens, &token, minutes(60)).await, SA);
     assert_eq!(outcome(&tokens, &token, minutes(61)).await, "has expired");
 }
@@ -242,7 +258,7 @@ async fn a_coordinate_without_its_leading_zero_is_accepted() {
     let keys = KeySet::read(json!({"keys": [key]}).to_string().as_bytes()).unwrap();
     let tokens = verifier(KeyRing::fixed(keys));
     assert_eq!(
-        outcome(&tokens, &signer.sign(&service_account_claims()), WALL).await,
+        outcome(&tokens, &signer.sign(&service_account_claims()), UNIX_NOW).await,
         SA
     );
 }

@@ -61,7 +61,7 @@ async fn unknown_key_id_triggers_a_rate_limited_fetch() {
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     assert_eq!(
-        outcome(&tokens, &old.sign(&service_account_claims()), WALL).await,
+        outcome(&tokens, &old.sign(&service_account_claims()), UNIX_NOW).await,
         SA
     );
     assert_eq!(issuer.fetches(), 1);
@@ -71,20 +71,20 @@ async fn unknown_key_id_triggers_a_rate_limited_fetch() {
         new.sign_with_header(&header, &service_account_claims())
     };
     for n in 0..100 {
-        assert_eq!(outcome(&tokens, &made_up(n), WALL).await, TOO_SOON);
-        assert!(!tokens.allows_review_fallback(&made_up(n), WALL));
+        assert_eq!(outcome(&tokens, &made_up(n), UNIX_NOW).await, TOO_SOON);
+        assert!(!tokens.allows_review_fallback(&made_up(n), UNIX_NOW));
     }
     assert_eq!(issuer.fetches(), 1);
     let both = json!({"keys": [old.json(), new.json()]}).to_string();
     issuer.serve(both);
     advance(REFETCH_MIN).await;
     assert_eq!(
-        outcome(&tokens, &new.sign(&service_account_claims()), WALL).await,
+        outcome(&tokens, &new.sign(&service_account_claims()), UNIX_NOW).await,
         SA
     );
     assert_eq!(issuer.fetches(), 2);
     advance(REFETCH_MIN).await;
-    assert_eq!(outcome(&tokens, &made_up(0), WALL).await, NOT_SIGNED);
+    assert_eq!(outcome(&tokens, &made_up(0), UNIX_NOW).await, NOT_SIGNED);
     assert_eq!(issuer.fetches(), 3);
 }
 
@@ -97,7 +97,7 @@ async fn concurrent_requests_share_one_fetch() {
     for n in 0..200 {
         let token = signer.sign(&with(service_account_claims(), "jti", json!(n.to_string())));
         let tokens = Arc::clone(&tokens);
-        callers.spawn(async move { outcome(&tokens, &token, WALL).await });
+        callers.spawn(async move { outcome(&tokens, &token, UNIX_NOW).await });
     }
     let outcomes = callers.join_all().await;
     assert!(outcomes.iter().all(|outcome| outcome == SA), "{outcomes:?}");
@@ -110,15 +110,15 @@ async fn withdrawn_key_invalidates_its_cached_tokens() {
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     let token = old.sign(&service_account_claims());
-    assert_eq!(outcome(&tokens, &token, WALL).await, SA);
+    assert_eq!(outcome(&tokens, &token, UNIX_NOW).await, SA);
     issuer.serve(new.json_set());
     // The refresh runs in the background, so only later requests see the new keys.
     advance(Duration::from_secs(301)).await;
-    assert_eq!(outcome(&tokens, &token, WALL).await, SA);
+    assert_eq!(outcome(&tokens, &token, UNIX_NOW).await, SA);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(issuer.fetches(), 2);
     tokio::time::sleep(REFETCH_MIN).await;
-    assert_eq!(outcome(&tokens, &token, WALL).await, NOT_SIGNED);
+    assert_eq!(outcome(&tokens, &token, UNIX_NOW).await, NOT_SIGNED);
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,18 +127,18 @@ async fn key_without_an_id_is_rotated() {
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     assert_eq!(
-        outcome(&tokens, &old.sign(&service_account_claims()), WALL).await,
+        outcome(&tokens, &old.sign(&service_account_claims()), UNIX_NOW).await,
         SA
     );
     issuer.serve(new.json_set());
     // It is too soon to fetch again, so the new signature is rejected.
     assert_eq!(
-        outcome(&tokens, &new.sign(&service_account_claims()), WALL).await,
+        outcome(&tokens, &new.sign(&service_account_claims()), UNIX_NOW).await,
         NOT_SIGNED
     );
     advance(REFETCH_MIN).await;
     let again = new.sign(&with(service_account_claims(), "jti", json!("other")));
-    assert_eq!(outcome(&tokens, &again, WALL).await, SA);
+    assert_eq!(outcome(&tokens, &again, UNIX_NOW).await, SA);
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,24 +153,32 @@ async fn cached_keys_are_used_during_an_outage_until_stale() {
             json!(1_800_000_000),
         ))
     };
-    assert_eq!(outcome(&tokens, &fresh("a"), WALL).await, SA);
+    assert_eq!(outcome(&tokens, &fresh("a"), UNIX_NOW).await, SA);
     issuer.fail();
     let mut waited = Duration::ZERO;
     while waited + Duration::from_secs(600) < STALE_FOR {
         advance(Duration::from_secs(600)).await;
         waited += Duration::from_secs(600);
-        assert_eq!(outcome(&tokens, &fresh("a"), WALL).await, SA, "{waited:?}");
-        assert_eq!(outcome(&tokens, &fresh("b"), WALL).await, SA, "{waited:?}");
+        assert_eq!(
+            outcome(&tokens, &fresh("a"), UNIX_NOW).await,
+            SA,
+            "{waited:?}"
+        );
+        assert_eq!(
+            outcome(&tokens, &fresh("b"), UNIX_NOW).await,
+            SA,
+            "{waited:?}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(issuer.fetches() > 3, "failed fetches are retried");
     advance(Duration::from_secs(700)).await;
     for _ in 0..3 {
-        assert_eq!(outcome(&tokens, &fresh("a"), WALL).await, "outage: out");
+        assert_eq!(outcome(&tokens, &fresh("a"), UNIX_NOW).await, "outage: out");
     }
     issuer.serve(signer.json_set());
     advance(REFETCH_MIN).await;
-    assert_eq!(outcome(&tokens, &fresh("a"), WALL).await, SA);
+    assert_eq!(outcome(&tokens, &fresh("a"), UNIX_NOW).await, SA);
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +187,7 @@ async fn failed_first_fetch_is_reported_as_an_outage() {
     let issuer = FakeIssuer::new("<html>".to_owned());
     let tokens = verifier_for(&issuer);
     for _ in 0..10 {
-        let outcome = outcome(&tokens, &signer.sign(&service_account_claims()), WALL).await;
+        let outcome = outcome(&tokens, &signer.sign(&service_account_claims()), UNIX_NOW).await;
         assert!(outcome.starts_with("outage: "), "{outcome}");
     }
     assert_eq!(issuer.fetches(), 1);
