@@ -20,6 +20,9 @@ use tokio_rustls::TlsConnector;
 
 use crate::pki::Leaf;
 
+#[doc(hidden)]
+pub use crate::compat::FullAnswer as Answer;
+
 /// The stream window of [`Client::http2_narrow`], in bytes.
 const NARROW_WINDOW: u32 = 1024;
 
@@ -40,7 +43,7 @@ pub struct Client {
 
 /// A response with its complete body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct FullResponse {
     /// The status code.
     pub status: StatusCode,
     /// The headers.
@@ -49,7 +52,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl FullResponse {
     /// The body as JSON, or `null` if it does not parse.
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
@@ -216,7 +219,7 @@ impl Client {
         method: &str,
         path: &str,
         body: impl Into<Bytes>,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FullResponse, ClientError> {
         self.http2().await?.send(method, path, body).await
     }
 }
@@ -239,7 +242,7 @@ impl Http2 {
         method: &str,
         path: &str,
         body: impl Into<Bytes>,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FullResponse, ClientError> {
         let content_type = if method == "PATCH" {
             "application/merge-patch+json"
         } else {
@@ -256,10 +259,13 @@ impl Http2 {
     ///
     /// # Errors
     /// When the request fails without a complete response.
-    pub async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Answer, ClientError> {
+    pub async fn exchange(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<FullResponse, ClientError> {
         let (parts, body) = self.open(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
-        Ok(Answer {
+        Ok(FullResponse {
             status: parts.status,
             headers: parts.headers,
             body,

@@ -1,4 +1,4 @@
-//! The method names of earlier releases, whose tests `compat.sh` compiles against this crate.
+//! The names of earlier releases, whose tests `compat.sh` compiles against this crate.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +9,35 @@ use crate::process::Process;
 use crate::robust::crash::Crash;
 use crate::robust::run::{Counts, Verdict};
 use crate::robust::server::{ChildServer, InProcessServer};
+use crate::site::Site;
+
+// Each of the first three was `Answer` in its own module.
+pub use crate::client::FullResponse as FullAnswer;
+pub use crate::fake::FakeResponse as FakeAnswer;
+pub use crate::history::ResponseBody as HistoryAnswer;
+pub use crate::plane::{ControlPlane as Plane, ControlPlaneOptions as PlaneOptions};
+
+impl Site {
+    #[doc(hidden)]
+    pub fn make() -> Site {
+        Site::create()
+    }
+
+    #[doc(hidden)]
+    pub fn front(&self) -> String {
+        self.proxy_config()
+    }
+
+    #[doc(hidden)]
+    pub fn user(&self) -> Client {
+        self.superuser_client()
+    }
+
+    #[doc(hidden)]
+    pub fn refused(&self) -> String {
+        self.startup_error()
+    }
+}
 
 impl Load {
     #[doc(hidden)]

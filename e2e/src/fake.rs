@@ -26,9 +26,12 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::pki::Leaf;
 
+#[doc(hidden)]
+pub use crate::compat::FakeAnswer as Answer;
+
 /// The response that a script returns.
-pub type Answer = Response<BoxBody<Bytes, Infallible>>;
-type ResponseFuture = Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub type FakeResponse = Response<BoxBody<Bytes, Infallible>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = FakeResponse> + Send>>;
 type Script = Arc<dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync>;
 
 /// A body that streams the chunks from a channel.
@@ -73,7 +76,7 @@ impl Fake {
     pub async fn start<F, T>(port: u16, serving: &Leaf, script: F) -> Fake
     where
         F: Fn(Request<Incoming>) -> T + Send + Sync + 'static,
-        T: Future<Output = Answer> + Send + 'static,
+        T: Future<Output = FakeResponse> + Send + 'static,
     {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TcpListener::bind(address).await.expect("a free port");
@@ -113,7 +116,7 @@ impl Drop for Fake {
 /// # Panics
 /// When `status` is not a valid status code.
 #[must_use]
-pub fn answer(status: u16, body: impl Into<Bytes>) -> Answer {
+pub fn answer(status: u16, body: impl Into<Bytes>) -> FakeResponse {
     Response::builder()
         .status(status)
         .header("content-type", "application/json")

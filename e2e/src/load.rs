@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::client::{Answer, Client, ClientError, Http2};
+use crate::client::{Client, ClientError, FullResponse, Http2};
 use crate::process::eventually;
 
 /// The default number of concurrent requests.
@@ -184,7 +184,7 @@ impl Worker {
         &self,
         connection: &mut Option<Http2>,
         request: &LoadRequest,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FullResponse, ClientError> {
         loop {
             let current = match connection.take() {
                 Some(current) => current,

@@ -11,7 +11,8 @@ use std::process::{Command, Stdio};
 const MISSING: &str = "this test needs real parts: install Go to build them, or run `make test`, \
                        which skips such tests";
 
-/// The paths of the requested parts.
+/// The paths of the real programs that a test needs, such as kube-apiserver. `make parts` builds
+/// them.
 #[derive(Debug)]
 pub struct Parts(BTreeMap<String, PathBuf>);
 

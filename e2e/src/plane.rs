@@ -17,6 +17,9 @@ use crate::pki::{Authority, Leaf};
 use crate::process::eventually;
 use crate::store::Store;
 
+#[doc(hidden)]
+pub use crate::compat::{Plane, PlaneOptions};
+
 /// The programs of a control plane, as `parts/build.sh` names them.
 pub const PARTS: [&str; 6] = [
     "kube-apiserver",
@@ -32,7 +35,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The options of a control plane.
 #[derive(Clone, Debug)]
-pub struct PlaneOptions {
+pub struct ControlPlaneOptions {
     /// The number of apiservers. Controller managers are assigned to them in turn.
     pub apiservers: usize,
     /// The number of controller managers, of which one leads.
@@ -46,7 +49,7 @@ pub struct PlaneOptions {
 }
 
 /// A control plane, with its files in one directory.
-pub struct Plane {
+pub struct ControlPlane {
     /// The directory of all its files.
     pub dir: PathBuf,
     /// The metastore.
@@ -68,13 +71,13 @@ pub struct Plane {
     etcdctl: PathBuf,
 }
 
-impl Plane {
+impl ControlPlane {
     /// Writes all files; starts nothing.
     ///
     /// # Panics
     /// When the directory is not writable.
     #[must_use]
-    pub fn new(parts: &Parts, dir: &Path, options: &PlaneOptions) -> Plane {
+    pub fn new(parts: &Parts, dir: &Path, options: &ControlPlaneOptions) -> ControlPlane {
         let store_ca = Authority::new(dir, "store-ca");
         let store = Store::new(
             dir,
@@ -105,7 +108,7 @@ impl Plane {
         let kubectl = apiservers
             .iter()
             .map(|one| factory.kubectl(factory.direct(one)));
-        Plane {
+        ControlPlane {
             dir: dir.to_owned(),
             store_client: Client::new(store.port, &store_ca.ca, Some(&client)),
             store_access: (store_ca.ca.clone(), client),

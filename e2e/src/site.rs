@@ -18,7 +18,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Site {
     /// The directory of all its files.
     pub dir: tempfile::TempDir,
-    /// Signs the certificates of the gateway and its operators.
+    /// The gateway's own CA, which signs its serving certificate and those of its operators.
     pub own: Authority,
     /// Signs users' certificates.
     pub users: Authority,
@@ -36,7 +36,7 @@ impl Site {
     /// # Panics
     /// When the directory is not writable.
     #[must_use]
-    pub fn make() -> Site {
+    pub fn create() -> Site {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let own = Authority::new(dir.path(), "own");
         let users = Authority::new(dir.path(), "users");
@@ -74,7 +74,7 @@ impl Site {
 
     /// The configuration of a gateway that only proxies to the clusters in its rules directory.
     #[must_use]
-    pub fn front(&self) -> String {
+    pub fn proxy_config(&self) -> String {
         let [front, admin, _] = self.ports;
         format!(
             "apiVersion: sluice.io/v1alpha1\n\
@@ -87,14 +87,14 @@ impl Site {
         )
     }
 
-    /// The configuration of [`Site::front`], plus a metastore and the embedded API server.
+    /// The configuration of [`Site::proxy_config`], plus a metastore and the embedded API server.
     #[must_use]
     pub fn all_in_one(&self) -> String {
         let etcd = self.ports[2];
         format!(
             "{}metastore:\n  dataDir: data\n  etcd: {{ address: \"127.0.0.1:{etcd}\", insecureLoopback: true }}\n\
              api: {{ default: true, clientCAFile: users.crt }}\n",
-            self.front()
+            self.proxy_config()
         )
     }
 
@@ -128,7 +128,7 @@ impl Site {
 
     /// A client in `system:masters`.
     #[must_use]
-    pub fn user(&self) -> Client {
+    pub fn superuser_client(&self) -> Client {
         self.client(Some(&self.admin))
     }
 
@@ -160,7 +160,7 @@ impl Site {
     /// # Panics
     /// As [`Site::fails`].
     #[must_use]
-    pub fn refused(&self) -> String {
+    pub fn startup_error(&self) -> String {
         self.fails(&["run", "--config", "sluice.yaml"])
     }
 }

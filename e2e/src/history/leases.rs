@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use super::compaction::LEASE_NOT_FOUND;
 use super::guarantee::{Guarantee, Report};
 use super::ledger::{Ledger, Origin};
-use super::record::{Answer, History, Op, Outcome, Request, Txn, ms};
+use super::record::{History, Op, Outcome, Request, ResponseBody, Txn, ms};
 
 /// How late a lease may expire on a busy machine, in nanoseconds.
 const MAX_EXPIRY_DELAY: u64 = 5_000_000_000;
@@ -38,7 +38,7 @@ pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
         let (ids, reports_missing) = match (&call.request, &call.outcome) {
             (Request::KeepAlive { id } | Request::TimeToLive { id }, Outcome::Answered(reply)) => (
                 vec![*id],
-                matches!(reply.answer, Answer::Left { ttl } if ttl <= 0),
+                matches!(reply.answer, ResponseBody::Left { ttl } if ttl <= 0),
             ),
             (request, Outcome::Refused(refusal)) => {
                 (lease_ids(request), refusal.text == LEASE_NOT_FOUND)
@@ -109,7 +109,7 @@ pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
 fn collect_leases(history: &History) -> HashMap<i64, LeaseTimes> {
     let mut leases: HashMap<i64, LeaseTimes> = HashMap::new();
     for call in &history.calls {
-        if let Some(Answer::Granted { id, ttl }) = call.reply().map(|reply| &reply.answer) {
+        if let Some(ResponseBody::Granted { id, ttl }) = call.reply().map(|reply| &reply.answer) {
             let times = leases.entry(*id).or_default();
             times.ttl = u64::try_from(*ttl).unwrap_or(0) * 1_000_000_000;
             times.renewed_earliest = times.renewed_earliest.max(call.began);
@@ -123,7 +123,9 @@ fn collect_leases(history: &History) -> HashMap<i64, LeaseTimes> {
                 let Some(times) = leases.get_mut(&id) else {
                     continue;
                 };
-                if let Some(Answer::Left { ttl: 1.. }) = call.reply().map(|reply| &reply.answer) {
+                if let Some(ResponseBody::Left { ttl: 1.. }) =
+                    call.reply().map(|reply| &reply.answer)
+                {
                     times.renewed_earliest = times.renewed_earliest.max(call.began);
                 }
                 times.renewed_latest = times.renewed_latest.max(call.ended);

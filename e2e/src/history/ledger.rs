@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::guarantee::{Guarantee, Report};
 use super::model::Model;
-use super::record::{Answer, Call, Event, History, Op, Request, Txn};
+use super::record::{Call, Event, History, Op, Request, ResponseBody, Txn};
 
 /// What caused a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -432,7 +432,7 @@ fn list(events: &[Event]) -> String {
 
 /// The first value that a write put, in the branch that it took. Values are unique, so this
 /// identifies the write.
-fn put_value<'r>(request: &'r Request, answer: &Answer) -> Option<&'r str> {
+fn put_value<'r>(request: &'r Request, answer: &ResponseBody) -> Option<&'r str> {
     match request {
         Request::Put(put) if !put.ignore_value => Some(&put.value),
         Request::Txn(txn) => txn_value(txn, answer),
@@ -440,8 +440,8 @@ fn put_value<'r>(request: &'r Request, answer: &Answer) -> Option<&'r str> {
     }
 }
 
-fn txn_value<'r>(txn: &'r Txn, answer: &Answer) -> Option<&'r str> {
-    let Answer::Txn { succeeded, answers } = answer else {
+fn txn_value<'r>(txn: &'r Txn, answer: &ResponseBody) -> Option<&'r str> {
+    let ResponseBody::Txn { succeeded, answers } = answer else {
         return None;
     };
     let ops = if *succeeded {

@@ -35,9 +35,12 @@ mod tests;
 pub use guarantee::{Guarantee, Report, Violation};
 pub use model::Model;
 pub use record::{
-    Answer, Call, Compare, Delete, Event, History, Kv, Op, Outcome, Put, Range, Refusal, Relation,
-    Reply, Request, Target, Txn, WatchLog, WatchResponse, in_range,
+    Call, Compare, Delete, Event, History, Kv, Op, Outcome, Put, Range, Refusal, Relation, Reply,
+    Request, ResponseBody, Target, Txn, WatchLog, WatchResponse, in_range,
 };
+
+#[doc(hidden)]
+pub use crate::compat::HistoryAnswer as Answer;
 
 /// Checks a history against every guarantee.
 #[must_use]

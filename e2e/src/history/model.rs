@@ -7,7 +7,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::record::{
-    Answer, Compare, Delete, Event, Kv, Op, Put, Range, Relation, Request, Target, Txn, in_range,
+    Compare, Delete, Event, Kv, Op, Put, Range, Relation, Request, ResponseBody, Target, Txn,
+    in_range,
 };
 
 /// The keys at one revision.
@@ -49,7 +50,7 @@ impl Model {
     /// The events and the response that a request would produce as the next revision. `None` if it
     /// would be rejected, or does not operate on keys.
     #[must_use]
-    pub fn run(&self, request: &Request) -> Option<(Vec<Event>, Answer)> {
+    pub fn run(&self, request: &Request) -> Option<(Vec<Event>, ResponseBody)> {
         let mut run = Run {
             base: self,
             overlay: BTreeMap::new(),
@@ -69,7 +70,7 @@ impl Model {
                 for kv in self.on_lease(*id) {
                     run.erase(kv.clone());
                 }
-                Answer::Done
+                ResponseBody::Done
             }
             _ => return None,
         };
@@ -149,11 +150,11 @@ impl Run<'_> {
         found.into_values().cloned().collect()
     }
 
-    fn range(&self, range: &Range) -> Answer {
+    fn range(&self, range: &Range) -> ResponseBody {
         let mut kvs = self.within(&range.key, &range.end);
         let count = i64::try_from(kvs.len()).unwrap_or(i64::MAX);
         if range.count_only {
-            return Answer::Range {
+            return ResponseBody::Range {
                 kvs: Vec::new(),
                 count,
                 more: false,
@@ -165,10 +166,10 @@ impl Run<'_> {
         if range.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        Answer::Range { kvs, count, more }
+        ResponseBody::Range { kvs, count, more }
     }
 
-    fn put(&mut self, put: &Put) -> Option<Answer> {
+    fn put(&mut self, put: &Put) -> Option<ResponseBody> {
         let prev = self.get(&put.key).cloned();
         if prev.is_none() && (put.ignore_value || put.ignore_lease) {
             return None;
@@ -197,7 +198,7 @@ impl Run<'_> {
         };
         self.events.push(event);
         let prev = prev.filter(|_| put.prev_kv);
-        Some(Answer::Put { prev })
+        Some(ResponseBody::Put { prev })
     }
 
     fn erase(&mut self, prev: Kv) {
@@ -214,14 +215,14 @@ impl Run<'_> {
         });
     }
 
-    fn delete(&mut self, delete: &Delete) -> Answer {
+    fn delete(&mut self, delete: &Delete) -> ResponseBody {
         let found = self.within(&delete.key, &delete.end);
         let deleted = i64::try_from(found.len()).unwrap_or(i64::MAX);
         for kv in found.iter().cloned() {
             self.erase(kv);
         }
         let prev = if delete.prev_kv { found } else { Vec::new() };
-        Answer::Delete { deleted, prev }
+        ResponseBody::Delete { deleted, prev }
     }
 
     /// Evaluates all compares before any write, also those of nested transactions, as etcd does.
@@ -238,7 +239,7 @@ impl Run<'_> {
         }
     }
 
-    fn txn(&mut self, txn: &Txn, plan: &mut std::vec::IntoIter<bool>) -> Option<Answer> {
+    fn txn(&mut self, txn: &Txn, plan: &mut std::vec::IntoIter<bool>) -> Option<ResponseBody> {
         let succeeded = plan.next()?;
         let answers = branch(txn, succeeded).iter().map(|op| match op {
             Op::Range(range) => Some(self.range(range)),
@@ -246,8 +247,8 @@ impl Run<'_> {
             Op::Delete(delete) => Some(self.delete(delete)),
             Op::Txn(inner) => self.txn(inner, plan),
         });
-        let answers = answers.collect::<Option<Vec<Answer>>>()?;
-        Some(Answer::Txn { succeeded, answers })
+        let answers = answers.collect::<Option<Vec<ResponseBody>>>()?;
+        Some(ResponseBody::Txn { succeeded, answers })
     }
 
     fn compare_succeeds(&self, compare: &Compare) -> bool {

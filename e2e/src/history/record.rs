@@ -198,13 +198,13 @@ pub struct Refusal {
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct Reply {
     pub revision: i64,
-    pub answer: Answer,
+    pub answer: ResponseBody,
 }
 
 /// The body of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
-pub enum Answer {
+pub enum ResponseBody {
     Range {
         kvs: Vec<Kv>,
         count: i64,
@@ -219,7 +219,7 @@ pub enum Answer {
     },
     Txn {
         succeeded: bool,
-        answers: Vec<Answer>,
+        answers: Vec<ResponseBody>,
     },
     /// The response to a compaction or a revocation.
     Done,
@@ -235,14 +235,14 @@ pub enum Answer {
     },
 }
 
-impl Answer {
+impl ResponseBody {
     /// Whether it reports that a key was written or deleted.
     #[must_use]
     pub fn is_effective(&self) -> bool {
         match self {
-            Answer::Put { .. } => true,
-            Answer::Delete { deleted, .. } => *deleted > 0,
-            Answer::Txn { answers, .. } => answers.iter().any(Answer::is_effective),
+            ResponseBody::Put { .. } => true,
+            ResponseBody::Delete { deleted, .. } => *deleted > 0,
+            ResponseBody::Txn { answers, .. } => answers.iter().any(ResponseBody::is_effective),
             _ => false,
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::guarantee::{Guarantee, Report};
 use super::ledger::Ledger;
 use super::model::Model;
-use super::record::{Answer, Call, History, Request};
+use super::record::{Call, History, Request, ResponseBody};
 
 pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
     // Grouping the calls by revision lets one forward pass of the model check them all.
@@ -77,11 +77,11 @@ fn check_call(model: &Model, call: &Call, report: &mut Report) {
 }
 
 /// The guarantee that a wrong response violates, if it is wrong.
-fn violated_guarantee(expected: &Answer, got: &Answer) -> Option<Guarantee> {
+fn violated_guarantee(expected: &ResponseBody, got: &ResponseBody) -> Option<Guarantee> {
     match (expected, got) {
         (
-            Answer::Range { kvs, count, more },
-            Answer::Range {
+            ResponseBody::Range { kvs, count, more },
+            ResponseBody::Range {
                 kvs: got,
                 count: got_count,
                 more: got_more,
@@ -98,8 +98,8 @@ fn violated_guarantee(expected: &Answer, got: &Answer) -> Option<Guarantee> {
             (kvs != got).then_some(Guarantee::Responses)
         }
         (
-            Answer::Txn { succeeded, answers },
-            Answer::Txn {
+            ResponseBody::Txn { succeeded, answers },
+            ResponseBody::Txn {
                 succeeded: got_succeeded,
                 answers: got,
             },

@@ -78,7 +78,7 @@ impl HistoryBuilder {
 
     fn grant(&mut self, id: i64, ttl: i64) {
         let revision = self.model.revision();
-        let answer = Answer::Granted { id, ttl };
+        let answer = ResponseBody::Granted { id, ttl };
         self.push(
             Request::Grant { id, ttl },
             Outcome::Answered(Reply { revision, answer }),
@@ -95,7 +95,7 @@ impl HistoryBuilder {
 
     fn compact(&mut self, at: i64) {
         let revision = self.model.revision();
-        let answer = Answer::Done;
+        let answer = ResponseBody::Done;
         self.push(
             Request::Compact(at),
             Outcome::Answered(Reply { revision, answer }),
@@ -373,14 +373,14 @@ fn wrong_responses_are_reported() {
     let mut builder = valid_history();
     let index = builder.get("a");
     let mut history = builder.finish();
-    let Answer::Range { kvs, .. } = &mut reply(&mut history, index).answer else {
+    let ResponseBody::Range { kvs, .. } = &mut reply(&mut history, index).answer else {
         panic!()
     };
     kvs[0].version += 1;
     assert_violates_only(&history, Guarantee::Responses);
 
     let mut history = valid_history().finish();
-    let Answer::Txn { succeeded, .. } = &mut reply(&mut history, 7).answer else {
+    let ResponseBody::Txn { succeeded, .. } = &mut reply(&mut history, 7).answer else {
         panic!()
     };
     *succeeded = true;
@@ -396,7 +396,7 @@ fn wrong_count_limit_or_more_is_reported() {
     ];
     for damage in damage {
         let mut history = valid_history().finish();
-        let Answer::Range { kvs, count, more } = &mut reply(&mut history, 6).answer else {
+        let ResponseBody::Range { kvs, count, more } = &mut reply(&mut history, 6).answer else {
             panic!()
         };
         damage(kvs, count, more);
@@ -503,7 +503,7 @@ fn lease_lost_in_a_restart_is_reported() {
     let at = builder.tick();
     builder.history.restarts.push(at);
     let revision = builder.model.revision();
-    let answer = Answer::Left { ttl: -1 };
+    let answer = ResponseBody::Left { ttl: -1 };
     builder.push(
         Request::TimeToLive { id: 7 },
         Outcome::Answered(Reply { revision, answer }),

@@ -14,7 +14,7 @@ use pb::maintenance_client::MaintenanceClient;
 
 use super::history_log::HistoryLog;
 use super::wire;
-use crate::history::{Answer, Outcome, Refusal, Reply, Request};
+use crate::history::{Outcome, Refusal, Reply, Request, ResponseBody};
 
 /// After this, the outcome is recorded as unknown. kube-apiserver waits five seconds or more.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,7 +76,7 @@ impl Client {
         };
         if let Outcome::Answered(reply) = &outcome {
             match (&request, &reply.answer) {
-                (_, Answer::Granted { id, .. }) => self.tape.granted(*id),
+                (_, ResponseBody::Granted { id, .. }) => self.tape.granted(*id),
                 (Request::Compact(revision), _) => self.tape.compacted(*revision),
                 _ => {}
             }
@@ -150,18 +150,18 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
                 physical: false,
             };
             let answer = kv().compact(request).await?.into_inner();
-            wire::reply(answer.header, Answer::Done)
+            wire::reply(answer.header, ResponseBody::Done)
         }
         Request::Grant { id, ttl } => {
             let request = pb::LeaseGrantRequest { ttl: *ttl, id: *id };
             let answer = leases().lease_grant(request).await?.into_inner();
             let (id, ttl) = (answer.id, answer.ttl);
-            wire::reply(answer.header, Answer::Granted { id, ttl })
+            wire::reply(answer.header, ResponseBody::Granted { id, ttl })
         }
         Request::Revoke { id } => {
             let request = pb::LeaseRevokeRequest { id: *id };
             let answer = leases().lease_revoke(request).await?.into_inner();
-            wire::reply(answer.header, Answer::Done)
+            wire::reply(answer.header, ResponseBody::Done)
         }
         Request::KeepAlive { id } => renew(leases(), *id).await?,
         Request::TimeToLive { id } => {
@@ -177,7 +177,7 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
             } else {
                 answer.ttl
             };
-            wire::reply(answer.header, Answer::Left { ttl })
+            wire::reply(answer.header, ResponseBody::Left { ttl })
         }
     })
 }
@@ -215,5 +215,8 @@ async fn renew(mut leases: LeaseClient<Channel>, id: i64) -> Result<Reply, Statu
     let answer = responses.message().await?;
     let answer =
         answer.ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
-    Ok(wire::reply(answer.header, Answer::Left { ttl: answer.ttl }))
+    Ok(wire::reply(
+        answer.header,
+        ResponseBody::Left { ttl: answer.ttl },
+    ))
 }

@@ -17,7 +17,7 @@ use super::history_log::HistoryLog;
 use super::rng::SeededRng;
 use super::traffic;
 use super::watcher::{Spec, Stream, StreamOptions};
-use crate::history::{Answer, History, Outcome, Range, Report, Request, check};
+use crate::history::{History, Outcome, Range, Report, Request, ResponseBody, check};
 use crate::process::eventually;
 
 /// How long clients and watches may take to finish. Each also has its own, shorter timeout.
@@ -370,7 +370,7 @@ impl Verdict {
                     counts.answers += 1;
                     counts.writes += usize::from(reply.answer.is_effective());
                     counts.compactions += usize::from(matches!(call.request, Request::Compact(_)));
-                    let is_gone = matches!(reply.answer, Answer::Left { ttl } if ttl <= 0);
+                    let is_gone = matches!(reply.answer, ResponseBody::Left { ttl } if ttl <= 0);
                     counts.gone += usize::from(is_gone);
                 }
                 Outcome::Refused(_) => counts.refusals += 1,

@@ -10,8 +10,8 @@ use pb::response_op::Response as OpResponse;
 use pb::watch_create_request::FilterType;
 
 use crate::history::{
-    Answer, Compare, Delete, Event, Kv, Op, Put, Range, Relation, Reply, Target, Txn, WatchLog,
-    WatchResponse,
+    Compare, Delete, Event, Kv, Op, Put, Range, Relation, Reply, ResponseBody, Target, Txn,
+    WatchLog, WatchResponse,
 };
 
 pub(super) fn bytes(text: &str) -> Bytes {
@@ -158,33 +158,33 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-pub(super) fn reply(header: Option<pb::ResponseHeader>, answer: Answer) -> Reply {
+pub(super) fn reply(header: Option<pb::ResponseHeader>, answer: ResponseBody) -> Reply {
     let revision = revision(header);
     Reply { revision, answer }
 }
 
-pub(super) fn range_answer(range: pb::RangeResponse) -> Answer {
-    Answer::Range {
+pub(super) fn range_answer(range: pb::RangeResponse) -> ResponseBody {
+    ResponseBody::Range {
         kvs: range.kvs.into_iter().map(kv).collect(),
         count: range.count,
         more: range.more,
     }
 }
 
-pub(super) fn put_answer(put: pb::PutResponse) -> Answer {
-    Answer::Put {
+pub(super) fn put_answer(put: pb::PutResponse) -> ResponseBody {
+    ResponseBody::Put {
         prev: put.prev_kv.map(kv),
     }
 }
 
-pub(super) fn delete_answer(delete: pb::DeleteRangeResponse) -> Answer {
-    Answer::Delete {
+pub(super) fn delete_answer(delete: pb::DeleteRangeResponse) -> ResponseBody {
+    ResponseBody::Delete {
         deleted: delete.deleted,
         prev: delete.prev_kvs.into_iter().map(kv).collect(),
     }
 }
 
-pub(super) fn txn_answer(txn: pb::TxnResponse) -> Answer {
+pub(super) fn txn_answer(txn: pb::TxnResponse) -> ResponseBody {
     let responses = txn.responses.into_iter().filter_map(|one| one.response);
     let answers = responses.map(|response| match response {
         OpResponse::ResponseRange(range) => range_answer(range),
@@ -192,7 +192,7 @@ pub(super) fn txn_answer(txn: pb::TxnResponse) -> Answer {
         OpResponse::ResponseDeleteRange(delete) => delete_answer(delete),
         OpResponse::ResponseTxn(txn) => txn_answer(txn),
     });
-    Answer::Txn {
+    ResponseBody::Txn {
         succeeded: txn.succeeded,
         answers: answers.collect(),
     }

@@ -16,7 +16,7 @@ async fn audited(more: &str) -> Front {
     let audit = format!("audit: {{ path: audit.log{more} }}\n");
     front
         .site
-        .write("sluice.yaml", &(front.site.front() + &audit));
+        .write("sluice.yaml", &(front.site.proxy_config() + &audit));
     front.site.write("rules/limits.yaml", RULES);
     front
 }
@@ -26,7 +26,7 @@ async fn audit_records_queue_time_body_size_and_endpoint() {
     let mut front = audited("").await;
     front.gateway.start();
     front.gateway.ready().await;
-    let user = front.site.user().http2().await.unwrap();
+    let user = front.site.superuser_client().http2().await.unwrap();
     // The rule allows one request in flight, so one of these two is queued.
     let (first, second) = tokio::join!(user.send("GET", SLOW, ""), user.send("GET", SLOW, ""));
     assert!(first.unwrap().status == 200 && second.unwrap().status == 200);
@@ -61,7 +61,7 @@ async fn unwritable_audit_log_drops_events_or_blocks_requests() {
         std::os::unix::fs::symlink("/dev/full", &file).unwrap();
         front.gateway.start();
         front.gateway.ready().await;
-        let user = front.site.user().http2().await.unwrap();
+        let user = front.site.superuser_client().http2().await.unwrap();
         let status = async |path: &str| user.send("GET", path, "").await.unwrap().status;
         eventually("events to be lost", TIMEOUT, || async {
             status(QUICK).await;

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::process::eventually;
 use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, QUICK, TIMEOUT, benchmark, full, is_full};
+use crate::rig::{Front, QUICK, TIMEOUT, benchmark, is_full, smoke_or_full};
 
 /// The gateway's file descriptor limit, which the number of clients exceeds.
 const DESCRIPTORS: usize = 256;
@@ -24,7 +24,7 @@ async fn gateway_survives_running_out_of_descriptors() {
         .gateway
         .start_after(&format!("ulimit -n {DESCRIPTORS}"));
     front.gateway.ready().await;
-    let established = front.site.user().http2().await.unwrap();
+    let established = front.site.superuser_client().http2().await.unwrap();
     assert_eq!(
         established.send("GET", QUICK, "").await.unwrap().status,
         200
@@ -46,7 +46,7 @@ async fn gateway_survives_running_out_of_descriptors() {
         is_out.then_some(()).ok_or_else(|| "not yet".to_owned())
     })
     .await;
-    let newcomer = front.site.user();
+    let newcomer = front.site.superuser_client();
     let waiting = tokio::spawn(async move {
         let response = newcomer.once("GET", QUICK, "").await;
         (
@@ -86,14 +86,14 @@ async fn gateway_survives_running_out_of_descriptors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn handshake_flood_does_not_lock_out_clients() {
     let mut front = Front::ready(1).await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     let established = user.http2().await.unwrap();
     assert_eq!(
         established.send("GET", QUICK, "").await.unwrap().status,
         200
     );
     let before = front.resident();
-    let (per_second, seconds) = (full(200, 5_000), full(5, 20));
+    let (per_second, seconds) = (smoke_or_full(200, 5_000), smoke_or_full(5, 20));
     let started = Instant::now();
     let flood = tokio::spawn(flood(
         user.clone(),
@@ -106,7 +106,7 @@ async fn handshake_flood_does_not_lock_out_clients() {
     let (mut reads, mut newcomers) = (JoinSet::new(), JoinSet::new());
     while !flood.is_finished() {
         let (due, established, user) = (ticks.tick().await, established.clone(), user.clone());
-        let is_good = move |response: Result<Answer, _>| {
+        let is_good = move |response: Result<FullResponse, _>| {
             let is_in_time = !is_full() || due.elapsed() < Duration::from_secs(1);
             is_in_time && response.is_ok_and(|response| response.status == 200)
         };
@@ -131,7 +131,7 @@ async fn handshake_flood_does_not_lock_out_clients() {
     at_most("peak growth in MiB", grown, 64);
     let shed = "sluice_connections_given_up_total{reason=\"handshake_shed\"}";
     assert!(
-        front.metric(shed).await >= full(0, all / 4) as f64,
+        front.metric(shed).await >= smoke_or_full(0, all / 4) as f64,
         "too few handshakes were shed"
     );
     drop(flood);

@@ -8,7 +8,7 @@ use sluice_e2e::load::Load;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 
-use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, full};
+use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 async fn reload(front: &Front) -> u16 {
     let admin = &front.gateway.admin;
@@ -31,9 +31,9 @@ async fn invalid_rule_file_keeps_the_last_valid_configuration() {
                  \x20   rate: { perSecond: 1000000, burst: 1000000, key: [user] }\n";
     std::fs::write(&path, rules).unwrap();
     assert_eq!(reload(&front).await, 200);
-    let load = Load::start(&front.site.user(), QUICK);
+    let load = Load::start(&front.site.superuser_client(), QUICK);
     load.more(20).await;
-    let (mut refused, rounds) = (0, full(60, 1_000));
+    let (mut refused, rounds) = (0, smoke_or_full(60, 1_000));
     for round in 0..rounds {
         // Deterministic offsets, spread over the whole file.
         let at = (round * 7919 + 13) % rules.len();
@@ -101,7 +101,7 @@ async fn client_ca_rotation_rejects_only_untrusted_clients() {
     );
     let started = Instant::now();
     let mut streams = Vec::new();
-    let rounds = full(6, 200);
+    let rounds = smoke_or_full(6, 200);
     for round in 0..rounds {
         let next = Authority::new(site.dir.path(), &format!("users-{round}"));
         let leaf = next.issue(&format!("admin-{round}"), &["system:masters"], &[]);

@@ -7,7 +7,7 @@ use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::neighbour::assert_unaffected;
-use crate::rig::{Front, QUICK, TIMEOUT, full};
+use crate::rig::{Front, QUICK, TIMEOUT, smoke_or_full};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -59,7 +59,7 @@ async fn send_frames(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
     bytes.extend(
         (1..)
             .step_by(2)
-            .take(full(10_000, 500_000))
+            .take(smoke_or_full(10_000, 500_000))
             .flat_map(&mut next),
     );
     // The acknowledgement of this PING shows that all earlier frames were processed.
@@ -88,7 +88,7 @@ async fn send_frames(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn rapidly_reset_streams_rarely_reach_the_upstream() {
     let mut front = Front::for_memory_test().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     let neighbour = user.http2().await.unwrap();
     type Next = Box<dyn FnMut(u32) -> Vec<u8>>;
     let get = || request_headers("GET");
@@ -123,7 +123,7 @@ async fn rapidly_reset_streams_rarely_reach_the_upstream() {
         send_frames(&user, next).await;
         let reached = upstream_requests(&front) - before;
         let grown = front.resident().saturating_sub(resident) >> 20;
-        assert!(reached <= full(1_000, 50_000), "{name}: {reached}");
+        assert!(reached <= smoke_or_full(1_000, 50_000), "{name}: {reached}");
         at_most(&format!("{name}: growth in MiB"), grown, 32);
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
@@ -134,7 +134,7 @@ async fn rapidly_reset_streams_rarely_reach_the_upstream() {
 #[tokio::test(flavor = "multi_thread")]
 async fn frame_floods_do_not_grow_memory() {
     let mut front = Front::for_memory_test().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
     for (kind, stream, body) in [
         (CONTINUATION, 1, &request_headers("GET")[..]),
@@ -167,7 +167,7 @@ fn upstream_requests(front: &Front) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn hpack_bomb_is_not_expanded() {
     let mut front = Front::for_memory_test().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     let neighbour = user.http2().await.unwrap();
     for _ in 0..50 {
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);

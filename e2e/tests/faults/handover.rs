@@ -9,7 +9,7 @@ use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::rig::{TIMEOUT, benchmark, full};
+use crate::rig::{TIMEOUT, benchmark, smoke_or_full};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -58,8 +58,8 @@ fn put(number: usize) -> pb::RequestOp {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handover_of_a_large_store_fails_no_request() {
-    let keys = full(10_000, 1_000_000);
-    let site = Site::make();
+    let keys = smoke_or_full(10_000, 1_000_000);
+    let site = Site::create();
     let text = site.all_in_one();
     site.write(
         "sluice.yaml",
@@ -71,8 +71,8 @@ async fn handover_of_a_large_store_fails_no_request() {
     let etcd = format!("http://127.0.0.1:{}", site.ports[2]);
     fill(etcd.clone(), keys).await;
 
-    let reads = Load::start(&site.user(), CONFIGMAPS);
-    let writes = Load::with_requests(&site.user(), 2, LoadRequest::create_configmap);
+    let reads = Load::start(&site.superuser_client(), CONFIGMAPS);
+    let writes = Load::with_requests(&site.superuser_client(), 2, LoadRequest::create_configmap);
     writes.more(20).await;
     let started = Instant::now();
     gateway.hand_over(TIMEOUT).await;

@@ -14,7 +14,7 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::threshold::at_most;
 
-use crate::rig::{TIMEOUT, benchmark, full};
+use crate::rig::{TIMEOUT, benchmark, smoke_or_full};
 use crate::rolling::GRACEFUL;
 use crate::storms::{OBJECTS, fill};
 
@@ -34,7 +34,7 @@ enum Restart {
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_do_not_relist_after_a_gateway_restart() {
     let parts = Parts::require(&PARTS);
-    let (home, size) = (tempfile::tempdir().unwrap(), full(100, 5_000));
+    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(100, 5_000));
     let (_etcd, mut stack, herd) = start_with_informers(&parts, home.path(), 1, size).await;
     let before = lists(&stack).await;
     for restart in [Restart::Handover, Restart::Drain, Restart::Kill] {
@@ -63,10 +63,10 @@ async fn informers_do_not_relist_after_a_gateway_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
     let parts = Parts::require(&PARTS);
-    let (home, size) = (tempfile::tempdir().unwrap(), full(100, 1_000));
+    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(100, 1_000));
     let (_etcd, mut stack, herd) =
-        start_with_informers(&parts, home.path(), full(2, 3), size).await;
-    for index in 0..full(1, 3) {
+        start_with_informers(&parts, home.path(), smoke_or_full(2, 3), size).await;
+    for index in 0..smoke_or_full(1, 3) {
         if index > 0 {
             tokio::time::sleep(BETWEEN_RESTARTS).await;
         }

@@ -9,13 +9,13 @@ use sluice_e2e::sluice;
 use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, full};
+use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, smoke_or_full};
 
 /// A request with a million headers is rejected early, and a very large body is streamed.
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_requests_are_not_buffered() {
     let mut front = Front::ready(1).await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
     let before = front.resident();
     let stream = user.connect_tls("http/1.1").await.unwrap();
@@ -40,7 +40,7 @@ async fn oversized_requests_are_not_buffered() {
         "{line}"
     );
 
-    let body = "x".repeat(full(32, 100) << 20);
+    let body = "x".repeat(smoke_or_full(32, 100) << 20);
     let response = user
         .once("POST", &format!("{CONFIGMAPS}/large"), body)
         .await;
@@ -59,7 +59,7 @@ const CANARY: &str = "canary-5c1e77";
 /// Covers accepted, rejected and malformed requests, at debug level.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_appear_in_neither_audit_nor_log() {
-    let site = Site::make();
+    let site = Site::create();
     let text = site.all_in_one().replace("level: info", "level: debug");
     site.write(
         "sluice.yaml",
@@ -70,7 +70,7 @@ async fn secrets_appear_in_neither_audit_nor_log() {
     gateway.ready().await;
     let encoded = base64::engine::general_purpose::STANDARD.encode(CANARY);
     let base = "/api/v1/namespaces/default";
-    let user = site.user();
+    let user = site.superuser_client();
     let secret = |data: &str| {
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"k": data}})
             .to_string()
@@ -164,7 +164,7 @@ async fn hostile_rule_files_do_not_hang_or_crash_check() {
         assert!(!message.contains("panicked"), "{what}: {message}");
         assert!(line.contains("limits.yaml"), "{what}: {line}");
     }
-    let rules: String = (0..full(3_000, 100_000))
+    let rules: String = (0..smoke_or_full(3_000, 100_000))
         .map(|n| {
             format!(
                 "  - {{ name: r{n}, match: {{ users: [\"u-{n}-*\"] }}, rate: {{ perSecond: 5, burst: 5, key: [user] }} }}\n"

@@ -15,7 +15,9 @@ use sluice_e2e::threshold::at_most;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, full, huge_pages};
+use crate::rig::{
+    Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, huge_pages, smoke_or_full,
+};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
@@ -180,7 +182,7 @@ async fn wait_for_calm(front: &Front) {
 /// Overloads the gateway beyond `limit_mib`, and checks that it recovers. Returns its peak
 /// anonymous memory in MiB.
 async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize {
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     wait_for_calm(front).await;
     let established = user.http2().await.unwrap();
     // The gateway closes a connection that sends no request within ten seconds.
@@ -249,14 +251,14 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
 /// The limit is `memoryLimit` in the configuration file, which applies to anonymous memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn configured_memory_limit_sheds_load() {
-    let limit_mib = full(64, 512);
+    let limit_mib = smoke_or_full(64, 512);
     let mut front = Front::of(1).await;
-    let text = format!("{}memoryLimit: {limit_mib}MiB\n", front.site.front());
+    let text = format!("{}memoryLimit: {limit_mib}MiB\n", front.site.proxy_config());
     front.site.write("sluice.yaml", &text);
     front.site.write("rules/limits.yaml", EXEMPT);
     front.gateway.start_after(&huge_pages());
     front.gateway.ready().await;
-    let peak = overload(&mut front, limit_mib, full(20, 200)).await;
+    let peak = overload(&mut front, limit_mib, smoke_or_full(20, 200)).await;
     at_most("peak MiB", peak, limit_mib);
     // After the overload, latency matches that of a gateway that had none.
     neighbour::assert_unaffected(&front).await;
@@ -266,7 +268,7 @@ async fn configured_memory_limit_sheds_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cgroup v1 memory controller; `make test` runs it where there is one"]
 async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
-    let limit_mib = full(64, 512);
+    let limit_mib = smoke_or_full(64, 512);
     let cgroup = MemoryCgroup::of(limit_mib << 20).expect("the right to create a memory cgroup");
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
@@ -275,8 +277,8 @@ async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     front.gateway.start_after(&enter);
     front.gateway.ready().await;
     // Each round takes several seconds, so the full run lasts about ten minutes.
-    for _ in 0..full(1, 60) {
-        overload(&mut front, limit_mib, full(20, 200)).await;
+    for _ in 0..smoke_or_full(1, 60) {
+        overload(&mut front, limit_mib, smoke_or_full(20, 200)).await;
     }
     let killed = cgroup.read("memory.oom_control");
     let is_none = !killed.contains("oom_kill ") || killed.contains("oom_kill 0");

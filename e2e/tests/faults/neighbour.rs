@@ -5,16 +5,19 @@
 
 use std::time::Instant;
 
-use crate::rig::{Front, QUICK, full, is_full};
+use crate::rig::{Front, QUICK, is_full, smoke_or_full};
 
 /// Every read succeeds; in `make faults`, the 99th percentile is also within 1.2x.
 pub(crate) async fn assert_unaffected(loaded: &Front) {
     let idle = Front::ready(1).await;
     let mut sides = Vec::new();
     for front in [loaded, &idle] {
-        sides.push((front.site.user().http2().await.unwrap(), Vec::new()));
+        sides.push((
+            front.site.superuser_client().http2().await.unwrap(),
+            Vec::new(),
+        ));
     }
-    let reads = full(200, 5_000);
+    let reads = smoke_or_full(200, 5_000);
     for _ in 0..reads {
         for (connection, times) in &mut sides {
             let started = Instant::now();

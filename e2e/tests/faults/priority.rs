@@ -8,13 +8,13 @@ use sluice_e2e::lines::Lines;
 use sluice_e2e::load::{Load, LoadRequest};
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, SLOW, WATCH, benchmark, full};
+use crate::rig::{Front, SLOW, WATCH, benchmark, smoke_or_full};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_renewed_during_a_burst_of_lists() {
-    let (max_in_flight, listers) = (full(4, 200), full(200, 2_000));
+    let (max_in_flight, listers) = (smoke_or_full(4, 200), smoke_or_full(200, 2_000));
     let mut front = Front::of(1).await;
     let rules = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: {{ name: limits }}\n\
@@ -26,7 +26,7 @@ async fn leases_are_renewed_during_a_burst_of_lists() {
     front.site.write("rules/limits.yaml", &rules);
     front.gateway.start();
     front.gateway.ready().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     let (mut watches, mut connections) = (Vec::new(), Vec::new());
     for _ in 0..max_in_flight {
         watches.push(Lines::open(&user, WATCH).await.unwrap());

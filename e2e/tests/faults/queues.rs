@@ -10,7 +10,7 @@ use sluice_e2e::lines::Lines;
 use sluice_e2e::threshold::at_least;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, SLOW, SLOW_LATENCY, WATCH, benchmark, full};
+use crate::rig::{Front, SLOW, SLOW_LATENCY, WATCH, benchmark, smoke_or_full};
 
 /// The in-flight limit and the queue timeout of [`RULES`].
 const MAX_IN_FLIGHT: usize = 20;
@@ -29,15 +29,15 @@ async fn leases_are_renewed_while_lists_queue() {
     front.site.write("rules/limits.yaml", RULES);
     front.gateway.start();
     front.gateway.ready().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     let mut watches = Vec::new();
     for _ in 0..MAX_IN_FLIGHT * 2 {
         watches.push(Lines::open(&user, WATCH).await.unwrap());
     }
     let stop = Arc::<AtomicBool>::default();
-    let nodes = nodes(&user, full(50, 500), &stop).await;
-    let lists = lists(&user, full(300, 2_000), &stop).await;
-    tokio::time::sleep(Duration::from_secs(full(4, 60) as u64)).await;
+    let nodes = nodes(&user, smoke_or_full(50, 500), &stop).await;
+    let lists = lists(&user, smoke_or_full(300, 2_000), &stop).await;
+    tokio::time::sleep(Duration::from_secs(smoke_or_full(4, 60) as u64)).await;
     let waiting = "sluice_rule_waiting_requests{cluster=\"main\",rule=\"limits/all\"}";
     let queued = front.metric(waiting).await;
     stop.store(true, Ordering::Relaxed);

@@ -9,7 +9,7 @@ use sluice_e2e::client::Http2;
 use sluice_e2e::lines::Lines;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, QUICK, WATCH, full, is_full};
+use crate::rig::{Front, QUICK, WATCH, is_full, smoke_or_full};
 
 /// Long enough for a reload and for the file watcher's check after the change.
 const SPAN: Duration = Duration::from_millis(500);
@@ -27,12 +27,12 @@ async fn reloads_do_not_slow_requests() {
     front.gateway.start();
     front.gateway.ready().await;
     let (site, admin) = (&front.site, front.gateway.admin.http2().await.unwrap());
-    let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
     let users = [
-        site.user().http2().await.unwrap(),
-        site.user().http2().await.unwrap(),
+        site.superuser_client().http2().await.unwrap(),
+        site.superuser_client().http2().await.unwrap(),
     ];
-    let (rounds, rate) = (full(4, 100), full(200, 10_000));
+    let (rounds, rate) = (smoke_or_full(4, 100), smoke_or_full(200, 10_000));
     let (mut with_reload, mut without, mut loaded) = (Vec::new(), Vec::new(), Duration::ZERO);
     for round in 1..=rounds {
         site.write("rules/main.yaml", &clusters[round % 2]);

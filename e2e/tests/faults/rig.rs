@@ -10,7 +10,7 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use sluice_e2e::fake::{self, Answer, Fake, Streamed};
+use sluice_e2e::fake::{self, Fake, FakeResponse, Streamed};
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
@@ -41,11 +41,11 @@ pub(crate) const SLOW_LATENCY: Duration = Duration::from_millis(100);
 /// A shell command that allows huge pages only in the full run. A few of them would dominate the
 /// short run's memory figures.
 pub(crate) fn huge_pages() -> String {
-    format!("export MIMALLOC_ALLOW_THP={}", full(0, 1))
+    format!("export MIMALLOC_ALLOW_THP={}", smoke_or_full(0, 1))
 }
 
 /// Selects a size: `smoke` in `make test`, `full` in `make faults`.
-pub(crate) fn full(smoke: usize, full: usize) -> usize {
+pub(crate) fn smoke_or_full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
 }
 
@@ -96,7 +96,7 @@ impl UpstreamState {
     }
 }
 
-async fn script(state: Arc<UpstreamState>, request: Request<Incoming>) -> Answer {
+async fn script(state: Arc<UpstreamState>, request: Request<Incoming>) -> FakeResponse {
     let failing = state.failing.load(Ordering::Relaxed);
     if request.method() == Method::GET {
         state.reads.fetch_add(1, Ordering::Relaxed);
@@ -172,8 +172,8 @@ impl Front {
 
     /// Like [`Front::of`], but the gateway connects to `at(port)` instead of an upstream's port.
     pub(crate) async fn behind(upstreams: usize, mut at: impl FnMut(u16) -> u16) -> Front {
-        let site = Site::make();
-        site.write("sluice.yaml", &site.front());
+        let site = Site::create();
+        site.write("sluice.yaml", &site.proxy_config());
         let mut all = Vec::new();
         for number in 0..upstreams {
             let mut one = Upstream::new(&site, number);

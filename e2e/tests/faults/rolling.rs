@@ -13,7 +13,7 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::rig::full;
+use crate::rig::smoke_or_full;
 
 const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -126,7 +126,7 @@ async fn rolling_restart_fails_no_read_and_loses_no_event() {
     let etcd = Etcd::start(&parts, dir.path()).await;
     let options = StackOptions {
         store: Store::Etcd(etcd.url.clone()),
-        apiservers: full(2, 3),
+        apiservers: smoke_or_full(2, 3),
         apiserver_flags: GRACEFUL,
         ..StackOptions::default()
     };

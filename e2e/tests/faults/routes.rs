@@ -14,7 +14,7 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 
-use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, full};
+use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_follow_subsets_weights_and_zones() {
@@ -35,15 +35,16 @@ async fn requests_follow_subsets_weights_and_zones() {
                 spec:\n  cluster: main\n  rules:\n\
                 \x20 - { name: nodes, match: { resources: [nodes] }, exempt: true, sendTo: [{ subset: big }] }\n";
     front.site.write("rules/main.yaml", &cluster);
-    front
-        .site
-        .write("sluice.yaml", &format!("{}zone: a\n", front.site.front()));
+    front.site.write(
+        "sluice.yaml",
+        &format!("{}zone: a\n", front.site.proxy_config()),
+    );
     front.gateway.start();
     front.gateway.ready().await;
     for upstream in 0..4 {
         front.wait_until_in_rotation(upstream).await;
     }
-    let user = front.site.user().http2().await.unwrap();
+    let user = front.site.superuser_client().http2().await.unwrap();
     // Use lists, because the balancer ignores their latency when it ranks endpoints.
     for (path, count) in [("/api/v1/pods", 400), ("/api/v1/nodes", 7)] {
         for _ in 0..count {
@@ -86,10 +87,14 @@ async fn rotated_upstream_credentials_apply_without_closing_watches() {
     front.gateway.start();
     front.gateway.ready().await;
     let mut watches = Vec::new();
-    for _ in 0..full(20, 1_000) {
-        watches.push(Lines::open(&front.site.user(), WATCH).await.unwrap());
+    for _ in 0..smoke_or_full(20, 1_000) {
+        watches.push(
+            Lines::open(&front.site.superuser_client(), WATCH)
+                .await
+                .unwrap(),
+        );
     }
-    let load = Load::start(&front.site.user(), QUICK);
+    let load = Load::start(&front.site.superuser_client(), QUICK);
     load.more(20).await;
     let started = Instant::now();
     replace(&front.site, "token", "new");
@@ -122,8 +127,8 @@ async fn rotated_upstream_credentials_apply_without_closing_watches() {
 /// while it starts, so a rejection gives 503 instead of 401.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_positive_token_reviews_of_an_unready_apiserver_count() {
-    let (site, port) = (Site::make(), sluice_e2e::ports::free());
-    site.write("sluice.yaml", &site.front());
+    let (site, port) = (Site::create(), sluice_e2e::ports::free());
+    site.write("sluice.yaml", &site.proxy_config());
     site.cluster("main", port, "own.crt", "  default: true\n");
     let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
     let cluster = cluster.replace("clientCAFile: ../users.crt", "tokenReview: {}");
@@ -168,13 +173,13 @@ async fn wait_for_endpoint_status(gateway: &Gateway, text: &str) {
 /// The gateway's only endpoint is the gateway.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarding_loop_returns_508() {
-    let site = Site::make();
-    site.write("sluice.yaml", &site.front());
+    let site = Site::create();
+    site.write("sluice.yaml", &site.proxy_config());
     site.cluster("main", site.ports[0], "own.crt", "  default: true\n");
     let mut gateway = site.gateway();
     gateway.start();
     gateway.live().await;
-    let user = site.user();
+    let user = site.superuser_client();
     let pending = tokio::time::timeout(Duration::from_secs(30), user.once("GET", QUICK, ""));
     let response = pending.await.unwrap().unwrap();
     assert_eq!(response.status, 508, "{response:?}");

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 /// Long enough for the gateway to release temporary allocations.
 const RELEASE_DELAY: Duration = Duration::from_secs(7);
@@ -25,10 +25,10 @@ async fn measure_clients<T>(
     connect: impl AsyncFn(&Client) -> T,
 ) -> (Front, Vec<T>) {
     let mut front = Front::for_memory_test().await;
-    let (user, counted) = (front.site.user(), full(300, 2_000));
+    let (user, counted) = (front.site.superuser_client(), smoke_or_full(300, 2_000));
     let (mut clients, mut resident) = (Vec::new(), Vec::new());
     // The first batch is a warm-up: it pages in code and fills the TLS session cache.
-    for count in [full(100, 500), counted] {
+    for count in [smoke_or_full(100, 500), counted] {
         for _ in 0..count {
             clients.push(connect(&user).await);
         }
@@ -236,7 +236,7 @@ async fn unread_401_responses_cost_bounded_memory() {
 async fn body_in_tiny_fragments_costs_bounded_memory() {
     const BYTES: usize = 20_000;
     let mut front = Front::for_memory_test().await;
-    let user = front.site.user();
+    let user = front.site.superuser_client();
     assert_eq!(user.once("POST", QUICK, "{}").await.unwrap().status, 201);
     let mut stream = user.connect_tls("http/1.1").await.unwrap();
     let before = front.resident();

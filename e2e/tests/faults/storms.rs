@@ -13,7 +13,7 @@ use sluice_e2e::threshold::at_most;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use crate::rig::{TIMEOUT, full};
+use crate::rig::{TIMEOUT, smoke_or_full};
 
 pub(crate) const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -103,7 +103,7 @@ async fn run_informer(client: Client, synced: Arc<Barrier>, last: &'static str) 
 /// Creates the ConfigMaps (10 MB in the full run), and returns their number.
 pub(crate) async fn fill(client: &Client) -> usize {
     let user = client.http2().await.unwrap();
-    let objects = full(100, 2_000);
+    let objects = smoke_or_full(100, 2_000);
     for number in 0..objects {
         let object = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("o{number}")},
@@ -122,19 +122,23 @@ pub(crate) async fn fill(client: &Client) -> usize {
 /// bounded.
 #[tokio::test(flavor = "multi_thread")]
 async fn relist_storm_completes_in_bounded_memory() {
-    let site = Site::make();
+    let site = Site::create();
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let objects = fill(&site.user()).await;
-    let informers = full(100, 5_000);
+    let objects = fill(&site.superuser_client()).await;
+    let informers = smoke_or_full(100, 5_000);
     let synced = Arc::new(Barrier::new(informers + 1));
     let mut all = JoinSet::new();
     for _ in 0..informers {
-        all.spawn(run_informer(site.user(), Arc::clone(&synced), "last"));
+        all.spawn(run_informer(
+            site.superuser_client(),
+            Arc::clone(&synced),
+            "last",
+        ));
     }
     // The initial lists are only setup, but transfer 50 GB in the full run.
-    let filled = TIMEOUT * u32::try_from(full(1, 5)).unwrap();
+    let filled = TIMEOUT * u32::try_from(smoke_or_full(1, 5)).unwrap();
     tokio::time::timeout(filled, synced.wait()).await.unwrap();
     gateway.kill();
     gateway.start();
@@ -144,7 +148,10 @@ async fn relist_storm_completes_in_bounded_memory() {
     let object = object.to_string();
     // Retry, because the gateway sheds some handshakes when thousands of clients connect at once.
     eventually("the last object to be created", TIMEOUT, || async {
-        let created = site.user().once("POST", OBJECTS, object.clone()).await;
+        let created = site
+            .superuser_client()
+            .once("POST", OBJECTS, object.clone())
+            .await;
         let status = created.map_err(|error| error.to_string())?.status;
         let exists = [201, 409].contains(&status.as_u16());
         exists.then_some(()).ok_or(status.to_string())

@@ -13,7 +13,7 @@ use sluice_e2e::process::eventually;
 use tokio::task::JoinHandle;
 
 use crate::freezable_proxy::FreezableProxy;
-use crate::rig::{CONFIGMAPS, Front, QUICK, TIMEOUT, WATCH, benchmark, full};
+use crate::rig::{CONFIGMAPS, Front, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 /// Background writes, each to a unique path and never retried, counted by response status.
 struct Writes {
@@ -56,13 +56,13 @@ impl Writes {
 #[tokio::test(flavor = "multi_thread")]
 async fn flapping_endpoints_fail_no_read_and_repeat_no_write() {
     let mut front = Front::ready(3).await;
-    let reads = Load::start(&front.site.user(), QUICK);
-    let writes = Writes::start(&front.site.user());
+    let reads = Load::start(&front.site.superuser_client(), QUICK);
+    let writes = Writes::start(&front.site.superuser_client());
     reads.more(50).await;
     front.upstreams[0].stop().await;
     benchmark("ejection", wait_for_ejection(&front).await, 500);
     front.upstreams[0].start().await;
-    for round in 0..full(24, 1_500) {
+    for round in 0..smoke_or_full(24, 1_500) {
         let upstream = &mut front.upstreams[round % 3];
         upstream.stop().await;
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -84,9 +84,9 @@ async fn flapping_endpoint_does_not_eject_healthy_ones() {
     let mut front = Front::ready(3).await;
     front.wait_until_in_rotation(1).await;
     front.wait_until_in_rotation(2).await;
-    let reads = Load::start(&front.site.user(), QUICK);
-    let writes = Writes::start(&front.site.user());
-    for round in 0..full(10, 150) {
+    let reads = Load::start(&front.site.superuser_client(), QUICK);
+    let writes = Writes::start(&front.site.superuser_client());
+    for round in 0..smoke_or_full(10, 150) {
         match round % 2 {
             0 => front.upstreams[0].stop().await,
             _ => front.upstreams[0].start().await,
@@ -121,8 +121,8 @@ async fn wait_for_ejection(front: &Front) -> Duration {
 async fn only_the_failing_endpoint_is_ejected() {
     let front = Front::ready(3).await;
     let (reads, writes) = (
-        Load::start(&front.site.user(), QUICK),
-        Writes::start(&front.site.user()),
+        Load::start(&front.site.superuser_client(), QUICK),
+        Writes::start(&front.site.superuser_client()),
     );
     reads.more(200).await;
     let state = &front.upstreams[0].state;
@@ -131,7 +131,7 @@ async fn only_the_failing_endpoint_is_ejected() {
     reads.more(50).await;
     let requests = || state.reads.load(Ordering::Relaxed) + state.writes.lock().len();
     let (before, started) = (requests(), Instant::now());
-    while started.elapsed().as_secs() < full(7, 40) as u64 {
+    while started.elapsed().as_secs() < smoke_or_full(7, 40) as u64 {
         reads.more(50).await;
         assert!(
             !front.is_in_rotation(0).await
@@ -158,12 +158,12 @@ async fn only_the_failing_endpoint_is_ejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn upstream_5xx_storm_stays_within_the_retry_budget() {
     let front = Front::ready(3).await;
-    let total = full(600, 100_000);
+    let total = smoke_or_full(600, 100_000);
     for status in [503, 500] {
         let before = front.reads();
         let failing = &front.upstreams[0].state.failing;
         failing.store(status, Ordering::Relaxed);
-        let client = front.site.user().http2().await.unwrap();
+        let client = front.site.superuser_client().http2().await.unwrap();
         let mut bad = 0;
         for _ in 0..total {
             let response = client.send("GET", QUICK, "").await.unwrap().status;
@@ -191,9 +191,9 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
         upstream.state.failing.store(status, Ordering::Relaxed);
     }
     let (before, mut requests) = (front.reads(), 0);
-    let client = front.site.user().http2().await.unwrap();
+    let client = front.site.superuser_client().http2().await.unwrap();
     let written = front.max_writes_per_path();
-    for _ in 0..full(300, 20_000) {
+    for _ in 0..smoke_or_full(300, 20_000) {
         let response = client.send("GET", QUICK, "").await.unwrap();
         assert_eq!(
             response.status, status,
@@ -233,7 +233,7 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
 async fn wait_until_used_again(front: &Front, port: &str) {
     let reads = &front.upstreams[0].state.reads;
     let before = reads.load(Ordering::Relaxed);
-    let client = front.site.user().http2().await.unwrap();
+    let client = front.site.superuser_client().http2().await.unwrap();
     eventually(&format!("{port} to be used again"), TIMEOUT, || async {
         let _ = client.send("GET", QUICK, "").await.unwrap();
         let is_used = reads.load(Ordering::Relaxed) > before;
@@ -261,7 +261,11 @@ async fn half_open_connections_are_detected_on_both_sides() {
     front.gateway.ready().await;
     let mut watches = Vec::new();
     while watches.len() < 4 || front.upstreams[0].state.open() == 0 {
-        watches.push(Lines::open(&front.site.user(), WATCH).await.unwrap());
+        watches.push(
+            Lines::open(&front.site.superuser_client(), WATCH)
+                .await
+                .unwrap(),
+        );
     }
     let open = watches.len();
     for upstream in &front.upstreams {
@@ -270,7 +274,7 @@ async fn half_open_connections_are_detected_on_both_sides() {
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);
     }
-    let reads = Load::start(&front.site.user(), QUICK);
+    let reads = Load::start(&front.site.superuser_client(), QUICK);
     reads.more(20).await;
 
     let frozen = Instant::now();
@@ -281,7 +285,9 @@ async fn half_open_connections_are_detected_on_both_sides() {
         let line = watch.next().await.unwrap();
         if line.is_none() {
             // Reopen the watch, as a real client would.
-            *watch = Lines::open(&front.site.user(), WATCH).await.unwrap();
+            *watch = Lines::open(&front.site.superuser_client(), WATCH)
+                .await
+                .unwrap();
             moved += 1;
         }
     }

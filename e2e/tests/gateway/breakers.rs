@@ -40,11 +40,11 @@ struct Replica {
 impl Replica {
     /// `more` is added to its configuration file.
     async fn start(more: &str) -> Replica {
-        let site = Site::make();
+        let site = Site::create();
         let leaf = site.own.issue("upstream", &[], &[]);
         let upstream = || Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") });
         let upstreams = [upstream().await, upstream().await];
-        site.write("sluice.yaml", &format!("{}{more}", site.front()));
+        site.write("sluice.yaml", &format!("{}{more}", site.proxy_config()));
         site.write("rules/limits.yaml", RULES);
         site.cluster("main", upstreams[0].port, "own.crt", "  default: true\n");
         let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
@@ -217,7 +217,7 @@ async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_goes_with_the_rul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_shows_the_reason_and_an_administrator_gets_in() {
-    let (parts, site) = (Parts::require(&["kubectl"]), Site::make());
+    let (parts, site) = (Parts::require(&["kubectl"]), Site::create());
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;

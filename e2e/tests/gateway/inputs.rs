@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
 use serde_json::json;
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::fake::{self, Fake};
 use sluice_e2e::pki::{Authority, Leaf};
 use sluice_e2e::ports;
@@ -34,7 +34,7 @@ fn assert_contains(text: &str, wanted: &[&str]) {
 }
 
 /// Asserts a `Status` response with this code, whose message contains each of `wanted`.
-fn assert_status(response: &Answer, code: u16, wanted: &[&str]) {
+fn assert_status(response: &FullResponse, code: u16, wanted: &[&str]) {
     let text = String::from_utf8_lossy(&response.body).into_owned();
     assert_eq!(response.status.as_u16(), code, "{text}");
     let status = response.json();
@@ -68,7 +68,7 @@ spec:
 
 #[test]
 fn configuration_errors_have_a_position_and_a_suggestion() {
-    let site = Site::make();
+    let site = Site::create();
     let good = site.all_in_one();
     // (original text, replacement, text at the error's position, expected messages)
     let rows: [(&str, &str, &str, &[&str]); 8] = [
@@ -156,7 +156,7 @@ fn configuration_errors_have_a_position_and_a_suggestion() {
 
 #[test]
 fn rules_are_checked_as_files_and_as_a_folder() {
-    let site = Site::make();
+    let site = Site::create();
     let rows: [(&str, &str, &str, &[&str]); 5] = [
         (
             "perSecond: 5",
@@ -216,10 +216,10 @@ fn rules_are_checked_as_files_and_as_a_folder() {
 
 #[test]
 fn a_taken_port_is_named() {
-    let site = Site::make();
+    let site = Site::create();
     for port in site.ports {
         let taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let output = site.refused();
+        let output = site.startup_error();
         assert_contains(&output, &[&format!("127.0.0.1:{port}"), "in use"]);
         let served = format!("is served address=127.0.0.1:{port}");
         assert!(
@@ -243,10 +243,10 @@ fn segment(data: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_data_directory_is_refused_and_left_unchanged() {
-    let site = Site::make();
+    let site = Site::create();
     site.write("data", "a file");
     assert_contains(
-        &site.refused(),
+        &site.startup_error(),
         &["metastore", "data directory data,", "must be a directory"],
     );
     assert_eq!(std::fs::read(site.path("data")).unwrap(), b"a file");
@@ -255,7 +255,7 @@ async fn invalid_data_directory_is_refused_and_left_unchanged() {
     std::fs::create_dir(site.path("data")).unwrap();
     site.write("data/thesis.txt", "mine");
     assert_contains(
-        &site.refused(),
+        &site.startup_error(),
         &["not a data directory", "thesis.txt", "empty directory"],
     );
     let names = std::fs::read_dir(site.path("data")).unwrap().count();
@@ -269,7 +269,7 @@ async fn invalid_data_directory_is_refused_and_left_unchanged() {
     gateway.ready().await;
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kept"}});
     let response = site
-        .user()
+        .superuser_client()
         .once("POST", CONFIGMAPS, object.to_string())
         .await
         .unwrap();
@@ -287,7 +287,7 @@ async fn invalid_data_directory_is_refused_and_left_unchanged() {
     std::fs::write(&file, &bad).unwrap();
     let name = file.file_name().unwrap().to_str().unwrap();
     assert_contains(
-        &site.refused(),
+        &site.startup_error(),
         &["damaged", name, "nothing was changed", "backup"],
     );
     assert!(
@@ -298,7 +298,7 @@ async fn invalid_data_directory_is_refused_and_left_unchanged() {
     gateway.start();
     gateway.ready().await;
     let response = site
-        .user()
+        .superuser_client()
         .once("GET", &format!("{CONFIGMAPS}/kept"), "")
         .await
         .unwrap();
@@ -307,12 +307,12 @@ async fn invalid_data_directory_is_refused_and_left_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_certificates_are_rejected_and_explained() {
-    let site = Site::make();
+    let site = Site::create();
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
     assert_eq!(
-        site.user()
+        site.superuser_client()
             .once("GET", CONFIGMAPS, "")
             .await
             .unwrap()
@@ -365,7 +365,7 @@ async fn invalid_certificates_are_rejected_and_explained() {
         }
     }
     assert_eq!(
-        site.user()
+        site.superuser_client()
             .once("GET", CONFIGMAPS, "")
             .await
             .unwrap()
@@ -397,7 +397,7 @@ async fn invalid_certificates_are_rejected_and_explained() {
     gateway.start();
     eventually("a refusal by the client", LIMIT, || async {
         let refusal = site
-            .user()
+            .superuser_client()
             .once("GET", CONFIGMAPS, "")
             .await
             .unwrap_err()
@@ -451,8 +451,8 @@ async fn admin_get(admin: &Client, path: &str) -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_or_untrusted_upstream_gives_503_and_a_reason() {
-    let site = Site::make();
-    site.write("sluice.yaml", &site.front());
+    let site = Site::create();
+    site.write("sluice.yaml", &site.proxy_config());
     let upstream = ports::free();
     site.cluster("main", upstream, "own.crt", "  default: true\n");
     let mut gateway = site.gateway();
@@ -465,13 +465,17 @@ async fn unreachable_or_untrusted_upstream_gives_503_and_a_reason() {
 
 fn respond_as(
     name: &'static str,
-) -> impl Fn(Request<hyper::body::Incoming>) -> std::future::Ready<fake::Answer> {
+) -> impl Fn(Request<hyper::body::Incoming>) -> std::future::Ready<fake::FakeResponse> {
     move |_| std::future::ready(fake::answer(200, format!("{{\"served\":\"{name}\"}}")))
 }
 
 async fn serves(site: &Site) {
     eventually("the upstream to be used", LIMIT, || async {
-        let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+        let response = site
+            .superuser_client()
+            .once("GET", CONFIGMAPS, "")
+            .await
+            .unwrap();
         let text = format!("{response:?}");
         (response.status == 200).then_some(()).ok_or(text)
     })
@@ -482,7 +486,11 @@ async fn down_upstream_gives_503_until_it_starts(site: &Site, admin: &Client, po
     let (status, text) = admin_get(admin, "/readyz?verbose").await;
     assert_eq!(status, 500, "{text}");
     assert_contains(&text, &["clusters", "main"]);
-    let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+    let response = site
+        .superuser_client()
+        .once("GET", CONFIGMAPS, "")
+        .await
+        .unwrap();
     assert_status(&response, 503, &["no upstream can be reached"]);
     assert!(response.headers.contains_key("retry-after"));
     let up = Fake::start(port, &serving(site), respond_as("main")).await;
@@ -519,7 +527,11 @@ async fn untrusted_upstream_is_reported(site: &Site, admin: &Client, port: u16) 
             .ok_or(view.to_string())
     })
     .await;
-    let response = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+    let response = site
+        .superuser_client()
+        .once("GET", CONFIGMAPS, "")
+        .await
+        .unwrap();
     assert_status(&response, 503, &["no upstream can be reached"]);
     // After the CA is corrected, a reload is enough.
     site.cluster("main", port, "users.crt", "  default: true\n");
@@ -570,8 +582,8 @@ async fn invalid_reload_changes_nothing(site: &Site, admin: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn host_names_select_a_cluster_or_get_421() {
-    let site = Site::make();
-    site.write("sluice.yaml", &site.front());
+    let site = Site::create();
+    site.write("sluice.yaml", &site.proxy_config());
     let leaf = serving(&site);
     let a = Fake::start(0, &leaf, respond_as("a")).await;
     let b = Fake::start(0, &leaf, respond_as("b")).await;
@@ -580,7 +592,7 @@ async fn host_names_select_a_cluster_or_get_421() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let named = |name: &str| site.user().with_server_name(name);
+    let named = |name: &str| site.superuser_client().with_server_name(name);
     for name in ["a", "b"] {
         let response = named(&format!("{name}.test"))
             .once("GET", CONFIGMAPS, "")
@@ -653,11 +665,11 @@ async fn raw(client: &Client, request: &[u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_and_oversized_requests_are_rejected() {
-    let site = Site::make();
+    let site = Site::create();
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let user = site.user();
+    let user = site.superuser_client();
     for path in [
         "/api/v1/namespaces/default/../../../apis",
         "/api/v1/namespaces/default/configmaps/%2e%2e",
@@ -734,7 +746,7 @@ async fn malformed_and_oversized_requests_are_rejected() {
 }
 
 /// Writes objects of almost 1 MiB until one is rejected. Returns the count and the rejection.
-async fn fill(user: &Client, stem: &str, most: usize) -> (usize, Answer) {
+async fn fill(user: &Client, stem: &str, most: usize) -> (usize, FullResponse) {
     let connection = user.http2().await.unwrap();
     for n in 0..most {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
@@ -774,12 +786,12 @@ impl Drop for Mount {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the right to mount; `make test` runs it as root"]
 async fn a_full_disk_refuses_writes_until_there_is_room() {
-    let site = Site::make();
+    let site = Site::create();
     let _mount = Mount::new(&site.path("data"), "230m").expect("the right to mount a tmpfs");
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let user = site.user();
+    let user = site.superuser_client();
     // Another file takes much of the space, and is deleted later.
     let filler = site.path("data/sluice.filler");
     std::fs::write(&filler, vec![7; 80 << 20]).unwrap();
@@ -830,7 +842,7 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_quota_refuses_writes_and_lets_deletes_through() {
-    let site = Site::make();
+    let site = Site::create();
     let text = site
         .all_in_one()
         .replace("dataDir: data\n", "dataDir: data\n  quotaBytes: 8MiB\n");
@@ -838,7 +850,7 @@ async fn a_full_quota_refuses_writes_and_lets_deletes_through() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let user = site.user();
+    let user = site.superuser_client();
     let (written, refusal) = fill(&user, "full", 50).await;
     println!(
         "{written} MB fitted; then {} {}",

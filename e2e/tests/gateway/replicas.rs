@@ -47,8 +47,11 @@ struct Replica {
 async fn three(store: &str) -> Vec<Replica> {
     let mut all = Vec::new();
     for _ in 0..3 {
-        let site = Site::make();
-        let process = format!("{}globalLimits: {{ replicas: 3, {store} }}\n", site.front());
+        let site = Site::create();
+        let process = format!(
+            "{}globalLimits: {{ replicas: 3, {store} }}\n",
+            site.proxy_config()
+        );
         site.write("sluice.yaml", &process);
         site.write("rules/limits.yaml", RULES);
         let leaf = site.own.issue("upstream", &[], &[]);

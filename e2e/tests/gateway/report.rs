@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use serde_json::{Value, json};
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
@@ -66,7 +66,7 @@ struct Seen {
 }
 
 impl Seen {
-    async fn read(&mut self, client: &Client, path: &str, accept: &str) -> Answer {
+    async fn read(&mut self, client: &Client, path: &str, accept: &str) -> FullResponse {
         let request = client.request("GET", path).header("accept", accept);
         let connection = client.http2().await.unwrap();
         let response = connection.exchange(request.body(Full::default()).unwrap());
@@ -94,7 +94,7 @@ impl Seen {
     }
 }
 
-fn is_cached(response: &Answer) -> bool {
+fn is_cached(response: &FullResponse) -> bool {
     let origin = response.headers.get("x-sluice-origin");
     origin.is_some_and(|it| it == "cache")
 }

@@ -42,7 +42,7 @@ struct Fixture {
 }
 
 /// The fake apiserver's handler.
-async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::Answer {
+async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::FakeResponse {
     match request.uri().query() {
         Some("slow") => tokio::time::sleep(Duration::from_millis(300)).await,
         Some("out") => return fake::answer(503, "{}"),
@@ -67,7 +67,7 @@ async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::Answe
 }
 
 async fn fixture() -> Fixture {
-    let site = Site::make();
+    let site = Site::create();
     let leaf = site.own.issue("upstream", &[], &[]);
     let script = serve;
     let upstream = Fake::start(0, &leaf, script).await;
@@ -82,7 +82,7 @@ async fn fixture() -> Fixture {
         collector.port
     );
     let audit = "audit: { path: audit.log }\n";
-    let front = site.front().replace("level: info", "level: debug");
+    let front = site.proxy_config().replace("level: info", "level: debug");
     site.write("sluice.yaml", &format!("{front}{tracing}{audit}"));
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     site.write("rules/limits.yaml", RULES);
@@ -102,7 +102,7 @@ async fn fixture() -> Fixture {
 async fn collect_spans(
     request: http::Request<hyper::body::Incoming>,
     store: Arc<Mutex<Vec<Span>>>,
-) -> fake::Answer {
+) -> fake::FakeResponse {
     assert_eq!(request.uri().path(), "/v1/traces");
     assert_eq!(request.headers()["content-type"], "application/x-protobuf");
     let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -226,7 +226,7 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread")]
 async fn sampled_request_is_traced_and_propagated_upstream() {
     let mut fixture = fixture().await;
-    let user = fixture.site.user();
+    let user = fixture.site.superuser_client();
     let connection = user.http2().await.unwrap();
     assert_eq!(
         get_status(&user, &connection, PODS, Some(SAMPLED)).await,
@@ -321,7 +321,7 @@ async fn failed_attempts_have_spans_with_their_error() {
         }
     })
     .await;
-    let user = fixture.site.user();
+    let user = fixture.site.superuser_client();
     let connection = user.http2().await.unwrap();
     let out = "/api/v1/namespaces/n/pods/p?out";
     assert_eq!(
@@ -381,7 +381,7 @@ async fn failed_attempts_have_spans_with_their_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tunnel_span_lasts_until_the_tunnel_closes() {
     let fixture = fixture().await;
-    let user = fixture.site.user();
+    let user = fixture.site.superuser_client();
     let mut connection = user.http1().await.unwrap();
     let request = user
         .request("GET", "/api/v1/namespaces/n/pods/p/attach")
@@ -439,7 +439,7 @@ async fn tunnel_span_lasts_until_the_tunnel_closes() {
 async fn unreachable_collector_fails_no_request() {
     let mut fixture = fixture().await;
     fixture.collector.take().unwrap().stop().await;
-    let user = fixture.site.user();
+    let user = fixture.site.superuser_client();
     let connection = user.http2().await.unwrap();
     for _ in 0..3_000 {
         assert_eq!(

@@ -18,7 +18,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use sluice_e2e::client::Client;
-use sluice_e2e::fake::{self, Answer, Fake, Streamed};
+use sluice_e2e::fake::{self, Fake, FakeResponse, Streamed};
 use sluice_e2e::lines::Lines;
 use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
@@ -51,7 +51,7 @@ struct UpstreamControl {
     streamed: Mutex<Option<mpsc::UnboundedReceiver<Bytes>>>,
 }
 
-async fn script(control: Arc<UpstreamControl>, request: Request<Incoming>) -> Answer {
+async fn script(control: Arc<UpstreamControl>, request: Request<Incoming>) -> FakeResponse {
     let path = request.uri().path().to_owned();
     if path.contains("/pods/refused/") {
         let mut response = fake::answer(403, r#"{"kind":"Status","code":403,"message":"not you"}"#);
@@ -76,7 +76,7 @@ async fn script(control: Arc<UpstreamControl>, request: Request<Incoming>) -> An
 
 /// Responds with 101 and echoes the input in upper case. At the client's EOF, sends `bye` and
 /// closes.
-fn accept(mut request: Request<Incoming>) -> Answer {
+fn accept(mut request: Request<Incoming>) -> FakeResponse {
     let mut response = Response::builder()
         .status(101)
         .header("connection", "Upgrade");
@@ -127,7 +127,7 @@ fn upgrade_request(
 }
 
 async fn open(site: &Site, path: &str, row: (&str, &str, &str, &str)) -> TokioIo<Upgraded> {
-    let user = site.user();
+    let user = site.superuser_client();
     let mut sender = user.http1().await.unwrap();
     let response = sender
         .send_request(upgrade_request(&user, path, row))
@@ -158,8 +158,8 @@ async fn assert_echo(tunnel: &mut TokioIo<Upgraded>, pieces: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tunnels_and_streams_pass_through_the_gateway() {
-    let site = Site::make();
-    site.write("sluice.yaml", &site.front());
+    let site = Site::create();
+    site.write("sluice.yaml", &site.proxy_config());
     let control = Arc::new(UpstreamControl {
         may_upgrade: Semaphore::new(0),
         streamed: Mutex::default(),
@@ -194,7 +194,7 @@ async fn upgrade_waits_for_the_upstream(site: &Site, upstream: &Fake, control: &
         for row in PROTOCOLS {
             let path = format!("/api/v1/namespaces/n/pods/p/{what}");
             let before = upstream.seen().len();
-            let user = site.user();
+            let user = site.superuser_client();
             let mut sender = user.http1().await.unwrap();
             let mut pending = Box::pin(sender.send_request(upgrade_request(&user, &path, row)));
             let arrived = eventually("the request to arrive", LIMIT, || async {
@@ -266,7 +266,7 @@ async fn bytes_pass_both_ways_at_once_and_half_closed(site: &Site, control: &Ups
 
 async fn a_refusal_passes_as_it_is(site: &Site) {
     for row in PROTOCOLS {
-        let user = site.user();
+        let user = site.superuser_client();
         let mut sender = user.http1().await.unwrap();
         let request = upgrade_request(&user, "/api/v1/namespaces/n/pods/refused/exec", row);
         let response = within("the refusal", sender.send_request(request))
@@ -290,7 +290,7 @@ async fn a_refusal_passes_as_it_is(site: &Site) {
 
 /// HTTP/2 has no upgrades. The header is dropped, and the upstream's error is returned.
 async fn over_http2_there_is_no_upgrade(site: &Site, upstream: &Fake) {
-    let user = site.user();
+    let user = site.superuser_client();
     let connection = user.http2().await.unwrap();
     let request = user.request("POST", "/api/v1/namespaces/n/pods/p/exec?command=sh");
     let request = request
@@ -313,9 +313,12 @@ async fn stream(
 ) -> (mpsc::UnboundedSender<Bytes>, Lines) {
     let (send, receive) = mpsc::unbounded_channel();
     *control.streamed.lock() = Some(receive);
-    let lines = within("the headers of a stream", Lines::open(&site.user(), path))
-        .await
-        .unwrap();
+    let lines = within(
+        "the headers of a stream",
+        Lines::open(&site.superuser_client(), path),
+    )
+    .await
+    .unwrap();
     (send, lines)
 }
 

@@ -25,7 +25,7 @@ fn token(audience: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_review_replaces_keys_and_stays_cached_after_a_crl_reload() {
-    let (site, reviews) = (Site::make(), Arc::<AtomicUsize>::default());
+    let (site, reviews) = (Site::create(), Arc::<AtomicUsize>::default());
     let (leaf, counted) = (site.own.issue("upstream", &[], &[]), Arc::clone(&reviews));
     let upstream = Fake::start(0, &leaf, move |request: http::Request<_>| {
         let path = request.uri().path();
@@ -39,7 +39,7 @@ async fn token_review_replaces_keys_and_stays_cached_after_a_crl_reload() {
         }
     })
     .await;
-    site.write("sluice.yaml", &site.front());
+    site.write("sluice.yaml", &site.proxy_config());
     site.write("users.crl", &site.users.revoke(&[]));
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     let rules = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use http_body_util::Full;
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::fake::{self, Fake};
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
@@ -18,7 +18,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// `clients` is the text of `spec.clients`.
     pub(crate) async fn open(site: Site, clients: &str) -> Fixture {
-        site.write("sluice.yaml", &site.front());
+        site.write("sluice.yaml", &site.proxy_config());
         let leaf = site.own.issue("upstream", &[], &[]);
         let upstream = Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") }).await;
         site.cluster("main", upstream.port, "own.crt", "  default: true\n");
@@ -42,7 +42,7 @@ impl Fixture {
         &self,
         client: &Client,
         headers: &[(&'static str, &str)],
-    ) -> (Answer, Option<HeaderMap>) {
+    ) -> (FullResponse, Option<HeaderMap>) {
         let before = self.upstream.seen().len();
         let mut request = client.request("GET", PODS);
         for (name, value) in headers {

@@ -14,7 +14,7 @@ use crate::issuer::{Issuer, Key, now};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn fixture() -> (Fixture, Issuer, Key) {
-    let site = Site::make();
+    let site = Site::create();
     let issuer = Issuer::start(&site.own.issue("issuer", &[], &[])).await;
     let key = Key::new("first");
     issuer.publish(&[&key]);

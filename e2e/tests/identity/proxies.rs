@@ -17,7 +17,7 @@ const CLIENTS: &str = "clients:\n    clientCAFile: ../users.crt\n\
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_allowed_proxy_may_set_the_remote_user() {
-    let site = Site::make();
+    let site = Site::create();
     let proxies = Authority::new(site.dir.path(), "proxies");
     let proxy = proxies.issue("proxy", &[], &[]);
     let unnamed = proxies.issue("other", &["system:masters"], &[]);
@@ -65,7 +65,7 @@ async fn only_an_allowed_proxy_may_set_the_remote_user() {
 /// The name must come from the front proxy CA, not from the client CA.
 #[tokio::test(flavor = "multi_thread")]
 async fn user_certificate_with_the_proxy_name_is_not_a_proxy() {
-    let site = Site::make();
+    let site = Site::create();
     let _proxies = Authority::new(site.dir.path(), "proxies");
     let proxy = site.users.issue("proxy", &[], &[]);
     let fixture = Fixture::open(site, CLIENTS).await;

@@ -15,7 +15,7 @@ use crate::fixture::{Fixture, PODS};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoked_certificate_gets_401_on_its_open_connection() {
-    let site = Site::make();
+    let site = Site::create();
     site.write("users.crl", &site.users.revoke(&[]));
     let team = site.users.intermediate("team", 8);
     let bundle = [&site.users.ca, &team.ca].map(|it| std::fs::read_to_string(it).unwrap());
@@ -49,7 +49,10 @@ async fn revoked_certificate_gets_401_on_its_open_connection() {
         assert!(error.is_none_or(|it| output.contains(it)), "{output}");
         assert_eq!(jane.send("GET", PODS, "").await.unwrap().status, 401);
         assert_eq!(fixture.send(&member, &[]).await.0.status, 401);
-        assert_eq!(fixture.send(&site.user(), &[]).await.0.status, 200);
+        assert_eq!(
+            fixture.send(&site.superuser_client(), &[]).await.0.status,
+            200
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, PODS, impersonated};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn version_one_certificates_are_validated_like_others() {
-    let site = Site::make();
+    let site = Site::create();
     site.write("users.crl", &site.users.revoke(&[7]));
     let fixture = Fixture::open(
         site,

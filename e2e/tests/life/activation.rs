@@ -58,7 +58,7 @@ async fn inherited_sockets_are_used_and_survive_an_upgrade() {
     // The reverse of the order in the configuration file, so that the names must be used.
     let sockets = [listening(admin), listening(front)];
     let early = tokio::spawn({
-        let user = site.user();
+        let user = site.superuser_client();
         async move { user.once("GET", QUICK, "").await }
     });
     let names = "LISTEN_PID=$$ LISTEN_FDS=2 LISTEN_FDNAMES=admin:gateway";
@@ -73,7 +73,7 @@ async fn inherited_sockets_are_used_and_survive_an_upgrade() {
         let other = tokio::net::TcpStream::connect(("127.0.0.1", port)).await;
         assert!(other.is_err(), "the configured address is not bound");
     }
-    let load = Load::start(&site.user(), QUICK);
+    let load = Load::start(&site.superuser_client(), QUICK);
     load.more(20).await;
 
     // The new process must get the sockets from the old one, not from `LISTEN_*`.
@@ -133,7 +133,11 @@ async fn unnamed_sockets_are_used_in_order_only_if_listen_pid_matches() {
     let unit = "LISTEN_PID=$$ LISTEN_FDS=2 LISTEN_FDNAMES=sluice.socket:sluice.socket";
     gateway.replace(start_activated(site, unit, sockets));
     gateway.ready().await;
-    let response = site.user().once("GET", QUICK, "").await.unwrap();
+    let response = site
+        .superuser_client()
+        .once("GET", QUICK, "")
+        .await
+        .unwrap();
     assert_eq!(response.status, 200);
     gateway.kill();
 
@@ -146,7 +150,11 @@ async fn unnamed_sockets_are_used_in_order_only_if_listen_pid_matches() {
         [dev_null(), dev_null()],
     ));
     gateway.ready().await;
-    let response = site.user().once("GET", QUICK, "").await.unwrap();
+    let response = site
+        .superuser_client()
+        .once("GET", QUICK, "")
+        .await
+        .unwrap();
     assert_eq!(response.status, 200);
 }
 

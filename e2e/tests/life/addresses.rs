@@ -32,8 +32,8 @@ async fn send_with_forwarding_headers(client: &Client) -> Result<u16, String> {
 async fn client_address_is_accepted_only_from_trusted_sources() {
     let fixture = Fixture::of("").await;
     let site = &fixture.site;
-    let bare = site.user();
-    let balanced = site.user().with_preface(PROXY);
+    let bare = site.superuser_client();
+    let balanced = site.superuser_client().with_preface(PROXY);
     for (line, good, bad, expected) in [
         ("", &bare, &balanced, "127.0.0.1"),
         (
@@ -55,7 +55,7 @@ async fn client_address_is_accepted_only_from_trusted_sources() {
             "198.51.100.9",
         ),
     ] {
-        let text = site.front();
+        let text = site.proxy_config();
         let text = text.replacen("  tls:", &format!("  {line}\n  tls:"), 1);
         let audit = format!("{}.log", expected.replace('.', "-"));
         site.write(

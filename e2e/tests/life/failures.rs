@@ -49,18 +49,26 @@ async fn misconfigured_successor_exits_before_the_old_process_drains() {
     change(&fixture, "broken.yaml", "log:", tracing);
     let mut broken = gateway.successor_with(&fixture.site.path("broken.yaml"));
     assert_eq!(broken.wait_exit(TIMEOUT).code(), Some(1));
-    assert_eq!(status(&fixture.site.user(), "GET", QUICK).await, 200);
+    assert_eq!(
+        status(&fixture.site.superuser_client(), "GET", QUICK).await,
+        200
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn successor_does_not_wait_for_a_draining_process() {
     let (fixture, mut gateway) = serving(UPGRADES).await;
-    let _watch = Lines::open(&fixture.site.user(), WATCH).await.unwrap();
+    let _watch = Lines::open(&fixture.site.superuser_client(), WATCH)
+        .await
+        .unwrap();
     gateway.process().unwrap().signal(Signal::TERM);
     wait_for_log(gateway.process().unwrap(), "draining").await;
     let _next = gateway.successor();
     gateway.ready().await;
-    assert_eq!(status(&fixture.site.user(), "GET", QUICK).await, 200);
+    assert_eq!(
+        status(&fixture.site.superuser_client(), "GET", QUICK).await,
+        200
+    );
     assert!(
         !gateway.process().unwrap().has_ended(),
         "the old process is still draining"
@@ -81,7 +89,10 @@ async fn resuming_after_a_failed_handover_keeps_requests_and_limits() {
         status(&gateway.admin, "POST", "/admin/v1/reload").await,
         200
     );
-    let (user, seen) = (fixture.site.user(), fixture.upstream.seen().len());
+    let (user, seen) = (
+        fixture.site.superuser_client(),
+        fixture.upstream.seen().len(),
+    );
     let in_flight = tokio::spawn(async move { status(&user, "GET", SLOW).await });
     eventually("the request upstream", TIMEOUT, || async {
         (fixture.upstream.seen().len() > seen)
@@ -94,7 +105,10 @@ async fn resuming_after_a_failed_handover_keeps_requests_and_limits() {
     let _broken = gateway.successor_with(&fixture.site.path("broken.yaml"));
     wait_for_log(gateway.process().unwrap(), "this process resumes serving").await;
     // The slow request still holds the only permit.
-    assert_eq!(status(&fixture.site.user(), "GET", QUICK).await, 429);
+    assert_eq!(
+        status(&fixture.site.superuser_client(), "GET", QUICK).await,
+        429
+    );
     gateway.process().unwrap().signal(Signal::TERM);
     wait_for_log(gateway.process().unwrap(), "shutdown: ended").await;
     fixture.slow.add_permits(1);

@@ -40,9 +40,9 @@ async fn handover_fails_no_request() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
     assert_eq!(watch.event().await.1, "a");
-    let load = Load::start(&site.user(), QUICK);
+    let load = Load::start(&site.superuser_client(), QUICK);
     load.more(50).await;
 
     gateway.hand_over(TIMEOUT).await;
@@ -51,7 +51,7 @@ async fn handover_fails_no_request() {
         None,
         "ended between two events"
     );
-    let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
     assert_eq!(watch.event().await.1, "a");
     load.more(50).await;
 
@@ -107,7 +107,7 @@ impl Drop for KillOnDrop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handover_of_the_data_directory_fails_no_request() {
-    let site = Site::make();
+    let site = Site::create();
     let text = site.all_in_one();
     site.write(
         "sluice.yaml",
@@ -116,12 +116,12 @@ async fn handover_of_the_data_directory_fails_no_request() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let reads = Load::start(&site.user(), CONFIGMAPS);
-    let writes = Load::with_requests(&site.user(), 2, LoadRequest::create_configmap);
+    let reads = Load::start(&site.superuser_client(), CONFIGMAPS);
+    let writes = Load::with_requests(&site.superuser_client(), 2, LoadRequest::create_configmap);
     writes.more(20).await;
     let mut versions = Vec::new();
     let path = format!("{CONFIGMAPS}?watch=1&resourceVersion=1");
-    let mut watch = Lines::open(&site.user(), &path).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), &path).await.unwrap();
     versions.push(watch.event().await.2);
 
     let started = Instant::now();
@@ -155,12 +155,16 @@ async fn handover_of_the_data_directory_fails_no_request() {
     // Resuming from the last version yields every remaining write exactly once.
     let last = versions.last().unwrap();
     let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={last}");
-    let mut watch = Lines::open(&site.user(), &path).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), &path).await.unwrap();
     while versions.len() < created {
         versions.push(watch.event().await.2);
     }
     assert!(versions.is_sorted_by(|a, b| a < b), "in order, each once");
-    let listed = site.user().once("GET", CONFIGMAPS, "").await.unwrap();
+    let listed = site
+        .superuser_client()
+        .once("GET", CONFIGMAPS, "")
+        .await
+        .unwrap();
     assert_eq!(listed.json()["items"].as_array().unwrap().len(), created);
 }
 

@@ -68,16 +68,16 @@ async fn reloads_fail_no_request_and_close_no_watch() {
 
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
-        let mut lines = Lines::open(&site.user(), WATCH).await.unwrap();
+        let mut lines = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
         assert_eq!(lines.event().await.1, "a");
         watches.push(lines);
     }
     let first = (
-        presented_certificate(&site.user(), "a.test").await,
-        presented_certificate(&site.user(), "b.test").await,
+        presented_certificate(&site.superuser_client(), "a.test").await,
+        presented_certificate(&site.superuser_client(), "b.test").await,
     );
     assert_ne!(first.0, first.1, "each name has its own certificate");
-    let load = Load::start(&site.user(), QUICK);
+    let load = Load::start(&site.superuser_client(), QUICK);
     let admin = gateway.admin.http2().await.unwrap();
     for round in 0..reloads {
         site.write("rules/limits.yaml", &rules(round));
@@ -99,8 +99,8 @@ async fn reloads_fail_no_request_and_close_no_watch() {
     let responses = load.end("reloads of everything").await;
     assert!(responses > reloads / 2, "{responses} responses");
     let (named, own) = (
-        presented_certificate(&site.user(), "a.test").await,
-        presented_certificate(&site.user(), "b.test").await,
+        presented_certificate(&site.superuser_client(), "a.test").await,
+        presented_certificate(&site.superuser_client(), "b.test").await,
     );
     assert!(
         named != first.0 && own != first.1,
@@ -128,7 +128,7 @@ async fn cluster_with_an_ip_host_presents_its_own_certificate() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
-    let user = site.user();
+    let user = site.superuser_client();
     assert_eq!(
         presented_certificate(&user, "127.0.0.1").await,
         certificate(&leaf.cert)
@@ -149,7 +149,7 @@ fn certificate(path: &std::path::Path) -> Vec<u8> {
 /// until they are re-authenticated.
 async fn replace_client_ca(fixture: &Fixture, admin: &sluice_e2e::client::Http2) {
     let site = &fixture.site;
-    let established = site.user().http2().await.unwrap();
+    let established = site.superuser_client().http2().await.unwrap();
     assert_eq!(
         established.send("GET", QUICK, "").await.unwrap().status,
         200
@@ -158,7 +158,7 @@ async fn replace_client_ca(fixture: &Fixture, admin: &sluice_e2e::client::Http2)
     let users = Authority::new(next.path(), "users");
     let known = users.issue("admin", &["system:masters"], &[]);
     // Use a new watch: re-authentication would close it 15 s after it opens.
-    let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
+    let mut watch = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
     assert_eq!(watch.event().await.1, "a");
     fs::copy(&users.ca, &site.users.ca).unwrap();
     let response = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
@@ -167,7 +167,7 @@ async fn replace_client_ca(fixture: &Fixture, admin: &sluice_e2e::client::Http2)
         established.send("GET", QUICK, "").await.unwrap().status,
         401
     );
-    let refused = site.user().once("GET", QUICK, "").await;
+    let refused = site.superuser_client().once("GET", QUICK, "").await;
     assert_eq!(
         refused.unwrap().status,
         401,

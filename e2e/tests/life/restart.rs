@@ -17,7 +17,11 @@ async fn invalid_rules_at_startup_fall_back_to_last_known_good() {
     let fixture = Fixture::of("lastGoodFile: last-good.json\n").await;
     let site = &fixture.site;
     let serves = || async {
-        let response = site.user().once("GET", QUICK, "").await.unwrap();
+        let response = site
+            .superuser_client()
+            .once("GET", QUICK, "")
+            .await
+            .unwrap();
         assert_eq!(response.status, 200, "{response:?}");
     };
     let mut gateway = site.gateway();
@@ -63,7 +67,11 @@ async fn missing_rules_directory_falls_back_to_last_known_good() {
     gateway.start();
     gateway.ready().await;
     assert_eq!(
-        site.user().once("GET", QUICK, "").await.unwrap().status,
+        site.superuser_client()
+            .once("GET", QUICK, "")
+            .await
+            .unwrap()
+            .status,
         200
     );
     assert!(config(&gateway.admin).await["lastError"].is_string());

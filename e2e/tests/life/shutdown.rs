@@ -24,7 +24,9 @@ const DELAY: Duration = Duration::from_secs(5);
 async fn shutdown_fails_readiness_and_then_drains_gradually() {
     let fixture = Fixture::of("").await;
     let site = &fixture.site;
-    let text = site.front().replace("drainTimeout: 2s", "drainTimeout: 4s");
+    let text = site
+        .proxy_config()
+        .replace("drainTimeout: 2s", "drainTimeout: 4s");
     site.write("sluice.yaml", &format!("{text}shutdownDelay: {DELAY:?}\n"));
     let mut gateway = site.gateway();
     gateway.start();
@@ -32,12 +34,12 @@ async fn shutdown_fails_readiness_and_then_drains_gradually() {
 
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
-        let mut lines = Lines::open(&site.user(), WATCH).await.unwrap();
+        let mut lines = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
         assert_eq!(lines.event().await.1, "a");
         watches.push(lines);
     }
-    let mut idle = site.user().http1().await.unwrap();
-    let slow = site.user().http2().await.unwrap();
+    let mut idle = site.superuser_client().http1().await.unwrap();
+    let slow = site.superuser_client().http2().await.unwrap();
     let slow = tokio::spawn(async move { slow.send("GET", SLOW, "").await });
     eventually("the slow request to arrive", TIMEOUT, || async {
         let seen = fixture.upstream.seen();
@@ -61,10 +63,14 @@ async fn shutdown_fails_readiness_and_then_drains_gradually() {
     .await;
     // During the shutdown delay, new and existing connections are served.
     assert_eq!(
-        site.user().once("GET", QUICK, "").await.unwrap().status,
+        site.superuser_client()
+            .once("GET", QUICK, "")
+            .await
+            .unwrap()
+            .status,
         200
     );
-    let request = site.user().request("GET", QUICK).uri(QUICK);
+    let request = site.superuser_client().request("GET", QUICK).uri(QUICK);
     let request = request.header("host", "localhost").body(Full::default());
     let response = idle.send_request(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
@@ -79,7 +85,7 @@ async fn shutdown_fails_readiness_and_then_drains_gradually() {
     }
     let mut ends = vec![watching.join_next().await.unwrap().unwrap()];
     // New connections are refused, not left hanging, so that clients try another replica.
-    let late = tokio::time::timeout(TIMEOUT, site.user().http2()).await;
+    let late = tokio::time::timeout(TIMEOUT, site.superuser_client().http2()).await;
     assert!(
         late.is_ok_and(|late| late.is_err()),
         "connected while it drains"
@@ -113,7 +119,9 @@ async fn second_signal_exits_immediately() {
         let mut gateway = fixture.site.gateway();
         gateway.start();
         gateway.ready().await;
-        let mut lines = Lines::open(&fixture.site.user(), WATCH).await.unwrap();
+        let mut lines = Lines::open(&fixture.site.superuser_client(), WATCH)
+            .await
+            .unwrap();
         assert_eq!(lines.event().await.1, "a");
         let process = gateway.process().unwrap();
         process.signal(Signal::TERM);

@@ -23,7 +23,7 @@ async fn supervised() -> (Fixture, Gateway, UnixDatagram) {
     let fixture = Fixture::of("").await;
     let site = &fixture.site;
     let config = site
-        .front()
+        .proxy_config()
         .replace("drainTimeout: 2s", "drainTimeout: 10h");
     site.write(
         "sluice.yaml",
@@ -38,7 +38,9 @@ async fn supervised() -> (Fixture, Gateway, UnixDatagram) {
 }
 
 async fn open_stream(fixture: &Fixture, path: &str) -> Lines {
-    let mut lines = Lines::open(&fixture.site.user(), path).await.unwrap();
+    let mut lines = Lines::open(&fixture.site.superuser_client(), path)
+        .await
+        .unwrap();
     assert_eq!(lines.event().await.1, "a");
     lines
 }
@@ -48,7 +50,7 @@ async fn a_single_gateway_closes_its_streams_at_once_and_finishes_its_requests()
     let (fixture, mut gateway, _supervisor) = supervised().await;
     let mut watch = open_stream(&fixture, WATCH).await;
     let mut log = open_stream(&fixture, FOLLOWED_LOG).await;
-    let user = fixture.site.user();
+    let user = fixture.site.superuser_client();
     let slow = tokio::spawn(async move { user.once("GET", SLOW, "").await });
     eventually("the slow request", LIMIT, || async {
         let has_arrived = fixture.upstream.seen().iter().any(|it| it.uri == SLOW);
@@ -75,7 +77,12 @@ async fn an_unsupervised_process_does_not_take_over() {
     assert_eq!(by_hand.wait_exit(LIMIT).code(), Some(1));
     let error = by_hand.log_tail(5);
     assert!(error.contains("systemctl kill -s USR2"), "{error}");
-    let response = fixture.site.user().once("GET", QUICK, "").await.unwrap();
+    let response = fixture
+        .site
+        .superuser_client()
+        .once("GET", QUICK, "")
+        .await
+        .unwrap();
     assert_eq!(response.status, 200);
     assert!(!gateway.process().unwrap().has_ended());
 }

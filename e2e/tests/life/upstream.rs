@@ -31,8 +31,8 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// Writes the files, and appends `more` to the configuration file.
     pub(crate) async fn of(more: &str) -> Fixture {
-        let site = Site::make();
-        site.write("sluice.yaml", &format!("{}{more}", site.front()));
+        let site = Site::create();
+        site.write("sluice.yaml", &format!("{}{more}", site.proxy_config()));
         let slow = Arc::new(Semaphore::new(0));
         let watches = Arc::<Mutex<Vec<UnboundedSender<Bytes>>>>::default();
         let (gate, open) = (Arc::clone(&slow), Arc::clone(&watches));

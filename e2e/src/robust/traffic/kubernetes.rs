@@ -8,7 +8,9 @@ use tokio::sync::watch;
 use super::super::client::Client;
 use super::super::rng::SeededRng;
 use super::should_continue;
-use crate::history::{Answer, Compare, Delete, Op, Put, Range, Relation, Request, Target, Txn};
+use crate::history::{
+    Compare, Delete, Op, Put, Range, Relation, Request, ResponseBody, Target, Txn,
+};
 
 const RESOURCES: [&str; 3] = ["pods", "configmaps", "leases"];
 /// Objects per resource: few enough that clients conflict.
@@ -137,7 +139,7 @@ async fn mod_revision(client: &mut Client, key: &str) -> i64 {
         .await
         .map(|reply| reply.answer)
     {
-        Some(Answer::Range { kvs, .. }) => kvs.first().map_or(0, |kv| kv.modified),
+        Some(ResponseBody::Range { kvs, .. }) => kvs.first().map_or(0, |kv| kv.modified),
         _ => 0,
     }
 }
@@ -153,7 +155,7 @@ async fn pages(
         return;
     };
     let revision = reply.revision;
-    while let Answer::Range {
+    while let ResponseBody::Range {
         kvs, more: true, ..
     } = &reply.answer
     {

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::super::client::Client;
 use super::super::rng::SeededRng;
 use super::should_continue;
-use crate::history::{Answer, Op, Put, Request, Txn};
+use crate::history::{Op, Put, Request, ResponseBody, Txn};
 
 /// The number of shared keys: few enough that they move from lease to lease.
 const SHARED_KEYS: u64 = 6;
@@ -32,7 +32,7 @@ pub async fn leases(
             (0..15, _) | (_, None) => {
                 let ttl = if rng.chance(60) { SHORT_TTL } else { LONG_TTL };
                 let reply = client.ask(Request::Grant { id: 0, ttl }).await;
-                if let Some(Answer::Granted { id, .. }) = reply.map(|reply| reply.answer) {
+                if let Some(ResponseBody::Granted { id, .. }) = reply.map(|reply| reply.answer) {
                     held.push(id);
                     if held.len() > MAX_LEASES {
                         held.remove(0);

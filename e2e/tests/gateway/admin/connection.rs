@@ -12,7 +12,7 @@ const CLOSED: &str = "all breakers are closed\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_come_from_flags_the_environment_or_a_kubeconfig() {
-    let site = Site::make();
+    let site = Site::create();
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
@@ -82,7 +82,7 @@ async fn settings_come_from_flags_the_environment_or_a_kubeconfig() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_sent_as_a_bearer_token() {
-    let site = Site::make();
+    let site = Site::create();
     let serving = site.own.issue("admin-api", &[], &[]);
     let respond = |_| async { fake::answer(200, r#"{"items": []}"#) };
     let server = Fake::start(0, &serving, respond).await;

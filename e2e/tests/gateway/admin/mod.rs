@@ -68,7 +68,7 @@ struct Rig {
 
 impl Rig {
     async fn start() -> Rig {
-        let site = Site::make();
+        let site = Site::create();
         let mut upstream = Dev::new(site.dir.path());
         upstream.start().await;
         let binding = json!({
@@ -96,7 +96,7 @@ impl Rig {
         let store = format!(
             "stateDir: state\nmetastore:\n  dataDir: data\n  etcd: {{ address: \"127.0.0.1:{etcd}\", insecureLoopback: true }}\n"
         );
-        site.write("sluice.yaml", &(site.front() + &store));
+        site.write("sluice.yaml", &(site.proxy_config() + &store));
         site.write("kubeconfig", &kubeconfig(site.ports[1]).to_string());
         let mut gateway = site.gateway();
         gateway.start();

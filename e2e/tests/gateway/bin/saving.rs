@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::kubectl::{Credential, Kubectl};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
@@ -234,7 +234,7 @@ impl Rig {
     }
 }
 
-async fn send(client: &Client, method: &str, path: &str, body: &str) -> Answer {
+async fn send(client: &Client, method: &str, path: &str, body: &str) -> FullResponse {
     let request = (client.request(method, path))
         .header("content-type", "application/json")
         .header("user-agent", "scenario/1");

@@ -71,7 +71,7 @@ pub(super) async fn use_per_byte(cluster: &Cluster) {
 }
 
 /// A resource that cannot fit displaces nothing, however much it is used.
-pub(super) async fn no_eviction_in_vain(cluster: &Cluster) {
+pub(super) async fn oversized_resource_evicts_nothing(cluster: &Cluster) {
     cluster.set_policy("pods", "").await;
     // More than one page, so that the first alone would fit in place of the ConfigMaps.
     for n in 0..400 {

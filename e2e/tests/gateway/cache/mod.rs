@@ -174,7 +174,10 @@ async fn the_cache_follows_rights_policy_and_outages() {
         .run("memory: use per byte", memory::use_per_byte(c))
         .await;
     checks
-        .run("memory: eviction in vain", memory::no_eviction_in_vain(c))
+        .run(
+            "memory: oversized resource",
+            memory::oversized_resource_evicts_nothing(c),
+        )
         .await;
     checks.run("other store", barrier::other_store(c)).await;
     checks.run("restart", handover::restart(&mut cluster)).await;

@@ -12,7 +12,7 @@ use sluice_e2e::ports;
 use sluice_e2e::sluice::{Gateway, binary};
 use sluice_e2e::stack::Stack;
 
-use super::kubelet::Mounted;
+use super::kubelet::MountedPod;
 use super::{deploy, fails_with, json_of, metrics, repository, stack, succeeds, tool};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +96,7 @@ fn mount(stack: &Stack, kubectl: &Kubectl, kind: &str) -> PathBuf {
     let workload = json_of(kubectl, &["get", kind, "sluice"]);
     let spec = workload.pointer("/spec/template/spec");
     let pod = json!({"metadata": workload.get("metadata"), "spec": spec});
-    Mounted::new(kubectl, pod, &stack.dir.join("pod")).config()
+    MountedPod::new(kubectl, pod, &stack.dir.join("pod")).config()
 }
 
 fn create_secret(stack: &Stack, kubectl: &Kubectl) {

@@ -15,7 +15,7 @@ use sluice_e2e::ports;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::{Gateway, binary};
 
-use super::kubelet::{Mounted, secret_key};
+use super::kubelet::{MountedPod, secret_key};
 use super::{deploy, fails_with, items, json_of, read, run, succeeds, text, tool};
 
 const HOST: &str = "sluice.sluice.svc";
@@ -77,7 +77,7 @@ async fn labelled_pods_use_the_gateway() {
     cluster.install(apiserver.port).await;
 
     let pod = cluster.create("monitoring", json!({}), &[]);
-    let pod = Mounted::new(&cluster.kubectl, pod, &dir.join("client"));
+    let pod = MountedPod::new(&cluster.kubectl, pod, &dir.join("client"));
     assert!(read(pod.path(ACCOUNT).join("ca.crt")).contains(cluster.ca.trim()));
     // The pod is older than the gateway's certificate, so it connects only if the CA has stayed.
     succeeds(cluster.helm("upgrade").arg("--no-hooks"));
@@ -144,7 +144,7 @@ impl Cluster {
         let template = deployment.pointer("/spec/template").unwrap().clone();
         let pod = self.create("sluice", template, &[]);
         assert_eq!(host(&pod), None, "the gateway would call itself");
-        let pod = Mounted::new(&self.kubectl, pod, &self.dir.join("gateway"));
+        let pod = MountedPod::new(&self.kubectl, pod, &self.dir.join("gateway"));
         let mut check = Command::new(binary());
         check.args(["check", "--live", "--config"]);
         let report = succeeds(check.arg(pod.config()));
@@ -212,7 +212,7 @@ async fn a_typo_fails_the_upgrade(cluster: &Cluster) {
     })
     .await;
     let pod = json!({"metadata": job.get("metadata"), "spec": job.pointer("/spec/template/spec")});
-    let pod = Mounted::new(kubectl, pod, &cluster.dir.join("check"));
+    let pod = MountedPod::new(kubectl, pod, &cluster.dir.join("check"));
     let mut check = Command::new(binary());
     check.arg(text(&pod.pod, "/spec/containers/0/args/0"));
     check.arg("--config").arg(pod.config());
@@ -235,7 +235,7 @@ async fn a_typo_fails_the_upgrade(cluster: &Cluster) {
     assert_eq!(rules(), before);
 }
 
-async fn the_pod_is_served(cluster: &Cluster, pod: &Mounted, gateway: &Gateway) {
+async fn the_pod_is_served(cluster: &Cluster, pod: &MountedPod, gateway: &Gateway) {
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
     let admin = |line| cluster.kubectl.ok(&words(line));
     let client = |line| {

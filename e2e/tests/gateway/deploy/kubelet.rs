@@ -11,17 +11,17 @@ use sluice_e2e::kubectl::Kubectl;
 use super::{items, json_of, text};
 
 /// A pod whose volumes are files below `root`.
-pub(super) struct Mounted {
+pub(super) struct MountedPod {
     pub(super) root: PathBuf,
     pub(super) pod: Value,
 }
 
-impl Mounted {
+impl MountedPod {
     /// `pod` can also be a template, if it has a namespace and projects no token.
     pub(super) fn new(kubectl: &Kubectl, pod: Value, root: &Path) -> Self {
         let _ = fs::remove_dir_all(root);
         let root = root.to_owned();
-        let mounted = Mounted { root, pod };
+        let mounted = MountedPod { root, pod };
         for mount in items(&mounted.pod, "/spec/containers/0/volumeMounts") {
             let dir = mounted.path(text(mount, "/mountPath"));
             fs::create_dir_all(&dir).unwrap();

@@ -130,7 +130,7 @@ fn admin_client(dir: &std::path::Path, ca: &std::path::Path) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_only_certificate_sees_the_expiry_of_the_certificate_in_use() {
-    let site = Site::make();
+    let site = Site::create();
     let settings = "admin:\n  readOnlyGroups: [monitoring]\n";
     site.write(
         "sluice.yaml",
@@ -169,7 +169,7 @@ async fn a_read_only_certificate_sees_the_expiry_of_the_certificate_in_use() {
 
 #[test]
 fn token_review_must_name_a_cluster_that_reviews_tokens() {
-    let site = Site::make();
+    let site = Site::create();
     site.cluster("main", 1, "own.crt", "  default: true\n");
     for (cluster, expected) in [
         ("mian", "is not an UpstreamCluster"),
@@ -178,7 +178,7 @@ fn token_review_must_name_a_cluster_that_reviews_tokens() {
         let settings = format!("admin:\n  tokenReview: {{cluster: {cluster}}}\n");
         site.write(
             "sluice.yaml",
-            &site.front().replacen("admin:\n", &settings, 1),
+            &site.proxy_config().replacen("admin:\n", &settings, 1),
         );
         let mut check = Command::new(binary());
         fails_with(

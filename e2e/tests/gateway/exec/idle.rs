@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::commands::ECHO;
 use super::fixture::{Fixture, POD};
-use super::forwarded::{Echo, Forwarded, Log, exchange};
+use super::port_forward_and_logs::{Echo, Forwarded, Log, exchange};
 use super::session::Session;
 
 /// Short upstream timeouts, which must not apply to established streams.

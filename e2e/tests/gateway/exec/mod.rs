@@ -12,8 +12,8 @@
 
 mod commands;
 mod fixture;
-mod forwarded;
 mod idle;
+mod port_forward_and_logs;
 mod rules;
 mod service;
 mod session;
@@ -30,8 +30,8 @@ async fn kubectl_streams_work_through_the_gateway() {
     commands::large_input_and_output_arrive_intact(&fixture).await;
     commands::attach_forwards_input_and_output(&fixture).await;
     terminal::terminal_resize_and_interrupt_are_forwarded(&fixture).await;
-    forwarded::a_forwarded_port_carries_http(&fixture).await;
-    forwarded::a_log_is_followed_line_by_line(&fixture).await;
+    port_forward_and_logs::a_forwarded_port_carries_http(&fixture).await;
+    port_forward_and_logs::a_log_is_followed_line_by_line(&fixture).await;
     idle::idle_streams_survive_timeouts_and_reloads(&fixture).await;
     commands::the_audit_has_each_tunnel_once(&fixture);
     idle::idle_timeout_closes_a_session_with_a_reason(&fixture).await;

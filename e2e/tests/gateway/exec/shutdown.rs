@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::commands::ECHO;
 use super::fixture::{Fixture, POD};
-use super::forwarded::{Echo, Forwarded, exchange};
+use super::port_forward_and_logs::{Echo, Forwarded, exchange};
 use super::session::Session;
 
 const LIMIT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http_body_util::Full;
-use sluice_e2e::client::Answer;
+use sluice_e2e::client::FullResponse;
 
 use super::*;
 
@@ -78,7 +78,7 @@ pub(super) async fn send(
     path: &str,
     media_type: &str,
     body: impl Into<Bytes>,
-) -> Answer {
+) -> FullResponse {
     let request = client
         .request(method, path)
         .header("content-type", media_type);
@@ -90,7 +90,7 @@ pub(super) async fn send(
 }
 
 #[track_caller]
-fn assert_denied(response: &Answer, text: &str) {
+fn assert_denied(response: &FullResponse, text: &str) {
     let body = String::from_utf8_lossy(&response.body);
     assert!(
         response.status == 403 && body.contains(text),

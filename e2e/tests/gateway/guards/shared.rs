@@ -5,7 +5,7 @@ use std::process::Command;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::kubectl::Kubectl;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
@@ -296,7 +296,7 @@ async fn the_webhook_shares_the_count(fleet: &Fleet) {
 }
 
 #[track_caller]
-fn expect_uncounted(response: &Answer, problem: &str) {
+fn expect_uncounted(response: &FullResponse, problem: &str) {
     let message = at(&response.json(), "/message").to_string();
     assert_eq!(response.status, 429, "{message}");
     assert!(
@@ -306,7 +306,7 @@ fn expect_uncounted(response: &Answer, problem: &str) {
     assert_eq!(response.headers.get("retry-after").unwrap(), "1");
 }
 
-async fn send(client: &Client, method: &str, path: &str, body: &str) -> Answer {
+async fn send(client: &Client, method: &str, path: &str, body: &str) -> FullResponse {
     client.once(method, path, body.to_owned()).await.unwrap()
 }
 
@@ -339,7 +339,7 @@ impl Replica {
             .json()
     }
 
-    async fn reset(&self, key: &str) -> Answer {
+    async fn reset(&self, key: &str) -> FullResponse {
         let admin = &self.gateway.admin;
         let body = json!({"cluster": "main", "name": "default/nodes"}).to_string();
         let request = (admin.request("POST", "/admin/v1/guards/reset"))

@@ -162,7 +162,10 @@ async fn observe(reader: &Reader, traffic: &Traffic) -> u64 {
     after - before
 }
 
-async fn delete_protected_deployment(admin: &Http2, name: &str) -> sluice_e2e::client::Answer {
+async fn delete_protected_deployment(
+    admin: &Http2,
+    name: &str,
+) -> sluice_e2e::client::FullResponse {
     let (path, labels) = (
         "/apis/apps/v1/namespaces/default/deployments",
         json!({"app": name}),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sluice_e2e::parts::Parts;
-use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
+use sluice_e2e::plane::{ControlPlane, ControlPlaneOptions, PARTS};
 use sluice_e2e::robust::rng::SeededRng;
 use sluice_e2e::workload::nodes_become_ready;
 
@@ -18,7 +18,7 @@ const FLOODER: &str = "system:serviceaccount:default:flooder";
 async fn record() -> String {
     let (parts, home) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
     let log = home.path().join("apiserver-audit.log");
-    let options = PlaneOptions {
+    let options = ControlPlaneOptions {
         apiservers: 1,
         managers: 1,
         apiserver_flags: vec![
@@ -31,7 +31,7 @@ async fn record() -> String {
         store_flags: Vec::new(),
         lease: Duration::from_secs(60),
     };
-    let mut plane = Plane::new(&parts, home.path(), &options);
+    let mut plane = ControlPlane::new(&parts, home.path(), &options);
     plane.start().await;
     let kubectl = &plane.kubectl[0];
     nodes_become_ready(&plane.apiservers[0].direct, kubectl, 5).await;

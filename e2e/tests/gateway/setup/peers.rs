@@ -14,7 +14,9 @@ use super::nodes::LIMIT;
 /// Starts a gateway on `port` whose endpoints are on the ports `upstream`.
 async fn start(site: &Site, port: u16, upstream: &[u16]) -> Gateway {
     let (admin, rules) = (ports::free(), format!("rules-{port}"));
-    let config = site.front().replace("Dir: rules", &format!("Dir: {rules}"));
+    let config = site
+        .proxy_config()
+        .replace("Dir: rules", &format!("Dir: {rules}"));
     let config = config.replace(&format!(":{}\n", site.ports[0]), &format!(":{port}\n"));
     let config = config.replace(&format!(":{}\n", site.ports[1]), &format!(":{admin}\n"));
     site.write(&format!("{port}.yaml"), &config);
@@ -37,7 +39,7 @@ async fn start(site: &Site, port: u16, upstream: &[u16]) -> Gateway {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_never_picks_another_unless_they_are_chained() {
-    let site = Site::make();
+    let site = Site::create();
     let serving = site.own.issue("apiserver", &[], &[]);
     let apiserver = Fake::start(ports::free(), &serving, |_| async { answer(200, "{}") }).await;
     let [a, b] = [ports::free(), ports::free()];

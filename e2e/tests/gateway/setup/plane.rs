@@ -17,7 +17,8 @@ use sluice_e2e::store::Store;
 
 use super::nodes::{LIMIT, until_status};
 
-pub(super) struct Plane {
+/// An apiserver with its store, CAs and an administrator.
+pub(super) struct K3sLikeCluster {
     // Fields drop in order: the processes go before their directory.
     pub(super) apiserver: Apiserver,
     _store: Store,
@@ -28,19 +29,19 @@ pub(super) struct Plane {
 }
 
 /// A running gateway that `init` set up.
-pub(super) struct Site {
+pub(super) struct RunningGateway {
     pub(super) gateway: Gateway,
     pub(super) port: u16,
 }
 
-impl Plane {
+impl K3sLikeCluster {
     /// The request-header CA and its client are in `proxy/`, where `init` does not look.
-    pub(super) async fn start() -> Plane {
-        Plane::start_with(|_, _| ()).await
+    pub(super) async fn start() -> K3sLikeCluster {
+        K3sLikeCluster::start_with(|_, _| ()).await
     }
 
     /// `adjust` gets the apiserver before its first start, and the directory.
-    pub(super) async fn start_with(adjust: impl FnOnce(&mut Apiserver, &Path)) -> Plane {
+    pub(super) async fn start_with(adjust: impl FnOnce(&mut Apiserver, &Path)) -> K3sLikeCluster {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
@@ -86,7 +87,7 @@ impl Plane {
             until_status(&apiserver.direct, path, 200).await;
         }
         let who = Credential::Certificate(&admin);
-        Plane {
+        K3sLikeCluster {
             kubectl: Kubectl::new(&parts, at, "admin", apiserver.port, ca, &who),
             apiserver,
             _store: store,
@@ -143,7 +144,7 @@ impl Plane {
     }
 
     /// Runs the three commands, and also returns what `init` printed.
-    pub(super) async fn set_up(&self, out: &str, options: &str) -> (Site, String) {
+    pub(super) async fn set_up(&self, out: &str, options: &str) -> (RunningGateway, String) {
         let (port, admin) = (ports::free(), ports::free());
         let listen = format!("--listen 127.0.0.1:{port} --admin-listen 127.0.0.1:{admin}");
         let printed = self.sluice(&format!("init --out {out} {listen} {options}"), 0);
@@ -164,7 +165,7 @@ impl Plane {
         let mut gateway = Gateway::new(&self.path(out), &file("sluice.yaml"), admin);
         gateway.start();
         until_status(&gateway.admin, "/readyz", 200).await;
-        (Site { gateway, port }, printed)
+        (RunningGateway { gateway, port }, printed)
     }
 
     /// A client that verifies the server as the cluster's kubeconfigs do.
@@ -188,7 +189,7 @@ pub(super) async fn who_am_i(client: &Client) -> Value {
     response.json()["status"]["userInfo"].clone()
 }
 
-impl Site {
+impl RunningGateway {
     pub(super) async fn until_metric(&self, series: &str, is_expected: impl Fn(f64) -> bool) {
         eventually(series, LIMIT, || async {
             let value = self.gateway.metric(series).await;

@@ -9,7 +9,7 @@ use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 
 use super::nodes::{LIMIT, contains, until_status};
-use super::plane::{Plane, Site, who_am_i};
+use super::plane::{K3sLikeCluster, RunningGateway, who_am_i};
 
 const SERVER_CA: &str = "--ca-cert cluster-ca.crt --ca-key cluster-ca.key";
 const CLIENT_CA: &str = "--client-ca-cert client-ca.crt --client-ca-key client-ca.key";
@@ -19,7 +19,7 @@ const ERRORS: &str = r#"sluice_check_errors{cluster="it"}"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_fits_the_cluster_that_it_finds() {
-    let plane = Plane::start().await;
+    let plane = K3sLikeCluster::start().await;
     plane.kubectl("create serviceaccount app");
     let token = plane.kubectl("create token app");
     let apiserver = format!("--apiserver https://127.0.0.1:{}", plane.apiserver.port);
@@ -50,7 +50,7 @@ async fn init_fits_the_cluster_that_it_finds() {
     assert_eq!(plane.read("first/tls/bin.key"), key);
 }
 
-fn mistakes_write_nothing(plane: &Plane, options: &str) {
+fn mistakes_write_nothing(plane: &K3sLikeCluster, options: &str) {
     for (options, error) in [
         (SERVER_CA.to_owned(), "add --client-ca-cert"),
         (SERVER_CA.replace("cluster-", "client-"), "does not trust"),
@@ -62,7 +62,7 @@ fn mistakes_write_nothing(plane: &Plane, options: &str) {
     }
 }
 
-fn features_are_on(plane: &Plane) {
+fn features_are_on(plane: &K3sLikeCluster) {
     assert!(
         !plane
             .read("first/rules/cluster.yaml")
@@ -78,7 +78,7 @@ fn features_are_on(plane: &Plane) {
 }
 
 /// Name, UID, groups and extras are those of a direct request.
-async fn identities_are_exact(plane: &Plane, site: &Site, token: &str) {
+async fn identities_are_exact(plane: &K3sLikeCluster, site: &RunningGateway, token: &str) {
     let admin = Some(&plane.admin);
     for (certificate, token) in [(admin, None), (None, Some(token)), (admin, Some(token))] {
         let [direct, proxied] = [plane.apiserver.port, site.port].map(|port| match token {
@@ -98,7 +98,7 @@ async fn identities_are_exact(plane: &Plane, site: &Site, token: &str) {
     }
 }
 
-async fn front_proxy(plane: &Plane, options: &str) -> Site {
+async fn front_proxy(plane: &K3sLikeCluster, options: &str) -> RunningGateway {
     let foreign = Authority::new(plane.dir.path(), "foreign");
     let _ = foreign.issue("front-proxy-client", &[], &[]);
     let printed = plane.sluice(&format!("init --out foreign {options} {CLIENT_CA}"), 0);
@@ -129,7 +129,7 @@ async fn front_proxy(plane: &Plane, options: &str) -> Site {
     site
 }
 
-async fn a_renewal_adds_the_missing_probe(plane: &Plane) {
+async fn a_renewal_adds_the_missing_probe(plane: &K3sLikeCluster) {
     let unproven = r#"the client CA "CN=client-ca""#;
     contains(&plane.check("second", 0).await, &[unproven]);
     contains(&plane.read("second/sluice.log"), &["is unproven"]);
@@ -153,7 +153,7 @@ async fn a_renewal_adds_the_missing_probe(plane: &Plane) {
 }
 
 /// No CA key, a DNS name, and an administrator who logs in with a plugin.
-async fn managed(plane: &Plane, token: &str) {
+async fn managed(plane: &K3sLikeCluster, token: &str) {
     plane.kubectl("create serviceaccount operator");
     plane.kubectl("create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator");
     plane.kubectl("create serviceaccount gateway");
@@ -213,7 +213,7 @@ async fn managed(plane: &Plane, token: &str) {
     );
 }
 
-async fn renewal_keeps_names_and_rules(plane: &Plane, site: &Site) {
+async fn renewal_keeps_names_and_rules(plane: &K3sLikeCluster, site: &RunningGateway) {
     let kept = ["rules/cluster.yaml", "tls/admin-ca.crt", "tls/server.key"];
     let read = || kept.map(|it| plane.read(&format!("first/{it}")));
     let (before, certificate) = (read(), plane.read("first/tls/server.crt"));
@@ -236,7 +236,7 @@ async fn renewal_keeps_names_and_rules(plane: &Plane, site: &Site) {
     plane.check("first", 0).await;
 }
 
-async fn an_untrusted_certificate_is_reported(plane: &Plane) {
+async fn an_untrusted_certificate_is_reported(plane: &K3sLikeCluster) {
     // The administrator's certificate is from the client CA.
     plane.copy("root.crt", "foreign/tls/server.crt");
     plane.copy("root.key", "foreign/tls/server.key");
@@ -253,7 +253,7 @@ async fn an_untrusted_certificate_is_reported(plane: &Plane) {
     );
 }
 
-async fn the_service_of_k3s_stays(plane: &Plane) {
+async fn the_service_of_k3s_stays(plane: &K3sLikeCluster) {
     let config = plane.read("copied/sluice.yaml");
     let published = config.replace("# kubernetesService", "kubernetesService");
     fs::write(plane.path("copied/sluice.yaml"), published).unwrap();
@@ -266,7 +266,7 @@ async fn the_service_of_k3s_stays(plane: &Plane) {
     .await;
 }
 
-async fn lockouts_are_visible(plane: &Plane, site: &Site, token: &str) {
+async fn lockouts_are_visible(plane: &K3sLikeCluster, site: &RunningGateway, token: &str) {
     for series in [REJECTED, UNREVIEWED, ERRORS] {
         site.until_metric(series, |it| it == 0.0).await;
     }
@@ -290,7 +290,7 @@ async fn lockouts_are_visible(plane: &Plane, site: &Site, token: &str) {
     }
 }
 
-async fn tokens_need_no_impersonation(plane: &Plane, site: &Site, token: &str) {
+async fn tokens_need_no_impersonation(plane: &K3sLikeCluster, site: &RunningGateway, token: &str) {
     let pod = plane.client(site.port, None).with_token(token);
     let name = "system:serviceaccount:default:app";
     assert_eq!(who_am_i(&pod).await["username"], name);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use sluice_e2e::component::{self, ELECTIONS, holder};
 use sluice_e2e::parts::Parts;
-use sluice_e2e::plane::Plane;
+use sluice_e2e::plane::ControlPlane;
 use sluice_e2e::process::eventually;
 use sluice_e2e::workload::{informer, wait_for_informer, written};
 
@@ -18,13 +18,13 @@ const KILLS: usize = 2;
 const BETWEEN_KILLS: usize = 300;
 
 /// [`component::leaders`], read from the first apiserver.
-pub(crate) async fn leaders(plane: &Plane) -> Vec<(String, u64)> {
+pub(crate) async fn leaders(plane: &ControlPlane) -> Vec<(String, u64)> {
     component::leaders(&plane.apiservers[0].direct).await
 }
 
 /// Informers with and without streamed lists see every change across the kills. The apiservers'
 /// watch caches resume, and no leader changes.
-pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut Plane) {
+pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut ControlPlane) {
     let before = (leaders(plane).await, cache_initializations(plane).await);
     let mut clients = Vec::new();
     for (n, streams) in ["true", "false"].into_iter().enumerate() {
@@ -58,7 +58,7 @@ pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut Pla
 }
 
 /// How often each apiserver initialized its watch caches. A resumed watch does not add to this.
-pub(crate) async fn cache_initializations(plane: &Plane) -> Vec<f64> {
+pub(crate) async fn cache_initializations(plane: &ControlPlane) -> Vec<f64> {
     let mut all = Vec::new();
     for apiserver in &plane.apiservers {
         for resource in ["pods", "configmaps", "leases", "gadgets"] {
@@ -80,7 +80,7 @@ const OVERTAKEN: &str = "watch chan error: etcdserver: mvcc: required revision h
 /// longer than the difference to reconnect, and must then relist. etcd 3.7.3 behaves the same with
 /// these intervals, if an apiserver (1.35.4) is paused for 9 s during the kill. With the default
 /// interval of five minutes (`long.rs`) this does not happen.
-async fn assert_caches_resumed(plane: &Plane, before: &[f64]) {
+async fn assert_caches_resumed(plane: &ControlPlane, before: &[f64]) {
     let after = cache_initializations(plane).await;
     let kinds = before.len() / plane.apiservers.len();
     let times = before.chunks(kinds).zip(after.chunks(kinds));
@@ -96,7 +96,7 @@ async fn assert_caches_resumed(plane: &Plane, before: &[f64]) {
 }
 
 /// The second controller manager acquires the lease and reconciles.
-pub(crate) async fn another_manager_leads_when_the_first_is_killed(plane: &mut Plane) {
+pub(crate) async fn another_manager_leads_when_the_first_is_killed(plane: &mut ControlPlane) {
     let lease = ELECTIONS[0];
     let direct = plane.apiservers[0].direct.clone();
     let (first, changes) = holder(&direct, lease).await.unwrap();

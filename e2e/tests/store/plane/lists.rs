@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sluice_e2e::apiserver::Apiserver;
 use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
-use sluice_e2e::plane::Plane;
+use sluice_e2e::plane::ControlPlane;
 use sluice_e2e::workload::make;
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -67,7 +67,7 @@ async fn write(client: Client, path: String, stop: Arc<AtomicBool>, written: Arc
 
 /// Each list includes the previous write, made through the other apiserver, and none falls back to
 /// the store.
-pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &Plane) {
+pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &ControlPlane) {
     let writers = Writers::start(&plane.apiservers[0].direct, 4).await;
     let pushed = "sluice_etcd_progress_pushed_total";
     let pushed_before = plane.store_metric(pushed).await;
@@ -150,7 +150,7 @@ async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Dur
 }
 
 /// A streamed list ends with the `initial-events-end` bookmark, and continues as a watch.
-pub(crate) async fn lists_are_streamed(plane: &Plane) {
+pub(crate) async fn lists_are_streamed(plane: &ControlPlane) {
     for n in 0..plane.apiservers.len() {
         let (from, to) = (&plane.apiservers[n], &plane.apiservers[1 - n]);
         let path = format!(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sluice_e2e::client::Client;
 use sluice_e2e::parts::Parts;
-use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
+use sluice_e2e::plane::{ControlPlane, ControlPlaneOptions, PARTS};
 use sluice_e2e::process::eventually;
 use sluice_e2e::renewals::{Renewals, Seen};
 use sluice_e2e::workload::{informer, make, wait_for_informer, written};
@@ -33,8 +33,8 @@ fn length() -> Duration {
 }
 
 /// Production settings: events last an hour, and history five minutes.
-fn production_options() -> PlaneOptions {
-    PlaneOptions {
+fn production_options() -> ControlPlaneOptions {
+    ControlPlaneOptions {
         apiserver_flags: Vec::new(),
         lease: LEASE,
         ..options()
@@ -46,7 +46,7 @@ fn production_options() -> PlaneOptions {
 async fn leases_survive_a_store_kill_every_20_seconds() {
     let (length, parts) = (length(), parts(&[]));
     let home = tempfile::tempdir().unwrap();
-    let mut plane = Plane::new(&parts, home.path(), &production_options());
+    let mut plane = ControlPlane::new(&parts, home.path(), &production_options());
     plane.start().await;
     nodes_become_ready(&plane, 20).await;
     work::deployments_roll(&plane).await;
@@ -112,7 +112,7 @@ async fn wait_for_write(client: &Client, n: usize) {
     .await;
 }
 
-async fn assert_consistency_checks_pass(plane: &Plane, length: Duration) {
+async fn assert_consistency_checks_pass(plane: &ControlPlane, length: Duration) {
     for apiserver in &plane.apiservers {
         let metric = "apiserver_storage_consistency_checks_total";
         let good = apiserver.counter(metric, &["success"]).await;
@@ -143,7 +143,7 @@ async fn apiservers_are_upgraded_one_by_one_on_the_same_data() {
         all.push(rest.with(of));
     }
     let home = tempfile::tempdir().unwrap();
-    let mut plane = Plane::new(&all[0], home.path(), &production_options());
+    let mut plane = ControlPlane::new(&all[0], home.path(), &production_options());
     let mut clock = Clock::start();
     plane.start().await;
     work::nodes_become_ready(&plane, 3).await;
@@ -168,7 +168,7 @@ async fn apiservers_are_upgraded_one_by_one_on_the_same_data() {
 }
 
 /// The objects created on the first version, as the second apiserver returns them.
-fn gadgets(plane: &Plane) -> String {
+fn gadgets(plane: &ControlPlane) -> String {
     let path =
         "-o=jsonpath={range .items[*]}{.metadata.name} {.metadata.uid} {.spec.size}{\"\\n\"}{end}";
     let gadgets = plane.kubectl[1].ok(&["get", "gadgets", path]);
@@ -178,7 +178,7 @@ fn gadgets(plane: &Plane) -> String {
 
 /// Upgrades the apiservers one at a time, and then the components that must not be newer than them.
 /// Informers resume on the upgraded apiserver and miss no event.
-async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
+async fn upgrade(plane: &mut ControlPlane, parts: &Parts, version: &str) {
     for (n, streams) in (0..plane.apiservers.len()).zip(["true", "false"]) {
         let space = format!("upgraded-{n}-to-{}", version.replace('.', "-"));
         plane.kubectl[n].ok(&["create", "namespace", &space]);
@@ -205,7 +205,7 @@ async fn upgrade(plane: &mut Plane, parts: &Parts, version: &str) {
     }
 }
 
-async fn check(plane: &Plane, version: &str) {
+async fn check(plane: &ControlPlane, version: &str) {
     for apiserver in &plane.apiservers {
         let response = apiserver.direct.once("GET", "/version", "").await.unwrap();
         assert_eq!(response.json()["gitVersion"], format!("v{version}"));
@@ -226,7 +226,7 @@ async fn store_memory_stays_bounded_with_many_nodes() {
     let home = tempfile::tempdir().unwrap();
     let mut options = production_options();
     options.managers = 1;
-    let mut plane = Plane::new(&parts, home.path(), &options);
+    let mut plane = ControlPlane::new(&parts, home.path(), &options);
     let mut clock = Clock::start();
     plane.start().await;
     nodes_become_ready(&plane, nodes).await;
@@ -259,7 +259,7 @@ const MEMORY_MAX: u64 = 512 << 20;
 /// The time of a sample, the store's revision, and its CPU time.
 type Sample = (Instant, f64, Duration);
 
-async fn sample(plane: &Plane) -> Sample {
+async fn sample(plane: &ControlPlane) -> Sample {
     let revision = plane
         .store_metric("etcd_debugging_mvcc_current_revision")
         .await;
@@ -267,7 +267,7 @@ async fn sample(plane: &Plane) -> Sample {
     (Instant::now(), revision, usage.cpu)
 }
 
-async fn report(plane: &Plane, before: Sample) -> Sample {
+async fn report(plane: &ControlPlane, before: Sample) -> Sample {
     let now = sample(plane).await;
     let seconds = (now.0 - before.0).as_secs_f64();
     let usage = plane.store.process.as_ref().unwrap().usage();

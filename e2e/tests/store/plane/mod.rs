@@ -18,7 +18,7 @@ mod work;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::parts::Parts;
-use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
+use sluice_e2e::plane::{ControlPlane, ControlPlaneOptions, PARTS};
 
 /// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -28,8 +28,8 @@ const EVENT_TTL: Duration = Duration::from_secs(5);
 const COMPACTION: Duration = Duration::from_secs(8);
 const NODES: usize = 3;
 
-fn options() -> PlaneOptions {
-    PlaneOptions {
+fn options() -> ControlPlaneOptions {
+    ControlPlaneOptions {
         apiservers: 2,
         managers: 2,
         apiserver_flags: vec![
@@ -50,7 +50,7 @@ fn parts(more: &[&str]) -> Parts {
 async fn control_plane_runs_on_the_store() {
     let parts = parts(&["informer"]);
     let home = tempfile::tempdir().unwrap();
-    let mut plane = Plane::new(&parts, home.path(), &options());
+    let mut plane = ControlPlane::new(&parts, home.path(), &options());
     let mut clock = Clock::start();
     plane.start().await;
     clock.lap("a store, two apiservers, two controller managers, a scheduler and kwok");
@@ -58,7 +58,7 @@ async fn control_plane_runs_on_the_store() {
 }
 
 /// Runs every check on one control plane. Later steps depend on objects from earlier ones.
-async fn run_checks(parts: &Parts, plane: &mut Plane, clock: &mut Clock) {
+async fn run_checks(parts: &Parts, plane: &mut ControlPlane, clock: &mut Clock) {
     let old = storage::write_old_revision(plane).await;
     work::nodes_become_ready(plane, NODES).await;
     work::deployments_roll(plane).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use serde_json::{Value, json};
-use sluice_e2e::plane::Plane;
+use sluice_e2e::plane::ControlPlane;
 use sluice_e2e::process::eventually;
 use sluice_e2e::workload::make;
 
@@ -16,7 +16,7 @@ const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const EXPIRY_MAX: Duration = Duration::from_secs(30);
 
 /// Creates an object whose revision will be compacted later, and returns its resourceVersion.
-pub(crate) async fn write_old_revision(plane: &Plane) -> String {
+pub(crate) async fn write_old_revision(plane: &ControlPlane) -> String {
     let direct = &plane.apiservers[0].direct;
     let object = json!({"metadata": {"name": "old"}, "data": {"a": "first"}});
     let created = make(direct, CONFIGMAPS, &object).await;
@@ -27,7 +27,7 @@ pub(crate) async fn write_old_revision(plane: &Plane) -> String {
 }
 
 /// Lists at exactly `version`, through the second apiserver.
-async fn list_at(plane: &Plane, version: &str) -> (u16, Value) {
+async fn list_at(plane: &ControlPlane, version: &str) -> (u16, Value) {
     let path = format!("{CONFIGMAPS}?resourceVersion={version}&resourceVersionMatch=Exact");
     let response = plane.apiservers[1].direct.once("GET", &path, "").await;
     let response = response.unwrap();
@@ -35,13 +35,13 @@ async fn list_at(plane: &Plane, version: &str) -> (u16, Value) {
 }
 
 /// A key as etcdctl prints it, if it exists.
-fn key(plane: &Plane, name: &str) -> Option<Value> {
+fn key(plane: &ControlPlane, name: &str) -> Option<Value> {
     let output = plane.etcdctl(&["get", name, "-w=json"]);
     let all: Value = serde_json::from_str(&output).unwrap();
     all["kvs"].get(0).cloned()
 }
 
-pub(crate) async fn events_expire_with_their_lease(plane: &Plane) {
+pub(crate) async fn events_expire_with_their_lease(plane: &ControlPlane) {
     let direct = &plane.apiservers[0].direct;
     let event = json!({"metadata": {"name": "seen"}, "reason": "Tested", "type": "Normal",
         "involvedObject": {"kind": "ConfigMap", "namespace": "default", "name": "old"}});
@@ -68,7 +68,7 @@ pub(crate) async fn events_expire_with_their_lease(plane: &Plane) {
 }
 
 /// The apiservers take turns to compact. Lists below the compact revision then get 410 Expired.
-pub(crate) async fn old_revisions_are_compacted(plane: &Plane, old: &str) {
+pub(crate) async fn old_revisions_are_compacted(plane: &ControlPlane, old: &str) {
     let old: f64 = old.parse().unwrap();
     let compact_revision = || plane.store_metric("etcd_debugging_mvcc_compact_revision");
     eventually("the old version to be compacted", LIMIT, || async {
@@ -113,7 +113,7 @@ pub(crate) async fn old_revisions_are_compacted(plane: &Plane, old: &str) {
 const STREAMS_SINCE: u32 = 37;
 
 /// The store serves RangeStream calls exactly if the apiserver's version uses them.
-pub(crate) async fn range_stream_is_used_by_version(plane: &Plane) {
+pub(crate) async fn range_stream_is_used_by_version(plane: &ControlPlane) {
     let direct = &plane.apiservers[0].direct;
     let version = direct.once("GET", "/version", "").await.unwrap().json();
     let minor: u32 = version["minor"].as_str().unwrap().parse().unwrap();
@@ -123,7 +123,7 @@ pub(crate) async fn range_stream_is_used_by_version(plane: &Plane) {
 }
 
 /// No apiserver logged a missing store feature or an inconsistency, and nothing panicked.
-pub(crate) fn logs_are_clean(plane: &Plane) {
+pub(crate) fn logs_are_clean(plane: &ControlPlane) {
     let mut problems = Vec::new();
     for apiserver in &plane.apiservers {
         let log = std::fs::read_to_string(apiserver.log()).unwrap();

@@ -1,7 +1,7 @@
 //! Ordinary cluster work: nodes, deployments, jobs, custom resources, and namespace deletion.
 
 use serde_json::json;
-use sluice_e2e::plane::Plane;
+use sluice_e2e::plane::ControlPlane;
 use sluice_e2e::process::eventually;
 use sluice_e2e::workload::{self, make};
 
@@ -10,13 +10,13 @@ use super::LIMIT;
 const TIMEOUT: &str = "--timeout=120s";
 const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
 
-pub(crate) async fn nodes_become_ready(plane: &Plane, count: usize) {
+pub(crate) async fn nodes_become_ready(plane: &ControlPlane, count: usize) {
     let (first, second) = (&plane.apiservers[0].direct, &plane.kubectl[1]);
     workload::nodes_become_ready(first, second, count).await;
 }
 
 /// Changes a deployment through one apiserver, and observes it through the other.
-pub(crate) async fn deployments_roll(plane: &Plane) {
+pub(crate) async fn deployments_roll(plane: &ControlPlane) {
     let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
     let create = [
         "create",
@@ -39,11 +39,11 @@ pub(crate) async fn deployments_roll(plane: &Plane) {
 }
 
 /// [`workload::running`], read from the second apiserver.
-pub(crate) async fn running(plane: &Plane, image: &str, count: usize) {
+pub(crate) async fn running(plane: &ControlPlane, image: &str, count: usize) {
     workload::running(&plane.apiservers[1].direct, image, count).await;
 }
 
-async fn addresses(plane: &Plane, service: &str, count: usize) {
+async fn addresses(plane: &ControlPlane, service: &str, count: usize) {
     let path = format!(
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D{service}"
     );
@@ -59,7 +59,7 @@ async fn addresses(plane: &Plane, service: &str, count: usize) {
     .await;
 }
 
-pub(crate) fn jobs_and_daemons_run(plane: &Plane) {
+pub(crate) fn jobs_and_daemons_run(plane: &ControlPlane) {
     let pod = json!({"containers": [{"name": "c", "image": "c:1"}], "restartPolicy": "Never"});
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "sum"},
         "spec": {"completions": 5, "parallelism": 2, "template": {"spec": pod}}});
@@ -80,7 +80,7 @@ pub(crate) fn jobs_and_daemons_run(plane: &Plane) {
     ]);
 }
 
-pub(crate) async fn create_custom_resources(plane: &Plane) {
+pub(crate) async fn create_custom_resources(plane: &ControlPlane) {
     workload::define_gadgets(&plane.apiservers[0].direct).await;
     for apiserver in &plane.apiservers {
         eventually("the custom kind to be served", LIMIT, || async {
@@ -98,7 +98,7 @@ pub(crate) async fn create_custom_resources(plane: &Plane) {
 }
 
 /// Deleting the CRD removes its objects from the store.
-pub(crate) async fn delete_custom_resources(plane: &Plane) {
+pub(crate) async fn delete_custom_resources(plane: &ControlPlane) {
     let keys = || plane.etcdctl(&["get", "--prefix", "/registry/example.com/", "--keys-only"]);
     let before = keys();
     assert!(
@@ -112,7 +112,7 @@ pub(crate) async fn delete_custom_resources(plane: &Plane) {
 }
 
 /// A finalizer delays the deletion. Once it is removed, no key of the namespace remains.
-pub(crate) async fn namespace_deletion_removes_its_objects(plane: &Plane) {
+pub(crate) async fn namespace_deletion_removes_its_objects(plane: &ControlPlane) {
     let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
     first.ok(&["create", "namespace", "shop"]);
     first.ok(&[

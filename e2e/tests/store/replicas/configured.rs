@@ -13,7 +13,7 @@ use super::{engine_options, get, put};
 
 /// A gateway needs a cluster.
 fn site(upstream_port: u16) -> Site {
-    let site = Site::make();
+    let site = Site::create();
     site.cluster("main", upstream_port, "own.crt", "  default: true\n");
     site
 }
@@ -42,7 +42,7 @@ async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_eng
          etcd: {{ address: '{address}', insecureLoopback: true }}\n  \
          engine: {{ type: etcd, endpoints: ['{}'], store: shared }}\n  \
          replica: {{ name: gateway, leaderLease: 1s, batchDelay: 0s }}\n",
-        site.front(),
+        site.proxy_config(),
         engine.endpoints(0),
     );
     site.write("sluice.yaml", &config);
@@ -87,13 +87,13 @@ async fn a_gateway_whose_engine_lost_writes_stays_alive_for_the_rescue() {
              etcd: {{ address: '{address}', insecureLoopback: true }}\n  \
              engine: {{ type: etcd, endpoints: ['{}'] }}\n  \
              replica: {{ initialClusterState: {state} }}\n",
-            site.front(),
+            site.proxy_config(),
             engine.endpoints(0),
         );
         site.write("sluice.yaml", &config);
     };
     configure("existing");
-    let error = site.refused();
+    let error = site.startup_error();
     assert!(error.contains("no store named default"), "{error}");
     configure("new");
     let (mut gateway, url) = (site.gateway(), format!("http://{address}"));
@@ -177,7 +177,7 @@ fn settings_that_do_not_fit_a_replica_are_rejected() {
     ] {
         let config = format!(
             "{}metastore: {{ dataDir: data, {metastore} }}\n{more}\n",
-            site.front()
+            site.proxy_config()
         );
         site.write("sluice.yaml", &config);
         let error = check(&site).unwrap_err();

@@ -34,7 +34,7 @@ async fn contract(mut engine: Engine) {
     one_of_many_swaps_wins(&engine).await;
     a_read_is_one_snapshot(&engine).await;
     ranges_are_exact_and_stores_are_separate(&engine).await;
-    a_listener_hears_of_swaps(&engine).await;
+    each_swap_notifies_a_listener(&engine).await;
     Box::pin(stores::all(&engine)).await;
     writes_survive_a_crash(&mut engine).await;
 }
@@ -132,7 +132,7 @@ async fn ranges_are_exact_and_stores_are_separate(engine: &Engine) {
     assert_eq!(rows(&mut other, "k", "l").await, [row("k/B", "other")]);
 }
 
-async fn a_listener_hears_of_swaps(engine: &Engine) {
+async fn each_swap_notifies_a_listener(engine: &Engine) {
     let (mut writer, mut listener) = (journal(engine, "listen"), journal(engine, "listen"));
     let changed = Notify::new();
     let write = async {

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sluice_e2e::client::{Client, Http2};
-use sluice_e2e::fake::{Answer, Fake, Streamed, answer};
+use sluice_e2e::fake::{Fake, FakeResponse, Streamed, answer};
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::GATEWAY;
 use tokio::time::sleep;
@@ -113,7 +113,7 @@ async fn relay(
     client: Client,
     upstream: Http2,
     faults: Arc<Mutex<Faults>>,
-) -> Answer {
+) -> FakeResponse {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path_and_query().unwrap().as_str();
     let body = body

@@ -3,34 +3,34 @@
 
 use http_body_util::Full;
 use serde_json::{Value, json};
-use sluice_e2e::client::{Answer, Client, Http2};
+use sluice_e2e::client::{Client, FullResponse, Http2};
 use sluice_e2e::pki::{Authority, Leaf};
 
 use super::super::nodes::until_status;
-use super::super::plane::{Plane, Site};
+use super::super::plane::{K3sLikeCluster, RunningGateway};
 
 /// A method, a path and a body.
-pub(super) type Path = (&'static str, &'static str, &'static str);
+pub(super) type RequestSpec = (&'static str, &'static str, &'static str);
 
-pub(super) const CACHED: Path = (
+pub(super) const CACHED: RequestSpec = (
     "GET",
     "/api/v1/namespaces/default/secrets?resourceVersion=0",
     "",
 );
-pub(super) const FORWARDED: Path = ("GET", "/api/v1/namespaces/default/serviceaccounts", "");
-const GUARDED: Path = (
+pub(super) const FORWARDED: RequestSpec = ("GET", "/api/v1/namespaces/default/serviceaccounts", "");
+const GUARDED: RequestSpec = (
     "PATCH",
     "/apis/apps/v1/namespaces/default/deployments/critical",
     r#"{"metadata": {"annotations": {"seen": "yes"}}}"#,
 );
-const NEW_TOKEN: Path = (
+const NEW_TOKEN: RequestSpec = (
     "POST",
     "/api/v1/namespaces/default/serviceaccounts/stays/token",
     r#"{"spec": {}}"#,
 );
 /// Every authenticated user may get it, and nobody else.
-const DISCOVERY: Path = ("GET", "/apis", "");
-pub(super) const PATHS: [Path; 5] = [CACHED, FORWARDED, GUARDED, NEW_TOKEN, DISCOVERY];
+const DISCOVERY: RequestSpec = ("GET", "/apis", "");
+pub(super) const REQUESTS: [RequestSpec; 5] = [CACHED, FORWARDED, GUARDED, NEW_TOKEN, DISCOVERY];
 
 pub(super) struct Caller {
     pub(super) name: &'static str,
@@ -43,21 +43,21 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    pub(super) async fn through_gateway(&self, path: Path) -> Answer {
-        let request = self.request(&self.gateway, path);
+    pub(super) async fn through_gateway(&self, spec: RequestSpec) -> FullResponse {
+        let request = self.request(&self.gateway, spec);
         self.connection.exchange(request).await.unwrap()
     }
 
-    pub(super) async fn directly(&self, path: Path) -> Answer {
+    pub(super) async fn directly(&self, spec: RequestSpec) -> FullResponse {
         let connection = self.direct.http2().await.unwrap();
-        let request = self.request(&self.direct, path);
+        let request = self.request(&self.direct, spec);
         connection.exchange(request).await.unwrap()
     }
 
     fn request(
         &self,
         client: &Client,
-        (method, path, body): Path,
+        (method, path, body): RequestSpec,
     ) -> http::Request<Full<bytes::Bytes>> {
         let media = match method {
             "PATCH" => "application/merge-patch+json",
@@ -114,7 +114,11 @@ fn objects() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": items})
 }
 
-pub(super) async fn create(plane: &Plane, site: &Site, old_ca: &Authority) -> Vec<Caller> {
+pub(super) async fn create(
+    plane: &K3sLikeCluster,
+    site: &RunningGateway,
+    old_ca: &Authority,
+) -> Vec<Caller> {
     (plane.kubectl).ok_with(&["create", "-f", "-"], &objects().to_string());
     let user = |name, groups: &[&str]| plane.client_ca.issue(name, groups, &[]);
     let [alice, carol] = ["alice", "carol"].map(|it| user(it, &["workers"]));

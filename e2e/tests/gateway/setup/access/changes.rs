@@ -6,7 +6,7 @@ use hyper::body::Incoming;
 use serde_json::{Value, json};
 use sluice_e2e::fake::{Fake, answer};
 
-use super::super::plane::Plane;
+use super::super::plane::K3sLikeCluster;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
@@ -41,7 +41,7 @@ impl Change {
     }
 
     /// Returns whether it applies only after a restart of the apiserver.
-    pub(super) fn make(self, plane: &mut Plane, webhook: &Fake) -> bool {
+    pub(super) fn make(self, plane: &mut K3sLikeCluster, webhook: &Fake) -> bool {
         let delete = |what: &str| {
             plane.kubectl(&format!("delete {what}"));
             Vec::new()
@@ -62,7 +62,7 @@ impl Change {
 }
 
 /// An authorizer that denies one user, and has no opinion on all others.
-pub(super) async fn start_webhook(plane: &Plane) -> Fake {
+pub(super) async fn start_webhook(plane: &K3sLikeCluster) -> Fake {
     let serving = plane.client_ca.issue("webhook", &[], &[]);
     Fake::start(0, &serving, |request: Request<Incoming>| async {
         let body = request.collect().await.map(|it| it.to_bytes());
@@ -74,7 +74,7 @@ pub(super) async fn start_webhook(plane: &Plane) -> Fake {
     .await
 }
 
-fn webhook_flags(plane: &Plane, webhook: &Fake) -> Vec<String> {
+fn webhook_flags(plane: &K3sLikeCluster, webhook: &Fake) -> Vec<String> {
     let server = format!("https://127.0.0.1:{}", webhook.port);
     let kubeconfig = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "it",

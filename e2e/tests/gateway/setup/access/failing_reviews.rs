@@ -7,10 +7,10 @@ use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
 
 use super::super::nodes::LIMIT;
-use super::super::plane::{Plane, Site};
+use super::super::plane::{K3sLikeCluster, RunningGateway};
 use super::callers::CACHED;
 
-pub(super) async fn check(plane: &Plane, site: &Site) {
+pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway) {
     // Nothing listens at the webhook's address.
     let webhook = json!({"apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "gone"},
@@ -59,7 +59,7 @@ async fn read_as(client: &Client, target: Option<&str>) -> u16 {
     response.status.as_u16()
 }
 
-async fn until_reviews_get(plane: &Plane, status: u16) {
+async fn until_reviews_get(plane: &K3sLikeCluster, status: u16) {
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     eventually("the webhook's change", LIMIT, || async {
         let review = r#"{"spec": {"token": "any"}}"#;

@@ -14,8 +14,8 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::robust::rng::SeededRng;
 
 use super::nodes::{LIMIT, contains};
-use super::plane::{Plane, Site};
-use callers::{CACHED, Caller, PATHS};
+use super::plane::{K3sLikeCluster, RunningGateway};
+use callers::{CACHED, Caller, REQUESTS};
 use changes::Change;
 
 /// From then on, the gateway must agree with the apiserver.
@@ -63,9 +63,9 @@ async fn the_gateway_grants_what_the_apiserver_grants() {
 }
 
 /// In the middle of a CA rotation, with anonymous access and an audit log.
-async fn start() -> (Plane, Authority) {
+async fn start() -> (K3sLikeCluster, Authority) {
     let mut old_ca = None;
-    let plane = Plane::start_with(|apiserver, dir| {
+    let plane = K3sLikeCluster::start_with(|apiserver, dir| {
         let old = old_ca.insert(Authority::new(dir, "old-ca"));
         fs::write(dir.join("old-ca.key"), old.key_pem()).unwrap();
         let both = [&old.ca, &dir.join("client-ca.crt")].map(|it| fs::read(it).unwrap());
@@ -86,7 +86,7 @@ async fn start() -> (Plane, Authority) {
     (plane, old_ca.unwrap())
 }
 
-async fn set_up(plane: &Plane) -> Site {
+async fn set_up(plane: &K3sLikeCluster) -> RunningGateway {
     for file in ["front-proxy-ca.crt", "front-proxy-ca.key"] {
         plane.copy(&format!("proxy/{file}"), file);
     }
@@ -100,7 +100,7 @@ async fn set_up(plane: &Plane) -> Site {
     site
 }
 
-async fn until_cached(plane: &Plane, site: &Site, callers: &[Caller]) {
+async fn until_cached(plane: &K3sLikeCluster, site: &RunningGateway, callers: &[Caller]) {
     let caller = callers::named(callers, "token");
     eventually("a local decision", LIMIT, || async {
         caller.through_gateway(CACHED).await;
@@ -112,14 +112,16 @@ async fn until_cached(plane: &Plane, site: &Site, callers: &[Caller]) {
     contains(&plane.read("site/rules/cluster.yaml"), &["frontProxy"]);
 }
 
-async fn cache_status(site: &Site) -> serde_json::Value {
+async fn cache_status(site: &RunningGateway) -> serde_json::Value {
     let response = site.gateway.admin.once("GET", "/admin/v1/cache", "").await;
     response.unwrap().json()
 }
 
 /// Sends every caller's every request both ways. Returns the caller of each one that was allowed.
 async fn compare_all(callers: &[Caller], rng: &mut SeededRng) -> Vec<&'static str> {
-    let all = callers.iter().flat_map(|it| PATHS.map(|path| (it, path)));
+    let all = callers
+        .iter()
+        .flat_map(|it| REQUESTS.map(|path| (it, path)));
     let mut requests: Vec<_> = all.collect();
     // Cached reads come first, because a 401 to a forwarded request would end a token at once.
     requests.sort_by_cached_key(|(_, path)| (*path != CACHED, rng.draw()));
@@ -150,7 +152,7 @@ async fn warm(callers: &[Caller], rng: &mut SeededRng, time: Duration) {
 }
 
 /// During the outage, `staleFor` serves certificates and tokens, also beyond a review's age.
-async fn restart(plane: &mut Plane, site: &Site, callers: &[Caller]) {
+async fn restart(plane: &mut K3sLikeCluster, site: &RunningGateway, callers: &[Caller]) {
     let readers = ["certificate", "token"].map(|it| callers::named(callers, it));
     for reader in readers {
         assert_eq!(reader.through_gateway(CACHED).await.status, 200);
@@ -171,7 +173,7 @@ async fn restart(plane: &mut Plane, site: &Site, callers: &[Caller]) {
         .await;
 }
 
-async fn the_changes_are_reported(plane: &Plane, site: &Site) {
+async fn the_changes_are_reported(plane: &K3sLikeCluster, site: &RunningGateway) {
     let flag = "--authorization-mode=Webhook,Node,RBAC";
     let rejected = r#"reject the client CA "CN=old-ca""#;
     contains(&plane.check("site", 1).await, &[flag, rejected]);

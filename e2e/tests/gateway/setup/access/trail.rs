@@ -4,10 +4,10 @@ use serde_json::Value;
 use sluice_e2e::process::eventually;
 
 use super::super::nodes::LIMIT;
-use super::super::plane::{Plane, Site};
+use super::super::plane::{K3sLikeCluster, RunningGateway};
 use super::callers::{CACHED, Caller, FORWARDED, named};
 
-pub(super) async fn check(plane: &Plane, site: &Site, callers: &[Caller]) {
+pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers: &[Caller]) {
     let response = named(callers, "portal").through_gateway(FORWARDED).await;
     let event = find(
         plane,
@@ -30,7 +30,7 @@ pub(super) async fn check(plane: &Plane, site: &Site, callers: &[Caller]) {
     }
 }
 
-async fn find(plane: &Plane, log: &str, response: &http::HeaderMap, stage: &str) -> Value {
+async fn find(plane: &K3sLikeCluster, log: &str, response: &http::HeaderMap, stage: &str) -> Value {
     let id = response["audit-id"].to_str().unwrap();
     eventually(&format!("{stage} in {log}"), LIMIT, || async {
         let text = plane.read(log);

@@ -1,4 +1,4 @@
-//! Each worker thread of the gateway (a lane) has its own upstream connection.
+//! Each worker thread of the gateway has its own upstream connection.
 
 use sluice_e2e::process::eventually;
 
@@ -12,13 +12,13 @@ async fn opened(front: &Front) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_lane_opens_one_upstream_connection() {
+async fn each_worker_opens_one_upstream_connection() {
     const CLIENTS: u64 = 4;
-    let lanes = CLIENTS.min(std::thread::available_parallelism().unwrap().get() as u64);
+    let workers = CLIENTS.min(std::thread::available_parallelism().unwrap().get() as u64);
     let front = Front::ready(1).await;
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        clients.push(front.site.user().http2().await.unwrap());
+        clients.push(front.site.superuser_client().http2().await.unwrap());
     }
     let round = || async {
         for client in &clients {
@@ -26,12 +26,12 @@ async fn each_lane_opens_one_upstream_connection() {
         }
         opened(&front).await
     };
-    eventually("one connection per lane", TIMEOUT, || async {
+    eventually("one connection per worker", TIMEOUT, || async {
         let opened = round().await;
-        (opened >= lanes).then_some(()).ok_or(opened.to_string())
+        (opened >= workers).then_some(()).ok_or(opened.to_string())
     })
     .await;
     for _ in 0..20 {
-        assert_eq!(round().await, lanes);
+        assert_eq!(round().await, workers);
     }
 }
