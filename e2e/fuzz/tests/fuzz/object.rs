@@ -73,7 +73,7 @@ fn check(kind: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
         return differs("decoded", &Value::Object(decoded).to_string());
     }
     let mut spliced = Vec::new();
-    if !JsonPrefix::alone(kind).splice(&mut spliced, &stored, revision) {
+    if !JsonPrefix::standalone(kind).splice(&mut spliced, &stored, revision) {
         return Err("the object cannot be spliced".to_owned());
     }
     if serde_json::from_slice::<Map<String, Value>>(&spliced)
