@@ -1,6 +1,7 @@
-//! Counts the consistent reads of one feed that are in progress, in the cache or at an apiserver.
+//! Counts the consistent reads of one feed that are in progress, in the cache or at an apiserver,
+//! and the callers that have just started a watch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,13 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use sluice_core::body::BodyObserver;
 use sluice_core::identity::UserInfo;
+
+/// So many reads of one feed share a proof, whatever their size. No command-line tool sends so many,
+/// and proofs cost an apiserver fewer than half as many requests a second.
+pub(crate) const CROWD_SIZE: usize = 8;
+
+/// Watches that start within this time of each other can share a bookmark.
+const WAVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A read stops counting after this long, so that stalled clients make nobody wait. It is as long
 /// as a read waits for a proof.
@@ -20,6 +28,8 @@ struct State {
     arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>)>,
     /// The number of each caller's arrivals.
     callers: HashMap<Arc<UserInfo>, usize>,
+    /// The last [`CROWD_SIZE`] callers that started a watch, newest first.
+    wave: VecDeque<(Instant, Arc<UserInfo>)>,
 }
 
 impl State {
@@ -56,6 +66,17 @@ impl Crowd {
             crowd: Arc::clone(self),
             id: state.next_id,
         }
+    }
+
+    /// Notes the start of a watch. Returns whether it is part of a wave, as when nodes join.
+    ///
+    /// An apiserver starts a small watch so quickly that even a large wave has few in progress.
+    pub(crate) fn join_wave(&self, caller: &Arc<UserInfo>, now: Instant) -> bool {
+        let wave = &mut self.0.lock().wave;
+        wave.retain(|(at, it)| now <= *at + WAVE_WITHIN && it != caller);
+        wave.push_front((now, Arc::clone(caller)));
+        wave.truncate(CROWD_SIZE);
+        wave.len() == CROWD_SIZE
     }
 
     /// The caller's own reads, and one for each other caller, so that no client makes others wait.
@@ -113,6 +134,17 @@ mod tests {
         let later = now + COUNTED_FOR * 2;
         let _alone = crowd.join(&ann, later);
         assert_eq!(crowd.size(&ann, later), 1);
+    }
+
+    #[test]
+    fn a_wave_needs_many_callers_within_a_second() {
+        let (crowd, now, ann) = (Crowd::default(), Instant::now(), user("ann"));
+        assert!((0..100).all(|_| !crowd.join_wave(&ann, now)));
+        let join = |n: usize| crowd.join_wave(&user(&format!("node-{n}")), now);
+        assert!((2..CROWD_SIZE).all(|n| !join(n)));
+        assert!((CROWD_SIZE..100).all(join));
+        assert!(crowd.join_wave(&ann, now + WAVE_WITHIN));
+        assert!(!crowd.join_wave(&ann, now + 2 * WAVE_WITHIN));
     }
 
     #[test]

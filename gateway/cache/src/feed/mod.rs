@@ -34,7 +34,7 @@ use gap::Gap;
 use load::Loaded;
 use usage::Usage;
 
-pub(crate) use crowd::{Crowd, Member};
+pub(crate) use crowd::{CROWD_SIZE, Crowd, Member};
 pub(crate) use source::{FeedKey, Source, SourceError};
 
 /// The timeout of the upstream watch.

@@ -86,8 +86,10 @@ impl Attempt<'_> {
         }
     }
 
-    pub(super) fn is_named(&self) -> bool {
-        !self.info.name().is_empty()
+    /// Whether it reads one name. That of a node is exempt: it is watched once, as the node starts.
+    pub(super) fn is_urgent(&self) -> bool {
+        let info = self.info;
+        !info.name().is_empty() && (info.group(), info.resource()) != ("", "nodes")
     }
 
     pub(super) fn needs_barrier(&self, contents: &Contents) -> bool {
@@ -270,7 +272,7 @@ impl Attempt<'_> {
     async fn pass(&self, contents: &Contents, barrier: &Barrier) -> bool {
         let passing = async {
             match (self.wait == Wait::InCrowd, self.is_narrow) {
-                (true, _) if self.is_named() => {
+                (true, _) if self.is_urgent() => {
                     timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PATIENCE)).await == Ok(true)
                 }
                 (true, _) => barrier.pass(contents, CROWD_PATIENCE).await,

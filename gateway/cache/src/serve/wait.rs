@@ -10,12 +10,8 @@ use sluice_core::runtime::clock;
 use super::PAGE_ITEMS;
 use super::attempt::{Attempt, NAMED_WAIT};
 use crate::contents::Contents;
-use crate::feed::{Feed, Member, Phase};
+use crate::feed::{CROWD_SIZE, Feed, Member, Phase};
 use crate::read::{Operation, Version};
-
-/// Concurrent reads of one feed that share a proof, whatever their size. No command-line tool sends
-/// so many, and a proof costs an apiserver about half as many requests a second.
-const CROWD_SIZE: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -80,6 +76,12 @@ impl Attempt<'_> {
         // A read of a future version stays for seconds, so one client could keep up a crowd.
         let (caller, now) = (&self.context.user, clock::now());
         let member = (self.read.version == Version::Latest).then(|| feed.crowd.join(caller, now));
+        let is_in_wave =
+            member.is_some() && self.info.is_watch() && feed.crowd.join_wave(caller, now);
+        // A review costs an apiserver as much as starting a small watch.
+        if is_in_wave && (self.is_narrow || self.cache.access.is_allowed_now(&self.question)) {
+            return (Wait::InCrowd, member);
+        }
         let readers = feed.crowd.size(caller, now).max(1);
         let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
         let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
@@ -91,7 +93,7 @@ impl Attempt<'_> {
         // Only a resource that changes often gives proof in time; a bookmark takes a second.
         let recently = clock::now().checked_sub(NAMED_WAIT);
         let is_in_time =
-            !self.is_named() || recently.is_some_and(|it| contents.has_changed_since(it));
+            !self.is_urgent() || recently.is_some_and(|it| contents.has_changed_since(it));
         // Nobody shares its review, which costs as much as relaying it.
         self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.question)
     }
