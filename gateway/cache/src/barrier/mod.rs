@@ -70,6 +70,8 @@ pub(crate) struct Barrier {
     /// Set while checks fail. Requests then do not wait for a proof.
     lag: Mutex<Option<Lag>>,
     is_stalled: AtomicBool,
+    /// Since the last check, a read has asked whether the cluster is quiet.
+    is_quiet_wanted: AtomicBool,
 }
 
 impl Barrier {
@@ -81,6 +83,7 @@ impl Barrier {
             check_requested: Notify::new(),
             lag: Mutex::default(),
             is_stalled: AtomicBool::new(false),
+            is_quiet_wanted: AtomicBool::new(false),
         }
     }
 
@@ -126,7 +129,7 @@ impl Barrier {
     }
 
     /// Whether the contents now include every write that was acknowledged before this call.
-    /// With `patience`, more reads share one probe.
+    /// With `patience`, more reads share one probe, and they outwait a slow proof.
     pub(crate) async fn pass(&self, contents: &Contents, patience: Duration) -> bool {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
@@ -137,17 +140,18 @@ impl Barrier {
         let Some(revision) = self.prober.current_revision_within(patience).await else {
             return false;
         };
-        let passed = timeout(PROOF_TIMEOUT, contents.reached(revision))
-            .await
-            .is_ok();
-        if !passed {
-            self.check_soon();
+        let reached_within = |wait| timeout(wait, contents.reached(revision));
+        if reached_within(PROOF_TIMEOUT).await.is_ok() {
+            return true;
         }
-        passed
+        self.check_soon();
+        // Forwarding a crowd would slow a busy apiserver further, so it waits as long as the check.
+        !patience.is_zero() && reached_within(CHECK_TIMEOUT).await.is_ok()
     }
 
     /// Whether a probe alone will probably prove that the contents are current.
     pub(crate) fn is_quiet(&self) -> bool {
+        self.is_quiet_wanted.store(true, Ordering::Relaxed);
         self.prober.is_quiet()
     }
 
@@ -198,13 +202,16 @@ impl Barrier {
             if !feed.is_ready() || (!is_requested && now == seen && clock::now() < due) {
                 continue;
             }
+            let is_routine = !is_requested && now == seen;
             (seen, is_requested) = (now, false);
             let passed = self
                 .check(feed, contents, may_move(failures), &mut warned)
                 .await;
             // Only a probe that follows a proof can show that the cluster is quiet.
             let forwards_small = self.shared.settings.load().forward_below > 0;
-            if passed && forwards_small && !self.is_quiet() && !self.uses_metastore() {
+            let is_wanted = self.is_quiet_wanted.swap(false, Ordering::Relaxed) || !is_routine;
+            let is_unknown = !self.prober.is_quiet() && !self.uses_metastore();
+            if passed && forwards_small && is_wanted && is_unknown {
                 self.prober.current_revision().await;
             }
             failures = if passed { 0 } else { failures + 1 };

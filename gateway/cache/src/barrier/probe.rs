@@ -13,7 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::CHECK_TIMEOUT;
 use crate::codec::{Event, Malformed};
@@ -27,6 +27,9 @@ const PROBE_ATTEMPTS: usize = 2;
 /// The apiserver sends a bookmark two seconds before a watch ends; shorter watches get none.
 const SIDE_WATCH_SECONDS: u64 = 3;
 const SIDE_WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A side watch without a bookmark after this long may get none, so another starts beside it.
+const SIDE_WATCH_OVERDUE: Duration = Duration::from_secs(2);
 
 /// On a busy resource the next event arrives first, and no side watch is needed.
 const SIDE_WATCH_DELAY: Duration = Duration::from_millis(20);
@@ -129,10 +132,11 @@ impl Prober {
         target.filter(|it| it.revision > contents.revision() && clock::now() < it.until)
     }
 
-    /// Starts a side watch every half second while somebody waits.
+    /// Keeps a side watch open while somebody waits. One is enough: an apiserver sends all due
+    /// bookmarks together, with its newest revision, so a later watch gets none sooner.
     pub(super) async fn draw_bookmarks(&self, feed: &Feed, contents: &Contents) -> Malformed {
-        let next_start = async |pause: Duration| {
-            sleep(pause).await;
+        let next_start = async |earliest: Instant| {
+            sleep_until(earliest.into()).await;
             loop {
                 if let Some(target) = self.unmet_target(contents) {
                     return target.endpoint;
@@ -142,15 +146,19 @@ impl Prober {
             }
         };
         let mut running = FuturesUnordered::new();
-        let mut starting = Box::pin(next_start(Duration::ZERO));
+        let (mut started, mut pause) = (clock::now(), Duration::ZERO);
         loop {
             tokio::select! {
-                endpoint = &mut starting => {
+                endpoint = next_start(started + pause) => {
                     let watch = self.side_watch(feed, contents, endpoint);
                     running.push(timeout(CHECK_TIMEOUT, watch));
-                    starting = Box::pin(next_start(SIDE_WATCH_INTERVAL));
+                    (started, pause) = (clock::now(), SIDE_WATCH_OVERDUE);
                 }
-                Some(_) = running.next() => {}
+                Some(_) = running.next() => {
+                    if running.is_empty() {
+                        pause = SIDE_WATCH_INTERVAL;
+                    }
+                }
             }
         }
     }
