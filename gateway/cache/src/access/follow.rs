@@ -16,16 +16,21 @@ use sluice_objects::rbac::{Binding, GROUP, Meta, Policy, Role};
 use sluice_proxy::upstream::Cluster;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::rbac::{Kind, Progress, Rbac, USES_PER_PROOF};
+use super::rbac::{Kind, PROOF_VALID_FOR, Progress, Rbac, USES_PER_PROOF};
 use crate::object::parse_revision;
 
 /// A proof takes up to two and a half seconds, and must be done before the previous one expires.
 const PROVE_EVERY: Duration = Duration::from_secs(6);
+
+/// After this long, another apiserver is tried. Without one, a proof may take as long as it is valid.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The apiserver sends a bookmark two seconds before a watch ends; shorter watches get none.
 const PROOF_WATCH_SECONDS: u64 = 3;
 const WATCH_SECONDS: u64 = 600;
+
+/// A busy apiserver can miss the time for the bookmark.
+const PROOF_WATCHES_MAX: usize = 3;
 
 /// The size is client-go's limit for one event.
 const WATCH: Limits = Limits {
@@ -159,7 +164,9 @@ impl<'a> Follower<'a> {
                 Some(endpoint) => Box::pin(self.follow(endpoint, &mut must_list)).await,
                 None => Err(Stop::NoEndpoint),
             };
-            if began.elapsed() > 3 * PAUSE_MAX {
+            // Failures between proofs that succeed are no reason to wait ever longer.
+            let was_proven = self.kind.progress.lock().proven_at >= Some(began);
+            if began.elapsed() > 3 * PAUSE_MAX || (was_proven && began.elapsed() > PROVE_EVERY) {
                 pause = PAUSE_MIN;
             }
             failed = endpoint.filter(|_| result.is_err());
@@ -280,6 +287,7 @@ impl<'a> Follower<'a> {
             },
         );
         *self.kind.error.lock() = None;
+        self.rbac.proven.notify_waiters();
         Ok(())
     }
 
@@ -347,10 +355,11 @@ impl<'a> Follower<'a> {
     }
 
     async fn prove_when_needed(&self, transport: &dyn Transport) -> Result<Infallible, Stop> {
+        let mut took = Duration::ZERO;
         loop {
             let proven_at = self.kind.progress.lock().proven_at;
             if let Some(proven_at) = proven_at {
-                sleep_until((proven_at + PROVE_EVERY).into()).await;
+                sleep_until((proven_at + renew_after(took)).into()).await;
             }
             let is_kept_current = || self.rbac.is_kept_current.load(Ordering::Relaxed);
             if !is_kept_current() {
@@ -360,8 +369,14 @@ impl<'a> Follower<'a> {
                     continue;
                 }
             }
-            let proof = timeout(PROOF_TIMEOUT, Box::pin(self.prove(transport))).await;
+            let limit = match self.cluster.usable_endpoints().len() {
+                0 | 1 => PROOF_VALID_FOR,
+                _ => PROOF_TIMEOUT,
+            };
+            let began = clock::now();
+            let proof = timeout(limit, Box::pin(self.prove(transport))).await;
             proof.map_err(|_| Stop::Behind)??;
+            took = began.elapsed();
         }
     }
 
@@ -383,18 +398,37 @@ impl<'a> Follower<'a> {
         if current < known {
             return Err(Stop::Invalid);
         }
-        if self.revision() < current {
-            self.watch(transport, PROOF_WATCH_SECONDS, current).await?;
+        for _ in 0..PROOF_WATCHES_MAX {
+            if self.revision() < current {
+                self.watch(transport, PROOF_WATCH_SECONDS, current).await?;
+            }
         }
         if self.revision() < current {
             return Err(Stop::Behind);
         }
         self.kind.progress.lock().proven_at = Some(began);
         *self.kind.error.lock() = None;
+        self.rbac.proven.notify_waiters();
         Ok(())
     }
 }
 
+/// The age of a proof at which the next one starts, if the last one `took` this long.
+fn renew_after(took: Duration) -> Duration {
+    PROVE_EVERY.min(PROOF_VALID_FOR.saturating_sub(took * 3 / 2))
+}
+
 fn revision_of(version: &str) -> Result<u64, Stop> {
     parse_revision(version).map_err(|_| Stop::Invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_proof_is_renewed_earlier() {
+        let after = |seconds| renew_after(Duration::from_secs(seconds)).as_millis();
+        assert_eq!([0, 2, 3, 4, 9].map(after), [6000, 6000, 4500, 3000, 0]);
+    }
 }

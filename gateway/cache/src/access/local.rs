@@ -211,6 +211,25 @@ impl Local {
         is_valid
     }
 
+    /// Whether the read needs nothing but a current proof of its binding and role.
+    pub(super) fn depends_on_proof(&self, question: &Question) -> bool {
+        self.basis(question, clock::now()).is_some_and(|basis| {
+            basis.permission().is_some()
+                && self.trust.lock().is_confirmed(self.class(&basis, question))
+        })
+    }
+
+    /// Returns when [`Local::allows`] says yes, which may be never.
+    pub(super) async fn await_allowed(&self, question: &Arc<Question>) {
+        loop {
+            let proven = self.rbac.proven.notified();
+            if self.allows(question) {
+                return;
+            }
+            proven.await;
+        }
+    }
+
     /// Whether the copies allow the read, whatever reviews have said of its class.
     pub(super) fn grants(&self, question: &Question) -> bool {
         let now = clock::now();

@@ -9,6 +9,7 @@ mod follow;
 mod local;
 mod node;
 mod rbac;
+mod stopgap;
 mod trust;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use sluice_proxy::upstream::{Cluster, IdentityMode};
 
 use crate::cache::Shared;
 use local::Local;
+use stopgap::{Stopgap, Turn};
 
 pub use authorizers::Authorizers;
 pub(crate) use compare::{Agreement, Suspects};
@@ -166,6 +168,7 @@ pub(crate) struct Access {
     /// When the newest review began that an apiserver answered.
     last_answered: Mutex<Option<Instant>>,
     local: ArcSwapOption<Local>,
+    stopgap: Stopgap,
     allowed_locally: AtomicU64,
     reviews: AtomicU64,
 }
@@ -182,6 +185,7 @@ impl Access {
             entries,
             last_answered: Mutex::default(),
             local: ArcSwapOption::empty(),
+            stopgap: Stopgap::new(),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
         }
@@ -255,9 +259,21 @@ impl Access {
             return decision;
         }
         let _reviewing = entry.reviewing.lock().await;
-        if entry.current(clock::now()).is_none() {
-            Box::pin(self.review(cluster, question, &entry)).await;
+        if let Some(decision) = entry.current(clock::now()) {
+            return decision;
         }
+        let local = self.local.load_full();
+        let _permit = match local.filter(|it| it.depends_on_proof(question)) {
+            Some(local) => match Box::pin(self.stopgap.turn(local.await_allowed(question))).await {
+                Turn::Review(permit) => permit,
+                Turn::Proven => {
+                    self.allowed_locally.fetch_add(1, Ordering::Relaxed);
+                    return Decision::Allowed;
+                }
+            },
+            None => None,
+        };
+        Box::pin(self.review(cluster, question, &entry)).await;
         entry.current(clock::now()).unwrap_or(Decision::Failed)
     }
 

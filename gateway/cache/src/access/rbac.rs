@@ -78,6 +78,8 @@ pub(super) struct Rbac {
     pub(super) kinds: [Kind; 4],
     /// Whether proofs are renewed even if no decision needs them.
     pub(super) is_kept_current: AtomicBool,
+    /// Notified after each proof of any kind.
+    pub(super) proven: Notify,
     /// When the probe began that an apiserver answered last.
     pub(super) last_answered: Mutex<Option<Instant>>,
 }
@@ -97,6 +99,7 @@ impl Rbac {
                 ..Kind::default()
             }),
             is_kept_current: AtomicBool::new(false),
+            proven: Notify::new(),
             last_answered: Mutex::default(),
         }
     }
