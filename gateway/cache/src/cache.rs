@@ -1,7 +1,6 @@
 //! The cache of one cluster: its settings and its feeds.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -310,7 +309,7 @@ impl Cache {
 
 async fn maintain(cache: Weak<Cache>) {
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep_until(clock::next_second().into()).await;
         let Some(cache) = cache.upgrade() else { return };
         cache.remove_unused_feeds();
         let cluster = &cache.shared.cluster;

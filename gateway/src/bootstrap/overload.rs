@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use sluice_core::runtime::clock;
 use sluice_observe::telemetry::{OverloadMetric, Reading, Telemetry};
 use sluice_policy::breakers::AutomaticBreakers;
 use sluice_policy::overload::{EndpointStatus, LaneStatus, Status, TICK};
 use sluice_policy::rules::LiveState;
+use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::AuditSink;
@@ -27,9 +29,9 @@ pub(super) async fn run(
     let mut breakers = AutomaticBreakers::new(live.breakers_handle());
     let polling = Box::pin(crate::aggregated_apis::poll(Arc::clone(&snapshot)));
     tokio::spawn(stop.clone().run_until_cancelled_owned(polling));
-    let mut last_review = clock::now();
+    let mut review_due = clock::next_second();
     while stop
-        .run_until_cancelled(tokio::time::sleep(TICK))
+        .run_until_cancelled(next_tick(snapshot.load_full()))
         .await
         .is_some()
     {
@@ -40,13 +42,25 @@ pub(super) async fn run(
                 tokio::spawn(probe(Arc::clone(&snapshot), index, endpoint));
             }
         }
-        if now.saturating_duration_since(last_review) >= Duration::from_secs(1) {
-            last_review = now;
+        if now >= review_due {
+            review_due = clock::next_second();
             update_resource_sizes(&snapshot, &live, now);
             for change in breakers.review(snapshot.overloads().map(|it| it.1), now) {
                 audit.record(&super::breakers::to_admin_change(change));
             }
         }
+    }
+}
+
+/// Waits for [`TICK`] once some cluster is busy, or else for the next second.
+async fn next_tick(snapshot: Arc<RoutingSnapshot>) {
+    let mut busy = FuturesUnordered::new();
+    for (_, overload) in snapshot.overloads() {
+        busy.push(overload.busy());
+    }
+    tokio::select! {
+        Some(()) = busy.next() => sleep(TICK).await,
+        () = sleep_until(clock::next_second().into()) => {}
     }
 }
 

@@ -21,8 +21,8 @@ use super::{
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
 
-/// How soon a new endpoint is noticed. Readiness waits for the first check.
-const TICK: Duration = Duration::from_millis(200);
+/// The least time between two rounds.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
 
 /// A few small requests per endpoint, which notice a revoked credential.
 const IDENTITY_EVERY: Duration = Duration::from_secs(15);
@@ -76,6 +76,7 @@ pub(crate) async fn monitor(
     };
     let (mut due, mut known) = (clock::now(), Vec::new());
     loop {
+        let changed = cluster.endpoints_changed();
         let states = cluster.endpoints().into_iter();
         let states: Vec<_> = states.map(|it| (it.id, it.probe)).collect();
         if clock::now() >= due || states != known {
@@ -83,8 +84,9 @@ pub(crate) async fn monitor(
             monitor.round().await;
             monitor.count_errors();
             due = clock::now() + monitor.interval();
+            tokio::time::sleep(PAUSE_MIN).await;
         }
-        tokio::time::sleep(TICK).await;
+        drop(tokio::time::timeout_at(due.into(), changed).await);
     }
 }
 

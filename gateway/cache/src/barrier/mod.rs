@@ -14,7 +14,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use crate::cache::Shared;
 use crate::codec::Malformed;
@@ -189,7 +189,8 @@ impl Barrier {
         let (mut due, mut seen, mut warned) = (clock::now() + CHECK_EVERY, None, false);
         let (mut failures, mut is_requested) = (0, false);
         loop {
-            let requested = timeout(Duration::from_millis(250), self.check_requested.notified());
+            let requested =
+                timeout_at(clock::next_second().into(), self.check_requested.notified());
             is_requested |= requested.await.is_ok() && failures < PROMPT_CHECKS_MAX;
             if !feed.usage.is_in_use(clock::now()) {
                 continue;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{interval_at, sleep, timeout};
 
 use super::answers::{EndpointState, Meaning};
 use super::source::SourceError;
@@ -119,7 +119,7 @@ async fn watch(
     }
     // A watch from a revision that a restored store has not reached would stay silent.
     barrier.check_soon();
-    let mut ticks = interval(Duration::from_secs(1));
+    let mut ticks = interval_at(clock::next_second().into(), Duration::from_secs(1));
     loop {
         tokio::select! {
             event = events.next() => match event? {

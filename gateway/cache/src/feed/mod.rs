@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::barrier::Barrier;
@@ -386,7 +386,7 @@ impl Feed {
 
     async fn maintain(&self, contents: &Contents) -> Stop {
         loop {
-            sleep(Duration::from_secs(1)).await;
+            sleep_until(clock::next_second().into()).await;
             contents.tick(clock::now());
             self.gap.lock().take_if(|it| it.is_old(clock::now()));
             if contents.sizes().watchers > 0 {

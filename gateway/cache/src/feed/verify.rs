@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::source::{SourceError, blocking};
 use super::{Feed, Stop};
@@ -50,7 +50,7 @@ pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Sto
     let mut last = clock::now();
     loop {
         // In steps, so that a reload of the interval takes effect.
-        sleep(Duration::from_secs(1)).await;
+        sleep_until(clock::next_second().into()).await;
         let is_due = last.elapsed() >= feed.shared.settings.load().verify_every;
         if !is_due || !feed.is_ready() || !feed.usage.is_in_use(clock::now()) {
             continue;

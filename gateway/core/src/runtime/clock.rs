@@ -31,6 +31,13 @@ pub fn round_down(time: Instant, step: Duration) -> Instant {
     time - Duration::from_nanos(u64::try_from(excess).unwrap_or(0))
 }
 
+/// The next whole second of that grid, at which all work that is due once a second runs.
+#[must_use]
+pub fn next_second() -> Instant {
+    let second = Duration::from_secs(1);
+    round_down(now() + second, second)
+}
+
 /// A step for [`round_down`] that changes `period` by at most an eighth. A longer step would bunch
 /// up too much work in a large cluster.
 #[must_use]

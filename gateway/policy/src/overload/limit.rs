@@ -104,6 +104,11 @@ impl AdaptiveLimit {
         self.slow_percent
     }
 
+    /// Whether only load would change it.
+    pub(super) fn is_settled(&self) -> bool {
+        self.seats == LIMIT_INITIAL
+    }
+
     pub(super) fn is_short_of_capacity(&self, now: Instant) -> bool {
         self.has_decreased_within(SHORTAGE, now)
     }

@@ -39,7 +39,7 @@ use sluice_core::priority::{Lane, is_administrator, is_control_plane};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::matching::terms::Terms;
 use aggregated::AggregatedApis;
@@ -49,7 +49,7 @@ use pool::{Arrival, Joined, Pool, Ranks};
 pub use sluice_core::cost::{CostModel, ListCost, Price};
 pub use status::{ClientStatus, EndpointStatus, LaneStatus, Status};
 
-/// How often [`Overload::tick`] has to be called.
+/// How often [`Overload::tick`] has to be called while the apiservers are [busy](Overload::busy).
 pub const TICK: Duration = Duration::from_millis(100);
 
 /// The most seats of one request. A larger list uses a core for longer, not more cores.
@@ -210,6 +210,8 @@ pub struct Overload {
     main: SharedPool,
     /// For requests that rules send to a subset. Bounded by the names that operators write.
     subsets: Mutex<HashMap<Arc<str>, SharedPool>>,
+    /// Notified by each request that keeps a pool from being idle.
+    loaded: Notify,
 }
 
 /// The result of asking for seats.
@@ -247,6 +249,7 @@ impl Overload {
             costs,
             hasher: RandomState::default(),
             subsets: Mutex::default(),
+            loaded: Notify::new(),
         }
     }
 
@@ -350,7 +353,11 @@ impl Overload {
         let (id, joined) = pool.join(arrival, ranks, now);
         // Small requests keep the balancer's choice, which knows about zones and cached reads.
         let preferred = (list.as_ref().filter(|_| !is_observed)).and_then(|_| pool.preference(id));
+        let needs_ticks = list.is_some() || pool.has_many_requests();
         drop(pool);
+        if needs_ticks {
+            self.loaded.notify_waiters();
+        }
         let (woken, would_queue) = match joined {
             Joined::Running => (None, None),
             Joined::Waiting(woken) => (Some(woken), None),
@@ -394,6 +401,16 @@ impl Overload {
         drop(pool);
         permit.preferred = preferred;
         Ok(permit)
+    }
+
+    /// Returns once there is a list, more than a few small requests, or a limit to adjust. Until then,
+    /// one [`Overload::tick`] a second is enough.
+    pub async fn busy(&self) {
+        let loaded = self.loaded.notified();
+        let is_idle = self.pools().iter().all(|(_, it)| it.lock().is_idle());
+        if is_idle {
+            loaded.await;
+        }
     }
 
     /// Adjusts the limits. `usable` returns the endpoints that get the requests of a subset.

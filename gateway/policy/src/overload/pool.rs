@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::activity::{Activity, Phase, WaitingLists};
 use super::body::Progress;
 use super::endpoints::Endpoints;
+use super::limit::LIMIT_MIN;
 use super::observe::WouldQueue;
 use super::queue::{FairQueue, Position};
 use super::transfers::Transfer;
@@ -508,6 +509,20 @@ impl Pool {
     /// How long the requests that wait now would take to start.
     pub(super) fn backlog(&self) -> Duration {
         Duration::from_secs_f64(self.waiting() as f64 / self.starts.all_per_second.max(1.0))
+    }
+
+    /// Whether it has so many requests that even small ones could make an endpoint busy.
+    pub(super) fn has_many_requests(&self) -> bool {
+        2 * self.requests.len() as u64 >= LIMIT_MIN
+    }
+
+    /// Whether a tick would change nothing that a request depends on.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_small = |it: &Request| it.list.is_none() && it.cost == 1;
+        let mut usable = self.endpoints.usable();
+        !self.has_many_requests()
+            && self.requests.values().all(is_small)
+            && usable.all(|it| it.url.is_some() && it.limit.is_settled())
     }
 
     /// Adjusts the limits and the seats of running requests, and starts those that have room then.

@@ -59,6 +59,8 @@ pub struct Cluster {
     allowed: Mutex<BTreeMap<String, u8>>,
     /// Notified when a reload changes the discovery settings.
     pub(super) discovery_changed: Arc<Notify>,
+    /// See [`Cluster::endpoints_changed`].
+    pub(super) endpoints_changed: Notify,
     /// The last DNS lookup failed.
     pub(super) is_unresolved: AtomicBool,
     passes_tokens: AtomicBool,
@@ -121,6 +123,7 @@ impl Cluster {
             }),
             allowed: Mutex::default(),
             discovery_changed: Arc::default(),
+            endpoints_changed: Notify::new(),
             is_unresolved: AtomicBool::new(false),
             passes_tokens: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
@@ -230,6 +233,7 @@ impl Cluster {
             tokio::spawn(close_watches_of_removed(Arc::clone(endpoint)));
         }
         new.sweep();
+        self.endpoints_changed.notify_waiters();
         Ok(())
     }
 
@@ -292,6 +296,11 @@ impl Cluster {
     pub fn endpoints(&self) -> Vec<EndpointView> {
         let view = self.view.load();
         view.endpoints().map(|it| it.view()).collect()
+    }
+
+    /// Completes when the endpoints or their probe states may have changed since this call.
+    pub fn endpoints_changed(&self) -> impl Future<Output = ()> + Send + '_ {
+        self.endpoints_changed.notified()
     }
 
     /// The endpoints whose settings matter now: those that are not unready, or else all, because

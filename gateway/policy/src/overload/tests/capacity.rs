@@ -284,3 +284,17 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
         assert_eq!(overload.status(now).endpoints.remove(0).limit, limit);
     }
 }
+
+#[test]
+fn a_few_small_requests_need_no_fast_ticks() {
+    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), Instant::now());
+    overload.tick(|_| vec!["a".into()], now);
+    for (uri, count) in [("/api/v1/pods", 1), ("/api", LIMIT_MIN / 2)] {
+        let mut busy = Box::pin(overload.busy());
+        let _small = enter(&overload, "/api", now);
+        assert!((&mut busy).now_or_never().is_none());
+        let _load: Vec<_> = (0..count).map(|_| enter(&overload, uri, now)).collect();
+        assert!(busy.now_or_never().is_some());
+        assert!(overload.busy().now_or_never().is_some());
+    }
+}

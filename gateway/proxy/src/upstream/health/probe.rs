@@ -293,6 +293,9 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
                 endpoint.schedule.mark_returned(clock::now());
             }
             endpoint.probe_status.set(counter.state);
+            if let Some(cluster) = cluster.upgrade() {
+                cluster.endpoints_changed.notify_waiters();
+            }
         }
         probes.may_have_restarted.send_replace(false);
         let pause = view.spec.health.interval;
