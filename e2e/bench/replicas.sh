@@ -107,7 +107,9 @@ append_times() {
 
 # measure_total LABEL CASE URL OPTION...: one row. A run of no length measures what the load
 # generator's own setup costs the servers, which is subtracted. With CHECKPOINT_AFTER, a checkpoint
-# starts that many seconds into the row. append_p99_ms is the upper bound of a histogram bucket.
+# starts that many seconds into the row. append_p99_ms and append_max_ms are upper bounds of
+# histogram buckets, and null beyond the last one. A stall is a single append, so only the latter
+# shows it.
 measure_total() {
     local load=("$OUT/store-load" --label "$1" --case "$2" --endpoint "$3" "${@:4}") row before after
     local engine=() replicas=() checkpoint=''
@@ -131,10 +133,12 @@ measure_total() {
         --argjson replicas $((replicas[2] - 2 * replicas[1] + replicas[0])) \
         --argjson before "$before" --argjson after "$after" '
         ($after | with_entries(.value -= $before[.key])) as $appends
-        | if ($appends.count // 0) == 0 then . else
+        | def bound($share): $appends | to_entries
+            | map(select(.value >= $share * $appends.count) | .key | select(test("^[0-9]")) | tonumber * 1000) | min;
+          if ($appends.count // 0) == 0 then . else
             .append_mean_ms = ($appends.sum / $appends.count * 1e5 | round / 100)
-            | .append_p99_ms = ($appends | to_entries
-                | map(select(.value >= 0.99 * $appends.count) | .key | select(test("^[0-9]")) | tonumber * 1000) | min)
+            | .append_p99_ms = bound(0.99)
+            | .append_max_ms = bound(1)
           end
         | .engine_cpu_us = ($engine / .ops * 10 | round / 10)
         | .replica_cpu_us = ($replicas / .ops * 10 | round / 10)
@@ -234,5 +238,5 @@ bench_replicas() {
         | (map(select(.label == "direct").cpu_us) | median) as $direct | select($direct)
         | group_by(.label)[] | select(.[0].label != "direct")
         | "\(.[0].case), \(.[0].label): etcd used directly takes \($direct / (map(.cpu_us) | median) * 10 | round / 10)x the CPU"' "$ROWS" >&2
-    jq -r 'select(.checkpoint_s) | "\(.case): write p99 \(.p99_ms) ms; append mean \(.append_mean_ms) ms, p99 at most \(.append_p99_ms) ms; checkpoint \(.checkpoint_s) s"' "$ROWS" >&2
+    jq -r 'select(.checkpoint_s) | "\(.case): write p99 \(.p99_ms) ms; append mean \(.append_mean_ms) ms, p99 at most \(.append_p99_ms) ms, slowest \(.append_max_ms | if . then "at most \(.)" else "over 8192" end) ms; checkpoint \(.checkpoint_s) s"' "$ROWS" >&2
 }

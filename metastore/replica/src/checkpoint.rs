@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use sluice_metastore::store::Loader;
@@ -18,6 +18,7 @@ use crate::format::{
 use crate::history::ELECTIONS_KEPT;
 use crate::journal::Journal;
 use crate::node::Node;
+use crate::pace::Pace;
 use crate::{ReplicaError, log};
 
 /// Pieces per read.
@@ -48,7 +49,9 @@ pub(crate) async fn take(
             .await?;
     }
     let at = mark_at(&mut journal, &head, position).await?;
-    let checkpoint = write(&mut journal, id.clone(), at, chunks).await?;
+    let pace = Pace::new(node.free_bytes());
+    let pause_after = |took: Duration, uploaded: u64| pace.pause(took, uploaded, node.free_bytes());
+    let checkpoint = write(&mut journal, id.clone(), at, chunks, pause_after).await?;
     let bytes = checkpoint.bytes;
     let replaced = head.sizes().0 + at.bytes - head.checkpoint.map_or(0, |it| it.at.bytes);
     node.swap_as_leader(epoch, Some(checkpoint)).await?;
@@ -108,12 +111,14 @@ async fn mark_at(journal: &mut Journal, head: &Head, position: u64) -> Result<Ma
     Ok(decode::<Entry>(&key, value)?.end)
 }
 
-/// Writes the pieces, and returns the record that publishes them.
+/// Writes the pieces, and returns the record that publishes them. `pause_after` gets the duration of
+/// each commit, and the bytes written so far.
 pub(crate) async fn write(
     journal: &mut Journal,
     id: String,
     at: Mark,
     mut chunks: Chunks,
+    pause_after: impl Fn(Duration, u64) -> Duration,
 ) -> Result<Checkpoint, ReplicaError> {
     let mut checkpoint = Checkpoint {
         id,
@@ -129,10 +134,16 @@ pub(crate) async fn write(
             checkpoint.digest = crc32c::crc32c_append(checkpoint.digest, &data);
             let continues = index + 1 < count;
             let key = piece_key(&checkpoint.id, checkpoint.pieces);
+            let started = Instant::now();
             journal
                 .put_retrying((key, encode(&Piece { data, continues })))
                 .await?;
             checkpoint.pieces += 1;
+            let pause = pause_after(started.elapsed(), checkpoint.bytes);
+            // Even an empty sleep waits for the timer's next tick.
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
         }
     }
     Ok(checkpoint)

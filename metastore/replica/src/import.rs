@@ -1,6 +1,7 @@
 //! Creates a store in an engine from a restored snapshot.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_metastore::Error;
@@ -45,7 +46,8 @@ pub async fn import(engine: &EngineOptions, restored: &Path) -> Result<(), Repli
     let (id, dir) = (checkpoint::new_id(&head), restored.to_owned());
     let (sender, chunks) = mpsc::channel(2);
     let reading = tokio::task::spawn_blocking(move || read_chunks(dir, &sender));
-    let written = checkpoint::write(&mut journal, id.clone(), head.end, chunks).await;
+    let no_pause = |_: Duration, _: u64| Duration::ZERO;
+    let written = checkpoint::write(&mut journal, id.clone(), head.end, chunks, no_pause).await;
     let read = reading
         .await
         .map_err(|it| ReplicaError::Fatal(it.to_string()))?;

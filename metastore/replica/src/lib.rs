@@ -20,6 +20,7 @@ mod members;
 mod node;
 mod open;
 mod options;
+mod pace;
 mod remove;
 
 pub use error::ReplicaError;

@@ -198,6 +198,11 @@ impl Node {
         }
     }
 
+    /// The unused part of the quota.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.quota.saturating_sub(Replication::size(self))
+    }
+
     pub(crate) fn is_engine_full(&self) -> bool {
         matches!(self.view.lock().error, Some(ReplicaError::Full(_)))
     }
