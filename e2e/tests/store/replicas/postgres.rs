@@ -10,13 +10,20 @@ use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
 use sluice_replica::journal::Journal;
 use sluice_replica::{EngineKind, EngineOptions};
 
-use super::operate::unready;
+use super::operate::{http_get, unready};
 use super::{get, put, try_put};
 
 fn journal(postgres: &Postgres, store: &str, timeout: Duration) -> Journal {
     let mut options = EngineOptions::new(EngineKind::Postgres, postgres.url("127.0.0.1"));
     store.clone_into(&mut options.store);
     Journal::new(&options, timeout)
+}
+
+async fn engine_errors(url: &str) -> u64 {
+    let metrics = http_get(url, "/metrics").await;
+    let mut lines = metrics.lines();
+    let value = lines.find_map(|it| it.strip_prefix("sluice_store_engine_errors_total "));
+    value.unwrap().parse().unwrap()
 }
 
 fn head(version: u32) -> Bytes {
@@ -206,7 +213,13 @@ async fn postgres_copies_stay_separate_and_a_read_only_one_serves_reads() {
     set_read_only("on");
     unready(&original.url, "no leader").await;
     assert!(try_put(&original.url, "key", "lost").await.is_err());
-    assert_eq!(get(&original.url, "key").await, "original");
+    // Each failed election counts as an error. A read must not wait for the next one.
+    let errors_before = engine_errors(&original.url).await;
+    for _ in 0..20 {
+        assert_eq!(get(&original.url, "key").await, "original");
+    }
+    let elections = engine_errors(&original.url).await - errors_before;
+    assert!(elections < 19, "{elections} elections during 20 reads");
 
     // Only if the other host cannot have been promoted.
     let ports = format!("{},{}", standby.port, postgres.port);
