@@ -25,11 +25,8 @@ pub(super) fn to_url(text: &str) -> Option<String> {
     }
     let mut query = Vec::new();
     for (name, value) in parameters.iter().filter(|it| !it.1.is_empty()) {
-        // In a query, tokio-postgres takes one host for each parameter.
-        for value in value.split(|it| it == ',' && name == "host") {
-            let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-            query.push(format!("{name}={value}"));
-        }
+        let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
+        query.push(format!("{name}={value}"));
     }
     Some(format!("postgres:///?{}", query.join("&")))
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sluice_metastore_client::{TlsFiles, causes};
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
@@ -37,6 +37,8 @@ struct Parameters {
     files: TlsFiles,
     omits_sni: bool,
     passfile: Option<PathBuf>,
+    /// How many ports the last `port` parameter lists. tokio-postgres parses them.
+    port_count: usize,
 }
 
 fn invalid(why: &str) -> ReplicaError {
@@ -74,14 +76,16 @@ pub(super) fn parse(options: &EngineOptions) -> Outcome<Target> {
         shared.password(password);
     }
     let passfile = parameters.passfile.take();
-    let passwords = match passfile.filter(|_| shared.get_password().is_none()) {
+    let lacks_password = shared.get_password().is_none_or(<[u8]>::is_empty);
+    let passwords = match passfile.filter(|_| lacks_password) {
         Some(path) => read_passfile(&path)?,
         None => String::new(),
     };
+    let port_count = parameters.port_count;
     let (mode, tls) = tls(parameters, &options.tls)?;
     shared.ssl_mode(mode);
     Ok(Target {
-        servers: servers(&shared, &passwords)?,
+        servers: servers(&shared, port_count, &passwords)?,
         tls,
     })
 }
@@ -122,12 +126,26 @@ fn take_parameters(query: &str) -> (String, Parameters) {
             ("sslkey", _) => own.files.key = path,
             ("sslsni", _) => own.omits_sni = !value.starts_with('1'),
             ("passfile", _) => own.passfile = path,
+            ("port", _) => {
+                own.port_count = value.split(',').count();
+                rest.push(parameter.replace('@', "%40"));
+            }
+            // In a query, tokio-postgres takes one host for each parameter.
+            ("host", _) => rest.extend(
+                value
+                    .split(',')
+                    .map(|host| format!("host={}", utf8_percent_encode(host, NON_ALPHANUMERIC))),
+            ),
             // Zero stands for the system's default.
             ("keepalives_count", "0") => {}
             ("keepalives_count", _) => rest.push(parameter.replacen("count", "retries", 1)),
             // A replica always uses the host that accepts writes, because a standby reads stale data.
             ("target_session_attrs", _) => {}
             ("gssencmode", "disable" | "prefer") | ("sslcompression" | "client_encoding", _) => {}
+            // These ask for nothing that is not done anyway.
+            ("ssl_min_protocol_version", "TLSv1" | "TLSv1.1" | "TLSv1.2")
+            | ("sslcertmode", "allow")
+            | ("fallback_application_name" | "krbsrvname" | "gsslib" | "gssdelegation", _) => {}
             _ => rest.push(parameter.replace('@', "%40")),
         }
     }
@@ -171,7 +189,7 @@ fn tls(url: Parameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
 }
 
 /// One configuration for each host, so that each attempt has its own timeout and error.
-fn servers(shared: &Config, passwords: &str) -> Outcome<Vec<Server>> {
+fn servers(shared: &Config, port_count: usize, passwords: &str) -> Outcome<Vec<Server>> {
     let (hosts, addresses, ports) = (
         shared.get_hosts(),
         shared.get_hostaddrs(),
@@ -181,6 +199,11 @@ fn servers(shared: &Config, passwords: &str) -> Outcome<Vec<Server>> {
     if count == 0 {
         return Err(invalid("no host"));
     }
+    // In psql the `port` parameter replaces the hosts' ports, but tokio-postgres appends it.
+    let ports = match ports.rchunks(port_count.max(1)).next() {
+        Some(last) if port_count > 0 && ports.len() > count => last,
+        _ => ports,
+    };
     let fits = |length| length == 0 || length == count;
     if !fits(hosts.len()) || !fits(addresses.len()) || !(ports.len() == 1 || fits(ports.len())) {
         return Err(invalid("the numbers of hosts, addresses and ports differ"));
@@ -319,6 +342,48 @@ mod tests {
         assert_eq!(servers[0].config.get_dbname(), Some("it's"));
         assert_eq!(servers[0].config.get_keepalives_retries(), Some(3));
         assert!(!tls.client().unwrap().enable_sni);
+    }
+
+    #[test]
+    fn hosts_and_ports_in_the_query_are_read_as_in_psql() {
+        for (url, expected) in [
+            ("postgres://a/db?port=1", "a:1"),
+            ("postgres://a:9,b/db?port=1", "a:1 b:1"),
+            ("postgres://a,b/db?port=1,2", "a:1 b:2"),
+            ("postgres:///db?host=a,::1&port=1,2", "a:1 [::1]:2"),
+            ("postgres:///db?host=%2Frun%2Fpg", "/run/pg:5432"),
+            // psql would use only the last of each.
+            ("postgres:///db?host=a&port=1&host=b&port=2", "a:1 b:2"),
+        ] {
+            let servers = parse(&options(url)).unwrap().servers;
+            let names = Vec::from_iter(servers.into_iter().map(|it| it.name));
+            assert_eq!(names.join(" "), expected, "{url}");
+        }
+        assert!(parse(&options("postgres://a/db?port=1,2")).is_err());
+    }
+
+    #[test]
+    fn an_empty_password_leaves_the_passfile_in_use() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "*:*:*:*:secret\n").unwrap();
+        let url = format!("postgres://u:@a/db?passfile={}", file.path().display());
+        let servers = parse(&options(&url)).unwrap().servers;
+        assert_eq!(servers[0].config.get_password(), Some(&b"secret"[..]));
+    }
+
+    #[test]
+    fn a_parameter_is_ignored_only_if_that_weakens_nothing() {
+        for (parameter, is_accepted) in [
+            ("fallback_application_name=x", true),
+            ("ssl_min_protocol_version=TLSv1.2", true),
+            ("ssl_min_protocol_version=TLSv1.3", false),
+            ("gssencmode=require", false),
+            ("require_auth=scram-sha-256", false),
+            ("sslcrl=file", false),
+        ] {
+            let parsed = parse(&options(&format!("host=a {parameter}")));
+            assert_eq!(parsed.is_ok(), is_accepted, "{parameter}");
+        }
     }
 
     #[test]
