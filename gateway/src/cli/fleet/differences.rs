@@ -9,7 +9,7 @@ const SENTENCES_MAX: usize = 20;
 
 /// What to call a row, the field that holds the rows, and the fields of a row that are compared.
 /// Without the first field the response itself is the row, and without the others the whole row is
-/// compared.
+/// compared. `a/b` is the field `b` of the object, or of each object, in the field `a`.
 type Compared = (&'static str, &'static str, &'static [&'static str]);
 
 /// Breakers, guards and the bin name the replicas of each row, and traffic is expected to differ.
@@ -28,12 +28,28 @@ fn compared(route: &str) -> &'static [Compared] {
             ),
         ],
         "config" => &[("rules digest", "", &["rulesDigest"])],
-        "endpoints" => &[("endpoint", "items", &["cluster", "endpoint"])],
+        "endpoints" => &[(
+            "endpoint",
+            "items",
+            &["cluster", "endpoint", "probe", "breaker"],
+        )],
         "explain" => &[
             ("cluster", "", &["cluster"]),
             ("lane", "", &["lane"]),
             ("breaker", "breakers", &["scope", "name", "phase"]),
-            ("rule", "rules", &["rule", "mode"]),
+            (
+                "rule",
+                "rules",
+                &[
+                    "rule",
+                    "mode",
+                    "rate/limit",
+                    "rate/burst",
+                    "volumes/limit",
+                    "concurrency/limit",
+                    "sendTo",
+                ],
+            ),
             ("guard", "guards", &["name", "mode", "latched"]),
             ("backend", "", &["backend"]),
             ("endpoint", "endpoints", &["endpoint", "available"]),
@@ -41,7 +57,12 @@ fn compared(route: &str) -> &'static [Compared] {
         ],
         "flows" => &[("rule", "items", &["cluster", "rule"])],
         "guards" => &[("shared guard state of", "shared", &[])],
-        "overload" => &[("overload policy of", "items", &["cluster"])],
+        "metastore" => &[(
+            "metastore",
+            "",
+            &["store/full", "store/failure", "store/replica/problem"],
+        )],
+        "overload" => &[("overload policy of", "items", &["cluster", "mode"])],
         "report" => &[("feature", "features", &["cluster", "feature", "mode"])],
         _ => &[],
     }
@@ -79,12 +100,26 @@ fn rows(response: &Value, field: &str, keys: &[&str]) -> Vec<String> {
         _ => super::merge::list(response, field),
     };
     let describe = |row: &Value| {
-        let words = keys.iter().filter_map(|key| match row.get(key)? {
-            Value::String(text) => Some(text.clone()),
-            other => Some(format!("{key}={other}")),
-        });
+        let words = keys.iter().flat_map(|key| describe_field(row, key));
         let words = row.as_str().map(str::to_owned).into_iter().chain(words);
         Vec::from_iter(words).join(" ")
     };
-    rows.iter().map(describe).collect()
+    let described = rows.iter().map(describe);
+    described.filter(|it| !it.is_empty()).collect()
+}
+
+/// A word for each value at `path`.
+fn describe_field(object: &Value, path: &str) -> Vec<String> {
+    let (name, rest) = path.split_once('/').unwrap_or((path, ""));
+    let values = match object.get(name) {
+        None | Some(Value::Null) => return Vec::new(),
+        Some(Value::Array(values)) => values.as_slice(),
+        Some(value) => std::slice::from_ref(value),
+    };
+    let describe = |value: &Value| match value {
+        _ if !rest.is_empty() => describe_field(value, rest),
+        Value::String(text) => vec![text.clone()],
+        other => vec![format!("{name}={other}")],
+    };
+    values.iter().flat_map(describe).collect()
 }

@@ -231,9 +231,10 @@ fn rule(route: &str) -> Option<Rule> {
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
         "endpoints" => Object(&[("items", Rule::Rows(&ENDPOINTS))]),
-        "explain" | "metastore" => Custom(first),
+        "explain" => Custom(first),
         "flows" => Object(&[("items", Rule::Rows(&FLOWS))]),
         "guards" => Object(GUARDS),
+        "metastore" => Custom(metastore),
         "overload" => Object(&[("items", Rule::Rows(&OVERLOAD))]),
         "report" => Custom(super::report::merge),
         "traffic" => Object(TRAFFIC),
@@ -327,6 +328,16 @@ fn of_replica(part: Option<&Part<'_>>) -> Value {
 
 fn first(parts: &[Part<'_>]) -> Value {
     of_replica(parts.first())
+}
+
+/// The dashboard shows one store, so a healthy one must not hide one that cannot accept writes.
+fn metastore(parts: &[Part<'_>]) -> Value {
+    let is_unhealthy = |part: &&Part<'_>| {
+        let paths = ["/store/full", "/store/failure", "/store/replica/problem"];
+        let mut values = paths.into_iter().filter_map(|it| part.1.pointer(it));
+        values.any(|it| it.is_string() || *it == true)
+    };
+    of_replica(parts.iter().find(is_unhealthy).or(parts.first()))
 }
 
 /// A text that is true of single replicas: the first one, with all replicas that have any.

@@ -140,3 +140,37 @@ fn what_only_some_replicas_have_is_named() {
     assert_eq!(merged["authorization"], expected);
     assert_eq!(merged["differences"].as_array().unwrap().len(), 2);
 }
+
+#[test]
+fn a_rule_with_another_limit_on_one_replica_is_named() {
+    let explained = |limit: &str, tokens: u64| {
+        let rate = json!({"limit": limit, "tokens": tokens, "burst": 5});
+        json!({"rules": [{"rule": "a/b", "rate": rate, "volumes": [], "sendTo": []}]})
+    };
+    let merged = merge("explain", &[explained("1/s", 0), explained("9/s", 0)]);
+    let expected = "replicas differ: rule a/b 1/s burst=5 on a, but not on b";
+    assert_eq!(merged["differences"][0], expected);
+    let merged = merge("explain", &[explained("1/s", 0), explained("1/s", 5)]);
+    assert_eq!(merged.get("differences"), None);
+}
+
+#[test]
+fn an_endpoint_that_is_drained_on_one_replica_is_named() {
+    let list = |breaker: &str| json!({"items": [{"endpoint": "x", "breaker": breaker}]});
+    let merged = merge("endpoints", &["open", "closed"].map(list));
+    let expected = "replicas differ: endpoint x open on a, but not on b";
+    assert_eq!(merged["differences"][0], expected);
+}
+
+#[test]
+fn a_healthy_metastore_does_not_hide_an_unhealthy_one() {
+    let status = |problem: Option<&str>| json!({"store": {"replica": {"problem": problem}}});
+    let merged = merge("metastore", &[None, Some("no leader")].map(status));
+    assert_eq!(merged["replica"], "b");
+    let expected = "replicas differ: metastore no leader on b, but not on a";
+    assert_eq!(merged["differences"], json!([expected]));
+    assert_eq!(
+        merge("metastore", &[None, None].map(status))["replica"],
+        "a"
+    );
+}
