@@ -99,9 +99,13 @@ impl FrontProxies {
     }
 }
 
-/// Percent-decodes the key of an extra from its header name. An invalid escape stays as it is, and
-/// the others are still decoded. If the result is not UTF-8, the whole key stays unchanged.
+/// Percent-decodes the key of an extra from its header name. As in an apiserver, one invalid escape
+/// leaves the whole key unchanged. So does a result that is not UTF-8.
 pub(super) fn unescape(key: &str) -> String {
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !key.split('%').skip(1).all(is_escape) {
+        return key.to_owned();
+    }
     percent_decode_str(key)
         .decode_utf8()
         .map_or_else(|_| key.to_owned(), Into::into)
@@ -119,4 +123,17 @@ fn text(value: &HeaderValue) -> Result<String, InvalidHeader> {
     std::str::from_utf8(value.as_bytes())
         .map(str::to_owned)
         .map_err(|_| InvalidHeader)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_invalid_escape_leaves_the_whole_key_unchanged() {
+        assert_eq!(unescape("a%2fb%2Fc"), "a/b/c");
+        for key in ["a%2fb%zz", "a%2fb%2", "a%2fb%", "a%%2f", "a%2f%ff"] {
+            assert_eq!(unescape(key), key);
+        }
+    }
 }
