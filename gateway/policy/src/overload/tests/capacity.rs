@@ -1,5 +1,7 @@
 //! Which evidence moves a limit, and when a request that only waits gives its seats back.
 
+use futures_util::FutureExt as _;
+
 use super::*;
 use crate::overload::transfers::Transfer;
 
