@@ -16,6 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Four full TLS records, which is as much as rustls buffers.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 
+/// Unused bytes before a batch. rustls copies the batch behind the five-byte header of a record, and
+/// both buffers start on a page. Some AMD processors take 35 times as long for a copy whose target
+/// is a few bytes further into its page than its source.
+const PADDING_BYTES: usize = 2048 + 5;
+
+const BUFFER_BYTES: usize = PADDING_BYTES + BATCH_BYTES_MAX;
+
 thread_local! {
     /// Most batches are sent in the poll that filled them, so one buffer serves a whole thread.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -28,7 +35,7 @@ pub(crate) struct Batched<S>(Arc<Mutex<State<S>>>);
 struct State<S> {
     stream: S,
     buffer: Vec<u8>,
-    /// Bytes of `buffer` that `stream` has taken.
+    /// The end of the padding, and of what `stream` has taken from `buffer`.
     written: usize,
 }
 
@@ -37,7 +44,7 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
         Batched(Arc::new(Mutex::new(State {
             stream,
             buffer: Vec::new(),
-            written: 0,
+            written: PADDING_BYTES,
         })))
     }
 
@@ -68,8 +75,8 @@ impl<S: AsyncWrite + Unpin> State<S> {
             }
         }
         if self.buffer.capacity() > 0 {
-            self.written = 0;
-            self.buffer.clear();
+            self.written = PADDING_BYTES;
+            self.buffer.truncate(PADDING_BYTES);
             SPARE_BUFFER.set(std::mem::take(&mut self.buffer));
         }
         Pin::new(&mut self.stream).poll_flush(cx)
@@ -101,16 +108,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Batched<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
-        if state.buffer.len() == BATCH_BYTES_MAX {
+        if state.buffer.len() == BUFFER_BYTES {
             ready!(state.poll_send(cx))?;
         }
         if state.buffer.capacity() == 0 {
             state.buffer = SPARE_BUFFER.take();
+            state.buffer.resize(PADDING_BYTES, 0);
             state.buffer.reserve_exact(BATCH_BYTES_MAX);
         }
         let before = state.buffer.len();
         for buf in bufs {
-            let count = buf.len().min(BATCH_BYTES_MAX - state.buffer.len());
+            let count = buf.len().min(BUFFER_BYTES - state.buffer.len());
             state.buffer.extend_from_slice(buf.split_at(count).0);
         }
         Poll::Ready(Ok(state.buffer.len() - before))
