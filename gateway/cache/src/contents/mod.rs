@@ -13,6 +13,7 @@ mod ring;
 mod snapshot;
 mod store;
 mod unsent;
+mod wake_queue;
 mod wakeups;
 mod watchers;
 

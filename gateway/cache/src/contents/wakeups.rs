@@ -4,15 +4,15 @@
 //! watcher already points at the event, and then sends everything from there in one piece.
 
 use std::hash::BuildHasher as _;
-use std::task::Waker;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
 use sluice_core::runtime::clock;
-use tokio::runtime::Handle;
 use tokio::time::sleep_until;
 
+use super::wake_queue::{WakeQueue, Wakeup, wake_all};
 use super::watchers::Watcher;
 
 /// An event is batched for a client with so many watches that it concerns. A replicated controller
@@ -26,10 +26,10 @@ pub(crate) fn client_id(user: &str) -> u64 {
     FixedState::default().hash_one(name)
 }
 
-/// The watchers of one runtime, with their clients.
+/// The watchers of one runtime.
 struct Group {
-    runtime: Option<Handle>,
-    wakers: Vec<(u64, Waker)>,
+    queue: Option<Arc<WakeQueue>>,
+    wakeups: Vec<Wakeup>,
 }
 
 #[derive(Default)]
@@ -37,60 +37,52 @@ pub(super) struct Wakeups(Vec<Group>);
 
 impl Wakeups {
     pub(super) fn add(&mut self, watcher: &Watcher) {
-        let id = watcher.runtime.as_ref().map(Handle::id);
-        let waker = watcher.waker.take().map(|it| (watcher.client(), it));
-        let is_own = |it: &&mut Group| it.runtime.as_ref().map(Handle::id) == id;
+        let wakeup = watcher.waker.take().map(|waker| Wakeup {
+            client: watcher.client(),
+            connection: watcher.connection(),
+            waker,
+        });
+        let queue = watcher.queue.as_ref().map(Arc::as_ptr);
+        let is_own = |it: &&mut Group| it.queue.as_ref().map(Arc::as_ptr) == queue;
         match self.0.iter_mut().find(is_own) {
-            Some(group) => group.wakers.extend(waker),
+            Some(group) => group.wakeups.extend(wakeup),
             None => self.0.push(Group {
-                runtime: watcher.runtime.clone(),
-                wakers: Vec::from_iter(waker),
+                queue: watcher.queue.clone(),
+                wakeups: Vec::from_iter(wakeup),
             }),
         }
     }
 
-    /// Each runtime wakes its own tasks. They then all run before their connections do, so that
-    /// the events of one connection leave in one write, and a thread is signalled only once.
-    ///
-    /// With `batch_for`, clients with many watches are woken within that time instead.
+    /// With `batch_for`, clients with many watches are woken within that time, and not at once.
     pub(super) fn wake(self, batch_for: Option<Duration>, now: Instant) {
         // All feeds use the same instants, so their events share writes too.
         let due = batch_for.map(|it| clock::round_down(now + it, it));
         let batched = due.map_or_else(Vec::new, |_| self.large_clients());
-        let wake_all = |wakers: Vec<(u64, Waker)>| wakers.into_iter().for_each(|it| it.1.wake());
-        for Group {
-            runtime,
-            mut wakers,
-        } in self.0
-        {
-            let Some(runtime) = runtime else {
-                wake_all(wakers);
+        for Group { queue, mut wakeups } in self.0 {
+            let Some(queue) = queue else {
+                wake_all(wakeups);
                 continue;
             };
-            let later: Vec<_> = wakers
-                .extract_if(.., |it| batched.contains(&it.0))
+            let later: Vec<_> = wakeups
+                .extract_if(.., |it| batched.contains(&it.client))
                 .collect();
+            queue.wake(wakeups);
             if let Some(due) = due.filter(|_| !later.is_empty()) {
-                runtime.spawn(async move {
+                queue.runtime.clone().spawn(async move {
                     sleep_until(due.into()).await;
-                    wake_all(later);
+                    queue.wake(later);
                 });
-            }
-            if wakers.len() > 1 {
-                runtime.spawn(async move { wake_all(wakers) });
-            } else {
-                wake_all(wakers);
             }
         }
     }
 
     fn large_clients(&self) -> Vec<u64> {
-        if self.0.iter().map(|it| it.wakers.len()).sum::<usize>() < BATCHED_WATCHES_MIN {
+        if self.0.iter().map(|it| it.wakeups.len()).sum::<usize>() < BATCHED_WATCHES_MIN {
             return Vec::new();
         }
         let mut counts = HashMap::<u64, usize>::default();
-        for (client, _) in self.0.iter().flat_map(|it| &it.wakers) {
-            *counts.entry(*client).or_default() += 1;
+        for wakeup in self.0.iter().flat_map(|it| &it.wakeups) {
+            *counts.entry(wakeup.client).or_default() += 1;
         }
         counts.retain(|_, count| *count >= BATCHED_WATCHES_MIN);
         counts.into_keys().collect()

@@ -4,13 +4,13 @@
 //! position at all, so the ring cannot overtake a watcher that is merely idle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use foldhash::HashMap;
 use futures_util::task::AtomicWaker;
-use tokio::runtime::Handle;
 
 use super::ring::Change;
+use super::wake_queue::WakeQueue;
 use super::wakeups::Wakeups;
 use crate::codec::Codec;
 use crate::selector::{Selector, Term};
@@ -31,8 +31,10 @@ pub(crate) struct Watcher {
     must_end: AtomicBool,
     /// See [`client_id`](super::client_id).
     client: AtomicU64,
-    /// Where its connection runs.
-    pub(super) runtime: Option<Handle>,
+    /// Equal for the watchers of one connection.
+    connection: AtomicUsize,
+    /// Of the runtime on which its connection runs.
+    pub(super) queue: Option<Arc<WakeQueue>>,
 }
 
 impl Watcher {
@@ -68,6 +70,14 @@ impl Watcher {
 
     pub(crate) fn set_client(&self, id: u64) {
         self.client.store(id, Ordering::Relaxed);
+    }
+
+    pub(crate) fn connection(&self) -> usize {
+        self.connection.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_connection(&self, id: usize) {
+        self.connection.store(id, Ordering::Relaxed);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -107,7 +117,8 @@ impl Watchers {
             is_inside_transaction: AtomicBool::new(false),
             must_end: AtomicBool::new(false),
             client: AtomicU64::new(0),
-            runtime: Handle::try_current().ok(),
+            connection: AtomicUsize::new(0),
+            queue: WakeQueue::current(),
         });
         group.insert(Arc::as_ptr(&watcher).addr(), Arc::clone(&watcher));
         self.count += 1;

@@ -108,6 +108,7 @@ impl WatchBody {
     ) -> Option<(Self, Option<Snapshot>)> {
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
         watcher.set_client(client_id(&context.user.name));
+        watcher.set_connection(Arc::as_ptr(&context.connection).addr());
         let after = options.after.unwrap_or(0);
         let now = Instant::now();
         // Request ids are consecutive, which spreads the ends of watches that start together.
@@ -158,6 +159,7 @@ impl WatchBody {
         };
         let (watcher, _) = new.watch(Arc::clone(selector), WatchStart::Above(revision))?;
         watcher.set_client(self.watcher.client());
+        watcher.set_connection(self.watcher.connection());
         old.unwatch(&self.watcher);
         (self.contents, self.watcher) = (new, watcher);
         Some(true)
