@@ -28,6 +28,9 @@ pub use metastore::{Metastore, PrefixChanges, StoredValue};
 /// After this long without proof, a read is forwarded. An apiserver waits as long for etcd.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// An idle apiserver answers a probe within a tenth of a second.
+const SLOW_PROBE: Duration = Duration::from_millis(200);
+
 /// The background check waits longer, because its failure sends all reads to the apiservers.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -129,7 +132,7 @@ impl Barrier {
     }
 
     /// Whether the contents now include every write that was acknowledged before this call.
-    /// With `patience`, more reads share one probe, and they outwait a slow proof.
+    /// With `patience`, more reads share one probe, and they outwait a busy apiserver.
     pub(crate) async fn pass(&self, contents: &Contents, patience: Duration) -> bool {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
@@ -137,16 +140,18 @@ impl Barrier {
         if self.lag().is_some() {
             return false;
         }
+        let began = clock::now();
         let Some(revision) = self.prober.current_revision_within(patience).await else {
             return false;
         };
+        let is_apiserver_busy = began.elapsed() >= patience + SLOW_PROBE;
         let reached_within = |wait| timeout(wait, contents.reached(revision));
         if reached_within(PROOF_TIMEOUT).await.is_ok() {
             return true;
         }
         self.check_soon();
         // Forwarding a crowd would slow a busy apiserver further, so it waits as long as the check.
-        !patience.is_zero() && reached_within(CHECK_TIMEOUT).await.is_ok()
+        !patience.is_zero() && is_apiserver_busy && reached_within(CHECK_TIMEOUT).await.is_ok()
     }
 
     /// Whether a probe alone will probably prove that the contents are current.

@@ -52,7 +52,7 @@ impl WakeQueue {
     }
 
     /// The runtime wakes its own tasks, so its thread is signalled only once. A few watchers, such
-    /// as the controllers, do not queue behind the nodes.
+    /// as those of one pod's node, do not queue behind a round.
     pub(super) fn wake(self: &Arc<Self>, mut wakeups: Vec<Wakeup>) {
         match wakeups.len() {
             0 | 1 => wake_all(wakeups),

@@ -14,6 +14,10 @@ use sluice_core::identity::UserInfo;
 /// and proofs cost an apiserver fewer than half as many requests a second.
 pub(crate) const CROWD_SIZE: usize = 8;
 
+/// The callers of a wave. Its watches wait although the apiservers may be idle, so it takes more than
+/// a small cluster has.
+const WAVE_SIZE: usize = 16;
+
 /// Watches that start within this time of each other can share a bookmark.
 const WAVE_WITHIN: Duration = Duration::from_secs(1);
 
@@ -28,7 +32,7 @@ struct State {
     arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>)>,
     /// The number of each caller's arrivals.
     callers: HashMap<Arc<UserInfo>, usize>,
-    /// The last [`CROWD_SIZE`] callers that started a watch, newest first.
+    /// The last [`WAVE_SIZE`] callers that started a watch, newest first.
     wave: VecDeque<(Instant, Arc<UserInfo>)>,
 }
 
@@ -75,8 +79,8 @@ impl Crowd {
         let wave = &mut self.0.lock().wave;
         wave.retain(|(at, it)| now <= *at + WAVE_WITHIN && it != caller);
         wave.push_front((now, Arc::clone(caller)));
-        wave.truncate(CROWD_SIZE);
-        wave.len() == CROWD_SIZE
+        wave.truncate(WAVE_SIZE);
+        wave.len() == WAVE_SIZE
     }
 
     /// The caller's own reads, and one for each other caller, so that no client makes others wait.
@@ -141,8 +145,8 @@ mod tests {
         let (crowd, now, ann) = (Crowd::default(), Instant::now(), user("ann"));
         assert!((0..100).all(|_| !crowd.join_wave(&ann, now)));
         let join = |n: usize| crowd.join_wave(&user(&format!("node-{n}")), now);
-        assert!((2..CROWD_SIZE).all(|n| !join(n)));
-        assert!((CROWD_SIZE..100).all(join));
+        assert!((2..WAVE_SIZE).all(|n| !join(n)));
+        assert!((WAVE_SIZE..100).all(join));
         assert!(crowd.join_wave(&ann, now + WAVE_WITHIN));
         assert!(!crowd.join_wave(&ann, now + 2 * WAVE_WITHIN));
     }

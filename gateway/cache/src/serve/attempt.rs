@@ -102,7 +102,11 @@ impl Attempt<'_> {
 
     /// Gives up after a quarter of the client's timeout, which leaves the rest for forwarding.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
-        match self.timeout {
+        let duration = match self.read.operation {
+            Operation::Watch(options) => options.timeout,
+            Operation::List(_) | Operation::Get => None,
+        };
+        match self.timeout.into_iter().chain(duration).min() {
             Some(timeout) => {
                 let deadline = self.context.received + timeout / 4;
                 Box::pin(timeout_at(deadline.into(), wait)).await.ok()

@@ -74,18 +74,26 @@ impl Attempt<'_> {
             return (Wait::Never, None);
         }
         // A read of a future version stays for seconds, so one client could keep up a crowd.
+        let is_counted = self.read.version == Version::Latest;
         let (caller, now) = (&self.context.user, clock::now());
-        let member = (self.read.version == Version::Latest).then(|| feed.crowd.join(caller, now));
-        let is_in_wave =
-            member.is_some() && self.info.is_watch() && feed.crowd.join_wave(caller, now);
-        // A review costs an apiserver as much as starting a small watch.
-        if is_in_wave && (self.is_narrow || self.cache.access.is_allowed_now(&self.question)) {
-            return (Wait::InCrowd, member);
+        let may_join_wave = is_counted && link.phase == Phase::Ready && self.gains_from_wave();
+        if may_join_wave && feed.crowd.join_wave(caller, now) {
+            // It is no member, or the wave's wait would make other reads a crowd.
+            return (Wait::InCrowd, None);
         }
+        let member = is_counted.then(|| feed.crowd.join(caller, now));
         let readers = feed.crowd.size(caller, now).max(1);
         let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
         let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
         (wait, member)
+    }
+
+    /// A review costs an apiserver as much as starting a small watch, and a kubelet gives its watch
+    /// of a Secret only a second.
+    fn gains_from_wave(&self) -> bool {
+        self.info.is_watch()
+            && !self.is_urgent()
+            && self.cache.access.is_allowed_now(&self.question)
     }
 
     /// Whether a read of one name or node gains anything from a crowd.
