@@ -55,6 +55,20 @@ pub(super) async fn never_wait(cluster: &Cluster) {
     assert!(failed.iter().all(|it| it.status == 504), "{failed:?}");
     assert_forwarded(102).await;
 
+    // Nor do many callers that have no right to watch.
+    let watch = format!("{MAPS}?labelSelector=absent&watch=1");
+    let mut strangers = Vec::new();
+    for n in 0..20 {
+        strangers.push(cluster.user(&format!("stranger-{n}"), &[]).await.gateway);
+    }
+    gateway
+        .cached_watch(&format!("{watch}&resourceVersion=0"))
+        .await;
+    let denied = join_all(strangers.iter().map(|it| it.get(&watch))).await;
+    assert!(denied.iter().all(|it| it.status == 403), "{denied:?}");
+    touch_pod(99).await;
+    assert!(!gateway.watch(&watch).await.is_cached());
+
     // Nor does another client's crowd, which the cache goes on serving.
     let (busy, nothing) = (
         cluster.user("busy", &["system:masters"]).await.gateway,
