@@ -11,6 +11,7 @@
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
 #   CACHE_WATCHES=1000   concurrent watches, twenty on each connection
+#   BATCH_EVENTS=250ms   the policy's batchEvents, which is off by default
 #
 # Both sides read as the same user, whose rights come from RBAC. The gateway also applies a rate rule
 # and writes its audit log; the apiserver writes none. Nothing is pinned.
@@ -20,7 +21,7 @@ CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier limits}
 CACHE_PODS=${PODS:-5000}
 CACHE_WATCHES=${CACHE_WATCHES:-1000}
 CACHE_LIMIT_MIB=${CACHE_LIMIT_MIB:-64}
-CACHE_POLICY="resources: [pods], memoryLimit: 4GiB"
+CACHE_POLICY="resources: [pods], memoryLimit: 4GiB${BATCH_EVENTS:+, batchEvents: $BATCH_EVENTS}"
 CACHE_DIR=$OUT/cache
 # etcd, or the metastore, listens on the port after the apiserver's, and the admin API after the gateway's.
 CACHE_APISERVER=28170
