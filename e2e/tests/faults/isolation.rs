@@ -125,13 +125,25 @@ async fn send_invalid_header_names(client: &Client) {
 
 /// Sends trailers at varying delays, to race with the 403.
 async fn send_late_trailers(client: &Client) {
-    let stream = client.connect_tls("h2").await.unwrap();
-    let (sender, driver) = h2::client::handshake(stream).await.unwrap();
-    tokio::spawn(driver);
+    let connect = async || {
+        let stream = client.connect_tls("h2").await.unwrap();
+        let (sender, driver) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(driver);
+        sender.ready().await.unwrap()
+    };
+    let mut sender = connect().await;
     for round in 0..400 {
-        let request = client.request("POST", NAMESPACES).body(()).unwrap();
-        let mut sender = sender.clone().ready().await.unwrap();
-        let (response, mut body) = sender.send_request(request, false).unwrap();
+        let request = || client.request("POST", NAMESPACES).body(()).unwrap();
+        let ready = std::future::poll_fn(|cx| sender.poll_ready(cx)).await;
+        let sent = ready.and_then(|()| sender.send_request(request(), false));
+        let (response, mut body) = if let Ok(sent) = sent {
+            sent
+        } else {
+            // Like an apiserver, the gateway may close this client's own connection for trailers
+            // on a stream that it has forgotten.
+            sender = connect().await;
+            sender.send_request(request(), false).unwrap()
+        };
         // Both sends fail if the response has already arrived.
         let _ = body.send_data(Bytes::from_static(b"{"), false);
         let until = Instant::now() + Duration::from_micros(round * 5);
