@@ -535,16 +535,22 @@ async fn run_reloads(
             // The caller may have stopped waiting.
             let _: Result<(), Reloaded> = oneshot::Sender::send(reply, outcome);
         }
-        let poll = Instant::now() + options.poll;
         tokio::select! {
-            // Shutdown comes first, then callers that wait for a reply, and the timer last.
+            // Shutdown and requests for a reload come first, and cut a debounce short.
             biased;
             () = stop.cancelled() => return,
             next = receiver.recv() => reply = next,
             () = sighup.recv() => tracing::info!("reloading on SIGHUP"),
-            () = changed.notified() => debounce(&changed, options).await,
-            () = sleep_until(poll) => {}
+            () = wait_for_change_or_poll(&changed, options) => {}
         }
+    }
+}
+
+/// Waits until changed files have settled, or until the next poll if no file changes.
+async fn wait_for_change_or_poll(changed: &Notify, options: ControlOptions) {
+    let event = tokio::time::timeout(options.poll, changed.notified()).await;
+    if event.is_ok() {
+        debounce(changed, options).await;
     }
 }
 

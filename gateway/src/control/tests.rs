@@ -306,6 +306,25 @@ async fn sighup_triggers_a_reload() {
 }
 
 #[tokio::test]
+async fn requested_reload_does_not_wait_for_files_to_settle() {
+    let options = ControlOptions {
+        debounce: NO_POLLING.poll,
+        debounce_max: NO_POLLING.poll,
+        ..NO_POLLING
+    };
+    let dir = config_dir();
+    let running = Running::start(open(&dir, options)).await;
+    // A request can overtake the event of its own round, but hardly those of all rounds.
+    for generation in 2..=20 {
+        let name = format!("c{generation}");
+        fs::write(dir.path().join("rules/a.yaml"), cluster(&name)).unwrap();
+        let outcome = tokio::time::timeout(TIMEOUT, running.handle.reload()).await;
+        assert_eq!(outcome, Ok(Some(Reloaded::Applied(generation))));
+        assert_eq!(running.names(), [name]);
+    }
+}
+
+#[tokio::test]
 async fn polling_finds_changes_in_unwatched_directories() {
     let options = ControlOptions {
         poll: Duration::from_millis(50),
