@@ -8,6 +8,9 @@ use super::resource::ResourceKind;
 
 pub use crate::compat::Opening;
 
+/// Room for `"resourceVersion":"…",` with the longest revision.
+const VERSION_FIELD_BYTES_MAX: usize = 48;
+
 /// The start of an object's JSON in a response, up to the opening brace of `metadata`.
 #[derive(Clone, Debug)]
 pub struct JsonPrefix(Vec<u8>);
@@ -36,13 +39,18 @@ impl JsonPrefix {
         }
     }
 
+    /// An upper bound for the bytes that [`JsonPrefix::splice`] appends.
+    pub(crate) fn spliced_len_max(&self, stored: &[u8]) -> usize {
+        self.0.len() + VERSION_FIELD_BYTES_MAX + stored.len()
+    }
+
     /// Appends a stored object with its resource version, without parsing it. Returns `false` and
     /// appends nothing if the value is not in the format that [`encode`] writes.
     pub fn splice(&self, out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> bool {
         let Some(rest) = metadata_at(stored).and_then(|at| stored.get(at..)) else {
             return false;
         };
-        out.reserve(self.0.len() + 48 + rest.len());
+        out.reserve(self.0.len() + VERSION_FIELD_BYTES_MAX + rest.len());
         out.extend_from_slice(&self.0);
         // The result of a dry-run create has no resource version.
         if revision != Revision::ZERO {

@@ -25,6 +25,8 @@ use crate::table::{self, Shape};
 /// many concurrent lists. A shorter list is sent whole, with a `Content-Length`.
 const CHUNK_BYTES: usize = 64 << 10;
 
+const LIST_END: &[u8] = b"]}\n";
+
 /// Handles a get.
 pub(crate) async fn get(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     if let Some(version) = options::get_version(call.info)? {
@@ -122,26 +124,40 @@ struct ListEncoder {
 impl ListEncoder {
     /// The next chunk. Only the last one ends with a newline.
     fn chunk(&mut self) -> Option<Bytes> {
-        let mut out = Vec::with_capacity(CHUNK_BYTES / 4);
-        let mut is_first = false;
-        if let Some(head) = self.head.take() {
-            out.extend_from_slice(head.as_bytes());
-            is_first = true;
-        } else if self.records.is_empty() {
+        let head = self.head.take();
+        if head.is_none() && self.records.is_empty() {
             return None;
         }
-        while let Some(record) = self.records.pop_front() {
+        // A buffer that grows would double, and thousands of slow clients can each hold one.
+        let (count, size) = self.measure_chunk(head.as_ref().map_or(0, String::len));
+        let mut out = Vec::with_capacity(size);
+        let mut is_first = head.is_some();
+        out.extend_from_slice(head.unwrap_or_default().as_bytes());
+        for record in self.records.drain(..count) {
             if !std::mem::take(&mut is_first) {
                 out.push(b',');
             }
             self.prefix
                 .splice(&mut out, record.value(), record.mod_revision());
-            if out.len() >= CHUNK_BYTES && !self.records.is_empty() {
-                return Some(Bytes::from(out));
-            }
         }
-        out.extend_from_slice(b"]}\n");
+        if self.records.is_empty() {
+            out.extend_from_slice(LIST_END);
+        }
         Some(Bytes::from(out))
+    }
+
+    /// The number of records in the next chunk, and an upper bound for its size. A record that is
+    /// larger than a chunk gets one of its own.
+    fn measure_chunk(&self, head_bytes: usize) -> (usize, usize) {
+        let (mut count, mut size) = (0, head_bytes + LIST_END.len());
+        for record in &self.records {
+            let with_record = size + ",".len() + self.prefix.spliced_len_max(record.value());
+            if count > 0 && with_record > CHUNK_BYTES {
+                break;
+            }
+            (count, size) = (count + 1, with_record);
+        }
+        (count, size)
     }
 }
 

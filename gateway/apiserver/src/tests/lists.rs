@@ -181,13 +181,33 @@ async fn long_list_is_streamed_in_chunks() {
     let (mut n_pieces, mut all) = (0, Vec::new());
     while let Some(frame) = body.frame().await {
         let data = frame.unwrap().into_data().unwrap();
-        assert!(data.len() < 128 << 10, "a piece stays small");
         n_pieces += 1;
         all.extend_from_slice(&data);
+        let allocated = data.try_into_mut().unwrap().capacity();
+        assert!(allocated <= 64 << 10, "{allocated}");
     }
     let list: Value = serde_json::from_slice(&all).unwrap();
     assert_eq!(names(&list).len(), 200);
     assert!(n_pieces > 4, "{n_pieces}");
+}
+
+#[tokio::test]
+async fn objects_larger_than_a_chunk_are_listed_whole() {
+    let client = Client::new().await;
+    let sizes = [100_000, 1, 100_000, 100_000];
+    for (n, size) in sizes.into_iter().enumerate() {
+        let object =
+            json!({"metadata": {"name": format!("n{n}")}, "data": {"k": "v".repeat(size)}});
+        client.create(CONFIGMAPS, object).await;
+    }
+    let request = Request::get(CONFIGMAPS).body(Body::Empty).unwrap();
+    let body = client.send(request).await.into_body();
+    let list: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
+    let items = list["items"].as_array().unwrap().iter();
+    let listed: Vec<usize> = items
+        .map(|item| item["data"]["k"].as_str().unwrap().len())
+        .collect();
+    assert_eq!(listed, sizes);
 }
 
 #[tokio::test]
