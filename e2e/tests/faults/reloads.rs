@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::rig::{Front, QUICK, WATCH, is_full, smoke_or_full};
 
-/// Long enough for a reload and for the file watcher's check after the change.
+/// Long enough for a reload.
 const SPAN: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -521,7 +521,12 @@ async fn run_reloads(
             let files = owned.files.iter().map(PathBuf::as_path);
             // Watch before reading, so that a change during the reload triggers another.
             watch.watch_directories(dir, files.chain([owned.config.file()]));
+            let watched = owned.files.clone();
             let outcome = owned.reload();
+            // Files that the new rules name were read unwatched. Another round watches and rereads them.
+            if owned.files != watched {
+                watch.report_change();
+            }
             (owned, watch, outcome)
         });
         let Ok((returned, returned_watch, outcome)) = reloading.await else {

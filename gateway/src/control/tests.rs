@@ -315,13 +315,27 @@ async fn requested_reload_does_not_wait_for_files_to_settle() {
     let dir = config_dir();
     let running = Running::start(open(&dir, options)).await;
     // A request can overtake the event of its own round, but hardly those of all rounds.
-    for generation in 2..=20 {
-        let name = format!("c{generation}");
+    for round in 0..20 {
+        let name = format!("c{round}");
         fs::write(dir.path().join("rules/a.yaml"), cluster(&name)).unwrap();
         let outcome = tokio::time::timeout(TIMEOUT, running.handle.reload()).await;
-        assert_eq!(outcome, Ok(Some(Reloaded::Applied(generation))));
+        assert!(matches!(outcome, Ok(Some(_))), "{outcome:?}");
         assert_eq!(running.names(), [name]);
     }
+}
+
+#[tokio::test]
+async fn directory_that_new_rules_name_is_watched() {
+    let dir = config_dir();
+    let token = dir.path().join("away/token");
+    fs::create_dir(dir.path().join("away")).unwrap();
+    fs::write(&token, "first").unwrap();
+    let running = Running::start(open(&dir, NO_POLLING)).await;
+    let text = with_credentials("b").replace("../token", "../away/token");
+    replace_by_rename(&dir.path().join("rules/b.yaml"), &text);
+    running.wait("the rules", |view| view.generation >= 2).await;
+    replace_by_rename(&token, "second");
+    running.wait("the token", |view| view.generation >= 3).await;
 }
 
 #[tokio::test]

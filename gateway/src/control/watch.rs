@@ -31,6 +31,11 @@ impl DirectoryWatch {
         }
     }
 
+    /// Acts as if a watched file had changed.
+    pub(super) fn report_change(&self) {
+        self.changed.notify_one();
+    }
+
     /// Watches `dir` and the directories of `files`. All watches are recreated, because a directory
     /// that was replaced has lost its watch. Blocking.
     pub(super) fn watch_directories<'a>(
