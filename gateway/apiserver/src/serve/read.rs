@@ -22,7 +22,7 @@ use crate::storage::Listed;
 use crate::table::{self, Shape};
 
 /// The chunk size of a streamed list: large enough to keep a connection busy, and small enough for
-/// many concurrent lists. A shorter list is sent whole, with a `Content-Length`.
+/// many concurrent lists. A list of one chunk is sent whole, with a `Content-Length`.
 const CHUNK_BYTES: usize = 64 << 10;
 
 const LIST_END: &[u8] = b"]}\n";
@@ -128,7 +128,7 @@ impl ListEncoder {
         if head.is_none() && self.records.is_empty() {
             return None;
         }
-        // A buffer that grows would double, and thousands of slow clients can each hold one.
+        // Allocate the final size at once. Growing would double it, for each of thousands of clients.
         let (count, size) = self.measure_chunk(head.as_ref().map_or(0, String::len));
         let mut out = Vec::with_capacity(size);
         let mut is_first = head.is_some();
