@@ -99,9 +99,9 @@ robustness: test-build ## the store under kills and failing disks for SECONDS=, 
 	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test robustness -- --include-ignored --nocapture --test-threads=1
 	released=$$(CARGO=$(CARGO) e2e/released.sh 7d7fb07) && SLUICE_RELEASED=$$released SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) e2e/test.sh replicas
 
-faults: ## the faults of a gateway at full length, with limits on time and memory, NAME= to choose (flapping), SLUICE= to use a built binary; needs a machine of its own
+faults: ## the faults of a gateway at full length, with limits on time and memory, NAME= to choose (flapping), SLUICE= to use a release binary; needs a machine of its own
 	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
-	SLUICE=$(abspath $(or $(SLUICE),target/release/sluice)) SLUICE_FAULTS_FULL=1 e2e/test.sh faults $(NAME)
+	binary=$$(realpath -e "$(or $(SLUICE),target/release/sluice)") && SLUICE=$$binary SLUICE_FAULTS_FULL=1 e2e/test.sh faults $(NAME)
 
 rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs root)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture
