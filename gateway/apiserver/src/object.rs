@@ -8,7 +8,7 @@ use super::resource::ResourceKind;
 
 pub use crate::compat::Opening;
 
-/// Room for `"resourceVersion":"…",` with the longest revision.
+/// Room for `"resourceVersion":"N",` with the longest revision.
 const VERSION_FIELD_BYTES_MAX: usize = 48;
 
 /// The start of an object's JSON in a response, up to the opening brace of `metadata`.
