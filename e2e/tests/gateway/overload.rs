@@ -134,7 +134,9 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
                 .send("GET", "/api/v1/namespaces/default", "")
                 .await
                 .unwrap();
-            assert_eq!((renewed.status.as_u16(), read.status.as_u16()), (200, 200));
+            for response in [renewed, read] {
+                assert_eq!(response.status, 200, "{:?}", response.body);
+            }
             outcomes.extend(std::iter::from_fn(|| flood.try_join_next()).map(Result::unwrap));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -11,8 +11,8 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 
+use super::class::SMALL_SEATS_MAX;
 use super::permit::Permit;
-use super::pool::SMALL_SEATS_MAX;
 use super::scanner::Scanner;
 use super::transfers::Transfer;
 use sluice_core::cost::{ListCost, Price, of_bytes};

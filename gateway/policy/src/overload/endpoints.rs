@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use sluice_core::priority::Lane;
 
+use super::class::Class;
 use super::limit::{AdaptiveLimit, LIMIT_MIN};
 use super::{ByLane, SEATS_MAX};
 
@@ -16,6 +17,9 @@ pub(super) struct Endpoint {
     pub(super) is_usable: bool,
     pub(super) limit: AdaptiveLimit,
     in_use: ByLane<u64>,
+    /// The parts of `in_use.workload` that the two small classes hold.
+    single_seats: u64,
+    small_list_seats: u64,
 }
 
 impl Endpoint {
@@ -35,8 +39,17 @@ impl Endpoint {
     }
 
     /// Whether a small request of a light client may go ahead of the queue.
-    fn has_reserve(&self) -> bool {
-        self.in_use.workload < 2 * self.limit.seats() + SEATS_MAX
+    ///
+    /// Running lists can exceed any total: the limit falls, they outgrow their estimates, or they
+    /// take their seats back after a wait. So each small class also has a limit's worth to itself.
+    fn has_reserve(&self, class: Class) -> bool {
+        let of_class = match class {
+            Class::Single => self.single_seats,
+            Class::SmallList => self.small_list_seats,
+            Class::LargeList => return false,
+        };
+        let limit = self.limit.seats();
+        of_class < limit || self.in_use.workload < 2 * limit + SEATS_MAX
     }
 
     fn free(&self) -> i128 {
@@ -67,6 +80,8 @@ impl Endpoints {
             is_usable: true,
             limit: AdaptiveLimit::new(now),
             in_use: ByLane::default(),
+            single_seats: 0,
+            small_list_seats: 0,
         });
         self.next_id += 1;
     }
@@ -132,8 +147,8 @@ impl Endpoints {
         self.emptiest(|it| it.has_room(lane))
     }
 
-    pub(super) fn with_reserve(&self) -> Option<u64> {
-        self.emptiest(Endpoint::has_reserve)
+    pub(super) fn with_reserve(&self, class: Class) -> Option<u64> {
+        self.emptiest(|it| it.has_reserve(class))
     }
 
     fn emptiest(&self, accepts: impl Fn(&Endpoint) -> bool) -> Option<u64> {
@@ -149,10 +164,16 @@ impl Endpoints {
     }
 
     /// Changes the seats that a request holds at an endpoint.
-    pub(super) fn resize(&mut self, id: u64, lane: Lane, from: u64, to: u64) {
-        if let Some(endpoint) = self.get(id) {
-            let in_use = endpoint.in_use.get_mut(lane);
-            *in_use = in_use.saturating_sub(from) + to;
+    pub(super) fn resize(&mut self, id: u64, lane: Lane, class: Class, from: u64, to: u64) {
+        let Some(endpoint) = self.get(id) else {
+            return;
+        };
+        let resize = |seats: &mut u64| *seats = seats.saturating_sub(from) + to;
+        resize(endpoint.in_use.get_mut(lane));
+        match (lane, class) {
+            (Lane::Workload, Class::Single) => resize(&mut endpoint.single_seats),
+            (Lane::Workload, Class::SmallList) => resize(&mut endpoint.small_list_seats),
+            _ => {}
         }
     }
 }

@@ -9,6 +9,7 @@
 mod activity;
 mod aggregated;
 mod body;
+mod class;
 mod endpoints;
 mod limit;
 mod observe;

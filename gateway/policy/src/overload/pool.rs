@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::activity::{Activity, Phase, WaitingLists};
 use super::body::Progress;
+use super::class::{Class, SMALL_SEATS_MAX};
 use super::endpoints::Endpoints;
 use super::limit::LIMIT_MIN;
 use super::observe::WouldQueue;
@@ -21,7 +22,7 @@ use super::{ByLane, SEATS_MAX};
 /// Requests waiting in one lane. Each keeps its headers, some KiB.
 const LANE_QUEUE_MAX: usize = 10_000;
 
-/// Small or large requests waiting for one client, so that it cannot fill the lane.
+/// Requests of one class waiting for one client, so that it cannot fill the lane.
 const CLIENT_QUEUE_MAX: usize = 1_000;
 
 /// Clients whose large requests may wait, however slowly the queue moves.
@@ -32,9 +33,6 @@ const CRITICAL_PER_CLIENT: u64 = 64;
 
 /// The same in seats for critical lists: the controller manager's leases and nodes at once, twice.
 const CRITICAL_LIST_SEATS: u64 = 4 * SEATS_MAX;
-
-/// A request with more seats is large.
-pub(super) const SMALL_SEATS_MAX: u64 = 10;
 
 /// A queue of this length is a storm, and not one client's handful of parallel lists.
 const STORM_QUEUE: usize = 32;
@@ -80,6 +78,7 @@ pub(super) enum Joined {
 struct Request {
     flow: u64,
     lane: Lane,
+    class: Class,
     cost: u64,
     /// To estimate a list again, since the first response of a herd tells the size of the rest.
     list: Option<Box<ListCost>>,
@@ -128,7 +127,7 @@ impl State {
     }
 }
 
-/// The small or the large requests of one client in one lane. It exists while it has any.
+/// The requests of one client in one lane and class. It exists while it has any.
 #[derive(Debug)]
 pub(super) struct Flow {
     pub(super) user: Arc<UserInfo>,
@@ -187,8 +186,8 @@ impl StartRate {
     }
 }
 
-fn flow_of(client: u64, lane: Lane, seats: u64) -> u64 {
-    client << 3 | (lane as u64) << 1 | u64::from(seats > SMALL_SEATS_MAX)
+fn flow_of(client: u64, lane: Lane, class: Class) -> u64 {
+    client << 4 | (lane as u64) << 2 | class as u64
 }
 
 impl Pool {
@@ -213,37 +212,42 @@ impl Pool {
         }
     }
 
-    fn running_seats(&self, client: u64, lane: Lane, seats: u64) -> u64 {
-        let flow = self.flows.get(&flow_of(client, lane, seats));
+    fn running_seats(&self, client: u64, lane: Lane, class: Class) -> u64 {
+        let flow = self.flows.get(&flow_of(client, lane, class));
         flow.map_or(0, |it| it.running_seats)
     }
 
-    fn lane_of(&self, arrival: &Arrival<'_>, seats: u64) -> Lane {
-        let critical_max = if seats > SMALL_SEATS_MAX {
-            CRITICAL_LIST_SEATS
-        } else {
-            CRITICAL_PER_CLIENT
+    fn lane_of(&self, arrival: &Arrival<'_>, class: Class) -> Lane {
+        let critical = |class| self.running_seats(arrival.client, Lane::Critical, class);
+        let has_too_many = || match class {
+            Class::LargeList => critical(class) >= CRITICAL_LIST_SEATS,
+            _ => critical(Class::Single) + critical(Class::SmallList) >= CRITICAL_PER_CLIENT,
         };
-        let critical = || self.running_seats(arrival.client, Lane::Critical, seats);
         match arrival.lane {
-            Lane::Critical if critical() >= critical_max => arrival.fallback_lane,
+            Lane::Critical if has_too_many() => arrival.fallback_lane,
             lane => lane,
         }
     }
 
     /// The endpoint at which a request can start without waiting.
-    fn room_for(&self, arrival: &Arrival<'_>, lane: Lane, seats: u64) -> Option<u64> {
+    fn room_for(&self, arrival: &Arrival<'_>, lane: Lane, class: Class) -> Option<u64> {
         if arrival.is_exempt {
             return self.endpoints.with_room(Lane::Critical);
         }
         // Whenever there is room, nothing in the queue could start, since every release refills it.
         self.endpoints.with_room(lane).or_else(|| {
-            let flow = flow_of(arrival.client, lane, seats);
-            let is_light = seats <= SMALL_SEATS_MAX
-                && self.queues.get(lane).len_of(flow) == 0
-                && self.running_seats(arrival.client, lane, seats) < self.endpoints.capacity() / 4;
-            self.endpoints.with_reserve().filter(|_| is_light)
+            let flow = flow_of(arrival.client, lane, class);
+            let is_first = self.queues.get(lane).len_of(flow) == 0;
+            self.reserve_for(flow, class).filter(|_| is_first)
         })
+    }
+
+    /// The endpoint at which a flow may go ahead of the queue, if it asks for little.
+    fn reserve_for(&self, flow: u64, class: Class) -> Option<u64> {
+        let flow = self.flows.get(&flow);
+        let demand = flow.map_or(0, |it| it.running_seats + it.waiting_seats);
+        let is_light = demand < self.endpoints.capacity() / 4;
+        self.endpoints.with_reserve(class).filter(|_| is_light)
     }
 
     /// Starts or queues a request, and returns its id. It may be shed at once.
@@ -254,12 +258,13 @@ impl Pool {
         now: Instant,
     ) -> (u64, Joined) {
         let seats = arrival.cost.min(SEATS_MAX);
-        let lane = self.lane_of(&arrival, seats);
-        let flow = flow_of(arrival.client, lane, seats);
-        let group = (seats > SMALL_SEATS_MAX && lane != Lane::Critical && !arrival.is_exempt)
+        let class = Class::of(arrival.cost, arrival.list.is_some());
+        let lane = self.lane_of(&arrival, class);
+        let flow = flow_of(arrival.client, lane, class);
+        let group = (class == Class::LargeList && lane != Lane::Critical && !arrival.is_exempt)
             .then_some(arrival.resource << 2 | lane as u64);
         let is_held_back = group.is_some_and(|it| self.waiting_lists.is_full(it));
-        let room = self.room_for(&arrival, lane, seats);
+        let room = self.room_for(&arrival, lane, class);
         let endpoint = room.filter(|_| !is_held_back);
 
         let id = self.next_id;
@@ -276,6 +281,7 @@ impl Pool {
         let request = |state| Request {
             flow,
             lane,
+            class,
             cost: arrival.cost,
             list: arrival.list.cloned().map(Box::new),
             group,
@@ -288,7 +294,7 @@ impl Pool {
             entry.running_seats += seats;
             counts.running += 1;
             counts.admitted += 1;
-            self.endpoints.resize(endpoint, lane, 0, seats);
+            self.endpoints.resize(endpoint, lane, class, 0, seats);
             self.requests
                 .insert(id, request(State::running(endpoint, now)));
             return (id, Joined::Running);
@@ -301,7 +307,7 @@ impl Pool {
         }
         let (ranks, (wake, woken)) = (ranks(), oneshot::channel());
         let position = (ranks.source, id);
-        let rank = (seats > SMALL_SEATS_MAX).then_some(ranks.client);
+        let rank = (class == Class::LargeList).then_some(ranks.client);
         self.queues
             .get_mut(lane)
             .push(flow, rank, position, arrival.cost);
@@ -388,9 +394,9 @@ impl Pool {
             && *endpoint != actual
         {
             self.endpoints
-                .resize(*endpoint, request.lane, request.seats, 0);
+                .resize(*endpoint, request.lane, request.class, request.seats, 0);
             self.endpoints
-                .resize(actual, request.lane, 0, request.seats);
+                .resize(actual, request.lane, request.class, 0, request.seats);
             *endpoint = actual;
         }
         if let Some(endpoint) = self.endpoints.get(actual) {
@@ -424,7 +430,11 @@ impl Pool {
             return;
         };
         let Request {
-            flow, lane, seats, ..
+            flow,
+            lane,
+            class,
+            seats,
+            ..
         } = request;
         let is_running = matches!(request.state, State::Running { .. });
         if let Some(entry) = self.flows.get_mut(&flow) {
@@ -445,7 +455,7 @@ impl Pool {
             }
             State::Running { endpoint, .. } => {
                 self.counts.get_mut(lane).running -= 1;
-                self.endpoints.resize(endpoint, lane, seats, 0);
+                self.endpoints.resize(endpoint, lane, class, seats, 0);
                 if let Some(actual) = cost {
                     self.queues.get_mut(lane).settle(flow, request.cost, actual);
                 }
@@ -462,25 +472,50 @@ impl Pool {
                     let group = self.requests.get(&id).and_then(|it| it.group);
                     !group.is_some_and(|it| self.waiting_lists.is_full(it))
                 })
-                && let Some(request) = self.requests.get_mut(&id)
             {
-                let (waited_for, waited_since) = (request.seats, request.since);
-                let seats = request.revised_cost(now).min(SEATS_MAX);
-                request.seats = seats;
-                (request.state, request.since) = (State::running(endpoint, now), now);
-                if let Some(flow) = self.flows.get_mut(&request.flow) {
-                    flow.waiting_seats -= waited_for;
-                    flow.running_seats += seats;
-                }
-                let counts = self.counts.get_mut(lane);
-                counts.running += 1;
-                counts.admitted += 1;
-                self.starts.all += 1;
-                self.starts.large += u32::from(waited_for > SMALL_SEATS_MAX);
-                self.endpoints.resize(endpoint, lane, 0, seats);
-                self.note_wait(waited_since, now);
+                self.start(id, endpoint, now);
             }
         }
+    }
+
+    /// Starts the small requests that found the reserve full. It visits every waiting flow, so it
+    /// runs at each tick and not at each release.
+    fn start_from_reserve(&mut self, now: Instant) {
+        for lane in Lane::ALL {
+            for flow in self.queues.get(lane).small_flows() {
+                while let Some(position @ (_, id)) = self.queues.get(lane).first_of(flow)
+                    && let Some(request) = self.requests.get(&id)
+                    && let Some(endpoint) = self.reserve_for(flow, request.class)
+                    && request.revised_cost(now) <= SMALL_SEATS_MAX
+                {
+                    self.queues.get_mut(lane).remove(flow, position);
+                    self.start(id, endpoint, now);
+                }
+            }
+        }
+    }
+
+    /// Gives seats to a request that has been taken from its queue.
+    fn start(&mut self, id: u64, endpoint: u64, now: Instant) {
+        let Some(request) = self.requests.get_mut(&id) else {
+            return;
+        };
+        let (lane, class) = (request.lane, request.class);
+        let (waited_for, waited_since) = (request.seats, request.since);
+        let seats = request.revised_cost(now).min(SEATS_MAX);
+        request.seats = seats;
+        (request.state, request.since) = (State::running(endpoint, now), now);
+        if let Some(flow) = self.flows.get_mut(&request.flow) {
+            flow.waiting_seats -= waited_for;
+            flow.running_seats += seats;
+        }
+        let counts = self.counts.get_mut(lane);
+        counts.running += 1;
+        counts.admitted += 1;
+        self.starts.all += 1;
+        self.starts.large += u32::from(class == Class::LargeList);
+        self.endpoints.resize(endpoint, lane, class, 0, seats);
+        self.note_wait(waited_since, now);
     }
 
     fn note_wait(&mut self, since: Instant, now: Instant) {
@@ -534,6 +569,7 @@ impl Pool {
         }
         self.starts.update(now);
         self.start_waiting(now);
+        self.start_from_reserve(now);
         self.expire_observed(now);
     }
 
@@ -575,7 +611,7 @@ impl Pool {
             };
             if let Some(flow) = self.flows.get_mut(&request.flow) {
                 self.endpoints
-                    .resize(*endpoint, request.lane, request.seats, seats);
+                    .resize(*endpoint, request.lane, request.class, request.seats, seats);
                 flow.running_seats = flow.running_seats - request.seats + seats;
                 request.seats = seats;
             }

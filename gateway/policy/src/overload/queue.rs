@@ -56,7 +56,7 @@ impl FairQueue {
     /// Takes the id of the next request, passing over clients whose next one may not start.
     pub(super) fn pop(&mut self, may_start: impl Fn(u64) -> bool) -> Option<u64> {
         let (tag, flow, position) = self.by_tag.iter().find_map(|&(tag, flow)| {
-            let (&position, _) = self.backlogs.get(&flow)?.requests.first_key_value()?;
+            let position = self.first_of(flow)?;
             may_start(position.1).then_some((tag, flow, position))
         })?;
         // A client that was passed over has not saved up turns.
@@ -68,6 +68,18 @@ impl FairQueue {
             self.retag(flow, |_| started + cost);
         }
         Some(position.1)
+    }
+
+    /// The flows that wait with small requests, in the order of their turns.
+    pub(super) fn small_flows(&self) -> Vec<u64> {
+        let is_small = |flow: &u64| self.backlogs.get(flow).is_some_and(|it| it.rank.is_none());
+        self.by_tag.iter().map(|it| it.1).filter(is_small).collect()
+    }
+
+    /// The request that a client would get next.
+    pub(super) fn first_of(&self, flow: u64) -> Option<Position> {
+        let (position, _) = self.backlogs.get(&flow)?.requests.first_key_value()?;
+        Some(*position)
     }
 
     pub(super) fn remove(&mut self, flow: u64, position: Position) {

@@ -2,6 +2,7 @@
 
 mod capacity;
 mod observing;
+mod reserve;
 
 use std::net::Ipv4Addr;
 
