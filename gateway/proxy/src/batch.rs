@@ -37,6 +37,8 @@ struct State<S> {
     buffer: Vec<u8>,
     /// The end of the padding, and of what `stream` has taken from `buffer`.
     written: usize,
+    /// The last batch has not left `stream` yet. Collecting another would only take memory.
+    is_blocked: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Batched<S> {
@@ -45,6 +47,7 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
             stream,
             buffer: Vec::new(),
             written: PADDING_BYTES,
+            is_blocked: false,
         })))
     }
 
@@ -68,6 +71,12 @@ impl<S> Clone for Batched<S> {
 
 impl<S: AsyncWrite + Unpin> State<S> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = self.poll_write_and_flush(cx);
+        self.is_blocked = polled.is_pending();
+        polled
+    }
+
+    fn poll_write_and_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest @ [_, ..]) = self.buffer.get(self.written..) {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -108,7 +117,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Batched<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
-        if state.buffer.len() == BUFFER_BYTES {
+        if state.is_blocked || state.buffer.len() == BUFFER_BYTES {
             ready!(state.poll_send(cx))?;
         }
         if state.buffer.capacity() == 0 {
@@ -140,7 +149,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Batched<S> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex};
 
     use super::*;
 
@@ -168,5 +177,21 @@ mod tests {
         let mut batched = Batched::new(near);
         batched.write_all(&vec![0; BATCH_BYTES_MAX]).await.unwrap();
         assert!(batched.write(b"x").now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn no_batch_is_collected_while_the_stream_still_holds_the_last() {
+        let (near, mut far) = duplex(1000);
+        // Like rustls, it takes a whole batch although the socket is full.
+        let mut batched = Batched::new(BufWriter::with_capacity(2 * BATCH_BYTES_MAX, near));
+        batched.write_all(&vec![0; BATCH_BYTES_MAX]).await.unwrap();
+        for _ in 0..2 {
+            assert!(batched.write(b"x").now_or_never().is_none());
+        }
+        assert_eq!(batched.0.lock().buffer.capacity(), 0);
+
+        let mut received = vec![0; BATCH_BYTES_MAX];
+        let (written, read) = tokio::join!(batched.write(b"x"), far.read_exact(&mut received));
+        assert_eq!((written.unwrap(), read.unwrap()), (1, BATCH_BYTES_MAX));
     }
 }
