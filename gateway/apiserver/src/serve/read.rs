@@ -21,9 +21,9 @@ use crate::object::{self, JsonPrefix};
 use crate::storage::Listed;
 use crate::table::{self, Shape};
 
-/// The chunk size of a streamed list: large enough to keep a connection busy, and small enough for
-/// many concurrent lists. A list of one chunk is sent whole, with a `Content-Length`.
-const CHUNK_BYTES: usize = 64 << 10;
+/// The chunk size of a streamed list: one HTTP/2 frame. A list that waits for its client holds two
+/// chunks beyond the connection's send buffer. A list of one chunk is sent with a `Content-Length`.
+const CHUNK_BYTES: usize = 16 << 10;
 
 const LIST_END: &[u8] = b"]}\n";
 

@@ -184,7 +184,7 @@ async fn long_list_is_streamed_in_chunks() {
         n_pieces += 1;
         all.extend_from_slice(&data);
         let allocated = data.try_into_mut().unwrap().capacity();
-        assert!(allocated <= 64 << 10, "{allocated}");
+        assert!(allocated <= 16 << 10, "{allocated}");
     }
     let list: Value = serde_json::from_slice(&all).unwrap();
     assert_eq!(names(&list).len(), 200);
