@@ -37,7 +37,7 @@ struct State<S> {
     buffer: Vec<u8>,
     /// The end of the padding, and of what `stream` has taken from `buffer`.
     written: usize,
-    /// The last batch has not left `stream` yet. Collecting another would only take memory.
+    /// The last batch has not left `stream` yet. To save memory, no other is collected meanwhile.
     is_blocked: bool,
 }
 
@@ -98,7 +98,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Batched<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().stream).poll_read(cx, buf)
+        let mut state = self.0.lock();
+        let read = ready!(Pin::new(&mut state.stream).poll_read(cx, buf));
+        // This may be a PING, after which h2 reads nothing more until it has written the reply.
+        state.is_blocked = false;
+        Poll::Ready(read)
     }
 }
 
@@ -193,5 +197,16 @@ mod tests {
         let mut received = vec![0; BATCH_BYTES_MAX];
         let (written, read) = tokio::join!(batched.write(b"x"), far.read_exact(&mut received));
         assert_eq!((written.unwrap(), read.unwrap()), (1, BATCH_BYTES_MAX));
+    }
+
+    #[tokio::test]
+    async fn a_reply_is_collected_although_the_socket_is_full() {
+        let (near, mut far) = duplex(1000);
+        let mut batched = Batched::new(BufWriter::with_capacity(2 * BATCH_BYTES_MAX, near));
+        batched.write_all(&vec![0; BATCH_BYTES_MAX]).await.unwrap();
+        assert!(batched.write(b"x").now_or_never().is_none());
+        far.write_all(b"ping").await.unwrap();
+        batched.read_exact(&mut [0; 4]).await.unwrap();
+        assert_eq!(batched.write(b"pong").now_or_never().unwrap().unwrap(), 4);
     }
 }
