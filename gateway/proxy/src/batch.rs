@@ -13,6 +13,8 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::backpressure::Backpressure;
+
 /// Four full TLS records, which is as much as rustls buffers.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 
@@ -37,8 +39,9 @@ struct State<S> {
     buffer: Vec<u8>,
     /// The end of the padding, and of what `stream` has taken from `buffer`.
     written: usize,
-    /// The last batch has not left `stream` yet. To save memory, no other is collected meanwhile.
+    /// To save memory, no batch is collected until the last has left `stream`, or the peer has sent more.
     is_blocked: bool,
+    backpressure: Arc<Backpressure>,
 }
 
 impl<S: AsyncWrite + Unpin> Batched<S> {
@@ -48,6 +51,7 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
             buffer: Vec::new(),
             written: PADDING_BYTES,
             is_blocked: false,
+            backpressure: Arc::default(),
         })))
     }
 
@@ -56,6 +60,10 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
     /// Errors are left to the read side: the peer's GOAWAY may still be waiting there.
     pub(crate) fn send(&self, cx: &mut Context<'_>) {
         let _ = self.0.lock().poll_send(cx);
+    }
+
+    pub(crate) fn backpressure(&self) -> Arc<Backpressure> {
+        Arc::clone(&self.0.lock().backpressure)
     }
 
     pub(crate) fn with_stream<T>(&self, action: impl FnOnce(&mut S) -> T) -> T {
@@ -73,6 +81,7 @@ impl<S: AsyncWrite + Unpin> State<S> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_write_and_flush(cx);
         self.is_blocked = polled.is_pending();
+        self.backpressure.set_full(self.is_blocked);
         polled
     }
 

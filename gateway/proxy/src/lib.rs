@@ -3,6 +3,7 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
+mod backpressure;
 mod batch;
 pub mod forward;
 mod header_size;

@@ -21,8 +21,8 @@ use crate::object::{self, JsonPrefix};
 use crate::storage::Listed;
 use crate::table::{self, Shape};
 
-/// The target size of a list's chunks: one HTTP/2 frame. A list that waits for its client holds two
-/// chunks beyond the connection's send buffer. A list of one chunk is sent with a `Content-Length`.
+/// The target size of a list's chunks: one HTTP/2 frame. A list that waits for its client holds up to
+/// two chunks beyond the send buffer. A list of one chunk is sent with a `Content-Length`.
 const CHUNK_BYTES: usize = 16 << 10;
 
 const LIST_END: &[u8] = b"]}\n";

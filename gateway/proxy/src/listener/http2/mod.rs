@@ -69,7 +69,7 @@ impl Serving {
     }
 
     async fn serve_http2(self: &Arc<Self>, io: &Io, info: &Arc<Connection>) -> End {
-        let service = Http2Service::new(self, Arc::clone(info));
+        let service = Http2Service::new(self, Arc::clone(info), io.backpressure());
         let state = service.state();
         let connection = builder(&self.options).serve_connection(TokioIo::new(io.clone()), service);
         let mut connection = pin!(connection);

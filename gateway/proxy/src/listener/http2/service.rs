@@ -16,6 +16,7 @@ use sluice_core::status::{Refusal, Stage};
 use tower::ServiceExt as _;
 
 use super::stream::ResponseBody;
+use crate::backpressure::{Backpressure, SpaceWaiter};
 use crate::header_size;
 use crate::listener::Handler;
 use crate::listener::connection::Serving;
@@ -36,6 +37,7 @@ pub(super) struct Http2Service {
     handler: Handler,
     info: Arc<Connection>,
     state: Arc<ConnectionState>,
+    backpressure: Arc<Backpressure>,
     header_names_max: usize,
     header_budget: usize,
 }
@@ -67,12 +69,17 @@ impl Drop for HeaderCharge {
 }
 
 impl Http2Service {
-    pub(super) fn new(serving: &Serving, info: Arc<Connection>) -> Self {
+    pub(super) fn new(
+        serving: &Serving,
+        info: Arc<Connection>,
+        backpressure: Arc<Backpressure>,
+    ) -> Self {
         let options = &serving.options;
         Http2Service {
             handler: serving.handler.clone(),
             info,
             state: Arc::default(),
+            backpressure,
             header_names_max: options.header_count_max,
             header_budget: options.header_bytes_max as usize * HEADER_BUDGET_FACTOR,
         }
@@ -119,10 +126,12 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.state.has_seen_request.store(true, Ordering::Relaxed);
+        let space = SpaceWaiter::new(Arc::clone(&self.backpressure));
         let charge = match self.check_headers(&request) {
             Ok(charge) => charge,
             Err(refusal) => {
-                let response = ResponseBody::wrap(refusal.into_response(request.headers()), None);
+                let response =
+                    ResponseBody::wrap(refusal.into_response(request.headers()), space, None);
                 return Box::pin(std::future::ready(Ok(response)));
             }
         };
@@ -135,7 +144,7 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
                 Box::pin(with_body(request)).await
             };
             let response = handler.oneshot(request).await?;
-            Ok(ResponseBody::wrap(response, charge))
+            Ok(ResponseBody::wrap(response, space, charge))
         })
     }
 }

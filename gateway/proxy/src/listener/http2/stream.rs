@@ -16,7 +16,9 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError, Endless};
 use tokio::time::{Instant, Sleep};
 
+use super::SEND_BUFFER_BYTES;
 use super::service::HeaderCharge;
+use crate::backpressure::SpaceWaiter;
 
 /// Reading less than this within the timeout counts as not reading: about 300 bytes a second.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
@@ -27,7 +29,7 @@ tokio::task_local! {
 
 #[derive(Clone, Copy, Default)]
 struct Progress {
-    /// hyper has taken a frame and has not asked for the next one.
+    /// hyper has taken a frame and there is no space for the next one yet.
     is_blocked: bool,
     blocked_since: Option<Instant>,
     bytes_since: usize,
@@ -83,20 +85,28 @@ fn poll_unread(
     }
 }
 
-/// A response body that records its progress.
+/// A response body that records its progress. A long one may pause while the socket is full.
 pub(super) struct ResponseBody {
     body: Body,
     /// Its client may pause for as long as it likes, as a pager on a log does.
     is_endless: bool,
+    sent_bytes: usize,
+    space: SpaceWaiter,
     _charge: Option<HeaderCharge>,
 }
 
 impl ResponseBody {
-    pub(super) fn wrap(response: Response<Body>, charge: Option<HeaderCharge>) -> Response<Self> {
+    pub(super) fn wrap(
+        response: Response<Body>,
+        space: SpaceWaiter,
+        charge: Option<HeaderCharge>,
+    ) -> Response<Self> {
         let is_endless = response.extensions().get::<Endless>().is_some();
         response.map(|body| ResponseBody {
             body,
             is_endless,
+            sent_bytes: 0,
+            space,
             _charge: charge,
         })
     }
@@ -110,18 +120,24 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
         if self.is_endless {
-            return polled;
+            return Pin::new(&mut self.body).poll_frame(cx);
         }
+        let before = PROGRESS.with(Cell::get);
+        // Only directly after a frame, so that the timeout for unread responses covers the wait.
+        if before.is_blocked && self.sent_bytes > SEND_BUFFER_BYTES {
+            ready!(self.space.poll(cx));
+        }
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
         let mut progress = Progress::default();
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            let before = PROGRESS.with(Cell::get);
             if before.bytes_since < PROGRESS_BYTES_MIN {
                 progress = before;
             }
             progress.is_blocked = true;
-            progress.bytes_since += frame.data_ref().map_or(0, Bytes::len);
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            progress.bytes_since += bytes;
+            self.sent_bytes = self.sent_bytes.saturating_add(bytes);
         }
         PROGRESS.with(|cell| cell.set(progress));
         polled
@@ -133,5 +149,34 @@ impl HttpBody for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::task::Waker;
+
+    use super::*;
+    use crate::backpressure::Backpressure;
+
+    #[test]
+    fn only_a_long_response_pauses_for_a_full_socket_and_counts_as_unread() {
+        for (bytes, pauses) in [(SEND_BUFFER_BYTES, false), (SEND_BUFFER_BYTES + 1, true)] {
+            let socket = Arc::new(Backpressure::default());
+            socket.set_full(true);
+            let response = Response::new(Body::from(Bytes::from(vec![0; bytes])));
+            let space = SpaceWaiter::new(Arc::clone(&socket));
+            let mut body = ResponseBody::wrap(response, space, None).into_body();
+            let mut poll =
+                || Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
+            PROGRESS.sync_scope(Cell::default(), || {
+                assert!(matches!(poll(), Poll::Ready(Some(Ok(_)))));
+                assert_eq!(poll().is_pending(), pauses);
+                assert_eq!(PROGRESS.get().get().is_blocked, pauses);
+                socket.set_full(false);
+                assert!(matches!(poll(), Poll::Ready(None)));
+            });
+        }
     }
 }
