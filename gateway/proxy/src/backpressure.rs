@@ -35,7 +35,7 @@ impl Backpressure {
         self.is_full() && self.streams.load(Ordering::SeqCst) == 1
     }
 
-    fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::SeqCst)
     }
 }

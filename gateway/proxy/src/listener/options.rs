@@ -36,7 +36,8 @@ pub struct ListenerOptions {
     pub stream_window: u32,
     /// The same for the connection: seven stuck uploads do not stop the eighth.
     pub connection_window: u32,
-    /// HTTP/2 pings find a dead client: `ping_interval` + `ping_timeout` after its last frame.
+    /// HTTP/2 pings find a dead client: `ping_interval` + `ping_timeout` after it last sent or
+    /// downloaded something.
     pub ping_interval: Duration,
     /// See `ping_interval`.
     pub ping_timeout: Duration,

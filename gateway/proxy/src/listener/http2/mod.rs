@@ -31,6 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ListenerOptions;
 use super::connection::Serving;
 use super::linger::Linger;
+use crate::activity::Activity;
 use crate::batch::Batched;
 use ping_timer::PingTimer;
 use service::Http2Service;
@@ -71,7 +72,8 @@ impl Serving {
     async fn serve_http2(self: &Arc<Self>, io: &Io, info: &Arc<Connection>) -> End {
         let service = Http2Service::new(self, Arc::clone(info), io.backpressure());
         let state = service.state();
-        let connection = builder(&self.options).serve_connection(TokioIo::new(io.clone()), service);
+        let connection = builder(&self.options, io.activity())
+            .serve_connection(TokioIo::new(io.clone()), service);
         let mut connection = pin!(connection);
         // A task of its own: the drain's tokens are shared by all threads, and this task is polled
         // for every frame.
@@ -119,10 +121,10 @@ impl Serving {
     }
 }
 
-fn builder(options: &ListenerOptions) -> Builder<StreamExecutor> {
+fn builder(options: &ListenerOptions, activity: Activity) -> Builder<StreamExecutor> {
     let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
     builder
-        .timer(PingTimer::new(options.ping_interval))
+        .timer(PingTimer::new(options.ping_interval, activity))
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_timeout)
         .max_header_list_size(options.header_bytes_max)
