@@ -8,9 +8,11 @@ use http_body_util::BodyExt as _;
 use sluice_gateway::authn::AuthenticatorOptions;
 use sluice_gateway::listener::ListenerOptions;
 use sluice_gateway::upstream::{Cluster, ClusterSpec};
-use tokio::net::TcpStream;
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, duplex, split,
+};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
-use tokio_rustls::client::TlsStream;
 
 use crate::fake::{Exchange, Fake, Options, answer, content, fine, script};
 use crate::listening::serve;
@@ -18,7 +20,10 @@ use crate::pipeline::Whole;
 use crate::rig::{Client, Rig, get, text, until};
 
 /// A client that sends what it is told, with a stream window of `window` bytes.
-async fn raw_client(stream: TlsStream<TcpStream>, window: u32) -> h2::client::SendRequest<Bytes> {
+async fn raw_client(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    window: u32,
+) -> h2::client::SendRequest<Bytes> {
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(window)
@@ -275,4 +280,35 @@ async fn an_unread_response_is_reset_unless_it_is_endless() {
     let mut reader = Client::over(served.connect_with(b"h2").await).await;
     let small = reader.get("/").await.into_body().collect().await;
     assert!(!small.unwrap().to_bytes().is_empty());
+}
+
+#[tokio::test]
+async fn a_drain_delivers_the_end_of_a_slow_download() {
+    const BYTES: usize = 200_000;
+    let served = serve(ListenerOptions::default()).await;
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    let (mut from_server, mut to_server) = split(served.connect_from(socket, b"h2").await);
+    let (near, far) = duplex(4096);
+    let (mut from_client, mut to_client) = split(far);
+    tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });
+    tokio::spawn(async move {
+        let mut piece = [0; 4096];
+        while let Ok(count @ 1..) = from_server.read(&mut piece).await {
+            to_client.write_all(&piece[..count]).await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        to_client.shutdown().await
+    });
+    let mut client = raw_client(near, 100_000).await;
+    let list = request("GET", &format!("/bytes/{BYTES}")).body(()).unwrap();
+    let response = client.send_request(list, true).unwrap().0;
+    let mut body = response.await.unwrap().into_body();
+    served.drain.start(Duration::from_millis(10));
+    let mut bytes = 0;
+    while let Some(Ok(data)) = body.data().await {
+        bytes += data.len();
+        body.flow_control().release_capacity(data.len()).unwrap();
+    }
+    assert_eq!(bytes, BYTES);
 }

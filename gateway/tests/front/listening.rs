@@ -19,7 +19,7 @@ use sluice_gateway::listener::{
 };
 use sluice_gateway::networks::Networks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tower::util::BoxCloneSyncService;
 
 use crate::rig::{Authority, until};
@@ -43,6 +43,12 @@ fn telling() -> Handler {
         }
         if request.uri().path() == "/big" {
             return Ok(Response::new(Body::from(vec![b'x'; BIG])));
+        }
+        if let Some(bytes) = request.uri().path().strip_prefix("/bytes/") {
+            return Ok(Response::new(Body::from(vec![
+                b'x';
+                bytes.parse().unwrap()
+            ])));
         }
         if request.uri().path() == "/endless" {
             let mut response = Response::new(Body::boxed(StreamBody::new(
@@ -89,8 +95,16 @@ impl Served {
         &self,
         alpn: &[u8],
     ) -> tokio_rustls::client::TlsStream<TcpStream> {
+        self.connect_from(TcpSocket::new_v4().unwrap(), alpn).await
+    }
+
+    pub(crate) async fn connect_from(
+        &self,
+        socket: TcpSocket,
+        alpn: &[u8],
+    ) -> tokio_rustls::client::TlsStream<TcpStream> {
         let config = self.authority.client_config(false, &[alpn]);
-        let tcp = TcpStream::connect(self.address).await.unwrap();
+        let tcp = socket.connect(self.address).await.unwrap();
         let name = ServerName::try_from("LocalHost").unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         connector.connect(name, tcp).await.unwrap()

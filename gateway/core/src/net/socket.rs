@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
@@ -46,23 +47,34 @@ pub fn reset_on_close(socket: &TcpStream) {
     }
 }
 
+/// Whether the kernel still holds bytes that it has not sent. Always false after a shutdown.
+#[must_use]
+pub fn has_unsent(socket: &TcpStream) -> bool {
+    // With a limit of one byte, only an empty socket is writable. `SIOCOUTQNSD` would need unsafe code.
+    let _ = set_unsent_max(socket, 1);
+    let mut sockets = [PollFd::new(socket, PollFlags::OUT)];
+    let writable = poll(&mut sockets, Some(&Timespec::default()));
+    let _ = set_unsent_max(socket, UNSENT_MAX);
+    writable == Ok(0)
+}
+
 fn try_tune(socket: &TcpStream, unacknowledged_max: Duration) -> std::io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
-    set_unsent_max(socket)?;
+    set_unsent_max(socket, UNSENT_MAX)?;
     set_unacknowledged_max(socket, unacknowledged_max)
 }
 
 #[cfg(any(target_os = "linux", target_os = "macos"))]
-fn set_unsent_max(socket: &TcpStream) -> std::io::Result<()> {
-    socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX)
+fn set_unsent_max(socket: &TcpStream, bytes: u32) -> std::io::Result<()> {
+    socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
-fn set_unsent_max(_socket: &TcpStream) -> std::io::Result<()> {
+fn set_unsent_max(_socket: &TcpStream, _bytes: u32) -> std::io::Result<()> {
     Ok(())
 }
 
@@ -79,7 +91,23 @@ fn set_unacknowledged_max(_socket: &TcpStream, _max: Duration) -> std::io::Resul
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::io::Read as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn bytes_are_unsent_until_the_peer_has_space_for_them() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let (socket, mut peer) = (socket.unwrap(), listener.accept().unwrap().0);
+        socket.writable().await.unwrap();
+        assert!(!has_unsent(&socket));
+        let written = socket.try_write(&vec![0; 20_000]).unwrap();
+        assert!(has_unsent(&socket));
+        peer.read_exact(&mut vec![0; written]).unwrap();
+        assert!(!has_unsent(&socket));
+    }
 
     #[tokio::test]
     async fn allow_pauses_keeps_keepalive_on() {

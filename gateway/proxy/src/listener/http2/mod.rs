@@ -57,15 +57,29 @@ impl Serving {
     pub(super) async fn http2(self: Arc<Self>, io: Io, info: Arc<Connection>) {
         match self.serve_http2(&io, &info).await {
             End::Cut => {}
-            End::Closed(Ok(())) => close(&io).await,
+            End::Closed(Ok(())) => Box::pin(self.deliver_and_close(&io)).await,
             End::Closed(Err(error)) if !error.is_timeout() => {
                 self.report(&info, &error);
-                close(&io).await;
+                close(&io, LINGER).await;
             }
             End::Closed(Err(_)) | End::NoRequest => {
                 tracing::debug!(peer = %info.peer, "closed an unresponsive connection");
                 io.with_stream(|stream| socket::reset_on_close(stream.get_ref().0));
             }
+        }
+    }
+
+    /// Waits for a client that is still downloading. Its next window update would make a closed
+    /// socket discard the end of the response.
+    async fn deliver_and_close(&self, io: &Io) {
+        let timeout = if io.with_stream(|stream| socket::has_unsent(stream.get_ref().0)) {
+            self.options.unread_timeout
+        } else {
+            LINGER
+        };
+        tokio::select! {
+            () = close(io, timeout) => {}
+            () = self.drain.cut() => {}
         }
     }
 
@@ -137,10 +151,10 @@ fn builder(options: &ListenerOptions, activity: Activity) -> Builder<StreamExecu
     builder
 }
 
-async fn close(io: &Io) {
+async fn close(io: &Io, timeout: Duration) {
     let shutdown = poll_fn(|cx| io.with_stream(|stream| Pin::new(stream).poll_shutdown(cx)));
-    if let Ok(Ok(())) = tokio::time::timeout(LINGER, shutdown).await {
-        let mut linger = Linger::new(LINGER);
+    if let Ok(Ok(())) = tokio::time::timeout(timeout, shutdown).await {
+        let mut linger = Linger::new(timeout);
         poll_fn(|cx| io.with_stream(|stream| linger.poll(stream.get_mut().0, cx))).await;
     }
 }
