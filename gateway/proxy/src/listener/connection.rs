@@ -20,8 +20,9 @@ use super::proxy_protocol;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::batch::Batched;
 
-/// How long sent bytes may stay unacknowledged: two lost probes on a slow mobile link.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
+/// How long sent bytes may stay unacknowledged. Linux also applies it to a client that pauses its
+/// reading, so it is as long as kube-apiserver allows for a request.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 
 /// Serves HTTP on an established connection.
 type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;

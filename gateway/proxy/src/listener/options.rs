@@ -37,7 +37,7 @@ pub struct ListenerOptions {
     /// The same for the connection: seven stuck uploads do not stop the eighth.
     pub connection_window: u32,
     /// HTTP/2 pings find a dead client: `ping_interval` + `ping_timeout` after it last sent or
-    /// downloaded something.
+    /// downloaded something. A large response postpones them by `unread_timeout`.
     pub ping_interval: Duration,
     /// See `ping_interval`.
     pub ping_timeout: Duration,

@@ -84,7 +84,7 @@ impl Serving {
     }
 
     async fn serve_http2(self: &Arc<Self>, io: &Io, info: &Arc<Connection>) -> End {
-        let service = Http2Service::new(self, Arc::clone(info), io.backpressure());
+        let service = Http2Service::new(self, Arc::clone(info), io.backpressure(), io.activity());
         let state = service.state();
         let connection = builder(&self.options, io.activity())
             .serve_connection(TokioIo::new(io.clone()), service);
@@ -138,7 +138,7 @@ impl Serving {
 fn builder(options: &ListenerOptions, activity: Activity) -> Builder<StreamExecutor> {
     let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
     builder
-        .timer(PingTimer::new(options.ping_interval, activity))
+        .timer(PingTimer::new(options, activity))
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_timeout)
         .max_header_list_size(options.header_bytes_max)

@@ -3,7 +3,8 @@
 //!
 //! hyper does not count a download as activity, and on a slow link its ping waits behind the
 //! response for longer than the timeout. So both the ping and its timeout are postponed until the
-//! client has shown no [`Activity`] for one ping interval.
+//! client has shown no [`Activity`] for one ping interval, and has had as long for its last download
+//! as a kube-apiserver would allow.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,16 +15,22 @@ use sluice_core::runtime::clock;
 use tokio::time::Instant;
 
 use crate::activity::Activity;
+use crate::listener::ListenerOptions;
 
 #[derive(Clone)]
 pub(super) struct PingTimer {
     interval: Duration,
+    download_time: Duration,
     activity: Activity,
 }
 
 impl PingTimer {
-    pub(super) fn new(interval: Duration, activity: Activity) -> Self {
-        PingTimer { interval, activity }
+    pub(super) fn new(options: &ListenerOptions, activity: Activity) -> Self {
+        PingTimer {
+            interval: options.ping_interval,
+            download_time: options.unread_timeout,
+            activity,
+        }
     }
 
     fn round_up(&self, deadline: Instant) -> Instant {
@@ -66,11 +73,14 @@ impl Future for PingSleep {
         let mut this = self.project();
         loop {
             ready!(this.sleep.as_mut().poll(cx));
-            let silent_at = this.timer.activity.last() + this.timer.interval;
+            let timer = &*this.timer;
+            let silent_at = timer
+                .activity
+                .silent_at(timer.interval, timer.download_time);
             if silent_at <= this.sleep.deadline() {
                 return Poll::Ready(());
             }
-            this.sleep.as_mut().reset(this.timer.round_up(silent_at));
+            this.sleep.as_mut().reset(timer.round_up(silent_at));
         }
     }
 }
@@ -88,15 +98,20 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy, duplex, split};
 
     use super::*;
+    use crate::backpressure::SpaceWaiter;
     use crate::batch::Batched;
-    use crate::listener::ListenerOptions;
+    use crate::listener::http2::stream::ResponseBody;
 
     const RESPONSE_BYTES: usize = 2 << 20;
 
-    async fn serve(socket: DuplexStream) -> hyper::Result<()> {
+    async fn serve(socket: DuplexStream, bytes: usize) -> hyper::Result<()> {
         let io = Batched::new(socket);
-        let respond =
-            |_| async { Ok::<_, Infallible>(Response::new(Body::from(vec![0; RESPONSE_BYTES]))) };
+        let respond = |_| {
+            let response = Response::new(Body::from(vec![0; bytes]));
+            let space = SpaceWaiter::new(io.backpressure());
+            let response = ResponseBody::wrap(response, space, io.activity(), None);
+            async { Ok::<_, Infallible>(response) }
+        };
         let builder = super::super::builder(&ListenerOptions::default(), io.activity());
         let connection = builder.serve_connection(TokioIo::new(io.clone()), service_fn(respond));
         let mut connection = pin!(connection);
@@ -151,18 +166,22 @@ mod tests {
         // The first client sends window updates and never fills the socket. The second does the opposite.
         for window in [200_000, 1 << 30] {
             let (server, client) = slow_link(600);
-            tokio::spawn(serve(server));
+            tokio::spawn(serve(server, RESPONSE_BYTES));
             assert_eq!(download(client, window).await, RESPONSE_BYTES, "{window}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_times_out_once_its_link_has_stopped() {
-        for (link_seconds, expected) in [(0, 25..=25), (100, 110..=125)] {
+        for (bytes, link_seconds, expected) in [
+            (1000, 0, 25..=25),
+            (RESPONSE_BYTES, 0, 70..=70),
+            (RESPONSE_BYTES, 100, 110..=125),
+        ] {
             let started = Instant::now();
             let (server, client) = slow_link(link_seconds);
             tokio::spawn(download(client, 200_000));
-            let served = tokio::time::timeout(Duration::from_secs(600), serve(server)).await;
+            let served = tokio::time::timeout(Duration::from_secs(600), serve(server, bytes)).await;
             assert!(served.unwrap().unwrap_err().is_timeout());
             let seconds = started.elapsed().as_secs();
             assert!(expected.contains(&seconds), "{link_seconds}: {seconds}");
