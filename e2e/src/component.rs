@@ -20,6 +20,10 @@ use crate::process::Process;
 /// The leader election leases in `kube-system`.
 pub const ELECTIONS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
+/// The environment for kwok. On several threads, version 0.8.0 can crash with "concurrent map
+/// writes" when it sees its first node and its first pod at once.
+pub const KWOK_ENV: [(&str, &str); 1] = [("GOMAXPROCS", "1")];
+
 /// A control plane component that can be killed and started again.
 pub struct Component {
     /// Its name, which also names its log file.
@@ -27,6 +31,7 @@ pub struct Component {
     dir: PathBuf,
     binary: PathBuf,
     args: Vec<String>,
+    env: &'static [(&'static str, &'static str)],
     process: Option<Process>,
 }
 
@@ -36,6 +41,7 @@ impl Component {
         let mut command = Command::new(&self.binary);
         // Keep the developer's kubeconfig and environment out of the test.
         command.env_clear().env("HOME", &self.dir).args(&self.args);
+        command.envs(self.env.iter().copied());
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }
 
@@ -152,7 +158,7 @@ impl ComponentFactory<'_> {
             "--node-lease-duration-seconds=40".to_owned(),
             "--node-ip=127.0.0.1".to_owned(),
         ];
-        self.component("kwok", "kwok", args)
+        self.kwok_component("kwok", args)
     }
 
     /// A kwok that runs the pods of one node as `user`. It does not renew the node's lease.
@@ -168,7 +174,14 @@ impl ComponentFactory<'_> {
             "--node-lease-duration-seconds=0".to_owned(),
             "--node-ip=127.0.0.1".to_owned(),
         ];
-        self.component(&name, "kwok", args)
+        self.kwok_component(&name, args)
+    }
+
+    fn kwok_component(&self, name: &str, args: Vec<String>) -> Component {
+        Component {
+            env: &KWOK_ENV,
+            ..self.component(name, "kwok", args)
+        }
     }
 
     fn kubeconfig(&self, name: &str, user: &Leaf, server: Server<'_>) -> Kubectl {
@@ -182,6 +195,7 @@ impl ComponentFactory<'_> {
             dir: self.dir.to_owned(),
             binary: self.parts.path(part).to_owned(),
             args,
+            env: &[],
             process: None,
         }
     }

@@ -1,6 +1,7 @@
 //! Replays three incidents with a real controller manager and kwok, inline and by webhook.
 
 use futures_util::future::join_all;
+use sluice_e2e::component::KWOK_ENV;
 use sluice_e2e::process::Process;
 
 use super::*;
@@ -100,7 +101,7 @@ fn kwok(rig: &Rig, group: &str) -> Process {
         "--node-lease-duration-seconds=12",
         "--node-ip=127.0.0.1",
     ]);
-    Process::start(&name, rig.dir.path(), &mut command)
+    Process::start(&name, rig.dir.path(), command.envs(KWOK_ENV))
 }
 
 fn controller_manager(rig: &Rig) -> Process {

@@ -275,8 +275,9 @@ impl Cluster {
 
     /// A controller exits when it loses its leadership.
     pub(crate) fn assert_nothing_crashed(&mut self) {
-        for controller in &mut self.controllers {
-            assert!(!controller.has_ended(), "{} has exited", controller.name);
+        let kwoks = self.kubelets.iter_mut().map(|it| it.kwok.get_mut());
+        for component in self.controllers.iter_mut().chain(kwoks) {
+            assert!(!component.has_ended(), "{} has exited", component.name);
         }
         assert_no_panic(&self.dir.path().join("sluice.log"));
     }
