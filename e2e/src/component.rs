@@ -20,8 +20,8 @@ use crate::process::Process;
 /// The leader election leases in `kube-system`.
 pub const ELECTIONS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// The environment for kwok. On several threads, version 0.8.0 can crash with "concurrent map
-/// writes" when it sees its first node and its first pod at once.
+/// The environment for kwok. Version 0.8.0 can crash with "concurrent map writes" when it sees its
+/// first node and its first pod at once. On one thread, that takes a preemption within the write.
 pub const KWOK_ENV: [(&str, &str); 1] = [("GOMAXPROCS", "1")];
 
 /// A control plane component that can be killed and started again.

@@ -273,7 +273,7 @@ impl Cluster {
         names.into_iter().collect()
     }
 
-    /// A controller exits when it loses its leadership.
+    /// A controller exits when it loses its leadership. A kwok that a scenario killed does not count.
     pub(crate) fn assert_nothing_crashed(&mut self) {
         let kwoks = self.kubelets.iter_mut().map(|it| it.kwok.get_mut());
         for component in self.controllers.iter_mut().chain(kwoks) {

@@ -77,9 +77,9 @@ async fn ordinary_day(cluster: &mut Cluster) {
     let trip = scenarios::trip_and_recover(cluster).boxed_local();
     failed.extend(run(vec![("trip", trip)]).await);
 
+    cluster.assert_nothing_crashed();
     assert_eq!(cluster.nodes_that_turned_not_ready().await, [DYING]);
     assert_eq!(cluster.leaders().await, leaders);
-    cluster.assert_nothing_crashed();
     assert!(failed.is_empty(), "failed scenarios: {failed:?}");
 }
 
