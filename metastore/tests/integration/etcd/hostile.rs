@@ -50,6 +50,7 @@ async fn answers_that_nobody_reads_give_their_room_to_those_who_do() {
     })
     .await;
     fill(&member, 8).await;
+    member.put("/small", "v").await;
     let large = list("/large/");
     let (one, other) = (
         stalled(&member, &large).await,
@@ -58,18 +59,18 @@ async fn answers_that_nobody_reads_give_their_room_to_those_who_do() {
     // What is left does not take a third; small answers pass it.
     let begun = Instant::now();
     let mut kv = member.kv();
-    let third = kv.range(large.clone());
+    let third = async { (kv.range(large.clone()).await, begun.elapsed()) };
     let small = async {
         for _ in 0..20 {
-            assert_eq!(member.range(get("/large/00")).await.count, 1);
+            assert_eq!(member.range(get("/small")).await.count, 1);
         }
         begun.elapsed()
     };
-    let (third, small) = tokio::join!(third, small);
+    let ((third, refused_after), small) = tokio::join!(third, small);
     let text = "etcdserver: too many requests";
     assert_refused(third, Code::ResourceExhausted, text);
     assert!(
-        small < begun.elapsed(),
+        small < refused_after,
         "small reads do not wait for large ones"
     );
     // The overload ends by itself, though neither client reads nor goes.
