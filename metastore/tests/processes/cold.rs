@@ -15,6 +15,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sluice_metastore::engine::Engine;
@@ -36,6 +37,7 @@ const KEYS: usize = 4 * LIMIT / VALUE_BYTES;
 /// What comes on top: the process itself, two pieces of a checkpoint or batches in flight, pages of
 /// answers, 600 bytes a key, and what the allocator holds back (a quarter of the limit).
 const ON_TOP: usize = (22 << 20) + LIMIT / 4 + KEYS * 600;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options() -> StoreOptions {
     StoreOptions {
@@ -78,6 +80,15 @@ fn check_memory(what: &str) {
     );
 }
 
+/// Writes do not wait for eviction, so without this the peak would depend on the scheduler.
+async fn wait_for_eviction(store: &Store) {
+    let deadline = Instant::now() + TIMEOUT;
+    while store.stats().resident_bytes > LIMIT as u64 {
+        assert!(Instant::now() < deadline, "{:?}", store.stats());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// One line, whole, past any buffer of this process.
 fn say(line: &str) {
     let mut out = std::io::stdout().lock();
@@ -118,6 +129,7 @@ async fn put_all(store: &Store, round: usize) {
             tokio::spawn(async move {
                 for number in (writer..KEYS).step_by(16) {
                     put(&store, number, round).await;
+                    wait_for_eviction(&store).await;
                 }
             })
         })
@@ -284,7 +296,13 @@ async fn fill(store: &Store) {
     check_txns(store, 1).await;
     let stats = store.stats();
     assert!(stats.values_evicted > KEYS as u64 && stats.values_loaded > KEYS as u64);
-    assert!(stats.checkpoints > 2, "{stats:?}");
+    // Checkpoints that fall due during another are merged, so a slow one needs more writes.
+    let deadline = Instant::now() + TIMEOUT;
+    while store.stats().checkpoints < 3 {
+        assert!(Instant::now() < deadline, "{:?}", store.stats());
+        put(store, 0, 1).await;
+        wait_for_eviction(store).await;
+    }
     store.compact(store.revision()).await.unwrap();
     put_all(store, 2).await;
     assert_eq!(check_list(store, At::Latest, |_| 2).await, KEYS);
@@ -368,7 +386,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    let patience = std::time::Duration::from_secs(20);
+    let patience = Duration::from_secs(20);
     tokio::time::timeout(patience, waiting).await.expect(what);
 }
 
