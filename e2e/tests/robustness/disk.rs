@@ -519,7 +519,7 @@ async fn slow_watch_stream_loses_no_event_silently() {
         };
         let run = Run::start(cast, &server.url);
         wait(1500).await;
-        run.advance(20).await;
+        run.advance(200).await;
         let counts = run.finish().await.assert_clean("starved stream");
         assert!(counts.events > 1000, "{counts:?}");
         server.close().await;

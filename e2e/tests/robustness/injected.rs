@@ -79,6 +79,10 @@ async fn run(name: &str, is_killed: bool, seed: u64) -> Verdict {
     };
     let run = Run::start(cast, &server.url);
     tokio::time::sleep(Duration::from_millis(1000)).await;
+    // A faulty store need not make progress.
+    if name == "none" {
+        run.advance(20).await;
+    }
     if is_killed {
         server.kill();
         server.start().await;

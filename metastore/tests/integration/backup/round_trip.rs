@@ -89,19 +89,21 @@ async fn a_snapshot_is_of_one_revision_while_writes_go_on() {
                 store.compact(rev(at - 20)).await.unwrap();
             }
         }
-        number
     };
     let place = dir.path().to_owned();
     let saver = async {
+        let mut newest = store.subscribe();
         for round in 0..12 {
+            // However slow the writer is, the snapshots differ and span a compaction.
+            let target = rev(store.revision().get() + 4);
+            newest.wait_for(|at| *at >= target).await.unwrap();
             let (store, file) = (store.clone(), place.join(round.to_string()));
             let task = tokio::task::spawn_blocking(move || save(&store, &file));
             task.await.unwrap();
         }
         stop.store(true, Ordering::Relaxed);
     };
-    let (written, ()) = tokio::join!(writer, saver);
-    assert!(written > 12, "{written} writes are not beside anything");
+    tokio::join!(writer, saver);
     for round in 0..12 {
         let file = dir.path().join(round.to_string());
         let data = dir.path().join(format!("data-{round}"));

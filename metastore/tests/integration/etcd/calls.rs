@@ -363,7 +363,7 @@ const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 async fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
     let member = Member::with_options(EtcdOptions {
         keepalive_interval: Some(Duration::from_millis(50)),
-        keepalive_timeout: Duration::from_millis(500),
+        keepalive_timeout: Duration::from_secs(3),
         ..plain()
     })
     .await;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::fixture::*;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
@@ -234,19 +234,20 @@ async fn nothing_is_told_below_the_start() {
 async fn quiet_watches_are_told_now_and_then() {
     let member = Member::with_progress_interval(Duration::from_millis(100)).await;
     let mut watching = member.watching().await;
-    let id = watching.create(watch_prefix(PREFIX, 0)).await.watch_id;
     let silent = pb::WatchCreateRequest {
         progress_notify: false,
         ..watch_prefix("/s/", 0)
     };
     watching.create(silent).await;
+    let id = watching.create(watch_prefix(PREFIX, 0)).await.watch_id;
     assert_progress(&watching.next().await, id, 1);
     let at = member.put("/elsewhere", "v").await;
-    // One notice may have been on its way.
-    let first = watching.next().await;
-    if revision(&first.header) < at {
-        assert_progress(&watching.next().await, id, at);
-    } else {
-        assert_progress(&first, id, at);
+    // Notifications that were sent during the write come first.
+    let deadline = Instant::now() + PATIENCE;
+    let mut response = watching.next().await;
+    while revision(&response.header) < at && Instant::now() < deadline {
+        assert_progress(&response, id, 1);
+        response = watching.next().await;
     }
+    assert_progress(&response, id, at);
 }

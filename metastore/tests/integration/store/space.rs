@@ -1,7 +1,7 @@
 //! Compaction, checkpoints, quota and restart: what is let go, and what never is.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::common::*;
 use sluice_metastore::engine::Engine;
@@ -185,13 +185,11 @@ async fn changes_of_one_revision_keep_their_order_over_restarts() {
         assert_eq!(order(&store), expected, "as made");
         if every < u64::MAX {
             let before = store.stats().checkpoints;
-            for number in 0.. {
+            let deadline = Instant::now() + Duration::from_secs(30);
+            // The first may have begun before the transactions.
+            while store.stats().checkpoints < before + 2 {
+                assert!(Instant::now() < deadline, "checkpoints are made");
                 put(&store, "fill", &"v".repeat(500)).await;
-                // The second one since then was begun after it.
-                if store.stats().checkpoints >= before + 2 {
-                    break;
-                }
-                assert!(number < 10_000, "checkpoints are made");
             }
         }
         store.close().await;
