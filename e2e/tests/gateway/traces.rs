@@ -44,7 +44,7 @@ struct Fixture {
 /// The fake apiserver's handler.
 async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::FakeResponse {
     match request.uri().query() {
-        Some("slow") => tokio::time::sleep(Duration::from_millis(300)).await,
+        Some("slow") => tokio::time::sleep(Duration::from_secs(2)).await,
         Some("out") => return fake::answer(503, "{}"),
         _ => {}
     }

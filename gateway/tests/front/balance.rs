@@ -205,8 +205,9 @@ async fn resumed_watches_avoid_who_has_just_come_back() {
         text(client.get("/api/v1/pods?watch=1&resourceVersion=7").await).await;
     }
     assert_eq!((returned.requests(), stays.requests()), (0, 10));
+    // Lists, because their latency does not affect an endpoint's share.
     for _ in 0..10 {
-        text(client.get(POD).await).await;
+        text(client.get("/api/v1/pods").await).await;
     }
     assert!(returned.requests() > 2, "other requests do not");
 }

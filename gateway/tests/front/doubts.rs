@@ -44,7 +44,8 @@ async fn an_ill_endpoint_is_not_believed_and_is_left_out() {
     let rig = Rig::of([sick.url(), healthy.url()]).await;
     rig.probed().await;
     let mut client = rig.http2().await;
-    for _ in 0..40 {
+    // Enough for an endpoint whose share a slow first response has cut to a sixteenth.
+    for _ in 0..120 {
         assert_eq!(client.get(POD).await.status(), StatusCode::OK);
     }
     assert_eq!(sick.requests(), 5, "five in a row, then it is left out");

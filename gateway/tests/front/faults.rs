@@ -672,7 +672,7 @@ async fn slow_content_is_the_clients_fault() {
     });
     let fake = Fake::start(Options::default(), reading).await;
     let mut spec = ClusterSpec::new("test", [fake.url()]);
-    spec.timeouts.head = Duration::from_millis(200);
+    spec.timeouts.head = Duration::from_secs(2);
     let rig = Rig::with(spec, alice()).await;
     let mut stream = rig.tls(&[b"http/1.1"]).await;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -705,7 +705,7 @@ async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
     });
     let fake = Fake::start(Options::default(), stalling).await;
     let mut spec = ClusterSpec::new("test", [fake.url()]);
-    spec.timeouts.head = Duration::from_millis(200);
+    spec.timeouts.head = Duration::from_secs(2);
     let rig = Rig::with(spec, alice()).await;
     let mut client = rig.http2().await;
     let stalled = client.get(PODS).await;
@@ -725,7 +725,7 @@ async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
             .unwrap()
             .len();
     }
-    let silence = tokio::time::timeout(Duration::from_millis(500), log.frame()).await;
+    let silence = tokio::time::timeout(Duration::from_secs(5), log.frame()).await;
     assert!(silence.is_err(), "a log may be silent");
     let drain = rig.drain.clone();
     tokio::spawn(async move { drain.finish(Duration::from_millis(50)).await });

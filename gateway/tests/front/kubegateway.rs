@@ -22,7 +22,7 @@ use sluice_gateway::request::RequestInfo;
 use sluice_gateway::snapshot::RoutingSnapshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::rig::Authority;
+use crate::rig::{Authority, until};
 
 const PROCESS: &str = "\
 apiVersion: sluice.io/v1alpha1
@@ -253,6 +253,8 @@ async fn request_sees_one_consistent_version_during_reloads() {
         }));
     }
     for number in 1..=VERSIONS {
+        let before = judged.load(Ordering::Relaxed);
+        until(|| judged.load(Ordering::Relaxed) > before).await;
         let (schemas, policies) = &versions[number % 2];
         rules.apply("", schemas, policies).await.unwrap();
         let rule = rules.decides(PODS, &user("alice", &[]));
@@ -265,7 +267,6 @@ async fn request_sees_one_consistent_version_during_reloads() {
     for reader in readers {
         reader.await.unwrap();
     }
-    assert!(judged.load(Ordering::Relaxed) > VERSIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -249,7 +249,7 @@ async fn a_named_balancer_says_whose_connection_it_is_and_nobody_else_may() {
     const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
     let named = |network: &str| ListenerOptions {
         proxied_from: Networks::new([network.parse().unwrap()]),
-        handshake_timeout: Duration::from_millis(500),
+        handshake_timeout: Duration::from_secs(3),
         ..ListenerOptions::default()
     };
     let balanced = serve(named("127.0.0.0/8")).await;

@@ -394,7 +394,8 @@ async fn a_rule_sends_its_requests_to_a_subset() {
         assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
     assert_eq!(fakes.each_ref().map(Fake::requests), [0, 0, 20]);
-    for _ in 0..30 {
+    // Enough for an endpoint whose share a slow first response has cut to a sixteenth.
+    for _ in 0..300 {
         let one = client.get("/api/v1/namespaces/n/pods/p").await;
         assert_eq!(one.status(), StatusCode::OK);
     }

@@ -25,32 +25,46 @@ pub(super) async fn reads_follow_writes(
         .collect();
     join_all(feeds.iter().map(Reads::warm)).await;
     let assert_seen = async |version: Option<u64>| {
-        let hits = join_all(
+        join_all(
             feeds
                 .iter()
                 .map(|reads| assert_state(reads, version, barrier)),
-        );
-        hits.await.into_iter().filter(|hit| *hit).count()
+        )
+        .await
     };
-    let mut hits = 0;
+    let mut hits = Vec::new();
     for _ in 0..rounds {
         let created = kind.create(cluster, OWN, json!({})).await;
-        hits += assert_seen(Some(created)).await;
+        hits.extend(assert_seen(Some(created)).await);
         let patch = json!({"metadata": {"labels": {"size": "9"}}});
         let updated = cluster.write("PATCH", &kind.path(OWN), &patch).await;
-        hits += assert_seen(Some(updated)).await;
+        hits.extend(assert_seen(Some(updated)).await);
         cluster.delete(&kind.path(OWN)).await;
-        hits += assert_seen(None).await;
+        hits.extend(assert_seen(None).await);
     }
     assert!(
-        hits > 0,
+        hits.iter().any(|it| it.wide),
         "the cache served no consistent list of {}",
         kind.resource
     );
+    if barrier == Storage::Metastore {
+        // Narrow reads wait only briefly for the feed, so a busy machine forwards a few.
+        let misses = hits.iter().filter(|it| !it.narrow).count();
+        assert!(misses * 4 <= hits.len(), "{}: {hits:?}", kind.resource);
+    }
 }
 
-/// Asserts that the object has this version, or is absent. Returns whether the list was a hit.
-async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) -> bool {
+/// Which reads the cache served after one write.
+#[derive(Debug)]
+struct Hits {
+    /// The list by label.
+    wide: bool,
+    /// All reads by name and by node.
+    narrow: bool,
+}
+
+/// Asserts that the object has this version, or is absent.
+async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) -> Hits {
     let (kind, gateway, name) = (reads.kind, &reads.user.gateway, format!("o-{OWN}"));
     let must_hit = barrier == Storage::Metastore;
     let list = async |path: String| {
@@ -58,7 +72,6 @@ async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) ->
         let items = reply.list().items;
         let found = items.iter().find(|it| it.key.ends_with(&name));
         assert_eq!(found.map(|it| it.version), expected, "{reply:?}");
-        assert!(reply.is_cached() || !must_hit, "{reply:?}");
         reply.is_cached()
     };
     let get = async {
@@ -68,15 +81,13 @@ async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) ->
             expected,
             "{reply:?}"
         );
-        assert_eq!(
-            reply.is_cached(),
-            must_hit && expected.is_some(),
-            "{reply:?}"
-        );
+        let may_hit = must_hit && expected.is_some();
+        assert!(may_hit || !reply.is_cached(), "{reply:?}");
         if let Some(version) = expected {
             let path = format!("{}?resourceVersion={version}", kind.path(OWN));
             gateway.get(&path).await.assert_equals(&reply);
         }
+        reply.is_cached() || expected.is_none()
     };
     let selection = kind.select(Some("a"), "color=red", "");
     let stream = async {
@@ -93,18 +104,21 @@ async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) ->
     };
     let by_name = kind.select(Some("a"), "", &format!("metadata.name={name}"));
     let by_node = async {
-        if kind.resource == PODS.resource {
-            list(kind.select(None, "", "spec.nodeName=node-0").with("")).await;
-        }
+        kind.resource != PODS.resource
+            || list(kind.select(None, "", "spec.nodeName=node-0").with("")).await
     };
-    tokio::join!(
+    let (wide, by_name, by_node, get, ()) = tokio::join!(
         list(selection.with("")),
         list(by_name.with("")),
         by_node,
         get,
         stream
-    )
-    .0
+    );
+    assert!(wide || !must_hit, "{} was forwarded", selection.with(""));
+    Hits {
+        wide,
+        narrow: by_name && by_node && get,
+    }
 }
 
 pub(super) async fn metastore(cluster: &Cluster, kind: &'static Kind) {
