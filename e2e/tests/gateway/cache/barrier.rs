@@ -51,6 +51,12 @@ pub(super) async fn reads_follow_writes(
         // Narrow reads wait only briefly for the feed, so a busy machine forwards a few.
         let misses = hits.iter().filter(|it| !it.narrow).count();
         assert!(misses * 4 <= hits.len(), "{}: {hits:?}", kind.resource);
+        // No combination of write and encoding is always forwarded.
+        let per_round = hits.len() / rounds;
+        for case in 0..per_round {
+            let mut repeats = hits.iter().skip(case).step_by(per_round);
+            assert!(repeats.any(|it| it.narrow), "{}: {hits:?}", kind.resource);
+        }
     }
 }
 
