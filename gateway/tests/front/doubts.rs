@@ -44,9 +44,9 @@ async fn an_ill_endpoint_is_not_believed_and_is_left_out() {
     let rig = Rig::of([sick.url(), healthy.url()]).await;
     rig.probed().await;
     let mut client = rig.http2().await;
-    // Enough for an endpoint whose share a slow first response has cut to a sixteenth.
-    for _ in 0..120 {
-        assert_eq!(client.get(POD).await.status(), StatusCode::OK);
+    // Lists, because their latency does not affect an endpoint's share.
+    for _ in 0..40 {
+        assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
     assert_eq!(sick.requests(), 5, "five in a row, then it is left out");
     assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);

@@ -25,7 +25,7 @@ use sluice_gateway::upstream::{Cluster, ClusterSpec, SubsetMembers, SubsetSpec};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::fake::{Exchange, Fake, Options, UpgradeAnswer, answer, fine, script};
-use crate::rig::{Authority, Rig, get, until};
+use crate::rig::{Authority, Rig, get, post, until};
 
 const EXEC: &str = "/api/v1/namespaces/n/pods/p/exec?command=sh";
 
@@ -394,10 +394,10 @@ async fn a_rule_sends_its_requests_to_a_subset() {
         assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
     assert_eq!(fakes.each_ref().map(Fake::requests), [0, 0, 20]);
-    // Enough for an endpoint whose share a slow first response has cut to a sixteenth.
-    for _ in 0..300 {
-        let one = client.get("/api/v1/namespaces/n/pods/p").await;
-        assert_eq!(one.status(), StatusCode::OK);
+    // Writes, because their latency does not affect an endpoint's share.
+    for _ in 0..30 {
+        let write = post("/api/v1/namespaces/n/pods", "{}");
+        assert_eq!(client.send(write).await.unwrap().status(), StatusCode::OK);
     }
     let after = fakes.each_ref().map(Fake::requests);
     assert!(after[0] >= 5 && after[1] >= 5, "{after:?}");
