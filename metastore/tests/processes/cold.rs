@@ -37,7 +37,6 @@ const KEYS: usize = 4 * LIMIT / VALUE_BYTES;
 /// What comes on top: the process itself, two pieces of a checkpoint or batches in flight, pages of
 /// answers, 600 bytes a key, and what the allocator holds back (a quarter of the limit).
 const ON_TOP: usize = (22 << 20) + LIMIT / 4 + KEYS * 600;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options() -> StoreOptions {
     StoreOptions {
@@ -82,11 +81,7 @@ fn check_memory(what: &str) {
 
 /// Writes do not wait for eviction, so without this the peak would depend on the scheduler.
 async fn wait_for_eviction(store: &Store) {
-    let deadline = Instant::now() + TIMEOUT;
-    while store.stats().resident_bytes > LIMIT as u64 {
-        assert!(Instant::now() < deadline, "{:?}", store.stats());
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    until("eviction", || store.stats().resident_bytes <= LIMIT as u64).await;
 }
 
 /// One line, whole, past any buffer of this process.
@@ -297,7 +292,7 @@ async fn fill(store: &Store) {
     let stats = store.stats();
     assert!(stats.values_evicted > KEYS as u64 && stats.values_loaded > KEYS as u64);
     // Checkpoints that fall due during another are merged, so a slow one needs more writes.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + Duration::from_secs(60);
     while store.stats().checkpoints < 3 {
         assert!(Instant::now() < deadline, "{:?}", store.stats());
         put(store, 0, 1).await;
