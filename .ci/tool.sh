@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Prints the path of a pinned development tool, and installs it on first use into the cache
-# outside the checkout.
+# outside the checkout. A helm on PATH takes the place of the pinned one, unless SLUICE_EXPECT_TOOLS
+# is set, as it is in the gate.
 #
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
 #        tool.sh umoci|kubeadm|kubelet|kube-proxy|coredns
@@ -32,6 +33,11 @@ tsc)
     exit 2
     ;;
 esac
+if [ "$name" = helm ] && [ -z "${SLUICE_EXPECT_TOOLS:-}" ] && found=$(command -v helm); then
+    # Tests run it from other directories.
+    realpath --no-symlinks "$found"
+    exit
+fi
 dir=${SLUICE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sluice}/tools/$name-$version
 
 # Takes the one program from a Debian package. Its own package lists make root unnecessary.

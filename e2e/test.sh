@@ -18,6 +18,13 @@ has() {
     for program; do command -v "$program" >/dev/null || return 1; done
 }
 
+# skip TESTS NEEDS: says so now, and again in the last lines.
+skipped=()
+skip() {
+    echo "skipping $1: needs $2" >&2
+    skipped+=("$1: needs $2")
+}
+
 has_parts() {
     local parts
     parts=$(make --no-print-directory -s parts) || exit
@@ -41,7 +48,12 @@ has_tools() {
             echo "$name is missing, and the tests of $1 need it" >&2
             exit 1
         fi
-        echo "skipping the tests of $1: $name is not installed" >&2
+        case $name in
+        helm) skip "the tests of $1" 'helm or micromamba on PATH' ;;
+        promtool) skip "the tests of $1" "Debian 12's apt-get, to fetch promtool" ;;
+        check-jsonschema) skip "the tests of $1" 'python3 with venv, to fetch check-jsonschema' ;;
+        *) skip "the tests of $1" "$name on PATH" ;;
+        esac
         return 1
     done
 }
@@ -63,22 +75,21 @@ can_make_cgroup() {
     mkdir "$dir" 2>/dev/null && rmdir "$dir"
 }
 
-# Prints a filter for the replica tests that this host cannot run.
-unrunnable_replica_tests() {
-    local tests='none()'
+# Sets `unrunnable` to a filter for the replica tests that this host cannot run.
+find_unrunnable_replica_tests() {
+    unrunnable='none()'
     if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then
         if [ -n "${SLUICE_EXPECT_TOOLS:-}" ]; then
             echo "PostgreSQL is missing, and the replica tests need it" >&2
             exit 1
         fi
-        echo "skipping the replica tests on PostgreSQL: it is not installed" >&2
-        tests+=' | test(postgres)'
+        skip 'the replica tests on PostgreSQL' "PostgreSQL's server"
+        unrunnable+=' | test(postgres)'
     fi
     if ! has ip || ! unshare --net true 2>/dev/null; then
-        echo "skipping the replica tests that need a network namespace" >&2
-        tests+=' | test(/partitioned|::cluster::/)'
+        skip 'the replica tests with partitions' 'ip on PATH, and the right to create a network namespace'
+        unrunnable+=' | test(/partitioned|::cluster::/)'
     fi
-    echo "$tests"
 }
 
 # Tests that need something of the host are marked #[ignore], so that plain cargo skips them. Those
@@ -91,7 +102,7 @@ include_if() {
     if "${@:3}" 2>/dev/null; then
         include "$1"
     else
-        echo "skipping $1: it needs $2" >&2
+        skip "$1" "$2"
     fi
 }
 
@@ -107,12 +118,47 @@ print_times() {
     sort -rn <<<"$times" | awk 'NR <= 25 { printf "%8.1f  %s %s\n", $1, $2, $3 }'
 }
 
+# results passed|failed|no-parts [output]: the report's tests with that result, and their output.
+# Only a test knows whether it needs real parts: without them, it stops in Parts::require.
+results() {
+    [ -f "$report" ] || return 0
+    awk -F'"' -v wanted="$1" -v with_output="${2:-}" -v lacks_parts="$lacks_parts" '
+        /<testcase / { name = $4 " " $2; result = "passed"; output = is_output = "" }
+        /<(failure|error)[ >\/]/ { result = "failed" }
+        lacks_parts && result == "failed" && /this test needs real parts/ { result = "no-parts" }
+        /<system-(out|err)>/ { is_output = with_output }
+        is_output { output = output "\n" $0 }
+        /<\/testcase>|<testcase .*\/>/ && result == wanted { print "  " name output }
+    ' "$report" | sed 's/ *<[^>]*>//g; s/&lt;/</g; s/&gt;/>/g; s/&quot;/"/g; s/&apos;/'\''/g; s/&amp;/\&/g'
+}
+
+count() { results "$1" | wc -l; }
+
+print_summary() {
+    local left reason
+    # A child_ test is not a test, but the process that another one starts.
+    left=$(awk 'NF && $2 !~ /::child_/ { print "  " $0 }' <<<"$ignored")
+    printf 'Left out: tests that this host cannot run, and the long ones of make release-check:\n%s\n' "$left"
+    if [ -n "$lacks_parts" ]; then
+        echo "Stopped for lack of real parts, which nextest's summary counts as failed:"
+        results no-parts | sort
+        results failed output
+        skipped+=("$(count no-parts) tests with real parts, such as kube-apiserver: install Go, which builds them")
+    fi
+    printf '\nRan: %d passed, %d failed\n' "$(count passed)" "$(count failed)"
+    results failed
+    echo "Did not run: $(($(grep -c . <<<"$left") + $(count no-parts))) tests, named above"
+    echo "  the long ones: run make release-check"
+    for reason in "${skipped[@]}"; do echo "  $reason"; done
+}
+
+lacks_parts=
 filter='not package(sluice-e2e) | kind(lib) | binary(tidy)'
 case $scope in
 unit) ;;
 replicas)
     has_parts || exit 0
-    unrunnable=$(unrunnable_replica_tests)
+    find_unrunnable_replica_tests
     filter="binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/) - ($unrunnable)"
     exec "${nextest[@]}" --run-ignored all --no-capture -E "$filter" "$@"
     ;;
@@ -128,21 +174,17 @@ faults)
         --profile faults --run-ignored all --no-capture -E "$filter" "$@"
     ;;
 all)
-    if has_parts; then
-        filter='all()'
-        unrunnable=$(unrunnable_replica_tests)
-        optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
-        has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
-        has_tools 'the chart in mode inCluster' helm &&
-            include_if deploy::in_cluster 'a mount namespace' unshare --map-root-user --mount true
-        has_tools 'an ordinary day' helm && include an_ordinary_day
-        has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
-        include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
-        include_with a_few_groups_of_kubernetes_own_kubectl_suite go jq openssl curl script tput
-    else
-        echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2
-        filter+=' | binary(robustness)'
-    fi
+    has_parts || lacks_parts=1
+    filter='all()'
+    find_unrunnable_replica_tests
+    optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
+    has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
+    has_tools 'the chart in mode inCluster' helm &&
+        include_if deploy::in_cluster 'a mount namespace' unshare --map-root-user --mount true
+    has_tools 'an ordinary day' helm && include an_ordinary_day
+    has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
+    include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
+    include_with a_few_groups_of_kubernetes_own_kubectl_suite go jq openssl curl script tput
     has_tools 'the JSON Schemas' check-jsonschema && include deploy::files::schemas
     has_tools 'the Helm chart' helm && include deploy::files::helm
     has_tools 'the alert rules' promtool && include deploy::files::promtool
@@ -167,13 +209,26 @@ left_out=$(awk 'NF { printf " | (binary_id(=%s) & test(=%s))", $1, $2 }' <<<"$ig
 # The Go programs under test spend less CPU on garbage collection, and more memory.
 export GOGC=${GOGC:-300}
 
+if [ -n "$lacks_parts" ]; then
+    echo "Go is not installed: running the tests that need no real parts; results follow at the end" >&2
+    # Otherwise the tests that stop for lack of parts would bury the real failures.
+    export NEXTEST_STATUS_LEVEL=none NEXTEST_FINAL_STATUS_LEVEL=none NEXTEST_FAILURE_OUTPUT=never
+fi
+
 status=0
 rm -f "$report"
-"${nextest[@]}" --run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@" || status=$?
+selection=(--run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@")
+"${nextest[@]}" "${selection[@]}" || status=$?
 [ ! -f "$report" ] || print_times
-if [ "$scope" = all ]; then
-    echo "Left out: tests that this host cannot run, and the long ones of make release-check:"
-    # A child_ test is not a test, but the process that another one starts.
-    awk 'NF && $2 !~ /::child_/ { print "  " $0 }' <<<"$ignored"
+[ "$scope" != all ] || print_summary
+# 100 means that tests failed. That is excused if all selected tests ran, which an interrupt or
+# --fail-fast prevents, and some passed, and the rest only lacked parts.
+if [ "$status" = 100 ] && [ -n "$lacks_parts" ] && [ "$(count failed)" = 0 ] && [ "$(count passed)" != 0 ]; then
+    selected=$("$tool" nextest list "${build[@]}" --message-format oneline "${selection[@]}" 2>/dev/null | grep -c .) || true
+    if [ "$selected" = $(($(count passed) + $(count no-parts))) ]; then
+        status=0
+    else
+        echo "cannot confirm that every selected test ran: without Go, pass only filters in ARGS" >&2
+    fi
 fi
 exit $status
