@@ -189,7 +189,7 @@ impl Aggregation {
                     self.failed(shared, &error);
                 }
             }
-            if began.elapsed() > RETRY_MAX {
+            if clock::since(began) > RETRY_MAX {
                 pause = RETRY_MIN;
             }
             sleep(pause).await;
@@ -217,7 +217,7 @@ impl Aggregation {
             return Ok(());
         };
         let transport = shared.cluster.at(endpoint);
-        let client = Client::new(&transport, LIMITS);
+        let client = Client::new(&*transport, LIMITS);
         let all = Collection::new(API_SERVICES.collection(""), Encoding::Json);
         let (page, mut origins) = (client.list(&all).await?, Origins::default());
         for item in &page.list.items {

@@ -23,6 +23,7 @@ use crate::leases::Leases;
 use crate::serve::Sampler;
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
+use crate::upstream::Upstream;
 use crate::view::View;
 
 /// More than the resources of a large cluster in both encodings.
@@ -33,7 +34,7 @@ const PAGES_MAX: u32 = 4;
 
 /// What all feeds of a cluster use.
 pub(crate) struct Shared {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<dyn Upstream>,
     pub(crate) settings: ArcSwap<Settings>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
@@ -96,6 +97,13 @@ impl Cache {
     /// An empty cache without a policy. `metastore` may be set later. Needs a tokio runtime.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>, metastore: Arc<OnceLock<Arc<dyn Metastore>>>) -> Arc<Self> {
+        Cache::over(cluster, metastore)
+    }
+
+    pub(crate) fn over(
+        cluster: Arc<dyn Upstream>,
+        metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
+    ) -> Arc<Self> {
         let (settings, stop) = (Settings::default(), CancellationToken::new());
         let budget = Arc::new(Budget::default());
         budget.set_limit(settings.memory_limit);
@@ -194,7 +202,8 @@ impl Cache {
         };
         self.feeds.load().iter().any(|feed| {
             let link = feed.link.borrow();
-            link.data.is_some() && (link.phase == Phase::Ready || link.since.elapsed() < stale_for)
+            link.data.is_some()
+                && (link.phase == Phase::Ready || clock::since(link.since) < stale_for)
         })
     }
 
@@ -312,7 +321,7 @@ async fn maintain(cache: Weak<Cache>) {
         tokio::time::sleep_until(clock::next_second().into()).await;
         let Some(cache) = cache.upgrade() else { return };
         cache.remove_unused_feeds();
-        let cluster = &cache.shared.cluster;
+        let cluster = &*cache.shared.cluster;
         if cache.shared.settings.load().stale_for.is_some() && cluster.is_ready() {
             cache.access.renew(cluster).await;
         }

@@ -33,6 +33,7 @@ mod serve;
 mod settings;
 mod sizes;
 mod status;
+mod upstream;
 mod view;
 
 pub use access::{AuthorizationStatus, Authorizers};

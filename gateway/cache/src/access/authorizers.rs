@@ -14,7 +14,8 @@ use http::header::CONTENT_TYPE;
 use parking_lot::Mutex;
 use serde_json::Value;
 use sluice_kube::{Client, Error, Limits, Path, Request};
-use sluice_proxy::upstream::Cluster;
+
+use crate::upstream::Upstream;
 
 /// The text form has no stable format.
 const FLAGZ: &str = "application/json;v=v1beta1;g=config.k8s.io;as=Flagz,\
@@ -100,17 +101,17 @@ impl FlagMonitor {
     }
 
     /// Runs until it is dropped. An endpoint that does not respond keeps its last result.
-    pub(super) async fn run(&self, cluster: &Cluster) {
+    pub(super) async fn run(&self, cluster: &dyn Upstream) {
         let mut results: HashMap<Arc<str>, Option<Obstacle>> = HashMap::default();
         loop {
-            let known = cluster.endpoints();
-            results.retain(|id, _| known.iter().any(|it| it.id == *id));
+            let known = cluster.all_endpoints();
+            results.retain(|id, _| known.contains(id));
             let reads = cluster
                 .endpoints_to_check()
                 .into_iter()
                 .map(|id| async move {
                     let read =
-                        Authorizers::read(Client::new(&cluster.at(&id), Limits::SMALL)).await;
+                        Authorizers::read(Client::new(&*cluster.at(&id), Limits::SMALL)).await;
                     (id, read)
                 });
             let mut reads: FuturesUnordered<_> = reads.collect();
@@ -143,7 +144,7 @@ impl FlagMonitor {
         }
     }
 
-    fn update(&self, cluster: &Cluster, obstacle: Option<Obstacle>) {
+    fn update(&self, cluster: &dyn Upstream, obstacle: Option<Obstacle>) {
         self.permits.store(obstacle.is_none(), Ordering::Relaxed);
         if std::mem::replace(&mut *self.obstacle.lock(), obstacle.clone()) == obstacle {
             return;

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Verdict};
-use sluice_proxy::upstream::Cluster;
 use tokio::time::sleep;
 
 use super::{Access, Decision, Question};
+use crate::upstream::Upstream;
 
 /// A revoked right stops cached reads within this time.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ impl Access {
     /// `is_allowed` is what an apiserver has just decided for the read itself.
     pub(crate) async fn compare(
         &self,
-        cluster: &Cluster,
+        cluster: &dyn Upstream,
         question: &Arc<Question>,
         is_allowed: bool,
         suspects: &Suspects,

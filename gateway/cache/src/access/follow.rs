@@ -13,11 +13,11 @@ use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Pages, Resource, Transport};
 use sluice_objects::raw;
 use sluice_objects::rbac::{Binding, GROUP, Meta, Policy, Role};
-use sluice_proxy::upstream::Cluster;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::rbac::{Kind, PROOF_VALID_FOR, Progress, Rbac, USES_PER_PROOF};
 use crate::object::parse_revision;
+use crate::upstream::Upstream;
 
 /// A proof takes up to two and a half seconds, and must be done before the previous one expires.
 const PROVE_EVERY: Duration = Duration::from_secs(6);
@@ -139,7 +139,7 @@ fn binding_bytes(binding: &Binding) -> usize {
 }
 
 pub(super) struct Follower<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a dyn Upstream,
     rbac: &'a Rbac,
     kind: &'a Kind,
     /// An estimate of the copy's memory.
@@ -147,7 +147,7 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    pub(super) fn new(cluster: &'a Cluster, rbac: &'a Rbac, kind: &'a Kind) -> Self {
+    pub(super) fn new(cluster: &'a dyn Upstream, rbac: &'a Rbac, kind: &'a Kind) -> Self {
         Follower {
             cluster,
             rbac,
@@ -166,7 +166,9 @@ impl<'a> Follower<'a> {
             };
             // Failures between proofs that succeed are no reason to wait ever longer.
             let was_proven = self.kind.progress.lock().proven_at >= Some(began);
-            if began.elapsed() > 3 * PAUSE_MAX || (was_proven && began.elapsed() > PROVE_EVERY) {
+            if clock::since(began) > 3 * PAUSE_MAX
+                || (was_proven && clock::since(began) > PROVE_EVERY)
+            {
                 pause = PAUSE_MIN;
             }
             failed = endpoint.filter(|_| result.is_err());
@@ -236,14 +238,14 @@ impl<'a> Follower<'a> {
     async fn follow(&self, endpoint: &str, must_list: &mut bool) -> Result<(), Stop> {
         let transport = self.cluster.at(endpoint);
         if *must_list {
-            self.list(&transport).await?;
+            self.list(&*transport).await?;
             *must_list = false;
         }
-        let watching = self.watch(&transport, WATCH_SECONDS, u64::MAX);
+        let watching = self.watch(&*transport, WATCH_SECONDS, u64::MAX);
         let lasts = Duration::from_secs(WATCH_SECONDS) + PAGE.timeout;
         tokio::select! {
             result = timeout(lasts, watching) => result.unwrap_or(Err(Stop::Behind)),
-            Err(stop) = self.prove_when_needed(&transport) => Err(stop),
+            Err(stop) = self.prove_when_needed(&*transport) => Err(stop),
             () = self.kind.list_wanted.notified() => Err(Stop::Invalid),
         }
     }
@@ -376,7 +378,7 @@ impl<'a> Follower<'a> {
             let began = clock::now();
             let proof = timeout(limit, Box::pin(self.prove(transport))).await;
             proof.map_err(|_| Stop::Behind)??;
-            took = began.elapsed();
+            took = clock::since(began);
         }
     }
 

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use sluice_core::identity::MASTERS;
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Verdict};
-use sluice_proxy::upstream::Cluster;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +23,7 @@ use super::trust::{Class, Fallback, Trust};
 use super::{Question, node};
 use crate::cache::Shared;
 use crate::settings::qualified;
+use crate::upstream::Upstream;
 
 /// One local decision is reviewed this often, if there was any.
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
@@ -97,7 +97,7 @@ impl Basis<'_> {
 }
 
 pub(super) struct Local {
-    cluster: Arc<Cluster>,
+    cluster: Arc<dyn Upstream>,
     rbac: Rbac,
     flags: FlagMonitor,
     trust: Mutex<Trust>,
@@ -119,9 +119,9 @@ impl Local {
         });
         let this = Arc::clone(&local);
         shared.runtime.spawn(async move {
-            let follow = |kind| Follower::new(&this.cluster, &this.rbac, kind).run();
+            let follow = |kind| Follower::new(&*this.cluster, &this.rbac, kind).run();
             let following = join_all(this.rbac.kinds.iter().map(follow));
-            let flags = Box::pin(this.flags.run(&this.cluster));
+            let flags = Box::pin(this.flags.run(&*this.cluster));
             let running = async { tokio::join!(following, flags, Box::pin(this.verify())) };
             this.stop.run_until_cancelled(running).await;
         });
@@ -340,7 +340,7 @@ impl Local {
         }
         // Only a later proof rules out a revocation that the copy has not seen yet.
         let refused = clock::now();
-        while refused.elapsed() < PROOF_WAIT {
+        while clock::since(refused) < PROOF_WAIT {
             let basis = self.basis(question, clock::now());
             let Some(basis) = basis.filter(|it| versions(it) == before) else {
                 return false;

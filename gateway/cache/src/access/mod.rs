@@ -26,9 +26,10 @@ use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
-use sluice_proxy::upstream::{Cluster, IdentityMode};
+use sluice_proxy::upstream::IdentityMode;
 
 use crate::cache::Shared;
+use crate::upstream::Upstream;
 use local::Local;
 use stopgap::{Stopgap, Turn};
 
@@ -240,7 +241,11 @@ impl Access {
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }
 
-    pub(crate) async fn decide(&self, cluster: &Cluster, question: &Arc<Question>) -> Decision {
+    pub(crate) async fn decide(
+        &self,
+        cluster: &dyn Upstream,
+        question: &Arc<Question>,
+    ) -> Decision {
         if self.allows_locally(question) {
             self.allowed_locally.fetch_add(1, Ordering::Relaxed);
             return Decision::Allowed;
@@ -300,7 +305,7 @@ impl Access {
 
     /// Reviews recently used permissions again, so that they are current when an outage begins.
     /// Called once a second.
-    pub(crate) async fn renew(&self, cluster: &Cluster) {
+    pub(crate) async fn renew(&self, cluster: &dyn Upstream) {
         let (now, local) = (clock::now(), self.local.load_full());
         let is_local = |question: &Question| {
             (local.as_ref()).is_some_and(|it| it.allowed_while(question, |until| now < until))
@@ -322,7 +327,7 @@ impl Access {
         renewals.await;
     }
 
-    async fn review(&self, cluster: &Cluster, question: &Arc<Question>, entry: &Entry) {
+    async fn review(&self, cluster: &dyn Upstream, question: &Arc<Question>, entry: &Entry) {
         let began = clock::now();
         let client = Client::new(cluster, Limits::SMALL);
         self.reviews.fetch_add(1, Ordering::Relaxed);

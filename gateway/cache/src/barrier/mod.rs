@@ -144,7 +144,7 @@ impl Barrier {
         let Some(revision) = self.prober.current_revision_within(patience).await else {
             return false;
         };
-        let is_apiserver_busy = began.elapsed() >= patience + SLOW_PROBE;
+        let is_apiserver_busy = clock::since(began) >= patience + SLOW_PROBE;
         let reached_within = |wait| timeout(wait, contents.reached(revision));
         if reached_within(PROOF_TIMEOUT).await.is_ok() {
             return true;

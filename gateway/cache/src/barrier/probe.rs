@@ -88,7 +88,7 @@ impl Prober {
     pub(super) fn is_quiet(&self) -> bool {
         self.quiet_at
             .lock()
-            .is_some_and(|it| it.elapsed() < QUIET_FOR)
+            .is_some_and(|it| clock::since(it) < QUIET_FOR)
     }
 
     /// Sends probes one at a time. Returns if the store has gone back, as after a restore.

@@ -1,8 +1,7 @@
 //! What each answer to a feed's request means, in each state of the endpoint that gave it.
 
-use sluice_proxy::upstream::Cluster;
-
 use super::source::SourceError;
+use crate::upstream::Upstream;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EndpointState {
@@ -17,7 +16,7 @@ pub(super) enum EndpointState {
 }
 
 impl EndpointState {
-    pub(super) async fn of(cluster: &Cluster, endpoint: &str) -> Self {
+    pub(super) async fn of(cluster: &dyn Upstream, endpoint: &str) -> Self {
         let is_starting = cluster.is_endpoint_starting(endpoint).await;
         let usable = cluster.usable_endpoints();
         let is_usable = usable.iter().any(|it| **it == *endpoint);

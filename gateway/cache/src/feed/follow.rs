@@ -45,7 +45,7 @@ pub(super) async fn follow(
             let began = clock::now();
             let result = watch(feed, contents, barrier, &endpoint, on_start).await;
             on_start = Some(resumed);
-            let lasted = began.elapsed();
+            let lasted = clock::since(began);
             let error = match result {
                 // Its timeout. The same apiserver is the surest to have the history.
                 Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
@@ -62,7 +62,7 @@ pub(super) async fn follow(
                 pause = PAUSE_MIN;
                 continue 'rounds;
             }
-            let state = EndpointState::of(&feed.shared.cluster, &endpoint).await;
+            let state = EndpointState::of(&*feed.shared.cluster, &endpoint).await;
             let meaning = Meaning::of(error.as_ref(), state);
             if meaning < Meaning::Refused
                 && matches!(error, Some(SourceError::Forbidden | SourceError::NotFound))

@@ -28,7 +28,7 @@ pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
         .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;
     match load_from(feed, endpoint).await {
         Err(Stop::Source(error @ (SourceError::Forbidden | SourceError::NotFound))) => {
-            let state = EndpointState::of(&feed.shared.cluster, endpoint).await;
+            let state = EndpointState::of(&*feed.shared.cluster, endpoint).await;
             match Meaning::of(Some(&error), state) {
                 Meaning::Refused => Err(error.into()),
                 _ => Err(SourceError::NotReady.into()),

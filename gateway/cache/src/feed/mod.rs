@@ -117,7 +117,7 @@ impl Link {
         self.phase == Phase::Reconnecting
             && self.is_unreachable
             && self.data.is_some()
-            && stale_for.is_some_and(|it| self.since.elapsed() < it)
+            && stale_for.is_some_and(|it| clock::since(self.since) < it)
     }
 }
 
@@ -235,13 +235,13 @@ impl Feed {
     /// apiserver would let it go on.
     pub(crate) fn is_wrong_at(&self, contents: &Contents, revision: u64) -> bool {
         let wrong = *self.was_wrong.lock();
-        wrong.is_some_and(|(last, at)| revision <= last && at.elapsed() < WRONG_REMEMBERED_FOR)
+        wrong.is_some_and(|(last, at)| revision <= last && clock::since(at) < WRONG_REMEMBERED_FOR)
             && !contents.has_revision(revision)
     }
 
     pub(crate) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
         Source {
-            cluster: &self.shared.cluster,
+            cluster: &*self.shared.cluster,
             key: &self.key,
             endpoint,
         }
@@ -268,10 +268,10 @@ impl Feed {
 
     /// In the balancer's order, but with the avoided ones last among those that work.
     fn ranked_endpoints(&self) -> Vec<Arc<str>> {
-        let cluster = &self.shared.cluster;
+        let cluster = &*self.shared.cluster;
         let mut working = cluster.usable_endpoints();
         if working.is_empty() {
-            working = cluster.serving_endpoints(None);
+            working = cluster.serving_endpoints();
         }
         let mut endpoints = cluster.endpoints_by_preference();
         endpoints.sort_by_cached_key(|it| (!working.contains(it), self.avoided_since(it)));
@@ -283,12 +283,12 @@ impl Feed {
         let found = avoided.iter().find(|(it, _)| **it == *endpoint);
         found
             .map(|(_, at)| *at)
-            .filter(|it| it.elapsed() < AVOID_FOR)
+            .filter(|at| clock::since(*at) < AVOID_FOR)
     }
 
     pub(crate) fn set_avoided(&self, endpoint: &Arc<str>) {
         let mut avoided = self.avoided.lock();
-        avoided.retain(|(it, at)| it != endpoint && at.elapsed() < AVOID_FOR);
+        avoided.retain(|(it, at)| it != endpoint && clock::since(*at) < AVOID_FOR);
         avoided.push((Arc::clone(endpoint), clock::now()));
     }
 
@@ -311,7 +311,7 @@ impl Feed {
                         .relists
                         .fetch_add(is_relist.into(), Ordering::Relaxed);
                     let stop = self.serve(loaded).await;
-                    if began.elapsed() > RETRY_MAX {
+                    if clock::since(began) > RETRY_MAX {
                         pause = Duration::ZERO;
                     }
                     logged.clear();
@@ -394,7 +394,7 @@ impl Feed {
             }
             let link = self.link.borrow().clone();
             if link.phase == Phase::Reconnecting
-                && link.since.elapsed() > WATCH_GRACE
+                && clock::since(link.since) > WATCH_GRACE
                 && !link.serves_stale(self.shared.settings.load().stale_for)
             {
                 contents.end_watches();
@@ -407,9 +407,9 @@ impl Feed {
 
     async fn wait_for_memory(&self, pause: Duration) {
         let (limit, began) = (self.shared.budget.limit(), clock::now());
-        while self.shared.budget.limit() == limit && began.elapsed() < TOO_LARGE_RETRY {
+        while self.shared.budget.limit() == limit && clock::since(began) < TOO_LARGE_RETRY {
             sleep(Duration::from_secs(1)).await;
-            let is_due = began.elapsed() >= pause && self.usage.is_in_use(clock::now());
+            let is_due = clock::since(began) >= pause && self.usage.is_in_use(clock::now());
             if is_due && self.shared.has_room_for(self) {
                 return;
             }
@@ -498,7 +498,7 @@ impl Feed {
             resource_version: contents
                 .map(|it| it.revision().to_string())
                 .unwrap_or_default(),
-            lag_seconds: behind_since.map_or(0, |it| it.elapsed().as_secs()),
+            lag_seconds: behind_since.map_or(0, |it| clock::since(it).as_secs()),
             watchers: sizes.watchers,
             slow_watches_closed: count(&self.counts.overtaken),
             handovers: count(&self.counts.handovers),

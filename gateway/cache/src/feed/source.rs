@@ -8,12 +8,12 @@ use bytes::Bytes;
 use http::HeaderValue;
 use http::header::WARNING;
 use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, Watch};
-use sluice_proxy::upstream::Cluster;
 
 use crate::cache::PageRoom;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
 use crate::object::Object;
 use crate::settings::qualified;
+use crate::upstream::Upstream;
 
 /// The time for a watch's response headers, and the limit of client-go for one event.
 const WATCH: Limits = Limits {
@@ -113,7 +113,7 @@ impl From<Error> for SourceError {
 /// One feed's resource at one apiserver.
 #[derive(Clone, Copy)]
 pub(crate) struct Source<'a> {
-    pub(crate) cluster: &'a Cluster,
+    pub(crate) cluster: &'a dyn Upstream,
     pub(crate) key: &'a FeedKey,
     pub(crate) endpoint: &'a str,
 }
@@ -126,7 +126,7 @@ impl<'a> Source<'a> {
         };
         let transport = self.cluster.at(self.endpoint);
         let resources =
-            Client::new(&transport, limits).resources(&self.key.group, &self.key.version);
+            Client::new(&*transport, limits).resources(&self.key.group, &self.key.version);
         let mut resources = resources.await?.into_iter();
         resources
             .find(|it| it.name == self.key.resource)
@@ -136,7 +136,7 @@ impl<'a> Source<'a> {
     /// The apiserver's `/version`, only to be compared with another. `None` if it is not readable.
     pub(super) async fn version(self) -> Result<Option<Bytes>, SourceError> {
         let transport = self.cluster.at(self.endpoint);
-        let client = Client::new(&transport, Limits::SMALL);
+        let client = Client::new(&*transport, Limits::SMALL);
         let response = client.send(Request::get(Path::fixed("/version"))).await?;
         match response.success().map_err(SourceError::from) {
             Ok(response) => Ok(Some(response.body)),
@@ -155,7 +155,7 @@ impl<'a> Source<'a> {
         let namespace = if is_namespaced { "default" } else { "" };
         let absent = (self.key.collection(namespace)).fields("metadata.name=sluice-cache-probe");
         let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
-        let client = Client::new(&transport, Limits { timeout, bytes });
+        let client = Client::new(&*transport, Limits { timeout, bytes });
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)
     }
 
@@ -180,7 +180,7 @@ impl<'a> Source<'a> {
         };
         let transport = self.cluster.at(self.endpoint);
         let mut pages = sluice_kube::Pages::new(one).at_version(revision);
-        let page = Box::pin(pages.next(Client::new(&transport, limits), 1)).await?;
+        let page = Box::pin(pages.next(Client::new(&*transport, limits), 1)).await?;
         let item = page.and_then(|mut it| it.list.items.pop());
         let stored = item.map(|it| codec.decode_item(&it)).transpose()?;
         Ok(stored.map(|it| it.resource_version()))
@@ -210,7 +210,7 @@ impl<'a> Source<'a> {
     ) -> Result<Events, SourceError> {
         let (all, after) = (self.key.collection(""), after.to_string());
         let transport = self.cluster.at(self.endpoint);
-        let watch = Client::new(&transport, WATCH).watch(&all, &after, seconds);
+        let watch = Client::new(&*transport, WATCH).watch(&all, &after, seconds);
         Ok(Events {
             watch: Box::pin(watch).await?,
             codec: Arc::clone(codec),
@@ -236,7 +236,7 @@ impl Pages<'_> {
             bytes: room.bytes,
         };
         let transport = self.source.cluster.at(self.source.endpoint);
-        let client = Client::new(&transport, limits);
+        let client = Client::new(&*transport, limits);
         let page = loop {
             match Box::pin(self.pages.next(client, self.limit)).await {
                 Ok(Some(page)) => break page,

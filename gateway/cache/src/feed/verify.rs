@@ -51,7 +51,7 @@ pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Sto
     loop {
         // In steps, so that a reload of the interval takes effect.
         sleep_until(clock::next_second().into()).await;
-        let is_due = last.elapsed() >= feed.shared.settings.load().verify_every;
+        let is_due = clock::since(last) >= feed.shared.settings.load().verify_every;
         if !is_due || !feed.is_ready() || !feed.usage.is_in_use(clock::now()) {
             continue;
         }

@@ -171,7 +171,7 @@ impl Attempt<'_> {
         if !is_stale {
             return Ok((response, false));
         }
-        let seconds = link.since.elapsed().as_secs();
+        let seconds = clock::since(link.since).as_secs();
         let warning = format!(
             "299 - \"no apiserver is reachable; this response is from a cache that was last updated {seconds}s ago\""
         );
@@ -226,7 +226,7 @@ impl Attempt<'_> {
     }
 
     async fn authorize(&self, outage_since: Option<Instant>) -> Result<(), Miss> {
-        let (access, cluster) = (&self.cache.access, &self.cache.shared.cluster);
+        let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
         if let Some(since) = outage_since {
             let allowed = Box::pin(access.allowed_before_outage(&self.question, since));
             return allowed.await.then_some(()).ok_or(Miss::Access);
@@ -246,7 +246,7 @@ impl Attempt<'_> {
         } else {
             RECONNECT_WAIT
         };
-        let wait = wait.min(RECONNECT_GRACE.saturating_sub(since.elapsed()));
+        let wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
         let mut changes = feed.link.subscribe();
         let shared = &self.cache.shared;
         let may_be_stale =

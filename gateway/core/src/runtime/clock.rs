@@ -5,10 +5,16 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The monotonic clock.
+/// The monotonic clock. It is the one that timers use, so a test can pause both.
 #[must_use]
 pub fn now() -> Instant {
-    Instant::now()
+    tokio::time::Instant::now().into_std()
+}
+
+/// The time that has passed since `earlier`. [`Instant::elapsed`] would ignore a paused clock.
+#[must_use]
+pub fn since(earlier: Instant) -> Duration {
+    now().saturating_duration_since(earlier)
 }
 
 /// The wall clock, as time since the Unix epoch; a clock before 1970 reads as the epoch.

@@ -135,7 +135,7 @@ pub(super) fn compare_decision(
     };
     let (owner, info) = (Arc::clone(cache), info.clone());
     cache.shared.runtime.spawn(async move {
-        let (cluster, sampler) = (&owner.shared.cluster, &owner.sampler);
+        let (cluster, sampler) = (&*owner.shared.cluster, &owner.sampler);
         let comparing = (owner.access).compare(cluster, &question, is_allowed, &sampler.suspects);
         let agreement = Box::pin(comparing).await;
         let has_failed = agreement == Agreement::ReviewFailed;
