@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Shared;
+use crate::upstream::back_off;
 
 const API_SERVICES: Resource<'static> =
     Resource::new("apiregistration.k8s.io", "v1", "apiservices");
@@ -146,7 +147,7 @@ impl Aggregation {
         group: &str,
         version: &str,
     ) -> bool {
-        self.started.call_once(|| self.spawn(shared));
+        self.start(shared);
         let origin = self.origin(group, version);
         if origin != Origin::Unknown {
             return origin == Origin::Local;
@@ -162,6 +163,11 @@ impl Aggregation {
             );
         }
         self.origin(group, version) == Origin::Local
+    }
+
+    /// Starts to follow the APIServices, unless it does already.
+    pub(crate) fn start(self: &Arc<Self>, shared: &Arc<Shared>) {
+        self.started.call_once(|| self.spawn(shared));
     }
 
     fn spawn(self: &Arc<Self>, shared: &Arc<Shared>) {
@@ -192,7 +198,7 @@ impl Aggregation {
             if clock::since(began) > RETRY_MAX {
                 pause = RETRY_MIN;
             }
-            sleep(pause).await;
+            back_off(&*shared.cluster, pause).await;
             pause = RETRY_MAX.min(pause * 2);
         }
     }

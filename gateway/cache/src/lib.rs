@@ -35,6 +35,10 @@ mod sizes;
 mod status;
 mod upstream;
 mod view;
+mod warm;
+
+#[cfg(test)]
+mod tests;
 
 pub use access::{AuthorizationStatus, Authorizers};
 pub use barrier::{Metastore, PrefixChanges, StoredValue};
@@ -50,3 +54,4 @@ pub use settings::{CachedResource, Settings};
 pub use sizes::estimate_sizes;
 pub use status::{FeedStatus, RequestCount};
 pub use view::View;
+pub use warm::FeedName;

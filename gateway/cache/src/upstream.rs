@@ -1,10 +1,12 @@
 //! What the cache needs of a cluster's apiservers, so that tests can script them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use sluice_kube::Transport;
 use sluice_proxy::upstream::{Cluster, IdentityMode};
+use tokio::time::{sleep, timeout};
 
 /// A transport to any apiserver, and the health of each. [`Cluster`] documents the methods.
 pub(crate) trait Upstream: Transport + Send {
@@ -28,8 +30,16 @@ pub(crate) trait Upstream: Transport + Send {
     }
 }
 
-/// Returns when an apiserver is ready.
-pub(crate) async fn ready(cluster: &dyn Upstream) {
+/// Waits before a retry. Returns true, and early, if an outage of the apiservers ends meanwhile.
+pub(crate) async fn back_off(cluster: &dyn Upstream, pause: Duration) -> bool {
+    if cluster.is_ready() {
+        sleep(pause).await;
+        return false;
+    }
+    timeout(pause, ready(cluster)).await.is_ok()
+}
+
+async fn ready(cluster: &dyn Upstream) {
     loop {
         let changed = cluster.endpoints_changed();
         if cluster.is_ready() {

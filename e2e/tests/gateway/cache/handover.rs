@@ -153,9 +153,11 @@ pub(super) async fn older_than_the_feed(cluster: &Cluster) {
         let user = cluster.reader.with("accept", encoding.accept());
         let path = format!("{SECRETS}?watch=1&resourceVersion={version}");
         let mut cold = user.gateway.watch(&path).await;
-        assert_eq!(handovers(cluster, "secrets", encoding).await, 0);
+        assert!(!cold.is_cached());
+        // It allows no bookmarks, and gets no further event yet.
+        let is_taken = |feed: &Value| feed["handovers"] == 1;
+        cluster.await_feed("secrets", encoding, is_taken).await;
         let mut warm = user.gateway.watch(&path).await;
-        assert!(!cold.is_cached() && !warm.is_cached());
 
         let name = format!("{encoding:?}").to_lowercase();
         create(&name).await;
@@ -165,8 +167,8 @@ pub(super) async fn older_than_the_feed(cluster: &Cluster) {
         for watch in [&mut cold, &mut warm] {
             assert_same_events(&path, &watch.until(is_marked).await, &expected);
         }
-        let is_taken = |it: &Value| it["handovers"] == 2 && it["watchers"] == 2;
-        cluster.await_feed("secrets", encoding, is_taken).await;
+        let has_both = |feed: &Value| feed["watchers"] == 2;
+        cluster.await_feed("secrets", encoding, has_both).await;
     }
     cluster.set_policy(RESOURCES, "").await;
 }

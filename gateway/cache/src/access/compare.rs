@@ -62,7 +62,7 @@ impl Access {
         suspects: &Suspects,
     ) -> Agreement {
         let responded = clock::now();
-        let decision = self.decide(cluster, question).await;
+        let decision = self.decide(cluster, question, false).await;
         if decision == Decision::Failed {
             return Agreement::ReviewFailed;
         }

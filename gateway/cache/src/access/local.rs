@@ -59,6 +59,11 @@ pub struct AuthorizationStatus {
 impl AuthorizationStatus {
     pub(super) const OFF: &str = "off";
     const FALLBACK: &str = "fallback";
+    const LOADING: &str = "loading";
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.state == Self::LOADING
+    }
 
     /// Whether local authorization is not configured.
     #[must_use]
@@ -155,7 +160,7 @@ impl Local {
             (.., Some(error)) => ("unavailable", Some(error)),
             (_, Some(why), _) => ("unavailable", Some(why.to_string())),
             _ if is_loaded && self.flags.permits_local_decisions() => ("ready", None),
-            _ => ("loading", None),
+            _ => (AuthorizationStatus::LOADING, None),
         }
     }
 

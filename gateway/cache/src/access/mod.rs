@@ -6,12 +6,14 @@
 mod authorizers;
 mod compare;
 mod follow;
+mod limiter;
 mod local;
 mod node;
 mod rbac;
-mod stopgap;
 mod trust;
 
+use std::future::pending;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -27,11 +29,12 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
+use tokio::sync::SemaphorePermit;
 
 use crate::cache::Shared;
 use crate::upstream::Upstream;
+use limiter::{Admission, ReviewLimiter};
 use local::Local;
-use stopgap::{Stopgap, Turn};
 
 pub use authorizers::Authorizers;
 pub(crate) use compare::{Agreement, Suspects};
@@ -53,6 +56,12 @@ const BYTES_MAX: u64 = 32 << 20;
 /// With `staleFor`, a yes of this age is renewed, within this many reviews a second.
 const RENEW_AFTER: Duration = Duration::from_secs(5);
 const RENEWALS_PER_SECOND: usize = 100;
+
+/// After this long, a read is reviewed without a permit.
+const BURST_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// After this long, a watch is forwarded. A kubelet updates its volumes only once a minute.
+const VOLUME_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The longest that a feed takes to notice a silent apiserver, with default ping settings.
 const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
@@ -112,6 +121,15 @@ impl Question {
         &self.user.name
     }
 
+    /// Whether a node reads a Secret or a ConfigMap.
+    fn is_of_volume(&self) -> bool {
+        let action = self.action();
+        matches!(
+            (action.group, action.resource),
+            ("", "secrets" | "configmaps")
+        ) && node_name(&self.user).is_some()
+    }
+
     fn weight(&self) -> u32 {
         let user = &self.user;
         let extra = user.extra.iter().flat_map(|(_, values)| values);
@@ -169,7 +187,10 @@ pub(crate) struct Access {
     /// When the newest review began that an apiserver answered.
     last_answered: Mutex<Option<Instant>>,
     local: ArcSwapOption<Local>,
-    stopgap: Stopgap,
+    /// For watches that resume, and for reads whose proof of the roles is late.
+    burst_reviews: ReviewLimiter,
+    /// A node resumes dozens of these, which must not hold up the watch of its pods.
+    volume_reviews: ReviewLimiter,
     allowed_locally: AtomicU64,
     reviews: AtomicU64,
 }
@@ -186,7 +207,8 @@ impl Access {
             entries,
             last_answered: Mutex::default(),
             local: ArcSwapOption::empty(),
-            stopgap: Stopgap::new(),
+            burst_reviews: ReviewLimiter::new(BURST_WAIT_MAX),
+            volume_reviews: ReviewLimiter::new(VOLUME_WAIT_MAX),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
         }
@@ -241,10 +263,13 @@ impl Access {
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }
 
+    /// `is_resumed` marks a watch whose client has its objects already. After a restart, all of a
+    /// cluster's arrive together.
     pub(crate) async fn decide(
         &self,
         cluster: &dyn Upstream,
         question: &Arc<Question>,
+        is_resumed: bool,
     ) -> Decision {
         if self.allows_locally(question) {
             self.allowed_locally.fetch_add(1, Ordering::Relaxed);
@@ -267,19 +292,44 @@ impl Access {
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
-        let local = self.local.load_full();
-        let _permit = match local.filter(|it| it.depends_on_proof(question)) {
-            Some(local) => match Box::pin(self.stopgap.turn(local.await_allowed(question))).await {
-                Turn::Review(permit) => permit,
-                Turn::Proven => {
-                    self.allowed_locally.fetch_add(1, Ordering::Relaxed);
-                    return Decision::Allowed;
-                }
-            },
-            None => None,
+        let _permit = match Box::pin(self.pace(question, is_resumed)).await {
+            ControlFlow::Continue(permit) => permit,
+            ControlFlow::Break(decision) => return decision,
         };
         Box::pin(self.review(cluster, question, &entry)).await;
         entry.current(clock::now()).unwrap_or(Decision::Failed)
+    }
+
+    /// Waits until a review may be sent, or until the read is decided without one.
+    async fn pace(
+        &self,
+        question: &Arc<Question>,
+        is_resumed: bool,
+    ) -> ControlFlow<Decision, Option<SemaphorePermit<'_>>> {
+        let is_volume = is_resumed && question.is_of_volume();
+        let local = self.local.load_full();
+        let admission = match local.filter(|local| local.depends_on_proof(question)) {
+            Some(local) => {
+                self.burst_reviews
+                    .admit(local.await_allowed(question))
+                    .await
+            }
+            None if is_volume => self.volume_reviews.admit(pending()).await,
+            None if is_resumed => self.burst_reviews.admit(pending()).await,
+            None => return ControlFlow::Continue(None),
+        };
+        match admission {
+            // The reviews ahead of it may have confirmed local decisions of its kind.
+            Admission::Review(permit) if !self.allows_locally(question) => {
+                ControlFlow::Continue(Some(permit))
+            }
+            Admission::Review(_) | Admission::AllowedLocally => {
+                self.allowed_locally.fetch_add(1, Ordering::Relaxed);
+                ControlFlow::Break(Decision::Allowed)
+            }
+            Admission::TimedOut if is_volume => ControlFlow::Break(Decision::Failed),
+            Admission::TimedOut => ControlFlow::Continue(None),
+        }
     }
 
     /// Whether a yes was valid when the apiservers stopped answering.

@@ -253,6 +253,7 @@ impl Barrier {
         };
         let Some(cause) = cause else {
             *self.lag.lock() = None;
+            feed.backfill.note_progress();
             return true;
         };
         // A watch that broke meanwhile explains the failure, and the next one is checked again.

@@ -9,6 +9,7 @@
 
 mod blocks;
 mod events;
+mod history;
 mod ring;
 mod snapshot;
 mod store;
@@ -24,7 +25,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -99,6 +100,8 @@ pub(crate) struct Contents {
     pub(crate) retired: CancellationToken,
     /// They differ from the apiserver's, and so may what their watchers hold.
     is_wrong: AtomicBool,
+    /// See [`Contents::descends_from`].
+    oldest_ancestor: AtomicU64,
     state: RwLock<State>,
     progress: watch::Sender<u64>,
     rewound: Mutex<VecDeque<(u64, Objects)>>,
@@ -143,6 +146,7 @@ impl Contents {
             blocks: Blocks::new(budget),
             retired: CancellationToken::new(),
             is_wrong: AtomicBool::new(false),
+            oldest_ancestor: AtomicU64::new(revision),
             state: RwLock::new(State {
                 revision,
                 newest: None,

@@ -10,6 +10,9 @@ use crate::object::Object;
 /// As long as an informer's longest watch, so that it can always resume.
 const KEEP_FOR: Duration = Duration::from_secs(600);
 
+/// The position of a new ring's first change. It leaves room for older ones.
+const FIRST_POSITION: u64 = 1 << 32;
+
 /// One change of one object.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -37,10 +40,11 @@ impl Change {
     }
 }
 
-/// A change's position is its number since the ring was created.
+/// Changes have consecutive positions, which never change.
 pub(super) struct Ring {
     changes: VecDeque<Change>,
     first_position: u64,
+    has_dropped: bool,
     /// The revision of the last dropped change, and whether that was late.
     floor: (u64, bool),
     charge: Charge,
@@ -50,7 +54,8 @@ impl Ring {
     pub(super) fn new(budget: &Arc<Budget>, revision: u64) -> Self {
         Ring {
             changes: VecDeque::new(),
-            first_position: 0,
+            first_position: FIRST_POSITION,
+            has_dropped: false,
             floor: (revision, false),
             charge: budget.charge(Use::Events),
         }
@@ -70,7 +75,7 @@ impl Ring {
 
     /// Whether it has dropped no change since `time`.
     pub(super) fn reaches_back_to(&self, time: Instant) -> bool {
-        self.first_position == 0 || self.changes.front().is_some_and(|it| it.at <= time)
+        !self.has_dropped || self.changes.front().is_some_and(|it| it.at <= time)
     }
 
     pub(super) fn push(&mut self, change: Change) {
@@ -78,6 +83,22 @@ impl Ring {
         self.charge.add(change.held_bytes());
         self.changes.push_back(change);
         self.trim(now);
+    }
+
+    pub(super) fn has_dropped(&self) -> bool {
+        self.has_dropped
+    }
+
+    /// Lowers the floor to `revision`, with all changes between the two.
+    pub(super) fn prepend(&mut self, revision: u64, changes: Vec<Change>) {
+        for mut change in changes.into_iter().rev() {
+            // Changes age in their order.
+            change.at = self.changes.front().map_or(change.at, |next| next.at);
+            self.charge.add(change.held_bytes());
+            self.changes.push_front(change);
+            self.first_position -= 1;
+        }
+        self.floor = (revision, false);
     }
 
     pub(super) fn trim(&mut self, now: Instant) {
@@ -104,6 +125,7 @@ impl Ring {
             self.charge.release(oldest.held_bytes());
             self.floor = (oldest.revision, oldest.is_late);
             self.first_position += 1;
+            self.has_dropped = true;
             if let Some(old) = oldest.old.filter(|it| Arc::strong_count(it) > 1) {
                 old.charge_as_retained(self.charge.budget());
             }

@@ -5,6 +5,7 @@
 //! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
 mod answers;
+mod backfill;
 mod crowd;
 mod follow;
 mod gap;
@@ -30,10 +31,13 @@ use crate::contents::Contents;
 use crate::eviction::NoRoom;
 use crate::sizes::extrapolate;
 use crate::status::FeedStatus;
+use crate::upstream::back_off;
+use backfill::{Backfill, Evidence};
 use gap::Gap;
 use load::Loaded;
 use usage::Usage;
 
+pub(crate) use backfill::Resumption;
 pub(crate) use crowd::{CROWD_SIZE, Crowd, Member};
 pub(crate) use source::{FeedKey, Source, SourceError};
 
@@ -139,6 +143,7 @@ pub(crate) struct Feed {
     pub(crate) counts: Counts,
     pub(crate) usage: Usage,
     pub(crate) crowd: Arc<Crowd>,
+    pub(crate) backfill: Backfill,
     /// Stops the feed, and is cancelled when it has stopped by itself.
     pub(crate) stop: CancellationToken,
     error: Mutex<Option<String>>,
@@ -171,6 +176,7 @@ impl Feed {
             usage: Usage::new(clock::now()),
             stop: shared.stop.child_token(),
             crowd: Arc::default(),
+            backfill: Backfill::default(),
             error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
             known_bytes: AtomicU64::new(0),
@@ -347,10 +353,21 @@ impl Feed {
                 // Discovery can lag behind a new CRD. The pause also slows down whoever restarts it.
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
-                _ => sleep(pause).await,
+                _ if self.wait_to_list(pause).await => pause = Duration::ZERO,
+                _ => {}
             }
             pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
         }
+    }
+
+    /// Returns whether an outage has ended, after which all clients return.
+    async fn wait_to_list(&self, pause: Duration) -> bool {
+        let has_recovered = back_off(&*self.shared.cluster, pause).await;
+        if has_recovered {
+            self.link
+                .send_modify(|link| link.hopeful_since = clock::now());
+        }
+        has_recovered
     }
 
     /// Publishes contents and keeps them current.
@@ -362,6 +379,7 @@ impl Feed {
         } = loaded;
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
         let data = (Arc::clone(&contents), Arc::clone(&barrier));
+        self.backfill.reset();
         self.link.send_modify(|link| link.data = Some(data));
         let resumed = Notify::new();
         let stop = tokio::select! {
@@ -370,6 +388,8 @@ impl Feed {
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
             stop = verify::verify_periodically(self, &contents) => stop,
             stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
+            never = backfill::run(self, &contents, Evidence::NoRestore) => match never {},
+            never = backfill::run(self, &contents, Evidence::Events) => match never {},
         };
         self.note_size(contents.sizes().held_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
@@ -426,6 +446,7 @@ impl Feed {
         });
         let Some((contents, _)) = data else { return };
         contents.retire(clock::now());
+        self.backfill.note_progress();
         let mut link = self.link.subscribe();
         self.shared.runtime.spawn(async move {
             // Clients list again when their watches end, so the new contents should be there first.
@@ -444,6 +465,7 @@ impl Feed {
             link.is_unreachable = false;
             link.connection = Some((Arc::clone(endpoint), clock::now()));
         });
+        self.backfill.note_progress();
     }
 
     pub(crate) fn was_connected_since(&self, time: Instant) -> bool {

@@ -64,6 +64,13 @@ impl FeedKey {
         Collection::new(resource.collection(namespace), self.encoding)
     }
 
+    fn absent_object(&self, is_namespaced: bool) -> Collection {
+        // Without a namespace the apiserver would scan the resource.
+        let namespace = if is_namespaced { "default" } else { "" };
+        self.collection(namespace)
+            .fields("metadata.name=sluice-cache-probe")
+    }
+
     /// Events share resource versions when they expire, and their watches send no bookmarks.
     pub(crate) fn is_supported(group: &str, resource: &str) -> bool {
         !matches!((group, resource), ("" | "events.k8s.io", "events"))
@@ -151,22 +158,34 @@ impl<'a> Source<'a> {
         is_namespaced: bool,
         timeout: Duration,
     ) -> Result<u64, SourceError> {
-        // Without a namespace the apiserver would scan the resource.
-        let namespace = if is_namespaced { "default" } else { "" };
-        let absent = (self.key.collection(namespace)).fields("metadata.name=sluice-cache-probe");
+        let absent = self.key.absent_object(is_namespaced);
         let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
         let client = Client::new(&*transport, Limits { timeout, bytes });
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)
     }
 
-    /// An object's resource version at a revision. Apiservers answer this from etcd, never from
-    /// their own cache.
-    pub(super) async fn stored_version(
+    /// Fails with [`SourceError::Expired`] if etcd has compacted `revision`.
+    pub(super) async fn check_stored(
+        self,
+        is_namespaced: bool,
+        revision: u64,
+        timeout: Duration,
+    ) -> Result<(), SourceError> {
+        let absent = self.key.absent_object(is_namespaced);
+        let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
+        let mut pages = sluice_kube::Pages::new(absent).at_version(revision);
+        Box::pin(pages.next(Client::new(&*transport, Limits { timeout, bytes }), 1)).await?;
+        Ok(())
+    }
+
+    /// An object as it was at a revision. Apiservers answer this from etcd, never from their own
+    /// cache.
+    pub(super) async fn stored(
         self,
         codec: &Codec,
         object: &Object,
         revision: u64,
-    ) -> Result<Option<u64>, SourceError> {
+    ) -> Result<Option<Arc<Object>>, SourceError> {
         let name = object
             .name()
             .replace('\\', "\\\\")
@@ -182,8 +201,7 @@ impl<'a> Source<'a> {
         let mut pages = sluice_kube::Pages::new(one).at_version(revision);
         let page = Box::pin(pages.next(Client::new(&*transport, limits), 1)).await?;
         let item = page.and_then(|mut it| it.list.items.pop());
-        let stored = item.map(|it| codec.decode_item(&it)).transpose()?;
-        Ok(stored.map(|it| it.resource_version()))
+        Ok(item.map(|item| codec.decode_item(&item)).transpose()?)
     }
 
     /// A list of all objects, now or at an `exact` revision.

@@ -139,11 +139,8 @@ async fn arbitrate(
         start = Bound::Excluded(last);
     }
     for object in &disputed {
-        if source
-            .stored_version(&contents.codec, object, revision)
-            .await?
-            != version_of(&ours, object)
-        {
+        let stored = source.stored(&contents.codec, object, revision).await?;
+        if stored.map(|stored| stored.resource_version()) != version_of(&ours, object) {
             return difference(
                 contents,
                 revision,

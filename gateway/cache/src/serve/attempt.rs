@@ -20,7 +20,7 @@ use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::contents::{Contents, WatchStart};
-use crate::feed::{Feed, FeedKey, Link, Phase, RECONNECT_GRACE};
+use crate::feed::{Feed, FeedKey, Link, Phase, RECONNECT_GRACE, Resumption};
 use crate::object;
 use crate::read::{Operation, Read, Version, WatchOptions};
 use crate::selector::Selector;
@@ -36,7 +36,7 @@ const CROWD_PATIENCE: Duration = Duration::from_millis(500);
 const NAMED_PATIENCE: Duration = Duration::from_millis(150);
 pub(super) const NAMED_WAIT: Duration = Duration::from_millis(400);
 
-/// How long any other read waits for a feed that is reconnecting.
+/// How long any other read waits for a feed that is reconnecting, loading or filling its history.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 
 /// A response, and whether it is stale.
@@ -151,13 +151,17 @@ impl Attempt<'_> {
     /// The error is `None` if the contents were retired.
     async fn serve_from(&self, feed: &Arc<Feed>) -> Result<Served, Option<Miss>> {
         let mut link = feed.link.borrow().clone();
-        if link.phase == Phase::Reconnecting {
+        if self.waits_in(link.phase) {
             Box::pin(self.in_time(self.wait_for_feed(feed, link.hopeful_since))).await;
             link = feed.link.borrow().clone();
         }
         let is_stale = link.serves_stale(self.cache.shared.settings.load().stale_for);
         let (contents, barrier, selector, needs_barrier) = self.prepare(feed, &link, is_stale)?;
         self.authorize(is_stale.then_some(link.since)).await?;
+        if let Some(seen) = self.resumes_from().filter(|_| self.wait == Wait::InCrowd) {
+            let filling = timeout(RECONNECT_WAIT, feed.fill_back(contents, &selector, seen));
+            Box::pin(self.in_time(filling)).await;
+        }
         if needs_barrier {
             let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
             let passed = contents.retired.run_until_cancelled(passing).await;
@@ -208,17 +212,20 @@ impl Attempt<'_> {
             return Err(Miss::Narrow);
         }
         // Before the review, which would be in vain.
-        if self.resumes_from().is_some_and(|it| {
-            it < contents.oldest_revision()
-                && feed.gap_after(it).is_none()
-                && !feed.is_wrong_at(contents, it)
-        }) {
-            return Err(Miss::History);
+        if let Some(seen) = self.resumes_from() {
+            let can_respond = match feed.resumption(contents, &selector, seen) {
+                Resumption::Above(_) => true,
+                Resumption::Needs(_) => self.wait == Wait::InCrowd && !is_stale,
+                Resumption::Impossible => {
+                    feed.gap_after(seen).is_some() || feed.is_wrong_at(contents, seen)
+                }
+            };
+            can_respond.then_some(()).ok_or(Miss::History)?;
         }
         Ok((contents, barrier, selector, needs_barrier))
     }
 
-    fn resumes_from(&self) -> Option<u64> {
+    pub(super) fn resumes_from(&self) -> Option<u64> {
         match &self.read.operation {
             Operation::Watch(options) => options.after,
             _ => None,
@@ -231,10 +238,20 @@ impl Attempt<'_> {
             let allowed = Box::pin(access.allowed_before_outage(&self.question, since));
             return allowed.await.then_some(()).ok_or(Miss::Access);
         }
-        match self.in_time(access.decide(cluster, &self.question)).await {
+        let deciding = access.decide(cluster, &self.question, self.resumes_from().is_some());
+        match self.in_time(deciding).await {
             Some(Decision::Allowed) => Ok(()),
             Some(Decision::Denied) => Err(Miss::Access),
             Some(Decision::Failed) | None => Err(Miss::Unreviewed),
+        }
+    }
+
+    /// Whether it waits for a feed that is in this phase.
+    fn waits_in(&self, phase: Phase) -> bool {
+        match phase {
+            Phase::Reconnecting => true,
+            Phase::Loading => self.wait == Wait::InCrowd && self.resumes_from().is_some(),
+            Phase::Ready | Phase::TooLarge | Phase::Unavailable => false,
         }
     }
 
@@ -253,7 +270,7 @@ impl Attempt<'_> {
             self.read.version != Version::Latest && shared.settings.load().stale_for.is_some();
         let is_outage =
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
-        let settled = changes.wait_for(|it| it.phase != Phase::Reconnecting || is_outage(it));
+        let settled = changes.wait_for(|link| !self.waits_in(link.phase) || is_outage(link));
         drop(timeout(wait, settled).await);
     }
 
@@ -378,6 +395,9 @@ fn watch_start(
             let revision = gap.cross(contents, selector, after);
             revision.map(WatchStart::Above).ok_or(EXPIRED)
         }
-        _ => Ok(WatchStart::After(after)),
+        _ => match feed.resumption(contents, selector, after) {
+            Resumption::Above(revision) if revision > after => Ok(WatchStart::Above(revision)),
+            _ => Ok(WatchStart::After(after)),
+        },
     }
 }

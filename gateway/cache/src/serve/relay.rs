@@ -3,12 +3,12 @@
 //! The apiserver's response authorizes the caller and provides the initial objects, so this needs
 //! neither a review nor a barrier. The stream itself shows up to which revision its client has had
 //! every event. Once the history reaches back that far, the cache sends everything above it,
-//! whether the feed is ahead or still behind.
+//! whether the feed is ahead or still behind. A quiet watch tries again whenever the feed progresses.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -20,6 +20,7 @@ use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_kube::Framer;
 use sluice_objects::raw::{self, Event};
+use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
 use super::attempt::Attempt;
@@ -27,8 +28,8 @@ use super::watch::WatchBody;
 use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::{Encoding, Form, INITIAL_EVENTS_END};
-use crate::contents::WatchStart;
-use crate::feed::FeedKey;
+use crate::contents::{Contents, WatchStart};
+use crate::feed::{Feed, FeedKey, Resumption};
 use crate::object::parse_revision;
 use crate::read::{Operation, WatchOptions};
 use crate::selector::Selector;
@@ -69,6 +70,14 @@ enum Cut {
     Before(u64),
     /// It has had everything up to this revision once it has the event, which is a bookmark.
     After(u64),
+}
+
+/// The last revision that a client has had.
+#[derive(Clone, Copy)]
+enum Seen {
+    Whole(u64),
+    /// More events follow if it is a transaction of several objects.
+    Begun(u64),
 }
 
 impl Progress {
@@ -155,11 +164,12 @@ impl Relay {
             progress: self.options.after.map_or(Progress::Listing, Progress::At),
             framer: Framer::new(encoding, EVENT_BYTES_MAX),
             began: Instant::now(),
+            seen: self.options.after.map(Seen::Whole),
+            progressed: None,
             relay: self,
         });
-        let resumed = follower.relay.options.after;
         response.map(
-            |source| match resumed.and_then(|it| follower.take_over(it)) {
+            |source| match follower.seen.and_then(|seen| follower.take_over(seen)) {
                 Some(cached) => cached,
                 None => Body::boxed(Relayed {
                     source,
@@ -175,6 +185,9 @@ struct Follower {
     progress: Progress,
     framer: Framer,
     began: Instant,
+    /// Where the cache could take over without a further event.
+    seen: Option<Seen>,
+    progressed: Option<Pin<Box<OwnedNotified>>>,
 }
 
 impl Follower {
@@ -185,7 +198,7 @@ impl Follower {
             let mut next = self.progress;
             let cut = next.advance(encoding, &frame, is_streaming_list);
             if let Some(Cut::Before(revision)) = cut
-                && let Some(cached) = self.take_over(revision)
+                && let Some(cached) = self.take_over(Seen::Whole(revision))
             {
                 return Ok(Some(cached));
             }
@@ -195,8 +208,14 @@ impl Follower {
             }
             out.extend_from_slice(&frame);
             self.progress = next;
+            self.seen = match (cut, next) {
+                (Some(Cut::After(revision)), _) => Some(Seen::Whole(revision)),
+                (Some(Cut::Before(_)), Progress::At(last)) => Some(Seen::Begun(last)),
+                (None, Progress::At(last)) => self.seen.map(|_| Seen::Begun(last)),
+                (_, Progress::Listing | Progress::Unknown) => None,
+            };
             if let Some(Cut::After(revision)) = cut
-                && let Some(cached) = self.take_over(revision)
+                && let Some(cached) = self.take_over(Seen::Whole(revision))
             {
                 return Ok(Some(cached));
             }
@@ -204,12 +223,27 @@ impl Follower {
         Ok(None)
     }
 
-    /// The rest of the watch, if the cache has all events above `revision`.
-    fn take_over(&self, revision: u64) -> Option<Body> {
-        let (relay, key) = (&self.relay, &self.relay.key);
-        let cache = (relay.cache.upgrade()).filter(|it| it.mode() == Mode::Enforce)?;
+    /// Tries to take over between events. Otherwise the feed's progress wakes the task.
+    fn take_over_idle(&mut self, cx: &mut Context<'_>) -> Option<Body> {
+        let (seen, (_, feed)) = (self.seen?, self.feed()?);
+        let progressed = self.progressed.insert(Box::pin(feed.backfill.progressed()));
+        if progressed.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        self.take_over(seen)
+    }
+
+    fn feed(&self) -> Option<(Arc<Cache>, Arc<Feed>)> {
+        let (cache, key) = (self.relay.cache.upgrade()?, &self.relay.key);
         cache.counts(&key.group, &key.resource)?;
         let feed = cache.feed(&key.group, &key.version, &key.resource, key.encoding)?;
+        (cache.mode() == Mode::Enforce).then_some((cache, feed))
+    }
+
+    /// The rest of the watch, if the cache has all events that follow.
+    fn take_over(&self, seen: Seen) -> Option<Body> {
+        let (relay, key) = (&self.relay, &self.relay.key);
+        let (cache, feed) = self.feed()?;
         feed.usage.note_read(clock::now());
         let contents = feed.current()?;
         if cache.aggregation.origin(&key.group, &key.version) != Origin::Local
@@ -220,6 +254,7 @@ impl Follower {
         let [namespace, labels, fields] = &relay.selection;
         let selector = Selector::new(&contents.codec, namespace, labels, fields)?;
         let selector = Arc::new(selector.in_form(&contents.codec, relay.form)?);
+        let revision = continuation(&feed, &contents, &selector, seen)?;
         let (mut body, _) = WatchBody::open(
             (&feed, &contents),
             &selector,
@@ -231,6 +266,23 @@ impl Follower {
         }
         feed.counts.handovers.fetch_add(1, Ordering::Relaxed);
         Some(Body::boxed(body))
+    }
+}
+
+/// The revision above which the cache must send events. If it lacks some, it requests them.
+fn continuation(feed: &Feed, contents: &Contents, selector: &Selector, seen: Seen) -> Option<u64> {
+    let (whole, last) = match seen {
+        Seen::Whole(revision) => (revision, revision),
+        Seen::Begun(revision) => (revision - 1, revision),
+    };
+    match feed.resumption(contents, selector, whole) {
+        Resumption::Above(revision) if revision >= last => Some(revision),
+        Resumption::Above(_) => contents.has_one_change_at_most(last).then_some(last),
+        Resumption::Needs(evidence) => {
+            feed.backfill.request(evidence, whole);
+            None
+        }
+        Resumption::Impossible => None,
     }
 }
 
@@ -250,7 +302,14 @@ impl HttpBody for Relayed {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         loop {
-            let polled = ready!(Pin::new(&mut this.source).poll_frame(cx));
+            let Poll::Ready(polled) = Pin::new(&mut this.source).poll_frame(cx) else {
+                let follower = this.follower.as_mut();
+                let Some(cached) = follower.and_then(|follower| follower.take_over_idle(cx)) else {
+                    return Poll::Pending;
+                };
+                (this.source, this.follower) = (cached, None);
+                continue;
+            };
             let data = polled.as_ref().and_then(|it| it.as_ref().ok()?.data_ref());
             let (Some(follower), Some(data)) = (&mut this.follower, data) else {
                 return Poll::Ready(polled);

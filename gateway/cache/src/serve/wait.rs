@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use super::PAGE_ITEMS;
 use super::attempt::{Attempt, NAMED_WAIT};
 use crate::contents::Contents;
-use crate::feed::{CROWD_SIZE, Feed, Member, Phase};
+use crate::feed::{CROWD_SIZE, Feed, Member, Phase, Resumption};
 use crate::read::{Operation, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Wait {
     Never,
     /// It needs no proof, or requests one at once.
     Allowed,
-    /// A watch that lets others gather for the proof.
+    /// A watch that lets others gather for the proof, or that waits for the history to resume from.
     InCrowd,
 }
 
@@ -51,6 +51,9 @@ impl Attempt<'_> {
         feed: &Feed,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> (Wait, Option<Member>) {
+        if self.resumes_too_early(feed) && feed.backfill.note_early_watch() {
+            return (Wait::InCrowd, None);
+        }
         if self.read.version == Version::Any || !self.could_be_served() {
             return (Wait::Allowed, None);
         }
@@ -86,6 +89,23 @@ impl Attempt<'_> {
         let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
         let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
         (wait, member)
+    }
+
+    /// Whether it resumes a watch that the feed will probably be able to continue soon.
+    fn resumes_too_early(&self, feed: &Feed) -> bool {
+        let Some(seen) = self.resumes_from() else {
+            return false;
+        };
+        if feed.link.borrow().phase == Phase::Loading {
+            return !self.cache.shared.cluster.is_down();
+        }
+        let newer = feed
+            .contents()
+            .filter(|contents| seen < contents.oldest_revision());
+        let resumption = newer.and_then(|contents| {
+            Some(feed.resumption(&contents, &self.selector(&contents)?, seen))
+        });
+        matches!(resumption, Some(Resumption::Needs(_)))
     }
 
     /// A review costs an apiserver as much as starting a small watch, and a kubelet gives its watch

@@ -1,0 +1,136 @@
+//! Reads the changes that precede a feed's history from an apiserver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use futures_util::future::try_join_all;
+use sluice_core::runtime::clock;
+use tokio::time::timeout;
+
+use super::{Failure, REQUEST_TIMEOUT};
+use crate::budget::{Budget, Charge, Use};
+use crate::codec::Event;
+use crate::contents::{Change, Contents};
+use crate::feed::Source;
+use crate::object::Object;
+
+/// The apiserver sends a bookmark two seconds before a watch ends; shorter watches get none.
+const WATCH_SECONDS: u64 = 3;
+
+/// A long history takes more than one watch, and a busy apiserver can miss the bookmark's time.
+const WATCHES_MAX: usize = 5;
+
+/// Objects that are read from etcd at once.
+const READS_MAX: usize = 16;
+
+struct Replay<'a> {
+    source: Source<'a>,
+    contents: &'a Contents,
+    /// Each event's object, and whether it was deleted.
+    events: Vec<(Arc<Object>, bool)>,
+    charge: Charge,
+}
+
+/// Extends the history of `contents` back to `revision`.
+pub(super) async fn extend_history(
+    source: Source<'_>,
+    contents: &Contents,
+    budget: &Arc<Budget>,
+    revision: u64,
+) -> Result<(), Failure> {
+    let floor = contents.oldest_revision();
+    if revision >= floor {
+        return Ok(());
+    }
+    // This brings the apiserver's own cache, and so its next bookmark, up to the floor.
+    let probe = source.current_revision(contents.codec.is_namespaced, REQUEST_TIMEOUT);
+    probe.await?;
+    let mut replay = Replay {
+        source,
+        contents,
+        events: Vec::new(),
+        charge: budget.charge(Use::Events),
+    };
+    for _ in 0..WATCHES_MAX {
+        let limit = Duration::from_secs(WATCH_SECONDS) + REQUEST_TIMEOUT;
+        let watching = timeout(limit, Box::pin(replay.watch(revision, floor)));
+        if watching.await.map_err(|_| Failure::Temporary)?? {
+            let is_extended = contents.prepend_history(revision, replay.into_changes().await?);
+            return is_extended.then_some(()).ok_or(Failure::Permanent);
+        }
+    }
+    Err(Failure::Temporary)
+}
+
+impl Replay<'_> {
+    /// Collects further events above `start`. Returns whether it has all up to `end`.
+    async fn watch(&mut self, start: u64, end: u64) -> Result<bool, Failure> {
+        // The previous watch may have ended within a transaction.
+        let last = self.events.last();
+        let after = last.map_or(start, |(object, _)| object.resource_version() - 1);
+        self.events
+            .retain(|(object, _)| object.resource_version() <= after);
+        let codec = &self.contents.codec;
+        let mut watch = self.source.watch(codec, after, WATCH_SECONDS).await?;
+        while let Some(event) = watch.next().await? {
+            let (object, is_deleted) = match event {
+                Event::Put(object) => (object, false),
+                Event::Deleted(object) => (object, true),
+                Event::Bookmark(revision) if revision >= end => return Ok(true),
+                Event::Bookmark(_) => continue,
+            };
+            if object.resource_version() > end {
+                return Ok(true);
+            }
+            reserve(&mut self.charge, &object)?;
+            self.events.push((object, is_deleted));
+        }
+        Ok(false)
+    }
+
+    /// Selectors need the object before each event. For an object's first, only etcd has that.
+    async fn into_changes(mut self) -> Result<Vec<Change>, Failure> {
+        let (source, codec) = (self.source, &*self.contents.codec);
+        let mut latest: HashMap<Arc<str>, Option<Arc<Object>>> = HashMap::default();
+        let mut firsts = Vec::new();
+        for (object, _) in &self.events {
+            if latest.insert(Arc::clone(&object.key), None).is_none() {
+                firsts.push(Arc::clone(object));
+            }
+        }
+        for batch in firsts.chunks(READS_MAX) {
+            let mut reads = Vec::new();
+            for object in batch {
+                reads.push(source.stored(codec, object, object.resource_version() - 1));
+            }
+            for old in try_join_all(reads).await?.into_iter().flatten() {
+                reserve(&mut self.charge, &old)?;
+                latest.insert(Arc::clone(&old.key), Some(old));
+            }
+        }
+        let changes = self.events.into_iter().map(|(object, is_deleted)| {
+            let (key, revision) = (Arc::clone(&object.key), object.resource_version());
+            // The current version is in memory already.
+            let current = self.contents.get(&key);
+            let same = current.filter(|current| current.resource_version() == revision);
+            let new = (!is_deleted).then(|| same.unwrap_or(object));
+            Change {
+                old: latest.insert(key, new.clone()).flatten(),
+                new,
+                revision,
+                at: clock::now(),
+                is_late: false,
+            }
+        });
+        Ok(changes.collect())
+    }
+}
+
+fn reserve(charge: &mut Charge, object: &Object) -> Result<(), Failure> {
+    charge.add(object.held_bytes());
+    match charge.budget().ring_is_too_large(charge.bytes()) {
+        true => Err(Failure::Permanent),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,132 @@
+//! A whole cache on paused time, in front of a scripted apiserver.
+
+mod apiserver;
+mod model;
+mod restart;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, Method};
+use http_body_util::BodyExt as _;
+use serde_json::json;
+use sluice_core::body::Body;
+use sluice_core::context::{Connection, RequestContext, RequestId};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use tokio::time::{Instant, timeout_at};
+
+use crate::{Cache, CachedResource, FeedName, Outcome, Settings};
+use apiserver::ApiServer;
+
+const SECOND: Duration = Duration::from_secs(1);
+const ALL: &str = "";
+const RED: &str = "labelSelector=color%3Dred";
+const NAMED_A: &str = "fieldSelector=metadata.name%3Da";
+
+fn feed_name(resource: &str) -> FeedName {
+    let name = json!({"group": "", "version": "v1", "resource": resource, "encoding": "json"});
+    serde_json::from_value(name).unwrap()
+}
+
+fn watch_request(selector: &str, after: u64) -> RequestInfo {
+    let uri = format!(
+        "/api/v1/namespaces/default/configmaps?watch=1&allowWatchBookmarks=true&resourceVersion={after}&{selector}"
+    );
+    RequestInfo::parse(&Method::GET, &uri.parse().unwrap(), &HeaderMap::new()).unwrap()
+}
+
+/// One process of the gateway.
+#[derive(Clone)]
+struct Gateway {
+    cache: Arc<Cache>,
+    apiserver: ApiServer,
+    connection: Arc<Connection>,
+}
+
+impl Gateway {
+    fn cold(apiserver: &ApiServer) -> Self {
+        let cache = Cache::over(Arc::new(apiserver.clone()), Arc::default());
+        cache.apply(Settings {
+            resources: vec![CachedResource::new("configmaps")],
+            ..Settings::default()
+        });
+        let address = ([127, 0, 0, 1], 443).into();
+        Gateway {
+            cache,
+            apiserver: apiserver.clone(),
+            connection: Arc::new(Connection::new(address, address, clock::now())),
+        }
+    }
+
+    async fn warm(apiserver: &ApiServer) -> Self {
+        let gateway = Gateway::cold(apiserver);
+        gateway.cache.start_feeds(&[feed_name("configmaps")]);
+        gateway.cache.loaded().await;
+        gateway
+    }
+
+    /// Resumes a node's watch as the request pipeline does. `None` if no apiserver responds.
+    async fn watch(&self, node: usize, selector: &str, after: u64) -> Option<Watch> {
+        let context = RequestContext {
+            connection: Arc::clone(&self.connection),
+            client: self.connection.peer,
+            id: RequestId(0),
+            trace: None,
+            received: clock::now(),
+            user: Arc::new(UserInfo {
+                name: format!("system:node:{node}"),
+                groups: vec!["system:nodes".to_owned()],
+                ..UserInfo::default()
+            }),
+            impersonator: None,
+            tether: None,
+        };
+        let info = watch_request(selector, after);
+        let outcome = Box::pin(self.cache.read(&context, &info, &HeaderMap::new())).await;
+        let result = outcome.name();
+        let response = match outcome {
+            Outcome::Served(response, _) => response,
+            Outcome::Forward(mut forwarding) => {
+                let mut response = self.apiserver.handle(info).await.ok()?;
+                if let Some(relay) = forwarding.take_relay() {
+                    response = relay.attach(response);
+                }
+                forwarding.finish(response)
+            }
+            Outcome::Rejected(refusal) => panic!("{refusal:?}"),
+        };
+        Some(Watch {
+            result,
+            body: response.into_body(),
+            lines: VecDeque::new(),
+        })
+    }
+}
+
+struct Watch {
+    result: &'static str,
+    body: Body,
+    lines: VecDeque<String>,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Option<String> {
+        while self.lines.is_empty() {
+            let data = self.body.frame().await?.unwrap().into_data().unwrap();
+            let lines = str::from_utf8(&data).unwrap().split_inclusive('\n');
+            self.lines.extend(lines.map(str::to_owned));
+        }
+        self.lines.pop_front()
+    }
+
+    async fn read_for(&mut self, time: Duration) -> Vec<String> {
+        let (deadline, mut lines) = (Instant::now() + time, Vec::new());
+        while let Ok(Some(line)) = timeout_at(deadline, self.next()).await {
+            lines.push(line);
+        }
+        lines
+    }
+}

@@ -1,0 +1,131 @@
+//! Under random writes and faults, every watcher sees exactly the source's events, or a 410.
+
+use std::cell::Cell;
+
+use fastrand::Rng;
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::*;
+
+const SEEDS: u64 = 12;
+const STEPS: usize = 150;
+const WATCHERS: usize = 24;
+
+/// A client that resumes from its last version, and lists again after a 410.
+struct Informer {
+    node: usize,
+    selector: &'static str,
+    /// Before each read and each request.
+    pause: Duration,
+    seen: Cell<u64>,
+    cached_events: Cell<usize>,
+}
+
+impl Informer {
+    async fn run(&self, mut gateways: watch::Receiver<Gateway>) {
+        loop {
+            sleep(self.pause + SECOND).await;
+            let gateway = gateways.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                _ = gateways.changed() => {}
+                _ = self.watch(&gateway) => {}
+            }
+        }
+    }
+
+    async fn watch(&self, gateway: &Gateway) -> Option<()> {
+        let mut watch = gateway
+            .watch(self.node, self.selector, self.seen.get())
+            .await?;
+        loop {
+            sleep(self.pause).await;
+            let line = watch.next().await?;
+            let event: Value = serde_json::from_str(&line).unwrap();
+            if event["type"] == "ERROR" {
+                assert_eq!(event["object"]["code"], 410);
+                self.seen.set(gateway.apiserver.revision());
+                return None;
+            }
+            let version = event["object"]["metadata"]["resourceVersion"].as_str();
+            let revision: u64 = version.unwrap().parse().unwrap();
+            let next = self.next_expected(&gateway.apiserver);
+            if event["type"] == "BOOKMARK" {
+                let unseen = next.map_or(u64::MAX, |(revision, _)| revision);
+                assert!((self.seen.get()..unseen).contains(&revision), "{line}");
+            } else {
+                assert_eq!(Some((revision, line)), next, "{}", self.selector);
+                self.cached_events
+                    .update(|count| count + usize::from(watch.result == "hit"));
+            }
+            self.seen.set(revision);
+        }
+    }
+
+    fn next_expected(&self, apiserver: &ApiServer) -> Option<(u64, String)> {
+        let (state, seen) = (apiserver.state.borrow(), self.seen.get());
+        let events = state.events(&watch_request(self.selector, seen), seen);
+        events.into_iter().next()
+    }
+}
+
+async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<Gateway>) {
+    for _ in 0..STEPS {
+        match rng.u8(0..40) {
+            0 => apiserver.restart(),
+            1 => apiserver.change(|state| state.epoch += 1),
+            2 => apiserver.change(|state| state.compacted = state.revision),
+            3 => apiserver.change(|state| state.is_down = true),
+            4..8 => apiserver.change(|state| state.is_down = false),
+            8 => drop(gateways.send_replace(Gateway::cold(apiserver))),
+            9 => drop(gateways.send_replace(Gateway::warm(apiserver).await)),
+            // Other resources are written too.
+            10..14 => apiserver.change(|state| state.revision += 1),
+            14..22 => sleep(Duration::from_millis(1 << rng.u8(6..15))).await,
+            _ => {
+                let color = rng.choice([None, Some("red"), Some("blue")]).unwrap();
+                apiserver.write(rng.choice(["a", "b", "c", "d", "e"]).unwrap(), color);
+            }
+        }
+    }
+    apiserver.change(|state| state.is_down = false);
+    sleep(150 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn watchers_see_exactly_the_sources_events_or_a_410() {
+    let mut cached_events = 0;
+    for seed in 0..SEEDS {
+        println!("seed {seed}");
+        let (mut rng, apiserver) = (Rng::with_seed(seed), ApiServer::default());
+        let first = apiserver.write("a", Some("red"));
+        let gateways = watch::Sender::new(Gateway::cold(&apiserver));
+        let informers = (0..WATCHERS).map(|node| Informer {
+            node,
+            selector: [ALL, RED, NAMED_A][node % 3],
+            pause: rng.choice([Duration::ZERO, SECOND / 10, SECOND]).unwrap(),
+            seen: Cell::new(first),
+            cached_events: Cell::new(0),
+        });
+        let informers: Vec<_> = informers.collect();
+        let running = informers
+            .iter()
+            .map(|informer| informer.run(gateways.subscribe()));
+        tokio::select! {
+            biased;
+            () = disturb(&mut rng, &apiserver, &gateways) => {}
+            _ = join_all(running) => unreachable!("informers never stop"),
+        }
+        for informer in &informers {
+            assert_eq!(informer.next_expected(&apiserver), None);
+            cached_events += informer.cached_events.get();
+        }
+    }
+    assert!(
+        cached_events > 1000,
+        "the cache served only {cached_events} events"
+    );
+}

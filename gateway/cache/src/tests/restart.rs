@@ -1,0 +1,183 @@
+//! Watches that return to a gateway which has just started.
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::*;
+use crate::feed::CROWD_SIZE;
+
+/// Returns the clients' revision. Since then `a` is unchanged, and the others have had every kind
+/// of event.
+fn cluster_with_missed_events() -> (ApiServer, u64) {
+    let apiserver = ApiServer::default();
+    for (name, color) in [("a", "red"), ("b", "red"), ("c", "blue"), ("d", "red")] {
+        apiserver.write(name, Some(color));
+    }
+    let seen = apiserver.revision();
+    for (name, color) in [
+        ("b", Some("blue")),
+        ("c", Some("red")),
+        ("d", None),
+        ("e", Some("red")),
+        ("e", None),
+    ] {
+        apiserver.write(name, color);
+    }
+    (apiserver, seen)
+}
+
+fn expected(apiserver: &ApiServer, selector: &str, seen: u64) -> Vec<String> {
+    let events = (apiserver.state.borrow()).events(&watch_request(selector, seen), seen);
+    events.into_iter().map(|(_, line)| line).collect()
+}
+
+async fn resume_many(gateway: &Gateway, selector: &str, seen: u64) -> Vec<Watch> {
+    let watches = join_all((0..100).map(|node| gateway.watch(node, selector, seen))).await;
+    watches.into_iter().map(Option::unwrap).collect()
+}
+
+fn forwarded(watches: &[Watch]) -> usize {
+    watches.iter().filter(|watch| watch.result != "hit").count()
+}
+
+async fn read_all(watches: &mut [Watch]) -> Vec<Vec<String>> {
+    join_all(watches.iter_mut().map(|watch| watch.read_for(3 * SECOND))).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_watches_get_their_missed_events_from_the_cache() {
+    for selector in [ALL, RED, NAMED_A] {
+        let (apiserver, seen) = cluster_with_missed_events();
+        let gateway = Gateway::cold(&apiserver);
+        let mut watches = resume_many(&gateway, selector, seen).await;
+        // One more starts the feed.
+        assert_eq!(forwarded(&watches), CROWD_SIZE + 1);
+        for lines in read_all(&mut watches).await {
+            assert_eq!(lines, expected(&apiserver, selector, seen));
+        }
+        assert_eq!(apiserver.open_watches(), 1, "{selector}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_watch_is_forwarded_at_once_and_taken_back_without_an_event() {
+    for selector in [ALL, RED, NAMED_A] {
+        let (apiserver, seen) = cluster_with_missed_events();
+        let (gateway, began) = (Gateway::warm(&apiserver).await, Instant::now());
+        let mut watch = gateway.watch(0, selector, seen).await.unwrap();
+        assert_eq!((watch.result, Instant::now()), ("history", began));
+        let mut lines = watch.read_for(3 * SECOND).await;
+        assert_eq!(apiserver.open_watches(), 1, "{selector}");
+        apiserver.write("a", Some("blue"));
+        lines.extend(watch.read_for(SECOND).await);
+        assert_eq!(lines, expected(&apiserver, selector, seen));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_watches_of_an_unchanged_object_outlive_the_apiservers_history() {
+    let (apiserver, seen) = cluster_with_missed_events();
+    apiserver.restart();
+    let gateway = Gateway::warm(&apiserver).await;
+    let watches = resume_many(&gateway, NAMED_A, seen).await;
+    assert_eq!(forwarded(&watches), CROWD_SIZE);
+    for selector in [
+        ALL,
+        "fieldSelector=metadata.name%3Db",
+        "fieldSelector=metadata.name%3De",
+    ] {
+        assert_all_expire(&gateway, selector, seen).await;
+    }
+}
+
+async fn assert_all_expire(gateway: &Gateway, selector: &str, seen: u64) {
+    for lines in read_all(&mut resume_many(gateway, selector, seen).await).await {
+        assert!(
+            matches!(&*lines, [only] if only.contains("410")),
+            "{selector}: {lines:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_a_restore_took_back_does_not_count_as_unchanged() {
+    let apiserver = ApiServer::default();
+    let backup = apiserver.write("a", Some("red"));
+    let seen = apiserver.write("a", Some("blue"));
+    apiserver.restore(backup);
+    assert_all_expire(&Gateway::warm(&apiserver).await, NAMED_A, seen).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_revision_is_replayed_once_and_does_not_hold_up_newer_ones() {
+    let (apiserver, seen) = cluster_with_missed_events();
+    apiserver.change(|state| state.history_from = seen);
+    let gateway = Gateway::warm(&apiserver).await;
+    let expired = || assert_all_expire(&gateway, RED, 1);
+    let ((), watches) = tokio::join!(expired(), resume_many(&gateway, ALL, seen));
+    assert!(forwarded(&watches) <= CROWD_SIZE);
+    expired().await;
+    let requests = apiserver.requests.lock();
+    let replays = requests
+        .iter()
+        .filter(|uri| uri.contains("resourceVersion=1&timeoutSeconds=3"));
+    assert_eq!(replays.count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_resumed_volume_watch_is_reviewed_but_few_at_once() {
+    let (apiserver, _) = cluster_with_missed_events();
+    let gateway = Gateway::warm(&apiserver).await;
+    apiserver.change(|state| state.delay = 2 * SECOND);
+    let running = async {
+        sleep(SECOND).await;
+        apiserver.running_reviews()
+    };
+    let (watches, running) = tokio::join!(
+        resume_many(&gateway, NAMED_A, apiserver.revision()),
+        running
+    );
+    let reviews = gateway.cache.authorization().reviews;
+    assert_eq!((forwarded(&watches), running, reviews), (0, 32, 100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_watch_ends_with_a_bookmark() {
+    let (apiserver, _) = cluster_with_missed_events();
+    let gateway = Gateway::warm(&apiserver).await;
+    let mut watch = gateway
+        .watch(0, NAMED_A, apiserver.revision())
+        .await
+        .unwrap();
+    let newest = format!("\"{}\"", apiserver.write("b", None));
+    gateway.connection.drain.ending.cancel();
+    let last = watch.next().await.unwrap();
+    assert!(
+        last.contains("BOOKMARK") && last.contains(&newest),
+        "{last}"
+    );
+    assert_eq!(watch.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_warm_up_loads_the_saved_feeds_that_the_policy_names() {
+    let (apiserver, _) = cluster_with_missed_events();
+    apiserver.change(|state| state.delay = 3 * SECOND);
+    let cache = Gateway::cold(&apiserver).cache;
+    cache.start_feeds(&["configmaps", "secrets"].map(feed_name));
+    cache.loaded().await;
+    assert!(matches!(&*cache.status(), [only] if only.is_ready()));
+    assert_eq!(cache.feeds_in_use(), [feed_name("configmaps")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_warm_up_does_not_wait_in_an_outage_and_loads_when_it_ends() {
+    let ((apiserver, _), began) = (cluster_with_missed_events(), Instant::now());
+    apiserver.change(|state| state.is_down = true);
+    let cache = Gateway::warm(&apiserver).await.cache;
+    assert_eq!(Instant::now(), began);
+    sleep(100 * SECOND).await;
+    apiserver.change(|state| state.is_down = false);
+    sleep(SECOND).await;
+    assert!(cache.status()[0].is_ready());
+}

@@ -1,0 +1,84 @@
+//! Loads the feeds that an earlier process had in use, before their clients return.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sluice_core::runtime::clock;
+use tokio::time::sleep;
+
+use crate::cache::Cache;
+use crate::codec::Encoding;
+use crate::feed::{FeedKey, Phase};
+
+/// How often a warm-up looks at the feeds, the roles and the apiservers' health.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// Names a feed across restarts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct FeedName {
+    group: String,
+    version: String,
+    resource: String,
+    encoding: String,
+}
+
+impl FeedName {
+    fn of(key: &FeedKey) -> Self {
+        FeedName {
+            group: key.group.clone(),
+            version: key.version.clone(),
+            resource: key.resource.clone(),
+            encoding: key.encoding.name().to_owned(),
+        }
+    }
+
+    fn key(&self) -> Option<FeedKey> {
+        let mut encodings = [Encoding::Json, Encoding::Protobuf].into_iter();
+        Some(FeedKey {
+            group: self.group.clone(),
+            version: self.version.clone(),
+            resource: self.resource.clone(),
+            encoding: encodings.find(|encoding| encoding.name() == self.encoding)?,
+        })
+    }
+}
+
+impl Cache {
+    /// The feeds that the next process should load at its start, sorted.
+    #[must_use]
+    pub fn feeds_in_use(&self) -> Vec<FeedName> {
+        let feeds = self.feeds.load();
+        let used = feeds.iter().filter(|feed| {
+            let phase = feed.link.borrow().phase;
+            !matches!(phase, Phase::TooLarge | Phase::Unavailable)
+                && feed.usage.is_requested(clock::now())
+                && self.counts(&feed.key.group, &feed.key.resource).is_some()
+        });
+        let mut names: Vec<_> = used.map(|feed| FeedName::of(&feed.key)).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Starts those of the feeds that the policy still names.
+    pub fn start_feeds(&self, names: &[FeedName]) {
+        for key in names.iter().filter_map(FeedName::key) {
+            if self.counts(&key.group, &key.resource).is_some() {
+                self.aggregation.start(&self.shared);
+                self.start_feed(key, false);
+            }
+        }
+    }
+
+    /// Returns when the roles and the running feeds have loaded or cannot, or no apiserver is up.
+    /// The caller must limit the time.
+    pub async fn loaded(&self) {
+        let feeds = self.feeds.load_full();
+        let is_loading = || {
+            let mut phases = feeds.iter().map(|feed| feed.link.borrow().phase);
+            phases.any(|phase| phase == Phase::Loading) || self.authorization().is_loading()
+        };
+        while is_loading() && !self.shared.cluster.is_down() {
+            sleep(POLL_EVERY).await;
+        }
+    }
+}
