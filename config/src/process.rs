@@ -10,7 +10,7 @@ use crate::address::{HostPattern, ListenAddress, Network};
 use crate::global::GlobalLimits;
 use crate::guard_webhook::GuardWebhook;
 use crate::kubernetes_service::KubernetesService;
-use crate::located::Located;
+use crate::located::{Located, Position};
 use crate::moment::Moment;
 use crate::path::FilePath;
 use crate::profiles::Profiles;
@@ -59,7 +59,7 @@ pub struct GatewayConfig {
     #[serde(default = "default_drain_timeout")]
     pub drain_timeout: TimeSpan,
     /// No other replica can take this one's clients, so a shutdown closes their watches at once
-    /// instead of spreading that over `drainTimeout`.
+    /// instead of spreading that over `drainTimeout`, and they stay when no apiserver responds.
     #[serde(default)]
     pub single_gateway: bool,
     /// The process's own log, on standard error.
@@ -113,10 +113,21 @@ fn default_max_header_size() -> Located<ByteSize> {
 pub struct Http2 {
     /// Concurrent streams per connection.
     pub max_streams: Count,
-    /// How long a connection may be silent before it is pinged.
+    /// How long a connection may be silent before it is pinged. Clients are pinged only if this or
+    /// `pingTimeout` is set.
     pub ping_interval: Located<TimeSpan>,
     /// How long the ping may go unanswered before the connection is closed.
     pub ping_timeout: Located<TimeSpan>,
+}
+
+impl Http2 {
+    /// The ping interval, if the file turns pings on by setting either of their keys.
+    #[must_use]
+    pub fn effective_ping_interval(&self) -> Option<std::time::Duration> {
+        let keys = [&self.ping_interval, &self.ping_timeout];
+        let is_set = keys.iter().any(|key| key.at != Position::default());
+        is_set.then(|| self.ping_interval.get())
+    }
 }
 
 impl Default for Http2 {

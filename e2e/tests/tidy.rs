@@ -244,7 +244,7 @@ const MODULES: [(&str, &str); 6] = [
     ),
     (
         "gateway/proxy",
-        "activity backpressure batch header_size upstream forward listener",
+        "backpressure batch header_size upstream forward listener",
     ),
 ];
 

@@ -243,7 +243,7 @@ async fn wait_until_used_again(front: &Front, port: &str) {
 }
 
 /// When an endpoint stops responding without closing its connections, its watches close and resume
-/// on another endpoint, and no read fails. A half-open client connection is detected too.
+/// on another endpoint, and no read fails. With pings, a silent client is detected too.
 #[tokio::test(flavor = "multi_thread")]
 async fn half_open_connections_are_detected_on_both_sides() {
     let mut proxies = Vec::new();
@@ -257,6 +257,9 @@ async fn half_open_connections_are_detected_on_both_sides() {
     let cluster = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();
     let pings = "  timeouts: { pingInterval: 1500ms, pingTimeout: 3s }\n";
     front.site.write("rules/main.yaml", &(cluster + pings));
+    let listen = "listen:\n  http2: { pingInterval: 1s }\n";
+    let config = front.site.proxy_config().replace("listen:\n", listen);
+    front.site.write("sluice.yaml", &config);
     front.gateway.start();
     front.gateway.ready().await;
     let mut watches = Vec::new();
@@ -331,5 +334,5 @@ async fn half_open_connections_are_detected_on_both_sides() {
             .ok_or_else(|| "not yet".to_owned())
     })
     .await;
-    benchmark("a silent client noticed", frozen.elapsed(), 30_000);
+    benchmark("a silent client noticed", frozen.elapsed(), 15_000);
 }

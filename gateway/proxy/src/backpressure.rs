@@ -3,20 +3,26 @@
 //! hyper fills each stream's send buffer whether or not the socket takes anything. With thousands of
 //! slow readers, those buffers are a large part of the gateway's memory. Streams that share a
 //! connection do not pause, because h2 gives turns only to those that have data in their buffers.
+//!
+//! The count of streams also shows when a connection is idle.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
+use tokio::time::Instant;
 
 /// The state of one socket.
 #[derive(Default)]
 pub(crate) struct Backpressure {
     is_full: AtomicBool,
     streams: AtomicUsize,
+    stream_closed_at: Mutex<Option<Instant>>,
     resumed: Arc<Notify>,
 }
 
@@ -31,11 +37,25 @@ impl Backpressure {
         }
     }
 
+    /// Completes when no stream has been open for `timeout`.
+    pub(crate) async fn idle_for(&self, timeout: Duration) {
+        let mut since = Instant::now();
+        loop {
+            tokio::time::sleep_until(since + timeout).await;
+            let has_streams = self.streams.load(Ordering::SeqCst) > 0;
+            since = match *self.stream_closed_at.lock() {
+                _ if has_streams => Instant::now(),
+                Some(closed_at) if closed_at > since => closed_at,
+                _ => return,
+            };
+        }
+    }
+
     fn must_pause(&self) -> bool {
         self.is_full() && self.streams.load(Ordering::SeqCst) == 1
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.is_full.load(Ordering::SeqCst)
     }
 }
@@ -73,6 +93,7 @@ impl SpaceWaiter {
 
 impl Drop for SpaceWaiter {
     fn drop(&mut self) {
+        *self.socket.stream_closed_at.lock() = Some(Instant::now());
         self.socket.streams.fetch_sub(1, Ordering::SeqCst);
     }
 }
@@ -80,7 +101,6 @@ impl Drop for SpaceWaiter {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::time::Duration;
 
     use tokio::task::JoinHandle;
 
@@ -94,6 +114,20 @@ mod tests {
     async fn is_paused(stream: &JoinHandle<()>) -> bool {
         tokio::time::sleep(Duration::from_secs(1)).await;
         !stream.is_finished()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_time_counts_from_the_end_of_the_last_stream() {
+        for seconds in [0, 10, 1000] {
+            let (socket, start) = (Arc::new(Backpressure::default()), Instant::now());
+            let stream = SpaceWaiter::new(Arc::clone(&socket));
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                drop(stream);
+            });
+            socket.idle_for(Duration::from_secs(90)).await;
+            assert_eq!(start.elapsed().as_secs(), seconds + 90);
+        }
     }
 
     #[tokio::test(start_paused = true)]

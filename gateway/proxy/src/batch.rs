@@ -13,7 +13,6 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::activity::Activity;
 use crate::backpressure::Backpressure;
 
 /// Four full TLS records, which is as much as rustls buffers.
@@ -43,7 +42,6 @@ struct State<S> {
     /// To save memory, no batch is collected until the last has left `stream`, or the peer has sent more.
     is_blocked: bool,
     backpressure: Arc<Backpressure>,
-    activity: Activity,
 }
 
 impl<S: AsyncWrite + Unpin> Batched<S> {
@@ -54,7 +52,6 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
             written: PADDING_BYTES,
             is_blocked: false,
             backpressure: Arc::default(),
-            activity: Activity::new(),
         })))
     }
 
@@ -67,10 +64,6 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
 
     pub(crate) fn backpressure(&self) -> Arc<Backpressure> {
         Arc::clone(&self.0.lock().backpressure)
-    }
-
-    pub(crate) fn activity(&self) -> Activity {
-        self.0.lock().activity.clone()
     }
 
     pub(crate) fn with_stream<T>(&self, action: impl FnOnce(&mut S) -> T) -> T {
@@ -88,9 +81,6 @@ impl<S: AsyncWrite + Unpin> State<S> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_write_and_flush(cx);
         self.is_blocked = polled.is_pending();
-        if self.backpressure.is_full() && !self.is_blocked {
-            self.activity.record();
-        }
         self.backpressure.set_full(self.is_blocked);
         polled
     }
@@ -119,7 +109,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Batched<S> {
     ) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         let read = ready!(Pin::new(&mut state.stream).poll_read(cx, buf));
-        state.activity.record();
         // This may be a PING, after which h2 reads nothing more until it has written the reply.
         state.is_blocked = false;
         Poll::Ready(read)

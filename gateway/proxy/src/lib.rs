@@ -3,7 +3,6 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
-mod activity;
 mod backpressure;
 mod batch;
 pub mod forward;

@@ -312,3 +312,29 @@ async fn a_drain_delivers_the_end_of_a_slow_download() {
     }
     assert_eq!(bytes, BYTES);
 }
+
+#[tokio::test]
+async fn a_silent_client_keeps_its_connection_only_while_it_has_a_stream() {
+    use crate::frames::{
+        self, DATA, END_HEADERS, END_STREAM, GET, GOAWAY, HEADERS, RST_STREAM, SETTINGS, frame,
+    };
+    let served = serve(ListenerOptions::default()).await;
+    let mut client = served.connect_with(b"h2").await;
+    let headers = frames::block(&[GET[0], GET[1], GET[2], (":path", "/endless")]);
+    let request = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(SETTINGS, 0, 0, &[]),
+        frame(HEADERS, END_HEADERS | END_STREAM, 1, &headers),
+    ];
+    client.write_all(&request.concat()).await.unwrap();
+    while frames::next(&mut client).await.unwrap().kind != DATA {}
+
+    tokio::time::pause();
+    let next = tokio::time::timeout(Duration::from_secs(3600), frames::next(&mut client));
+    assert!(next.await.is_err(), "neither a ping nor a close");
+
+    let cancel = frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]);
+    client.write_all(&cancel).await.unwrap();
+    assert_eq!(frames::next(&mut client).await.unwrap().kind, GOAWAY);
+    while frames::next(&mut client).await.is_some() {}
+}

@@ -6,7 +6,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
-/// The idle time before keepalive probes. HTTP/2 pings come sooner, but tunnels have only this.
+/// The idle time before keepalive probes. With `TCP_USER_TIMEOUT`, Linux probes until that expires.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;

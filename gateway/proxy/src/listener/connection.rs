@@ -21,7 +21,7 @@ use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::batch::Batched;
 
 /// How long sent bytes may stay unacknowledged. Linux also applies it to a client that pauses its
-/// reading, so it is as long as kube-apiserver allows for a request.
+/// reading, so it is as long as kube-apiserver allows for a request. HTTP/2 raises it.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 
 /// Serves HTTP on an established connection.

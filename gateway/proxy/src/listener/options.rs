@@ -20,7 +20,7 @@ pub struct ListenerOptions {
     /// From the handshake to the first request, which clients normally send at once. For HTTP/1.1,
     /// also from the first pause in any request's headers to their end.
     pub first_request_timeout: Duration,
-    /// HTTP/1.1: between requests; Go's servers idle out at 90 s.
+    /// Between requests, also for HTTP/2. kube-apiserver closes idle connections after 90 s.
     pub http1_idle_timeout: Duration,
     /// HTTP/1.1: the wait for the start of a request body, before the request is handled.
     /// kube-apiserver allows this long for a whole request.
@@ -36,8 +36,8 @@ pub struct ListenerOptions {
     pub stream_window: u32,
     /// The same for the connection: seven stuck uploads do not stop the eighth.
     pub connection_window: u32,
-    /// HTTP/2 pings find a dead client: `ping_interval` + `ping_timeout` after it last sent or
-    /// downloaded something. A large response postpones them by `unread_timeout`.
+    /// HTTP/2: a client that is silent for this long is pinged, and must respond within
+    /// `ping_timeout`. Zero sends no pings, because they cut streams that would survive an outage.
     pub ping_interval: Duration,
     /// See `ping_interval`.
     pub ping_timeout: Duration,
@@ -70,7 +70,7 @@ impl Default for ListenerOptions {
             streams_max: 250,
             stream_window: 256 * 1024,
             connection_window: 2 * 1024 * 1024,
-            ping_interval: Duration::from_secs(15),
+            ping_interval: Duration::ZERO,
             ping_timeout: Duration::from_secs(10),
             unread_timeout: Duration::from_secs(60),
             hasty_resets_max: 100,

@@ -2,8 +2,8 @@
 //!
 //! h2 bounds floods of frames and resets. This module adds the timeout for the first request, the
 //! drain, a limit on header memory ([`service`]) and a timeout for unread responses ([`stream`]).
+//! Like kube-apiserver, it closes idle connections and leaves dead clients to TCP keepalive.
 
-mod ping_timer;
 mod service;
 mod stream;
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use sluice_core::context::Connection;
 use sluice_core::net::socket;
 use sluice_core::runtime::drain::LongRunningKind;
@@ -31,9 +31,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ListenerOptions;
 use super::connection::Serving;
 use super::linger::Linger;
-use crate::activity::Activity;
+use crate::backpressure::Backpressure;
 use crate::batch::Batched;
-use ping_timer::PingTimer;
 use service::Http2Service;
 use stream::StreamExecutor;
 
@@ -42,6 +41,10 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 /// For the client to read the last frames before the socket is closed.
 const LINGER: Duration = Duration::from_millis(500);
+
+/// How long a client may be unreachable. kube-apiserver's TCP keepalive gives up after as long: three
+/// minutes, and nine probes 15 s apart. Unread responses have a shorter timeout of their own.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(315);
 
 type Io = Batched<TlsStream<TcpStream>>;
 
@@ -55,6 +58,7 @@ enum End {
 
 impl Serving {
     pub(super) async fn http2(self: Arc<Self>, io: Io, info: Arc<Connection>) {
+        io.with_stream(|stream| socket::tune(stream.get_ref().0, UNREACHABLE_MAX));
         match self.serve_http2(&io, &info).await {
             End::Cut => {}
             End::Closed(Ok(())) => Box::pin(self.deliver_and_close(&io)).await,
@@ -84,25 +88,18 @@ impl Serving {
     }
 
     async fn serve_http2(self: &Arc<Self>, io: &Io, info: &Arc<Connection>) -> End {
-        let service = Http2Service::new(self, Arc::clone(info), io.backpressure(), io.activity());
+        let service = Http2Service::new(self, Arc::clone(info), io.backpressure());
         let state = service.state();
-        let connection = builder(&self.options, io.activity())
-            .serve_connection(TokioIo::new(io.clone()), service);
+        let connection = builder(&self.options).serve_connection(TokioIo::new(io.clone()), service);
         let mut connection = pin!(connection);
         // A task of its own: the drain's tokens are shared by all threads, and this task is polled
         // for every frame.
-        let (leave, mut drain_signal) = oneshot::channel();
-        let (drain, part) = (self.drain.clone(), info.drain.clone());
-        let mut cut = AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::select! {
-                () = drain.cut() => return,
-                () = drain.paced(&part, LongRunningKind::Watches) => drop(leave.send(())),
-            }
-            drain.cut().await;
-        }));
+        let (goaway, mut goaway_due) = oneshot::channel();
+        let closing = Arc::clone(self).schedule_close(Arc::clone(info), io.backpressure(), goaway);
+        let mut cut = AbortOnDropHandle::new(tokio::spawn(closing));
         let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
         poll_fn(|cx| {
-            if !drain_signal.is_terminated() && drain_signal.poll_unpin(cx).is_ready() {
+            if !goaway_due.is_terminated() && goaway_due.poll_unpin(cx).is_ready() {
                 connection.as_mut().graceful_shutdown();
             }
             let polled = connection.as_mut().poll(cx);
@@ -116,6 +113,28 @@ impl Serving {
             }
         })
         .await
+    }
+
+    /// Signals when to send GOAWAY, and completes when the connection must be dropped.
+    async fn schedule_close(
+        self: Arc<Self>,
+        info: Arc<Connection>,
+        streams: Arc<Backpressure>,
+        goaway: oneshot::Sender<()>,
+    ) {
+        let closing = async {
+            tokio::select! {
+                () = self.drain.paced(&info.drain, LongRunningKind::Watches) => {}
+                () = streams.idle_for(self.options.http1_idle_timeout) => {}
+            }
+            let _ = goaway.send(());
+            // h2 would wait forever for the client to acknowledge the GOAWAY.
+            streams.idle_for(UNREACHABLE_MAX).await;
+        };
+        tokio::select! {
+            () = self.drain.cut() => {}
+            () = closing => {}
+        }
     }
 
     fn report(&self, info: &Connection, error: &hyper::Error) {
@@ -135,11 +154,11 @@ impl Serving {
     }
 }
 
-fn builder(options: &ListenerOptions, activity: Activity) -> Builder<StreamExecutor> {
+fn builder(options: &ListenerOptions) -> Builder<StreamExecutor> {
     let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
     builder
-        .timer(PingTimer::new(options, activity))
-        .keep_alive_interval(options.ping_interval)
+        .timer(TokioTimer::new())
+        .keep_alive_interval(Some(options.ping_interval).filter(|interval| !interval.is_zero()))
         .keep_alive_timeout(options.ping_timeout)
         .max_header_list_size(options.header_bytes_max)
         .max_concurrent_streams(options.streams_max)

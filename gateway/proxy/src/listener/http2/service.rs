@@ -16,7 +16,6 @@ use sluice_core::status::{Refusal, Stage};
 use tower::ServiceExt as _;
 
 use super::stream::ResponseBody;
-use crate::activity::Activity;
 use crate::backpressure::{Backpressure, SpaceWaiter};
 use crate::header_size;
 use crate::listener::Handler;
@@ -39,7 +38,6 @@ pub(super) struct Http2Service {
     info: Arc<Connection>,
     state: Arc<ConnectionState>,
     backpressure: Arc<Backpressure>,
-    activity: Activity,
     header_names_max: usize,
     header_budget: usize,
 }
@@ -75,7 +73,6 @@ impl Http2Service {
         serving: &Serving,
         info: Arc<Connection>,
         backpressure: Arc<Backpressure>,
-        activity: Activity,
     ) -> Self {
         let options = &serving.options;
         Http2Service {
@@ -83,7 +80,6 @@ impl Http2Service {
             info,
             state: Arc::default(),
             backpressure,
-            activity,
             header_names_max: options.header_count_max,
             header_budget: options.header_bytes_max as usize * HEADER_BUDGET_FACTOR,
         }
@@ -131,16 +127,11 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.state.has_seen_request.store(true, Ordering::Relaxed);
         let space = SpaceWaiter::new(Arc::clone(&self.backpressure));
-        let activity = self.activity.clone();
         let charge = match self.check_headers(&request) {
             Ok(charge) => charge,
             Err(refusal) => {
-                let response = ResponseBody::wrap(
-                    refusal.into_response(request.headers()),
-                    space,
-                    activity,
-                    None,
-                );
+                let response =
+                    ResponseBody::wrap(refusal.into_response(request.headers()), space, None);
                 return Box::pin(std::future::ready(Ok(response)));
             }
         };
@@ -153,7 +144,7 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
                 Box::pin(with_body(request)).await
             };
             let response = handler.oneshot(request).await?;
-            Ok(ResponseBody::wrap(response, space, activity, charge))
+            Ok(ResponseBody::wrap(response, space, charge))
         })
     }
 }

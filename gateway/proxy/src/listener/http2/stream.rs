@@ -18,14 +18,10 @@ use tokio::time::{Instant, Sleep};
 
 use super::SEND_BUFFER_BYTES;
 use super::service::HeaderCharge;
-use crate::activity::Activity;
 use crate::backpressure::SpaceWaiter;
 
 /// Reading less than this within the timeout counts as not reading: about 300 bytes a second.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
-
-/// A smaller response leaves a link of 1 kB/s before a ping behind it times out.
-const DOWNLOAD_BYTES_MIN: usize = 16 * 1024;
 
 tokio::task_local! {
     static PROGRESS: Cell<Progress>;
@@ -96,8 +92,6 @@ pub(super) struct ResponseBody {
     is_endless: bool,
     sent_bytes: usize,
     space: SpaceWaiter,
-    /// Taken when the response has become a download.
-    activity: Option<Activity>,
     _charge: Option<HeaderCharge>,
 }
 
@@ -105,7 +99,6 @@ impl ResponseBody {
     pub(super) fn wrap(
         response: Response<Body>,
         space: SpaceWaiter,
-        activity: Activity,
         charge: Option<HeaderCharge>,
     ) -> Response<Self> {
         let is_endless = response.extensions().get::<Endless>().is_some();
@@ -114,7 +107,6 @@ impl ResponseBody {
             is_endless,
             sent_bytes: 0,
             space,
-            activity: Some(activity),
             _charge: charge,
         })
     }
@@ -146,11 +138,6 @@ impl HttpBody for ResponseBody {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
             progress.bytes_since += bytes;
             self.sent_bytes = self.sent_bytes.saturating_add(bytes);
-            if self.sent_bytes >= DOWNLOAD_BYTES_MIN
-                && let Some(activity) = self.activity.take()
-            {
-                activity.record_download();
-            }
         }
         PROGRESS.with(|cell| cell.set(progress));
         polled
@@ -180,7 +167,7 @@ mod tests {
             socket.set_full(true);
             let response = Response::new(Body::from(Bytes::from(vec![0; bytes])));
             let space = SpaceWaiter::new(Arc::clone(&socket));
-            let mut body = ResponseBody::wrap(response, space, Activity::new(), None).into_body();
+            let mut body = ResponseBody::wrap(response, space, None).into_body();
             let mut poll =
                 || Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
             PROGRESS.sync_scope(Cell::default(), || {
