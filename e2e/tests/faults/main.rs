@@ -11,6 +11,7 @@
 
 mod audits;
 mod clients;
+mod cut_off;
 mod files;
 mod frames;
 mod freezable_proxy;

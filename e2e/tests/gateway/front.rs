@@ -746,9 +746,13 @@ async fn an_outage_of_all_apiservers_is_503_and_not_401(stack: &mut Stack) {
     }
     // A starting apiserver returns 403 until it has loaded its roles. Clients must not see that.
     let jane = stack.client(Some(&stack.pki.authority.issue("jane", &["dev"], &[])));
-    let (jane, started) = (jane.http2().await.unwrap(), Instant::now());
+    let started = Instant::now();
     loop {
-        let response = jane.send("GET", CONFIGMAPS, "").await.unwrap();
+        // The gateway closes connections during a long outage.
+        let Ok(response) = jane.once("GET", CONFIGMAPS, "").await else {
+            assert!(started.elapsed() < LIMIT, "no connection");
+            continue;
+        };
         assert!(
             ![401, 403].contains(&response.status.as_u16()),
             "{response:?}"

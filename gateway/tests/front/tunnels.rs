@@ -426,3 +426,17 @@ async fn a_tunnel_outlives_a_pause_of_either_end() {
     tokio::try_join!(writing, reading).unwrap();
     assert_eq!(echoed.len(), sent.len());
 }
+
+#[tokio::test]
+async fn moving_clients_closes_connections_and_spares_tunnels() {
+    let (_fake, rig, mut tunnel) = echoing("websocket", None).await;
+    let mut idle = rig.http1().await;
+    let request = bare(Request::get("/version").header("host", "localhost"));
+    text(idle.send_request(request).await.unwrap()).await;
+    rig.drain.move_clients();
+    until(|| idle.is_closed()).await;
+    let (frame, mut echo) = ([0x82, 2, 1, b'a'], [0; 4]);
+    tunnel.write_all(&frame).await.unwrap();
+    tunnel.read_exact(&mut echo).await.unwrap();
+    assert_eq!(echo, frame);
+}

@@ -409,15 +409,17 @@ fn prepare(parts: &Parts, dir: &TempDir, etcd: Option<&Etcd>, apiservers: usize)
         apiserver.add_flag(&format!("--audit-policy-file={}", audit_policy.display()));
         apiserver.add_flag(&format!("--audit-log-path={}", audit_log.display()));
     }
+    let path = dir.path().join("sluice.yaml");
+    // The callers keep their connections through outages.
+    let mut config = std::fs::read_to_string(&path).unwrap() + "singleGateway: true\n";
     if etcd.is_some() {
-        let path = dir.path().join("sluice.yaml");
-        let config = std::fs::read_to_string(&path).unwrap();
         let port = sluice_e2e::ports::free();
         let store = format!(
             "metastore: {{ dataDir: unused, etcd: {{ address: '127.0.0.1:{port}', insecureLoopback: true }} }}\n"
         );
-        std::fs::write(path, config + &store).unwrap();
+        config += &store;
     }
+    std::fs::write(path, config).unwrap();
     stack
 }
 

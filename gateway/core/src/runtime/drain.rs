@@ -9,12 +9,15 @@
 //! The listener starts the drain and tracks connections. Tunnels and watches keep a
 //! [`ConnectionDrain`]. Closes are spread over the budget, which is the drain timeout, so that
 //! informers do not all reconnect to the next replica at once.
+//!
+//! [`Drain::move_clients`] closes connections in the same way while the process keeps running.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -23,6 +26,15 @@ pub use crate::compat::Carries;
 /// How long after the budget watches and tunnels get to close cleanly. A close frame takes
 /// milliseconds, but a slow client's flow control can take up to a second.
 const END_GRACE: Duration = Duration::from_secs(1);
+
+/// The period over which moving clients get GOAWAY. It is short, because their requests fail until then.
+const MOVE_GOAWAY_SPREAD: Duration = Duration::from_secs(2);
+
+/// From that GOAWAY to the end of the first watch, which must not resume on the same connection.
+const MOVE_WATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// The period over which the watches of a moving client close.
+const MOVE_WATCH_SPREAD: Duration = Duration::from_secs(10);
 
 /// The process's shutdown state. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +46,7 @@ pub struct Drain {
 struct Inner {
     leaving: AtomicBool,
     handed_over: AtomicBool,
+    moving: Notify,
     started: CancellationToken,
     ending: CancellationToken,
     cut: CancellationToken,
@@ -108,6 +121,12 @@ impl Drain {
             share: spread(number),
             watches: Arc::default(),
         }
+    }
+
+    /// Asks the clients of the open connections to reconnect, and then closes their watches. Tunnels,
+    /// other requests in flight and later connections are not affected.
+    pub fn move_clients(&self) {
+        self.inner.moving.notify_waiters();
     }
 
     /// Announces shutdown, so that readiness fails. Requests are still served.
@@ -199,12 +218,19 @@ impl Drain {
     /// Completes when the connection should send GOAWAY, and schedules the closing of its watches
     /// and sessions.
     pub async fn paced(&self, part: &ConnectionDrain, kind: LongRunningKind) {
-        self.started().await;
-        part.watches
-            .width
-            .get_or_init(|| self.watch_spread(part, kind));
-        tokio::time::sleep(self.goaway_after(part)).await;
-        let rest = self.ending_after(part, kind) - self.goaway_after(part);
+        let (goaway_after, rest, width) = tokio::select! {
+            biased; // a shutdown has its own deadline
+            () = self.started() => {
+                let goaway_after = self.goaway_after(part);
+                let rest = self.ending_after(part, kind) - goaway_after;
+                (goaway_after, rest, self.watch_spread(part, kind))
+            }
+            () = self.inner.moving.notified() => {
+                (MOVE_GOAWAY_SPREAD.mul_f64(part.share), MOVE_WATCH_DELAY, MOVE_WATCH_SPREAD)
+            }
+        };
+        part.watches.width.get_or_init(|| width);
+        tokio::time::sleep(goaway_after).await;
         let ending = part.ending.clone();
         // Spawned, because an upgraded connection outlives the HTTP/1.1 task that calls this.
         tokio::spawn(async move {
@@ -288,6 +314,21 @@ mod tests {
             });
         }
         assert_eq!(watches.join_all().await, [5, 26, 47, 68]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn moving_clients_closes_only_the_connections_that_are_open() {
+        let drain = Drain::new();
+        let (open, later) = (drain.connection(), drain.connection());
+        tokio::join!(drain.paced(&open, LongRunningKind::Watches), async {
+            drain.move_clients();
+        });
+        assert!(!open.ending.is_cancelled(), "GOAWAY comes first");
+        open.watch_ending().await;
+        assert!(!open.closing.is_cancelled() && !drain.is_leaving());
+        let goaway = drain.paced(&later, LongRunningKind::Watches);
+        let hour = Duration::from_secs(3600);
+        assert!(tokio::time::timeout(hour, goaway).await.is_err());
     }
 
     #[tokio::test]

@@ -1,0 +1,40 @@
+//! A gateway that has lost every apiserver.
+
+use sluice_e2e::process::eventually;
+
+use crate::rig::{Front, QUICK, TIMEOUT};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_sends_its_clients_away_and_a_single_gateway_keeps_them() {
+    let (mut single, mut replica) = (Front::of(1).await, Front::ready(1).await);
+    let config = single.site.proxy_config() + "singleGateway: true\n";
+    single.site.write("sluice.yaml", &config);
+    single.gateway.start();
+    single.gateway.ready().await;
+    let connect = async |front: &Front| {
+        let connection = front.site.superuser_client().http2().await.unwrap();
+        connection.send("GET", QUICK, "").await.unwrap();
+        connection
+    };
+    let (kept, moved) = (connect(&single).await, connect(&replica).await);
+
+    single.upstreams[0].stop().await;
+    replica.upstreams[0].stop().await;
+    eventually("the connection to close", TIMEOUT, || async {
+        let response = moved.send("GET", QUICK, "").await;
+        response.map_or(Ok(()), |response| Err(format!("{response:?}")))
+    })
+    .await;
+    for (front, status) in [(&replica, 500), (&single, 404)] {
+        let check = front.gateway.admin.once("GET", "/readyz/reachability", "");
+        assert_eq!(check.await.unwrap().status, status);
+    }
+
+    // As through a load balancer that fails open.
+    let returned = connect(&replica).await;
+    for (front, connection) in [(&mut replica, returned), (&mut single, kept)] {
+        front.upstreams[0].start().await;
+        front.gateway.ready().await;
+        assert_eq!(connection.send("GET", QUICK, "").await.unwrap().status, 200);
+    }
+}

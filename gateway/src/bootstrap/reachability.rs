@@ -1,0 +1,207 @@
+//! Sends the clients of a replica that has lost every apiserver to the other replicas.
+//!
+//! ```text
+//!   no response --4 s--> not ready --5 s--> clients move --20 s, 60 s, ...--> those that came back move
+//! ```
+//! A replica cannot tell its own isolation from an outage of all apiservers, so it keeps serving
+//! whoever connects. Any response ends the sequence, even an error or a slow one: the other replicas
+//! would get the same.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use sluice_core::runtime::clock;
+use sluice_kube::{Client, Limits, Path, Request};
+use sluice_proxy::upstream::{Cluster, ProbeFailure};
+use tokio::time::{sleep, sleep_until};
+
+use super::gauges;
+use super::process::Process;
+use crate::admin::Probe;
+use crate::snapshot::RoutingSnapshot;
+
+/// Leaves a load balancer five seconds to react before the clients reconnect.
+const UNREADY_AFTER: Duration = Duration::from_secs(4);
+
+/// With up to four seconds to see a probe time out and two to spread the GOAWAYs, this makes 15 s.
+const FIRST_MOVE_AFTER: Duration = Duration::from_secs(9);
+
+/// A slow load balancer sends clients back. Nodes get a second chance before they turn `NotReady`.
+const REPEAT_MIN: Duration = Duration::from_secs(20);
+
+/// In a long outage, watches then close about as often as informers renew them anyway.
+const REPEAT_MAX: Duration = Duration::from_secs(300);
+
+impl Process {
+    /// Starts the monitor and its readiness check, unless this is the single gateway. The embedded
+    /// API server needs no apiserver, so its clients stay too.
+    pub(super) fn monitor_reachability(&self, snapshot: &Arc<ArcSwap<RoutingSnapshot>>) {
+        if self.timeouts.is_single || self.serves_api {
+            return;
+        }
+        let is_cut_off = Arc::new(AtomicBool::new(false));
+        let reported = Arc::clone(&is_cut_off);
+        self.health.register("reachability", Probe::Ready, move || {
+            match reported.load(Ordering::Relaxed) {
+                true => Err("no apiserver responds to this replica".to_owned()),
+                false => Ok(()),
+            }
+        });
+        let (snapshot, drain) = (Arc::clone(snapshot), self.drain.clone());
+        let stop = self.stop_background.child_token();
+        tokio::spawn(stop.run_until_cancelled_owned(async move {
+            monitor(&*snapshot, &is_cut_off, || drain.move_clients()).await;
+        }));
+    }
+}
+
+/// The apiservers of all clusters. A load balancer takes a replica out for all of them or for none.
+trait Apiservers {
+    /// Whether the last probe of each one ended without a response.
+    fn are_silent(&self) -> bool;
+
+    /// Whether any responds to a request that, unlike a probe, needs neither etcd nor a new
+    /// connection, and may be slow.
+    fn ping(&self, timeout: Duration) -> impl Future<Output = bool> + Send;
+}
+
+impl Apiservers for ArcSwap<RoutingSnapshot> {
+    fn are_silent(&self) -> bool {
+        let is_silent = |cluster: &Arc<Cluster>| {
+            cluster.endpoints().iter().all(|endpoint| {
+                let failure = cluster.probe_failure(&endpoint.id);
+                !matches!(failure, None | Some(ProbeFailure::Status(_)))
+            })
+        };
+        let clusters = gauges::clusters(&self.load());
+        !clusters.is_empty() && clusters.iter().all(is_silent)
+    }
+
+    async fn ping(&self, timeout: Duration) -> bool {
+        let pings = FuturesUnordered::new();
+        for cluster in gauges::clusters(&self.load()) {
+            for endpoint in cluster.endpoints() {
+                pings.push(ping_endpoint(Arc::clone(&cluster), endpoint.id, timeout));
+            }
+        }
+        pings.any(std::future::ready).await
+    }
+}
+
+async fn ping_endpoint(cluster: Arc<Cluster>, endpoint: Arc<str>, timeout: Duration) -> bool {
+    let transport = cluster.at(&endpoint);
+    let limits = Limits {
+        timeout,
+        ..Limits::SMALL
+    };
+    let request = Request::get(Path::fixed("/livez/ping"));
+    Client::new(&transport, limits).send(request).await.is_ok()
+}
+
+async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_clients: impl Fn()) {
+    loop {
+        until(|| apiservers.are_silent()).await;
+        let turn_unready = async {
+            sleep(UNREADY_AFTER).await;
+            is_cut_off.store(true, Ordering::Relaxed);
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased; // a recovery comes first
+            () = until(|| !apiservers.are_silent()) => {}
+            () = move_until_response(apiservers, &move_clients) => {}
+            () = turn_unready => {}
+        }
+        if is_cut_off.swap(false, Ordering::Relaxed) {
+            tracing::info!("an apiserver responds again");
+        }
+    }
+}
+
+async fn move_until_response(apiservers: &impl Apiservers, move_clients: &impl Fn()) {
+    let (mut wait, mut next_wait) = (FIRST_MOVE_AFTER, REPEAT_MIN);
+    loop {
+        tokio::select! {
+            true = apiservers.ping(wait) => return,
+            () = sleep(wait) => {}
+        }
+        tracing::warn!("no apiserver responds; asking clients to reconnect to another replica");
+        move_clients();
+        (wait, next_wait) = (next_wait, (next_wait * 3).min(REPEAT_MAX));
+    }
+}
+
+/// Checks `condition` every second, starting with the next.
+async fn until(condition: impl Fn() -> bool) {
+    loop {
+        sleep_until(clock::next_second().into()).await;
+        if condition() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    struct Outage {
+        end: Instant,
+        ping_seconds: Option<u64>,
+    }
+
+    impl Apiservers for Outage {
+        fn are_silent(&self) -> bool {
+            Instant::now() < self.end
+        }
+
+        async fn ping(&self, _: Duration) -> bool {
+            sleep(Duration::from_secs(self.ping_seconds.unwrap_or(0))).await;
+            self.ping_seconds.is_some()
+        }
+    }
+
+    /// The seconds at which clients move, and whether the replica is unready in the outage's last.
+    async fn simulate(seconds: u64, ping_seconds: Option<u64>) -> (Vec<u64>, bool) {
+        // Halfway between two checks, so that rounding changes no result.
+        sleep_until((clock::next_second() + Duration::from_millis(500)).into()).await;
+        let start = Instant::now();
+        let end = start + Duration::from_secs(seconds);
+        let outage = Outage { end, ping_seconds };
+        let (is_cut_off, moves) = (AtomicBool::new(false), RefCell::new(Vec::new()));
+        let record = || moves.borrow_mut().push(start.elapsed().as_secs());
+        let mut running = std::pin::pin!(monitor(&outage, &is_cut_off, record));
+        let _ = tokio::time::timeout_at(end, &mut running).await;
+        let was_cut_off = is_cut_off.load(Ordering::Relaxed);
+        let _ = tokio::time::timeout(Duration::from_secs(1), &mut running).await;
+        assert!(!is_cut_off.load(Ordering::Relaxed));
+        let _ = tokio::time::timeout(REPEAT_MAX, &mut running).await;
+        (moves.take(), was_cut_off)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_outage_moves_no_client() {
+        assert_eq!(simulate(3, None).await, (vec![], false));
+        assert_eq!(simulate(8, None).await, (vec![], true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_outage_moves_clients_less_and_less_often() {
+        let moves = vec![9, 29, 89, 269, 569, 869];
+        assert_eq!(simulate(900, None).await, (moves, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_apiserver_that_is_too_slow_for_probes_moves_no_client() {
+        assert_eq!(simulate(900, Some(3)).await, (vec![], false));
+        assert!(simulate(900, Some(8)).await.0.is_empty());
+    }
+}
