@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [fleet|capacity|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all but capacity; the store takes about ten minutes
+# usage: run.sh [production|fleet|capacity|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all but production and capacity; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -173,6 +173,14 @@ bench_gateway() {
     done
 }
 
+# PRODUCTION holds the setups and further arguments; see fleet/README.md.
+bench_production() {
+    need go python3 openssl haproxy || return 0
+    local arguments
+    read -ra arguments <<<"${PRODUCTION:-}"
+    SLUICE=$SLUICE $HERE/fleet/production.py --rounds "$ROUNDS" "${arguments[@]}"
+}
+
 # FLEET holds further arguments; see fleet/README.md.
 bench_fleet() {
     need go python3 openssl || return 0
@@ -204,7 +212,7 @@ bench_kubemark() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload observe guards bin profiles gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, capacity, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -24,7 +24,7 @@ func startAgents(ca tls.Certificate) {
 			})
 			client := must(rest.HTTPClientFor(&rest.Config{
 				Host: *server, UserAgent: "agent/v1", BearerToken: token.Status.Token,
-				TLSClientConfig: rest.TLSClientConfig{CAFile: *caCert}, Dial: dial,
+				TLSClientConfig: rest.TLSClientConfig{CAFile: *caCert}, Dial: dial, WrapTransport: applyOneDial,
 			}))
 			for _, path := range []string{fmt.Sprint("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-", *first+i),
 				"/api/v1/nodes", "/api/v1/namespaces", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"} {

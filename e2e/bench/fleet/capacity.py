@@ -47,8 +47,10 @@ def missed_while_pods_start(cluster: Cluster, nodes: Nodes, timed: Nodes, interv
     return missed
 
 
-def missed_after_kill(cluster: Cluster, nodes: Nodes, seconds: float) -> list[str]:
-    row = cluster.measure_restart(nodes, seconds, 2 * RECOVERY_SECONDS_MAX)
+def missed_after_kill(cluster: Cluster, nodes: Nodes, servers: list[str], seconds: float) -> list[str]:
+    # Watches that the gateway keeps open would otherwise count as a recovery without an apiserver.
+    row = cluster.measure(f"kill {'+'.join(servers)}", nodes, seconds, 2 * RECOVERY_SECONDS_MAX,
+                          lambda: cluster.plane.kill_and_start(servers), lambda: cluster.plane.call(cluster.api, "GET", "/readyz"))
     missed = []
     if row["settled_after"] is None:
         missed.append(f"no recovery within {row['seconds']} s")
@@ -73,7 +75,7 @@ def count_not_ready_events(cluster: Cluster) -> int | None:
     return None
 
 
-def missed_objectives(cluster: Cluster, count: int, scale: float) -> list[str]:
+def missed_objectives(cluster: Cluster, count: int, kills: list[list[str]], scale: float) -> list[str]:
     time.sleep(10 * scale)
     first_timed = count - min(TIMED_NODES, count // 2)
     spread = count / JOINS_PER_SECOND
@@ -83,7 +85,18 @@ def missed_objectives(cluster: Cluster, count: int, scale: float) -> list[str]:
     if row["settled_after"] is None:
         return [f"the nodes did not join within {row['seconds']} s"]
     missed = missed_while_pods_start(cluster, nodes, timed, DEPLOYMENT_INTERVAL_SECONDS * scale)
-    return missed + missed_after_kill(cluster, nodes, RESTART_SECONDS * scale)
+    for servers in kills:
+        # A further kill would be blamed for this one's backlog and events.
+        if after_kill := missed_after_kill(cluster, nodes, servers, RESTART_SECONDS * scale):
+            return missed + [f"kill {'+'.join(servers)}: {objective}" for objective in after_kill]
+    return missed
+
+
+def parse_kills(text: str) -> list[list[str]]:
+    kills = [sorted(set(together.split("+"))) for together in text.split(",")]
+    if any(server not in ("apiserver", "gateway") for servers in kills for server in servers):
+        raise argparse.ArgumentTypeError(f"{text!r}: write apiserver, gateway or apiserver+gateway, separated by commas")
+    return kills
 
 
 def parse_size(text: str) -> tuple[str, int]:
@@ -96,6 +109,7 @@ def parse_size(text: str) -> tuple[str, int]:
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__)
     flags.add_argument("sizes", nargs="*", type=parse_size, default=DEFAULT_SIZES, metavar="SETUP:NODES")
+    flags.add_argument("--kill", type=parse_kills, default="apiserver", help="the servers to kill, in turn (a,b) or together (a+b)")
     flags.add_argument("--rounds", type=int, default=1)
     flags.add_argument("--time-scale", type=float, default=1, help="shortens the phases, to try the benchmark itself")
     args = flags.parse_args()
@@ -106,8 +120,9 @@ def main() -> None:
     for number in range(1, args.rounds + 1):
         for setup, count in sizes:
             label = {"setup": setup, "round": number, "nodes": count}
+            kills = [["apiserver"]] if setup == "direct" else args.kill
             with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as plane:
-                missed = missed_objectives(Cluster(plane, label), count, args.time_scale)
+                missed = missed_objectives(Cluster(plane, label), count, kills, args.time_scale)
             print(json.dumps({**label, "holds": not missed, "missed": missed}), flush=True)
             held[setup, count] += not missed
     for setup, count in sizes:

@@ -7,8 +7,6 @@ import http.client
 import itertools
 import json
 import os
-import shutil
-import ssl
 import statistics
 import subprocess
 import sys
@@ -40,12 +38,6 @@ class Command:
     prepare: Callable[[], object] = lambda: None
 
 
-def connect(plane: Plane, port: int) -> http.client.HTTPSConnection:
-    tls = ssl.create_default_context(cafile=plane.dir / "ca.crt")
-    tls.load_cert_chain(plane.dir / "admin.crt", plane.dir / "admin.key")
-    return http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=60)
-
-
 def populate(plane: Plane, api: int) -> None:
     """A Deployment that has been rolled out, without the controllers that would share the cores."""
     plane.issue("developer", "/CN=developer")
@@ -74,7 +66,7 @@ def write_chart(plane: Plane) -> None:
 
 
 def write_in_background(plane: Plane, api: int, stop: threading.Event) -> None:
-    connection = connect(plane, api)
+    connection = plane.connect(api)
     while not stop.wait(WRITE_EVERY):
         patch = json.dumps({"metadata": {"annotations": {"at": str(time.time())}}})
         for path in (CORE + "/pods/busy", LEASES + "/busy"):
@@ -87,7 +79,7 @@ def write_in_background(plane: Plane, api: int, stop: threading.Event) -> None:
 
 def watch_from_cache(plane: Plane, gateway: int, resource: str, encoding: str) -> http.client.HTTPSConnection:
     """An open watch that selects nothing. It keeps the feed loaded and in use, as kubelets do."""
-    connection = connect(plane, gateway)
+    connection = plane.connect(gateway)
 
     def is_cached() -> bool:
         connection.close()
@@ -179,7 +171,7 @@ if __name__ == "__main__":
     if arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
     try:
-        helm_path = shutil.which("helm") or subprocess.check_output([TOOL, "helm"], text=True).strip()
+        helm_path = subprocess.check_output([TOOL, "helm"], text=True).strip()
         with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as control_plane:
             run(control_plane, helm_path, arguments.rounds)
     except (PlaneError, subprocess.SubprocessError) as error:

@@ -21,6 +21,7 @@ import (
 	"math/big"
 	mathrand "math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -29,6 +30,7 @@ import (
 	"time"
 
 	"github.com/go-logr/logr"
+	utilnet "k8s.io/apimachinery/pkg/util/net"
 	"k8s.io/client-go/rest"
 	"k8s.io/klog/v2"
 )
@@ -85,6 +87,23 @@ func dial(ctx context.Context, network, address string) (connection net.Conn, er
 	return connection, err
 }
 
+// applyOneDial lets a client dial once at a time if ONE_DIAL is set. Without a connection, client-go
+// starts a handshake for every waiting request, and here all nodes share the servers' cores.
+func applyOneDial(client http.RoundTripper) http.RoundTripper {
+	if os.Getenv("ONE_DIAL") == "" {
+		return client
+	}
+	switch layer := client.(type) {
+	case *http.Transport:
+		layer.MaxConnsPerHost = 1
+	case utilnet.RoundTripperWrapper:
+		applyOneDial(layer.WrappedRoundTripper())
+	default:
+		must(0, fmt.Errorf("ONE_DIAL cannot limit a %T", layer))
+	}
+	return client
+}
+
 // config issues a certificate. client-go opens one connection for each configuration.
 func config(ca tls.Certificate, agent, user string, groups ...string) *rest.Config {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
@@ -97,7 +116,7 @@ func config(ca tls.Certificate, agent, user string, groups ...string) *rest.Conf
 	}
 	cert := must(x509.CreateCertificate(rand.Reader, template, ca.Leaf, key.Public(), ca.PrivateKey))
 	return &rest.Config{
-		Host: *server, UserAgent: agent, QPS: 50, Burst: 100, Dial: dial,
+		Host: *server, UserAgent: agent, QPS: 50, Burst: 100, Dial: dial, WrapTransport: applyOneDial,
 		ContentConfig: rest.ContentConfig{ContentType: protobuf, AcceptContentTypes: accept},
 		TLSClientConfig: rest.TLSClientConfig{
 			CAFile:   *caCert,
@@ -117,6 +136,7 @@ func report() {
 	if times := stats.leaseMillis; len(times) > 0 {
 		slices.Sort(times)
 		line["lease_p50_ms"], line["lease_p99_ms"] = times[len(times)/2], times[len(times)*99/100]
+		line["lease_max_ms"] = times[len(times)-1]
 	}
 	line["event_delay_max_ms"] = stats.delayMillisMax
 	fmt.Println(string(must(json.Marshal(line))))

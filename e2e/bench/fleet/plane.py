@@ -7,10 +7,13 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from signal import SIGKILL
 from typing import Any, Self
 
 PARTS = Path(__file__).resolve().parents[2] / "parts/build.sh"
@@ -66,6 +69,25 @@ def until(what: str, check: Callable[[], object], seconds: float, every: float =
     raise PlaneError(f"timed out after {seconds} s: {what}")
 
 
+def send(connection: http.client.HTTPConnection, method: str, path: str, body: object = None) -> bytes:
+    """Raises HTTPException unless the request succeeds."""
+    content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": content_type})
+    response = connection.getresponse()
+    content = response.read()
+    if response.status >= 300:
+        raise http.client.HTTPException(f"{method} {path} returned {response.status}: {content[:300]!r}")
+    return content
+
+
+def pod_spec(application: str) -> dict[str, object]:
+    """A pod that mounts the ConfigMap and the Secret with its application's name."""
+    container = {"name": "main", "image": "app:1", "env": [{"name": f"SETTING_{i}", "value": "x" * 40} for i in range(20)],
+                 "volumeMounts": [{"name": volume, "mountPath": f"/etc/{volume}"} for volume in ("config", "secret")]}
+    volumes = [{"name": "config", "configMap": {"name": application}}, {"name": "secret", "secret": {"secretName": application}}]
+    return {"containers": [container], "volumes": volumes}
+
+
 class Plane:
     """Use it in a `with` statement, which stops its processes. KEEP=1 keeps its files and logs."""
 
@@ -90,7 +112,9 @@ class Plane:
         for process in self.processes.values():
             process.kill()
             process.wait()
-        if not os.environ.get("KEEP"):
+        if os.environ.get("KEEP"):
+            print(f"files and logs are in {self.dir}", file=sys.stderr)
+        else:
             shutil.rmtree(self.dir)
 
     def shell(self, command: str) -> None:
@@ -115,19 +139,15 @@ class Plane:
             "users": [{"name": "u", "user": {"client-certificate": f"{user}.crt", "client-key": f"{user}.key"}}]}))
         return str(path)
 
+    def connect(self, port: int, ca: str = "ca", user: str = "admin", timeout: float = 60) -> http.client.HTTPSConnection:
+        tls = ssl.create_default_context(cafile=self.dir / f"{ca}.crt")
+        tls.load_cert_chain(self.dir / f"{user}.crt", self.dir / f"{user}.key")
+        return http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=timeout)
+
     def call(self, port: int, method: str, path: str, body: object = None) -> bytes:
         """One request of the administrator. Raises HTTPException unless it succeeds."""
-        tls = ssl.create_default_context(cafile=self.dir / "ca.crt")
-        tls.load_cert_chain(self.dir / "admin.crt", self.dir / "admin.key")
-        connection = http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=60)
-        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": content_type})
-        response = connection.getresponse()
-        content = response.read()
-        connection.close()
-        if response.status >= 300:
-            raise http.client.HTTPException(f"{method} {path} returned {response.status}: {content[:300]!r}")
-        return content
+        with closing(self.connect(port)) as connection:
+            return send(connection, method, path, body)
 
     def items(self, port: int, path: str) -> list[dict[str, Any]]:
         return list(json.loads(self.call(port, "GET", path))["items"])
@@ -139,10 +159,25 @@ class Plane:
             self.processes[name] = subprocess.Popen(self.commands[name], cwd=self.dir, text=True, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def stop(self, name: str, signal: int) -> None:
-        process = self.processes[name]
-        process.send_signal(signal)
+        self.processes[name].send_signal(signal)
+        self.reap(name)
+
+    def kill_and_start(self, names: list[str]) -> None:
+        for name in names:
+            self.stop(name, SIGKILL)
+        for name in names:
+            self.start(name)
+
+    def has_exited(self, name: str) -> bool:
+        return os.waitid(os.P_PID, self.processes[name].pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
+
+    def require_running(self, name: str) -> None:
+        if self.has_exited(name):
+            raise PlaneError(f"{name} has exited: {(self.dir / f'{name}.log').read_text()[-1000:]}")
+
+    def reap(self, name: str) -> None:
         # Its CPU time can be read until it is reaped.
-        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        os.waitid(os.P_PID, self.processes[name].pid, os.WEXITED | os.WNOWAIT)
         self.cpu_of_stopped[name] = self.cpu_seconds(name)
         self.processes.pop(name).wait()
 
@@ -155,9 +190,8 @@ class Plane:
         return pages * os.sysconf("SC_PAGE_SIZE") >> 20
 
     def wait_ready(self, name: str, port: int) -> None:
-        until(f"{name} becomes ready", lambda: self.processes[name].poll() is not None or self.call(port, "GET", "/readyz"), 180, 0.25)
-        if self.processes[name].poll() is not None:
-            raise PlaneError(f"{name} has exited: {(self.dir / f'{name}.log').read_text()[-1000:]}")
+        until(f"{name} becomes ready", lambda: self.has_exited(name) or self.call(port, "GET", "/readyz"), 180, 0.25)
+        self.require_running(name)
 
     def start_store(self, is_metastore: bool) -> int:
         port, peer = free_port(), f"http://127.0.0.1:{free_port()}"
@@ -170,19 +204,27 @@ class Plane:
                        "--watch-progress-notify-interval=5s", "--quota-backend-bytes=8589934592")
         return port
 
-    def start_apiserver(self, name: str, store: int) -> int:
+    def start_apiserver(self, name: str, store: int, *flags: str) -> int:
         port = free_port()
-        self.start(name, part("kube-apiserver"), f"--etcd-servers=http://127.0.0.1:{store}", f"--secure-port={port}", *APISERVER_FLAGS)
+        self.start(name, part("kube-apiserver"), f"--etcd-servers=http://127.0.0.1:{store}", f"--secure-port={port}", *APISERVER_FLAGS, *flags)
         self.wait_ready(name, port)
         return port
+
+    def init_site(self, apiservers: list[int], port: int, admin_port: int) -> None:
+        """Runs `sluice init` into the directory `site`, and grants the gateway its rights."""
+        self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
+                 "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{admin_port}",
+                 *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
+        self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml")
+
+    def tune_site(self) -> None:
+        if tune := os.environ.get("TUNE"):
+            self.shell(f"cd site && {tune}")
 
     def start_gateway(self, apiservers: list[int], metastore: int | None = None, renews_leases: bool = False) -> int:
         """With the port of a running metastore, the gateway takes its place."""
         port = free_port()
-        self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
-                 "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{free_port()}",
-                 *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
-        self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml")
+        self.init_site(apiservers, port, free_port())
         if metastore:
             with open(self.dir / "site/sluice.yaml", "a") as config:
                 config.write(f'metastore:\n  dataDir: ../store.data\n  etcd: {{address: "127.0.0.1:{metastore}", insecureLoopback: true}}\n')
@@ -192,8 +234,7 @@ class Plane:
                     policy.write("  nodeLeases: {local: true}\n")
             self.processes["etcd"].kill()
             self.processes.pop("etcd").wait()
-        if tune := os.environ.get("TUNE"):
-            self.shell(f"cd site && {tune}")
+        self.tune_site()
         self.start("gateway", self.sluice, "run", "--config=site/sluice.yaml")
         self.wait_ready("gateway", port)
         return port
@@ -213,10 +254,7 @@ class Plane:
     def create_application(self, port: int, name: str, replicas: int) -> None:
         """A Deployment with a Service, whose pods mount a ConfigMap and a Secret."""
         labels = {"app": name}
-        container = {"name": "main", "image": "app:1", "env": [{"name": f"SETTING_{i}", "value": "x" * 40} for i in range(20)],
-                     "volumeMounts": [{"name": it, "mountPath": f"/etc/{it}"} for it in ("config", "secret")]}
-        volumes = [{"name": "config", "configMap": {"name": name}}, {"name": "secret", "secret": {"secretName": name}}]
-        template = {"metadata": {"labels": labels}, "spec": {"containers": [container], "volumes": volumes}}
+        template = {"metadata": {"labels": labels}, "spec": pod_spec(name)}
         objects: dict[str, dict[str, object]] = {
             "/api/v1/namespaces/default/configmaps": {"data": {"settings": "x" * 1000}},
             "/api/v1/namespaces/default/secrets": {"stringData": {"key": "x" * 100}},

@@ -1,0 +1,76 @@
+"""The etcd data of a cluster whose pods are already running. Storing them is slow, so each size is cached."""
+
+import hashlib
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+from plane import Plane, part, pod_spec, send
+
+NAMESPACES = 10
+PODS_PER_APPLICATION = 30
+VOLUME_BYTES = 2000
+
+
+def store_application(api: HTTPConnection, prefix: str, name: str, pods: range, nodes: int) -> None:
+    labels = {"app": name}
+    contents: dict[str, dict[str, object]] = {
+        "configmaps": {"data": {"settings": "x" * VOLUME_BYTES}},
+        "secrets": {"stringData": {"key": "x" * VOLUME_BYTES}},
+        "services": {"spec": {"selector": labels, "ports": [{"port": 80}]}},
+    }
+    for resource, content in contents.items():
+        send(api, "POST", f"{prefix}/{resource}", {"metadata": {"name": name, "labels": labels}, **content})
+    for number in pods:
+        # An application's pods go to different nodes, so that each pod adds two watches.
+        spec = {**pod_spec(name), "nodeName": f"node-{number % nodes}"}
+        pod = json.loads(send(api, "POST", f"{prefix}/pods", {"metadata": {"name": f"{name}-{number}", "labels": labels}, "spec": spec}))
+        address = f"10.{200 + (number >> 16)}.{number >> 8 & 255}.{number & 255}"
+        pod["status"].update(phase="Running", podIP=address, conditions=[{"type": "Ready", "status": "True"}])
+        send(api, "PUT", f"{prefix}/pods/{name}-{number}/status", pod)
+
+
+def populate(plane: Plane, port: int, nodes: int, pods_per_node: int) -> None:
+    pods = range(nodes * pods_per_node)
+    applications = list(enumerate(pods[first:first + PODS_PER_APPLICATION] for first in pods[::PODS_PER_APPLICATION]))
+
+    def store_namespace(index: int) -> None:
+        prefix = f"/api/v1/namespaces/team-{index}"
+        with closing(plane.connect(port)) as api:
+            send(api, "POST", "/api/v1/namespaces", {"metadata": {"name": f"team-{index}"}})
+            send(api, "POST", f"{prefix}/serviceaccounts", {"metadata": {"name": "default"}})
+            for number, replicas in applications[index::NAMESPACES]:
+                store_application(api, prefix, f"service-{number}", replicas, nodes)
+
+    with ThreadPoolExecutor(NAMESPACES) as workers:
+        list(workers.map(store_namespace, range(NAMESPACES)))
+
+
+def seeded_data(nodes: int, pods_per_node: int) -> Path:
+    """The cached data directory. Copy it before use."""
+    user_cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    cache = Path(os.environ.get("SLUICE_CACHE") or user_cache / "sluice") / "bench"
+    # The parts' paths contain their versions.
+    inputs = json.dumps([Path(__file__).read_text(), pod_spec(""), part("etcd"), part("kube-apiserver")])
+    data = cache / f"etcd-{nodes}x{pods_per_node}-{hashlib.sha256(inputs.encode()).hexdigest()[:12]}"
+    if data.exists():
+        return data
+    print(f"storing {nodes * pods_per_node} pods (once; cached in {data})", file=sys.stderr)
+    cache.mkdir(parents=True, exist_ok=True)
+    with Plane(sluice="") as plane, tempfile.TemporaryDirectory(dir=cache) as staging:
+        port = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))
+        populate(plane, port, nodes, pods_per_node)
+        # It lists this plane's CAs, and every run has its own.
+        plane.call(port, "DELETE", "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication")
+        plane.stop("apiserver", signal.SIGKILL)
+        plane.stop("etcd", signal.SIGTERM)
+        # An interrupted copy must not look complete.
+        shutil.copytree(plane.dir / "store.data", Path(staging) / "data").rename(data)
+    return data
