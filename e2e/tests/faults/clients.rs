@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, QUICK, TIMEOUT, benchmark, is_full, smoke_or_full};
+use crate::rig::{Front, LARGE, QUICK, TIMEOUT, WATCH, benchmark, is_full, smoke_or_full};
 
 /// The gateway's file descriptor limit, which the number of clients exceeds.
 const DESCRIPTORS: usize = 256;
@@ -39,11 +39,9 @@ async fn gateway_survives_running_out_of_descriptors() {
                 .unwrap(),
         );
     }
-    let log = front.gateway.process().unwrap().log.clone();
-    eventually("the descriptors to run out", TIMEOUT, || async {
-        let text = std::fs::read_to_string(&log).unwrap();
-        let is_out = text.contains("cannot accept");
-        is_out.then_some(()).ok_or_else(|| "not yet".to_owned())
+    eventually("the clients to be accepted", TIMEOUT, || async {
+        let accepted = front.metric("sluice_connections_total").await;
+        (accepted > 32.0).then_some(()).ok_or(accepted.to_string())
     })
     .await;
     let newcomer = front.site.superuser_client();
@@ -60,7 +58,13 @@ async fn gateway_survives_running_out_of_descriptors() {
             200
         );
     }
+    // The first list needs a new upstream connection, and the metrics a new admin connection.
+    let listed = established.send("GET", LARGE, "").await.unwrap();
+    assert_eq!(listed.status, 200);
+    assert!(front.metric("process_open_fds").await < DESCRIPTORS as f64);
     let process = front.gateway.process().unwrap();
+    let log = std::fs::read_to_string(&process.log).unwrap();
+    assert!(!log.contains("cannot accept"), "{log}");
     let (before, at) = (process.usage().cpu, Instant::now());
     tokio::time::sleep(Duration::from_secs(2)).await;
     let busy = process.usage().cpu - before;
@@ -79,6 +83,36 @@ async fn gateway_survives_running_out_of_descriptors() {
     assert_eq!(status.unwrap(), 200);
     let took = at.saturating_duration_since(released);
     benchmark("accepting again", took, 1_000);
+}
+
+/// Watches need upstream connections, which one client must not be able to open without limit.
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_leave_descriptors_for_others() {
+    let mut front = Front::of(1).await;
+    let limits = format!("ulimit -Sn 64 && ulimit -Hn {DESCRIPTORS}");
+    front.gateway.start_after(&limits);
+    front.gateway.ready().await;
+    let raised = front.metric("process_max_fds").await;
+    assert_eq!(raised.to_string(), DESCRIPTORS.to_string());
+    let (user, mut watches) = (front.site.superuser_client(), Vec::new());
+    let refused = 'filling: loop {
+        assert!(watches.len() < 5_000, "no watch was refused");
+        let connection = user.http2().await.unwrap();
+        let mut opening = JoinSet::new();
+        for _ in 0..200 {
+            let request = user.request("GET", WATCH).body(Default::default());
+            let connection = connection.clone();
+            opening.spawn(async move { connection.open(request.unwrap()).await.unwrap() });
+        }
+        for watch in opening.join_all().await {
+            if watch.status() != 200 {
+                break 'filling watch;
+            }
+            watches.push(watch);
+        }
+    };
+    assert_eq!(refused.status(), 429);
+    assert_eq!(user.once("GET", LARGE, "").await.unwrap().status, 200);
 }
 
 /// During a flood of stalled, invalid and unused handshakes, existing and new clients are served

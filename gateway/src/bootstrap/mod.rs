@@ -15,6 +15,7 @@ mod audit;
 mod bin;
 mod breakers;
 mod cache;
+pub(crate) mod descriptors;
 pub mod dev;
 mod error;
 mod etcd_access;
@@ -27,6 +28,7 @@ mod overload;
 pub(crate) mod preflight;
 mod process;
 mod profiles;
+mod reachability;
 mod report;
 mod service;
 mod shutdown;
@@ -82,6 +84,7 @@ pub fn run(
         sluice_config::LogFormat::Text => LogFormat::Text,
     };
     init_logs(log.level.as_str(), format).map_err(BootstrapError::Log)?;
+    descriptors::raise_limit();
     for expired in control::expired(&loaded.process, clock::wall()) {
         tracing::warn!("{expired}");
     }
@@ -320,6 +323,7 @@ fn watch_memory(
     };
     let (limit_mib, scope) = (source.limit() >> 20, source.name());
     tracing::info!(limit_mib, "memory limit applies to the {scope}");
+    sluice_proxy::upstream::limit_windows(source.limit());
     let memory = Memory::of(source.limit());
     memory::watch(Arc::clone(&memory), source, Handle::current(), stop)?;
     Ok(memory)

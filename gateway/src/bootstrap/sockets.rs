@@ -14,6 +14,7 @@ use sluice_core::net::networks::Networks;
 use sluice_proxy::listener::{BindError, Listener, ListenerOptions};
 use tokio::net::TcpSocket;
 
+use super::descriptors::Shares;
 use super::handover::PassedSocket;
 use super::{BootstrapError, lower_etcd};
 
@@ -163,7 +164,19 @@ impl Sockets {
 
     /// Creates the listeners on these sockets.
     pub(super) async fn open(self, config: &GatewayConfig) -> Result<Listeners, BootstrapError> {
-        let gateway = Listener::over(self.gateway.socket, lower_listen(&config.listen))?;
+        let shares = Shares::of_process(self.etcd.is_some());
+        sluice_proxy::upstream::limit_sockets(shares.pooled_connections, shares.tunnels);
+        let mut options = lower_listen(&config.listen);
+        if shares.clients < options.connections_max {
+            options.connections_max = shares.clients;
+            tracing::info!(
+                clients = shares.clients,
+                pooled_connections = shares.pooled_connections,
+                tunnels = shares.tunnels,
+                "the hard limit of open files restricts connections"
+            );
+        }
+        let gateway = Listener::over(self.gateway.socket, options)?;
         tracing::info!(address = %gateway.address(), "the Kubernetes API is served");
         let admin = match self.admin {
             Some(bound) => {
@@ -178,7 +191,8 @@ impl Sockets {
         let etcd = match (etcd, self.etcd) {
             (Some(etcd), Some(bound)) => {
                 let socket = tokio::net::TcpListener::from_std(bound.socket)?;
-                let options = lower_etcd(&etcd.value);
+                let mut options = lower_etcd(&etcd.value);
+                options.connections_max = options.connections_max.min(shares.etcd_clients);
                 Some(sluice_metastore::etcd::Listener::over(options, vec![socket]).await?)
             }
             _ => None,
@@ -280,7 +294,7 @@ fn lower_listen(config: &sluice_config::Listen) -> ListenerOptions {
         forwarded_from: Arc::new(networks(forwarded_for_from)),
         header_bytes_max: u32::try_from(max_header_size.bytes()).unwrap_or(u32::MAX),
         streams_max: http2.max_streams.get().get(),
-        ping_interval: http2.ping_interval.get(),
+        ping_interval: http2.effective_ping_interval().unwrap_or_default(),
         ping_timeout: http2.ping_timeout.get(),
         ..ListenerOptions::default()
     }

@@ -36,3 +36,4 @@ mod threats;
 mod transparency;
 mod tunnels;
 mod watches;
+mod windows;

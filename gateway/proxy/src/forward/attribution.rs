@@ -23,7 +23,8 @@ pub(super) fn of_response(shape: &Shape, status: StatusCode) -> Outcome {
 /// The outcome of an attempt without a response. A graceful shutdown is not a failure.
 pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
     failure_if(match failure {
-        Failure::Connect(ConnectError::Full(_)) => shape.pool_kind() == PoolKind::Ordinary,
+        // Clients can fill a pool, and those of other endpoints can use up the descriptors.
+        Failure::Connect(ConnectError::Full(_)) => false,
         Failure::Connect(_) | Failure::WatchNotStarted(_) => true,
         Failure::Broken(error) if is_connection_error(error) => {
             shape.pool_kind() == PoolKind::Ordinary

@@ -177,11 +177,21 @@ pub(super) fn foreign_redirect() -> Refusal {
 }
 
 pub(super) fn too_many_tunnels(open: u64) -> Refusal {
+    too_many_requests(format!(
+        "{open} tunnels to the cluster are open, as many as `tunnels.max` allows"
+    ))
+}
+
+pub(super) fn no_tunnel_sockets() -> Refusal {
+    too_many_requests("the gateway's limit of open files allows no more tunnels".to_owned())
+}
+
+fn too_many_requests(message: String) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Forward,
         StatusCode::TOO_MANY_REQUESTS,
         "TooManyRequests",
-        format!("{open} tunnels to the cluster are open, as many as `tunnels.max` allows"),
+        message,
     );
     refusal.retry_after = Some(1);
     refusal

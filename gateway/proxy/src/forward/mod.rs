@@ -57,8 +57,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    AccessKind, Cluster, IdentityMode, Lease, LoadClass, Outcome, PickCriteria, ReplayBuffer,
-    SendBody, SendFailure, Ticket, Tried, View,
+    AccessKind, Cluster, IdentityMode, Lease, LoadClass, Outcome, PickCriteria, PoolKind,
+    ReplayBuffer, SendBody, SendFailure, Ticket, Tried, View,
 };
 use attempts::AttemptRecorder;
 use body::{InFlight, Size};
@@ -152,7 +152,11 @@ pub async fn forward_to(
     let (shape, access) = (Shape::of(info), AccessKind::of(info));
     let estimate = || cluster.costs.estimate("", info, clock::now()).map(Box::new);
     let list = info.is_list().then(estimate).flatten();
-    run(cluster, ctx, (shape, list), access, subset, request, served).await
+    let size = ExpectedSize {
+        is_bulk: shape::is_bulk(info),
+        list,
+    };
+    run(cluster, ctx, (shape, size), access, subset, request, served).await
 }
 
 /// As [`forward`], for a request whose shape is known.
@@ -166,10 +170,14 @@ pub async fn forward_shaped(
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
     let mut served = None;
+    let size = ExpectedSize {
+        is_bulk: shape.list_kind != 0,
+        list: None,
+    };
     let response = run(
         cluster,
         ctx,
-        (shape, None),
+        (shape, size),
         None,
         None,
         request,
@@ -186,10 +194,16 @@ fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response
     response
 }
 
+/// What a request says about the size of its response.
+struct ExpectedSize {
+    is_bulk: bool,
+    list: Option<Box<ListCost>>,
+}
+
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
-    (mut shape, list): (Shape, Option<Box<ListCost>>),
+    (mut shape, size): (Shape, ExpectedSize),
     access: Option<AccessKind>,
     subset: Option<&str>,
     mut request: Request<Body>,
@@ -228,8 +242,11 @@ async fn run(
     cluster.speculative_budget.deposit();
     let mut criteria = criteria(&shape, access, subset, ctx);
     criteria.preferred = preferred.as_ref().map(|it| &*it.0);
-    criteria.cost = list.as_deref().map_or(1, weight);
-    outgoing.list = list;
+    criteria.cost = size.list.as_deref().map_or(1, weight);
+    outgoing.list = size.list;
+    if size.is_bulk && outgoing.pool_kind == PoolKind::Ordinary {
+        outgoing.pool_kind = PoolKind::Bulk;
+    }
     outgoing.run(cluster, &view, ctx, &criteria, served).await
 }
 
@@ -270,6 +287,7 @@ fn criteria<'a>(
 /// A request in progress, with everything that a retry needs.
 struct Outgoing {
     shape: Shape,
+    pool_kind: PoolKind,
     mode: IdentityMode,
     method: Method,
     path: PathAndQuery,
@@ -302,6 +320,7 @@ impl Outgoing {
             .then(|| ReplayBuffer::new(body, Arc::clone(&cluster.replay_memory)));
         Ok(Outgoing {
             shape,
+            pool_kind: shape.pool_kind(),
             mode,
             method: parts.method,
             path,
@@ -406,8 +425,7 @@ impl Outgoing {
         let endpoint = &ticket.endpoint;
         self.recorder.begin();
         let lease = view
-            .pool_for(self.mode, endpoint, self.shape.pool_kind())
-            .lease(&endpoint.address, view.connector_for(self.mode))
+            .lease(self.mode, endpoint, self.pool_kind)
             .await
             .map_err(Failure::Connect)?;
         self.recorder.record_connected();

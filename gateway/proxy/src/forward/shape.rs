@@ -36,8 +36,7 @@ pub struct Shape {
     pub reads_cache: bool,
     /// It resumes a watch from a resource version.
     pub is_resumed: bool,
-    /// A hash of the parameters that determine a list's size; zero for other requests. The
-    /// forwarder does not read it.
+    /// A hash of the parameters that determine a list's size; zero for other requests.
     pub list_kind: u64,
 }
 
@@ -75,6 +74,16 @@ impl Shape {
             (false, true) => PoolKind::Proxied,
             (false, false) => PoolKind::Ordinary,
         }
+    }
+}
+
+/// Whether the response is finite and may have many megabytes. A watch would keep a wide window for
+/// minutes without using it, and a log's tiny frames take far more memory than their window.
+pub(super) fn is_bulk(info: &RequestInfo) -> bool {
+    if info.is_resource() {
+        matches!(info.verb(), Verb::List | Verb::DeleteCollection) && info.name().is_empty()
+    } else {
+        matches!(info.path(), "/apis" | "/metrics") || info.path().starts_with("/openapi/")
     }
 }
 

@@ -15,13 +15,14 @@ use futures_util::future::{Either, select};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use sluice_core::context::{Cancellation, Names};
+use sluice_core::status::Refusal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use super::TunnelGuard;
 use super::tunnel_frames::{CloseReason, FrameTracker};
 use super::tunnel_idle::IdleTimer;
-use crate::upstream::{ClusterCounters, Ticket};
+use super::{TunnelGuard, failure};
+use crate::upstream::{ClusterCounters, Permit, TUNNELS, Ticket};
 
 /// From our 101 until both sockets are handed over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,8 +98,8 @@ impl Tunnel {
             frame_tracker: frame_tracker.clone(),
             idle_timer: &idle_timer,
         };
-        let mut up = direction([&traffic.up, &permit.0.tunnel_bytes_up]);
-        let mut down = direction([&traffic.down, &permit.0.tunnel_bytes_down]);
+        let mut up = direction([&traffic.up, &permit.counters.tunnel_bytes_up]);
+        let mut down = direction([&traffic.down, &permit.counters.tunnel_bytes_down]);
         let end = close_reason(
             &ending,
             cancellation.as_deref(),
@@ -230,21 +231,29 @@ impl Direction<'_> {
 }
 
 /// Counts a tunnel as open from its request, which already takes a connection, until it closes.
-pub(super) struct TunnelPermit(Arc<ClusterCounters>);
+pub(super) struct TunnelPermit {
+    counters: Arc<ClusterCounters>,
+    _sockets: Permit,
+}
 
 impl TunnelPermit {
-    /// Takes one of `limit` permits, or returns how many are taken.
-    pub(super) fn take(counters: &Arc<ClusterCounters>, limit: u64) -> Result<Self, u64> {
+    /// Takes one of the cluster's `limit` permits, and one of the process's.
+    pub(super) fn take(counters: &Arc<ClusterCounters>, limit: u64) -> Result<Self, Refusal> {
+        let sockets = TUNNELS.try_take().ok_or_else(failure::no_tunnel_sockets)?;
         let more = |open| (open < limit).then_some(open + 1);
         counters
             .tunnels_open
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)?;
-        Ok(TunnelPermit(Arc::clone(counters)))
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .map_err(failure::too_many_tunnels)?;
+        Ok(TunnelPermit {
+            counters: Arc::clone(counters),
+            _sockets: sockets,
+        })
     }
 }
 
 impl Drop for TunnelPermit {
     fn drop(&mut self) {
-        self.0.tunnels_open.fetch_sub(1, Ordering::Relaxed);
+        self.counters.tunnels_open.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -55,8 +55,7 @@ pub(super) async fn forward(
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
     let protocol = protocol(&request)?;
-    let permit = TunnelPermit::take(&cluster.counters, view.spec.tunnels_max.get().into())
-        .map_err(failure::too_many_tunnels)?;
+    let permit = TunnelPermit::take(&cluster.counters, view.spec.tunnels_max.get().into())?;
     let client = hyper::upgrade::on(&mut request);
     let mut recorder = AttemptRecorder::of(request.extensions_mut());
     let mode = super::identity::mode(cluster, view, ctx, &request);

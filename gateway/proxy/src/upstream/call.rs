@@ -19,7 +19,7 @@ use sluice_core::runtime::clock;
 use super::balance::criteria::PickCriteria;
 use super::balance::pick::Tried;
 use super::cluster::Cluster;
-use super::endpoint::{LoadClass, PoolKind, Ticket};
+use super::endpoint::{LoadClass, Ticket};
 use super::health::outlier::Outcome;
 use super::pool::Lease;
 use super::pool::connect::ConnectError;
@@ -283,10 +283,10 @@ impl View {
 
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, AttemptError> {
         let endpoint = &ticket.endpoint;
-        let pool = if self.connector.generation == self.own_connector.generation {
-            endpoint.pool(PoolKind::Ordinary)
+        let pool = if call.method == Method::GET {
+            &endpoint.own_reads
         } else {
-            &endpoint.own
+            &endpoint.own_reviews
         };
         let lease = pool.lease(&endpoint.address, &self.own_connector).await?;
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);

@@ -20,6 +20,7 @@ use super::endpoint::Endpoint;
 use super::pool::connect::Connector;
 use super::pool::http2::Http2;
 use super::pool::send::{SendBody, SendFailure};
+use super::pool::window::Window;
 use super::spec::CredentialsSpec;
 use super::view::View;
 
@@ -76,7 +77,7 @@ impl Direct {
         let found = view.endpoints().find(|it| &*it.id == endpoint).cloned();
         let endpoint =
             found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
-        let opened = connector.http2(&endpoint.address).await;
+        let opened = connector.http2(&endpoint.address, Window::Wide).await;
         let (sender, driver) = opened.map_err(|it| CallError::Unavailable(it.to_string()))?;
         Ok(Direct {
             sender,

@@ -17,8 +17,11 @@ use super::balance::watch_registry::WatchRegistry;
 use super::health::divert::{Class, Outcomes};
 use super::health::outlier::{Outcome, OutlierDetector, State};
 use super::health::probe::{ProbeState, ProbeStatus};
-use super::pool::Pool;
 use super::pool::connect::Address;
+use super::pool::dial::Dialer;
+use super::pool::resolve::Resolver;
+use super::pool::window::Window;
+use super::pool::{Metering, Pool};
 use super::spec::{ClusterSpec, UpstreamError};
 
 /// Load is counted per class. Watches last for minutes and cost little; counted with other
@@ -31,10 +34,13 @@ pub(crate) enum LoadClass {
     Long,
 }
 
-/// Requests that can make an apiserver close a connection get separate pools.
+/// Requests get separate pools if they need another window, or can make an apiserver close a
+/// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PoolKind {
     Ordinary,
+    /// Ordinary requests whose responses may be large. Heartbeats do not queue behind their data.
+    Bulk,
     /// The apiserver relays whatever a pod sends, including megabytes of headers.
     Proxied,
     /// An apiserver sends GOAWAY after each anonymous request.
@@ -42,9 +48,17 @@ pub(crate) enum PoolKind {
 }
 
 impl PoolKind {
-    fn among(self, [ordinary, proxied, anonymous]: &[Pool; 3]) -> &Pool {
+    fn pools() -> [Pool; 4] {
+        let ordinary = Pool::new(Window::Narrow, Metering::AtLeastOne);
+        let bulk = Pool::new(Window::Wide, Metering::AtLeastOne);
+        let isolated = || Pool::new(Window::Narrow, Metering::Strict);
+        [ordinary, bulk, isolated(), isolated()]
+    }
+
+    fn among(self, [ordinary, bulk, proxied, anonymous]: &[Pool; 4]) -> &Pool {
         match self {
             PoolKind::Ordinary => ordinary,
+            PoolKind::Bulk => bulk,
             PoolKind::Proxied => proxied,
             PoolKind::Anonymous => anonymous,
         }
@@ -57,11 +71,14 @@ pub(crate) struct Endpoint {
     pub(crate) id: Arc<str>,
     pub(crate) address: Arc<Address>,
     /// Connections for clients' requests, by [`PoolKind`].
-    pub(super) pools: [Pool; 3],
+    pub(super) pools: [Pool; 4],
     /// The same without the gateway's certificate, for passed tokens in another identity mode.
-    pub(super) token_pools: [Pool; 3],
-    /// Connections for the gateway's own calls, if those need another credential.
-    pub(super) own: Pool,
+    pub(super) token_pools: [Pool; 4],
+    /// Connections for the gateway's own reads, such as the cache's feeds. No client can stall
+    /// those, so their wide windows need no permit.
+    pub(super) own_reads: Pool,
+    /// Connections for its reviews, which must not queue behind the data of those reads.
+    pub(super) own_reviews: Pool,
     pub(super) outlier: OutlierDetector,
     reads: Outcomes,
     writes: Outcomes,
@@ -148,9 +165,10 @@ impl Endpoint {
         Ok(Endpoint {
             id: url.into(),
             address,
-            pools: Default::default(),
-            token_pools: Default::default(),
-            own: Pool::default(),
+            pools: PoolKind::pools(),
+            token_pools: PoolKind::pools(),
+            own_reads: Pool::new(Window::Wide, Metering::Exempt),
+            own_reviews: Pool::new(Window::Narrow, Metering::Exempt),
             outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
             writes: Outcomes::new(now),
@@ -343,6 +361,8 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
         _ => return Err(invalid()),
     };
     Ok(Address {
+        resolver: Resolver::new(&host, port),
+        dialer: Dialer::default(),
         authority,
         host,
         port,

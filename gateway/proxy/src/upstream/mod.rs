@@ -16,6 +16,7 @@ mod health;
 mod own;
 mod own_requests;
 mod pool;
+mod quota;
 mod retry_budget;
 mod spec;
 mod transport;
@@ -34,6 +35,8 @@ pub use health::peer::{APISERVERS_ONLY, Access};
 pub use health::probe::ProbeState;
 pub use own_requests::own_requests;
 pub use pool::connect::ConnectError;
+#[doc(hidden)]
+pub use quota::{limit_sockets, limit_windows};
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,
@@ -51,4 +54,5 @@ pub(crate) use pool::Lease;
 pub(crate) use pool::connect::Http1;
 pub(crate) use pool::replay::ReplayBuffer;
 pub(crate) use pool::send::{SendBody, SendFailure, is_connection_error};
+pub(crate) use quota::{Permit, TUNNELS};
 pub(crate) use view::View;

@@ -16,9 +16,10 @@ use super::balance::schedule::SHARE_FULL;
 use super::endpoint::{Endpoint, LoadClass, PoolKind, Ticket};
 use super::health::divert::Access;
 use super::health::probe::ProbeState;
-use super::pool::Pool;
-use super::pool::connect::Connector;
+use super::pool::Lease;
+use super::pool::connect::{ConnectError, Connector};
 use super::pool::credentials::Files;
+use super::quota;
 use super::spec::{ClusterSpec, CredentialsSpec, IdentityMode, PingSpec, UpstreamError};
 
 /// How long resumed watches avoid a restarted apiserver. It knows no resource version older than
@@ -108,17 +109,27 @@ impl View {
         }
     }
 
-    /// The pool that belongs to [`View::connector_for`].
-    pub(crate) fn pool_for<'a>(
+    /// Takes a stream slot for a client's request. Bulk requests beyond the memory budget use the
+    /// ordinary pool.
+    pub(crate) async fn lease(
         &self,
         mode: IdentityMode,
-        endpoint: &'a Endpoint,
+        endpoint: &Endpoint,
         kind: PoolKind,
-    ) -> &'a Pool {
-        match mode == self.spec.identity {
+    ) -> Result<Lease, ConnectError> {
+        let (kind, window) = match kind {
+            PoolKind::Bulk => match quota::WIDE_STREAMS.try_take() {
+                None => (PoolKind::Ordinary, None),
+                permit => (kind, permit),
+            },
+            _ => (kind, None),
+        };
+        let pool = match mode == self.spec.identity {
             true => endpoint.pool(kind),
             false => endpoint.token_pool(kind),
-        }
+        };
+        let lease = pool.lease(&endpoint.address, self.connector_for(mode));
+        Ok(lease.await?.holding(window))
     }
 
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
@@ -286,7 +297,8 @@ impl View {
             for pool in &endpoint.token_pools {
                 pool.sweep(self.token_connector.generation);
             }
-            endpoint.own.sweep(self.own_connector.generation);
+            endpoint.own_reads.sweep(self.own_connector.generation);
+            endpoint.own_reviews.sweep(self.own_connector.generation);
         }
     }
 }

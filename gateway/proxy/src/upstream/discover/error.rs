@@ -4,7 +4,7 @@ use std::io;
 
 use http::StatusCode;
 
-use super::REQUEST_TIMEOUT;
+use crate::upstream::pool::resolve::LOOKUP_TIMEOUT;
 use crate::upstream::spec::UpstreamError;
 
 /// A permission that discovery needs on the EndpointSlice.
@@ -29,7 +29,7 @@ impl Verb {
 pub(super) enum DiscoveryError {
     #[error("{host}: {error}")]
     Lookup { host: String, error: io::Error },
-    #[error("{host}: no response within {:?}", REQUEST_TIMEOUT)]
+    #[error("{host}: no response within {:?}", LOOKUP_TIMEOUT)]
     LookupTimeout { host: String },
     #[error(
         "the gateway's credential lacks the verb {:?} on endpointslices.discovery.k8s.io \

@@ -22,6 +22,7 @@ use self::error::DiscoveryError;
 use self::reflector::{Reflector, Timing};
 use super::cluster::Cluster;
 use super::endpoint::parse;
+use super::pool::resolve::LOOKUP_TIMEOUT;
 use super::spec::{DiscoverySpec, EndpointSpec};
 
 /// The label of the `kubernetes` EndpointSlice while it lists gateways instead of apiservers.
@@ -30,7 +31,7 @@ pub const PUBLISHED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by"
 /// The number of endpoints that a request can mark as tried.
 const ENDPOINTS_MAX: usize = 64;
 
-/// For a DNS lookup or an API request.
+/// For an API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause of a cluster without discovery. A reload that enables discovery ends it.
@@ -138,7 +139,7 @@ async fn resolve(url: &str) -> Result<Vec<EndpointSpec>, DiscoveryError> {
     let address = parse(url)?;
     let host = address.host.clone();
     let lookup = tokio::net::lookup_host((address.host.as_str(), address.port));
-    let addresses = match tokio::time::timeout(REQUEST_TIMEOUT, lookup).await {
+    let addresses = match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(Ok(addresses)) => addresses,
         Ok(Err(error)) => return Err(DiscoveryError::Lookup { host, error }),
         Err(_) => return Err(DiscoveryError::LookupTimeout { host }),

@@ -18,6 +18,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::http2::Http2;
 use crate::upstream::pool::send::SendBody;
+use crate::upstream::pool::window::Window;
 use crate::upstream::view::View;
 
 /// Every user may get this, and it calls no admission or conversion webhook and no store. Priority
@@ -38,7 +39,9 @@ impl LatencyConnection {
         {
             return Some(Arc::clone(sender));
         }
-        let (sender, driver) = Box::pin(connector.http2(&endpoint.address)).await.ok()?;
+        let (sender, driver) = Box::pin(connector.http2(&endpoint.address, Window::Narrow))
+            .await
+            .ok()?;
         tokio::spawn(driver);
         let sender = Arc::new(sender);
         *slot = Some((connector.generation, Arc::clone(&sender)));
@@ -58,6 +61,7 @@ impl Cluster {
     pub async fn measure_latency(&self, endpoint: &str, timeout: Duration) -> Option<Duration> {
         let view = self.view();
         let endpoint = view.endpoints().find(|it| &*it.id == endpoint)?;
+        endpoint.address.resolver.first_lookup().await;
         let measured = tokio::time::timeout(timeout, measure(endpoint, &view)).await;
         measured.unwrap_or(Some(timeout))
     }

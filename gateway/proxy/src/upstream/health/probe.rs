@@ -32,6 +32,7 @@ use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::connect::ConnectError;
 use crate::upstream::pool::http2::Http2;
 use crate::upstream::pool::send::{SendBody, SendFailure};
+use crate::upstream::pool::window::Window;
 use crate::upstream::spec::{HealthSpec, IdentityMode};
 use crate::upstream::view::View;
 
@@ -334,6 +335,7 @@ async fn probe(
     view: &View,
     connection: &mut Option<Connection>,
 ) -> Result<StatusCode, ProbeError> {
+    endpoint.address.resolver.first_lookup().await;
     let timeout: Duration = view.spec.health.timeout;
     let result = tokio::time::timeout(timeout, send_probe(endpoint, view, connection)).await;
     result.map_err(|_| ProbeError::Timeout(timeout))?
@@ -349,7 +351,10 @@ async fn send_probe(
     let (sender, driver) = match usable {
         Some(it) => (it.sender, it.driver),
         None => {
-            let (sender, driver) = view.own_connector.http2(&endpoint.address).await?;
+            let (sender, driver) = view
+                .own_connector
+                .http2(&endpoint.address, Window::Narrow)
+                .await?;
             (sender, tokio::spawn(driver))
         }
     };

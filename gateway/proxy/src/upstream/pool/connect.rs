@@ -19,9 +19,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::credentials::TlsConfigs;
+use super::dial::Dialer;
 use super::http2::{self, Http2, Http2Driver};
 use super::io::Stream;
+use super::resolve::Resolver;
 use super::send::SendBody;
+use super::window::Window;
 use crate::upstream::spec::PingSpec;
 
 /// rustls reads one record at a time; this buffer saves most of those system calls.
@@ -56,9 +59,16 @@ pub(crate) struct Address {
     pub(crate) is_tls: bool,
     /// The name to verify, if it differs from the host.
     pub(crate) tls_name: Option<String>,
+    pub(crate) resolver: Resolver,
+    pub(crate) dialer: Dialer,
 }
 
 impl Address {
+    async fn connect(&self) -> Result<TcpStream, Arc<std::io::Error>> {
+        let addresses = self.resolver.addresses().await?;
+        Ok(self.dialer.dial(addresses, TcpStream::connect).await?)
+    }
+
     /// An HTTP/2 request to this endpoint.
     pub(crate) fn request(
         &self,
@@ -115,10 +125,14 @@ impl Connector {
     }
 
     /// A connection whose stream limit is known.
-    pub(crate) async fn http2(&self, to: &Address) -> Result<(Http2, Http2Driver), ConnectError> {
-        self.with_timeout(async {
+    pub(crate) async fn http2(
+        &self,
+        to: &Address,
+        window: Window,
+    ) -> Result<(Http2, Http2Driver), ConnectError> {
+        self.with_timeout(to, async {
             let stream = self.stream(to, true).await?;
-            let (sender, mut driver) = http2::handshake(stream, self.ping)
+            let (sender, mut driver) = http2::handshake(stream, self.ping, window)
                 .await
                 .map_err(|error| ConnectError::Http(error.to_string()))?;
             settled(&mut driver).await?;
@@ -129,7 +143,7 @@ impl Connector {
 
     /// A connection for one request, which may become a tunnel.
     pub(crate) async fn http1(&self, to: &Address) -> Result<(Http1, Http1Driver), ConnectError> {
-        self.with_timeout(async {
+        self.with_timeout(to, async {
             let stream = self.stream(to, false).await?;
             http1::Builder::new()
                 .handshake(TokioIo::new(stream))
@@ -141,8 +155,10 @@ impl Connector {
 
     async fn with_timeout<T>(
         &self,
+        to: &Address,
         opening: impl Future<Output = Result<T, ConnectError>>,
     ) -> Result<T, ConnectError> {
+        to.resolver.first_lookup().await;
         match tokio::time::timeout(self.timeout, opening).await {
             Ok(opened) => opened,
             Err(_) => Err(ConnectError::Timeout(self.timeout)),
@@ -150,9 +166,7 @@ impl Connector {
     }
 
     async fn stream(&self, to: &Address, is_http2: bool) -> Result<Stream, ConnectError> {
-        let tcp = TcpStream::connect((to.host.as_str(), to.port))
-            .await
-            .map_err(|error| ConnectError::Tcp(Arc::new(error)))?;
+        let tcp = to.connect().await.map_err(ConnectError::Tcp)?;
         socket::tune(&tcp, self.ping.interval + self.ping.timeout);
         if !is_http2 {
             socket::allow_pauses(&tcp);

@@ -20,15 +20,9 @@ use parking_lot::Mutex;
 
 use super::io::Stream;
 use super::send::{SendBody, SendFailure};
+use super::window::{CONNECTION_WINDOW, Window};
 use crate::batch::Batched;
 use crate::upstream::spec::PingSpec;
-
-/// What one response may hold here while its client does not read.
-const STREAM_WINDOW: u32 = 128 * 1024;
-
-/// Large enough that unread responses never block the other streams. h2 also derives from it how many
-/// small DATA frames, such as log lines, may wait unread before it closes the connection.
-const CONNECTION_WINDOW: u32 = 1 << 30;
 
 const RESPONSE_HEADER_BYTES_MAX: u32 = 256 * 1024;
 
@@ -61,6 +55,7 @@ pub(crate) struct Http2Driver {
 pub(in crate::upstream) async fn handshake(
     stream: Stream,
     ping: PingSpec,
+    window: Window,
 ) -> Result<(Http2, Http2Driver), hyper::Error> {
     let io = Batched::new(stream);
     let executor = Executor::default();
@@ -70,7 +65,7 @@ pub(in crate::upstream) async fn handshake(
         .keep_alive_timeout(ping.timeout)
         .keep_alive_while_idle(true)
         .initial_max_send_streams(0)
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(window.bytes())
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(RESPONSE_HEADER_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
@@ -225,7 +220,9 @@ mod tests {
         let (mut endpoint, _) = listener.accept().await.unwrap();
         endpoint.write_all(SETTINGS).await.unwrap();
         let stream = Stream::Plain(BufReader::new(near.unwrap()));
-        let (http2, mut driver) = handshake(stream, PingSpec::default()).await.unwrap();
+        let (http2, mut driver) = handshake(stream, PingSpec::default(), Window::Narrow)
+            .await
+            .unwrap();
         poll_fn(|cx| {
             assert!(driver.poll_unpin(cx).is_pending());
             match driver.streams_max() {

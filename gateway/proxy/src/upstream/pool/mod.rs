@@ -3,8 +3,8 @@
 //! Streams beyond the endpoint's limit would queue inside a connection, so the pool counts them and
 //! opens another connection when all are full. Using few connections is deliberate, because it
 //! improves write batching. A connection leaves the pool when it closes, gets GOAWAY, or its
-//! credentials are replaced; its streams run to completion. Bounds: [`CONNECTIONS_MAX`], and the
-//! connect timeout for waiting.
+//! credentials are replaced; its streams run to completion. Bounds: [`CONNECTIONS_MAX`], the
+//! process's `quota`, and the connect timeout for waiting.
 //!
 //! A request prefers connections of its own worker (runtime). If those are full, it uses another
 //! worker's at once and starts a connect for later requests, so no worker waits or fails while
@@ -12,10 +12,13 @@
 
 pub(super) mod connect;
 pub(super) mod credentials;
+pub(super) mod dial;
 pub(super) mod http2;
 pub(super) mod io;
 pub(super) mod replay;
+pub(super) mod resolve;
 pub(super) mod send;
+pub(super) mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -30,6 +33,8 @@ use tokio::sync::Notify;
 use self::connect::{Address, ConnectError, Connector};
 use self::http2::{Http2, Http2Driver};
 use self::send::{SendBody, SendFailure};
+use self::window::Window;
+use super::quota::{self, Permit};
 
 /// Connections per endpoint. With kube-apiserver's default of 100 streams, this is 25,600 streams,
 /// more than one apiserver serves.
@@ -38,14 +43,25 @@ const CONNECTIONS_MAX: usize = 256;
 /// The assumed stream limit of a new connection, for deciding how many to open for the waiters.
 const STREAMS_EXPECTED: usize = 100;
 
+/// How a pool's connections count against the process's quota.
+#[derive(Clone, Copy)]
+pub(super) enum Metering {
+    /// Not at all: they use the descriptors that are reserved for the gateway.
+    Exempt,
+    /// An empty pool may always open one, so that other pools cannot make its endpoint unreachable.
+    AtLeastOne,
+    /// Without that exception, for pools that a client can empty while it keeps its streams.
+    Strict,
+}
+
 /// The connections to one endpoint.
-#[derive(Default)]
 pub(crate) struct Pool {
     inner: Arc<Inner>,
 }
 
-#[derive(Default)]
 struct Inner {
+    window: Window,
+    metering: Metering,
     connections: ArcSwap<Vec<Arc<Pooled>>>,
     opening: Mutex<Opening>,
     waiters: AtomicUsize,
@@ -83,9 +99,24 @@ struct Pooled {
 /// A stream slot on a connection; released on drop.
 pub(crate) struct Lease {
     connection: Arc<Pooled>,
+    _window: Option<Permit>,
 }
 
 impl Pool {
+    pub(super) fn new(window: Window, metering: Metering) -> Self {
+        let inner = Arc::new(Inner {
+            window,
+            metering,
+            connections: ArcSwap::default(),
+            opening: Mutex::default(),
+            waiters: AtomicUsize::new(0),
+            changed: Notify::new(),
+            opened: AtomicU64::new(0),
+            is_shut: AtomicBool::new(false),
+        });
+        Pool { inner }
+    }
+
     /// Takes a stream slot, opening a connection if necessary.
     pub(crate) async fn lease(
         &self,
@@ -107,6 +138,7 @@ impl Pool {
         to: &Arc<Address>,
         connector: &Arc<Connector>,
     ) -> Result<Lease, ConnectError> {
+        to.resolver.first_lookup().await;
         let inner = &self.inner;
         let waiting = Waiting::new(inner);
         let failures_before = inner.opening.lock().failures;
@@ -117,7 +149,10 @@ impl Pool {
             if let Some(lease) = inner.take(connector.generation) {
                 return Ok(lease);
             }
-            inner.open_enough(to, connector, failures_before)?;
+            if let Err(error) = inner.open_enough(to, connector, failures_before) {
+                // The last connection that the quota allows may have just become ready.
+                return inner.take(connector.generation).ok_or(error);
+            }
             if tokio::time::timeout_at(deadline, changed).await.is_err() {
                 drop(waiting);
                 return match inner.take(connector.generation) {
@@ -175,6 +210,7 @@ impl Inner {
         let found = own.chain(others).find(|c| c.take(generation))?;
         Some(Lease {
             connection: Arc::clone(found),
+            _window: None,
         })
     }
 
@@ -200,9 +236,14 @@ impl Inner {
             return Err(ConnectError::Full(open));
         }
         while opening.in_progress < wanted.min(CONNECTIONS_MAX - open) {
-            self.open(&mut opening, to, connector);
+            if !self.open(&mut opening, to, connector) {
+                break;
+            }
         }
-        Ok(())
+        match opening.in_progress {
+            0 => Err(ConnectError::Full(open)),
+            _ => Ok(()),
+        }
     }
 
     /// Starts a background connect for the current worker, one at a time.
@@ -210,31 +251,56 @@ impl Inner {
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
         let mut opening = self.opening.lock();
         let is_calm = opening.in_progress == 0 && opening.failures == opening.failures_swept;
-        if is_calm && self.connections.load().len() < CONNECTIONS_MAX {
+        // This connection only saves CPU, so it leaves the last descriptors to those that are needed.
+        if is_calm
+            && quota::CONNECTIONS.is_ample()
+            && self.connections.load().len() < CONNECTIONS_MAX
+        {
             self.open(&mut opening, to, connector);
         }
     }
 
+    /// Starts a connect. Returns false if the quota is used up.
     fn open(
         self: &Arc<Self>,
         opening: &mut Opening,
         to: &Arc<Address>,
         connector: &Arc<Connector>,
-    ) {
+    ) -> bool {
+        let permit = match self.metering {
+            Metering::Exempt => None,
+            Metering::AtLeastOne if opening.in_progress == 0 && self.is_empty(connector) => {
+                Some(quota::CONNECTIONS.overdraw())
+            }
+            Metering::AtLeastOne | Metering::Strict => match quota::CONNECTIONS.try_take() {
+                None => return false,
+                permit => permit,
+            },
+        };
         opening.in_progress += 1;
         let inner = Arc::clone(self);
         let (to, connector) = (Arc::clone(to), Arc::clone(connector));
         // A separate task, so that the connection outlives the request that needed it.
         tokio::spawn(async move {
-            let opened = connector.http2(&to).await;
-            inner.finish_opening(opened, connector.generation);
+            let opened = connector.http2(&to, inner.window).await;
+            inner.finish_opening(opened, connector.generation, permit);
         });
+        true
+    }
+
+    /// Whether no connection can take this connector's requests, even once its streams end.
+    fn is_empty(&self, connector: &Connector) -> bool {
+        let connections = self.connections.load();
+        !connections
+            .iter()
+            .any(|pooled| pooled.is_usable(connector.generation))
     }
 
     fn finish_opening(
         self: &Arc<Self>,
         opened: Result<(Http2, Http2Driver), ConnectError>,
         generation: u64,
+        permit: Option<Permit>,
     ) {
         let mut opening = self.opening.lock();
         opening.in_progress -= 1;
@@ -255,7 +321,7 @@ impl Inner {
                 list.push(Arc::clone(&connection));
                 self.connections.store(Arc::new(list));
                 self.opened.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(drive(connection, driver));
+                tokio::spawn(drive(connection, driver, permit));
             }
             Err(failure) => {
                 opening.failures += 1;
@@ -276,7 +342,7 @@ impl Inner {
 }
 
 /// Drives the connection, and publishes each change of its stream limit.
-async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver) {
+async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver, _socket: Option<Permit>) {
     // The task must not keep the sender alive: a connection that has left the list ends when its
     // last lease does.
     let weak = Arc::downgrade(&connection);
@@ -302,8 +368,12 @@ async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver) {
 }
 
 impl Pooled {
+    fn is_usable(&self, generation: u64) -> bool {
+        self.generation == generation && !self.is_closed.load(Ordering::Relaxed)
+    }
+
     fn take(&self, generation: u64) -> bool {
-        if self.generation != generation || self.is_closed.load(Ordering::Relaxed) {
+        if !self.is_usable(generation) {
             return false;
         }
         let max = self.streams_max.load(Ordering::Relaxed);
@@ -320,6 +390,12 @@ impl Pooled {
 }
 
 impl Lease {
+    /// Keeps the permit for the stream's window until the lease is dropped.
+    pub(super) fn holding(mut self, window: Option<Permit>) -> Self {
+        self._window = window;
+        self
+    }
+
     /// Sends one request. The lease has to live until the response's body has ended.
     pub(crate) async fn send(
         &self,

@@ -23,7 +23,7 @@ use self::flags::{
     AccessFlags, MemberFlags, PROGRESS_INTERVAL_OF_ZERO, QUOTA_BYTES, SecurityFlags,
 };
 use self::values::Url;
-use crate::bootstrap::{ServeSpec, StoreSpec, serve_store};
+use crate::bootstrap::{ServeSpec, StoreSpec, descriptors, serve_store};
 use crate::cli::fail;
 
 pub(in crate::cli) use self::flags::ServeArgs;
@@ -71,13 +71,16 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
     }
     let idle = args.foreign.explain();
     let (engine, replica) = (args.engine.clone(), args.replica.clone());
-    let (spec, idle) = match idle.and_then(|idle| Ok((lower(args)?, idle))) {
+    let (mut spec, idle) = match idle.and_then(|idle| Ok((lower(args)?, idle))) {
         Ok(lowered) => lowered,
         Err(e) => return fail(e),
     };
     for line in idle {
         tracing::warn!("{line}");
     }
+    descriptors::raise_limit();
+    let shares = descriptors::Shares::of_process(true);
+    spec.etcd.connections_max = spec.etcd.connections_max.min(shares.etcd_clients);
     match replica.lower(engine, &spec) {
         Ok(None) => crate::cli::ended(serve_store(spec)),
         Ok(replica) => crate::cli::ended(spec.serve(replica)),
