@@ -35,7 +35,7 @@ archive() {
     tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
         -c "$name" | gzip -n >"$out/$name.tar.gz"
     e2e/image.sh sluice "$out/sluice" "$out/$name.oci.tar"
-    "$(.ci/tool.sh helm)" package config/deploy/helm/sluice --destination "$out" >/dev/null
+    "$(SLUICE_EXPECT_TOOLS=1 .ci/tool.sh helm)" package config/deploy/helm/sluice --destination "$out" >/dev/null
 }
 
 # Builds what is committed into the folder $1, with no path and no time of this machine in it.
@@ -44,7 +44,7 @@ build() {
     [ -n "$SLUICE" ] || need cargo-cyclonedx 0.5.10
     # Before the build, so that a missing tool costs no time.
     .ci/tool.sh umoci >/dev/null
-    .ci/tool.sh helm >/dev/null
+    SLUICE_EXPECT_TOOLS=1 .ci/tool.sh helm >/dev/null
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
     SLUICE_REVISION=$(git rev-parse --short=12 HEAD)
     export SOURCE_DATE_EPOCH SLUICE_REVISION CARGO_TARGET_DIR=$WORK/target CARGO_INCREMENTAL=0

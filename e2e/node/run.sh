@@ -30,7 +30,7 @@ if [ -z "${NODE_RUN:-}" ]; then
     mkdir "$NODE_RUN/bin"
     ln -s "$dist" "$NODE_RUN/dist"
     for tool in helm kubeadm kubelet kube-proxy coredns umoci; do
-        path=$("$here/../../.ci/tool.sh" $tool)
+        path=$(SLUICE_EXPECT_TOOLS=1 "$here/../../.ci/tool.sh" $tool)
         ln -s "$path" "$NODE_RUN/bin/"
     done
     for part in etcd kube-apiserver kube-controller-manager kube-scheduler kubectl; do
