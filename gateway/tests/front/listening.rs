@@ -343,15 +343,20 @@ async fn connections_have_a_bound() {
     assert!(served.starts_with("HTTP/1.1 200"));
 }
 
-/// Before their hello, within it or after it.
-#[tokio::test]
-async fn silent_connections_keep_no_newcomer_out() {
-    const PLACES: usize = 4;
+fn client_hello() -> Vec<u8> {
     let config = Arc::new(Authority::new().client_config(false, &[]));
     let name = ServerName::try_from("localhost").unwrap();
     let mut hello = Vec::new();
     let mut client = rustls::ClientConnection::new(config, name).unwrap();
     client.write_tls(&mut hello).unwrap();
+    hello
+}
+
+/// Before their hello, within it or after it.
+#[tokio::test]
+async fn silent_connections_keep_no_newcomer_out() {
+    const PLACES: usize = 4;
+    let hello = client_hello();
     for said in [&[][..], &hello[..20], &hello] {
         let served = serve(ListenerOptions {
             handshakes_max: PLACES,
@@ -367,14 +372,23 @@ async fn silent_connections_keep_no_newcomer_out() {
         }
         let newcomer = tokio::time::timeout(Duration::from_secs(20), served.connect()).await;
         assert!(newcomer.is_ok(), "after {} bytes", said.len());
-        assert!(served.counters.handshakes_shed.load(Ordering::Relaxed) > 0);
-        if said == hello {
-            let ends = silent
-                .iter_mut()
-                .map(|tcp| Box::pin(async { tcp.read_to_end(&mut Vec::new()).await }));
-            let (end, ..) = futures_util::future::select_all(ends).await;
-            // Else client-go would list again.
-            assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-        }
+        // A slow client is dropped only within its hello.
+        let is_shed = served.counters.handshakes_shed.load(Ordering::Relaxed) > 0;
+        assert!(!is_shed || said.len() == 20, "after {} bytes", said.len());
     }
+}
+
+/// Its client may consider it complete, and client-go lists again after a clean close.
+#[tokio::test]
+async fn an_answered_handshake_that_times_out_is_reset() {
+    let served = serve(ListenerOptions {
+        handshake_timeout: Duration::from_secs(3),
+        ..ListenerOptions::default()
+    })
+    .await;
+    let hello = client_hello();
+    let mut tcp = TcpStream::connect(served.address).await.unwrap();
+    tcp.write_all(&hello).await.unwrap();
+    let end = tcp.read_to_end(&mut Vec::new()).await;
+    assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }

@@ -1,10 +1,12 @@
 //! Limits TLS handshakes, so that a flood starves neither open connections nor legitimate new ones.
 //!
 //! ```text
-//! permit -> ClientHello -> turn: our response -> client's Finished -> turn: verification
+//! first bytes -> permit: ClientHello -> turn: our response -> client's Finished -> turn: verification
 //! ```
-//! Permits bound memory, and turns bound the share of CPU. A handshake holds no turn while it waits
-//! for its client. When permits or memory are short, a silent client loses its permit.
+//! Permits bound the memory of unanswered hellos, and turns bound the share of CPU. A client that
+//! stalls within its hello is dropped when permits are short. One that is slow before or after it
+//! costs no more than an idle connection, and would only dial again, so it is dropped only when
+//! memory is short.
 
 use std::io;
 use std::sync::Arc;
@@ -23,8 +25,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::tls::TlsSource;
 
-/// Handshake steps that run before other tasks get the CPU; a few milliseconds in total.
-const TURNS: usize = 128;
+/// Handshake steps that run before other tasks get the CPU; a few milliseconds in total. A heartbeat
+/// waits that long at each of its own steps.
+const TURNS: usize = 32;
 
 /// How long a client may be silent under pressure: several round trips on any network.
 const GRACE: Duration = Duration::from_secs(1);
@@ -61,18 +64,23 @@ impl Handshakes {
         tls: &TlsSource,
         deadline: Instant,
     ) -> Result<TlsStream<TcpStream>, HandshakeError> {
+        let lacks_memory = || self.lacks_memory();
+        let lacks_permits = || self.permits.available_permits() == 0 || lacks_memory();
+        self.wait_for(Box::pin(tcp.readable()), deadline, lacks_memory)
+            .await?;
         let permit = timeout_at(deadline, self.permits.acquire()).await;
-        let _permit = permit.map_err(|_| HandshakeError::Shed)?;
+        let permit = permit.map_err(|_| HandshakeError::Shed)?;
         let local = tcp.local_addr()?.ip();
         // Each step is boxed, so that its memory is freed when it ends.
         let acceptor = Box::pin(LazyConfigAcceptor::new(Acceptor::default(), tcp));
-        let hello = Box::new(self.wait_for(acceptor, deadline).await?);
+        let hello = Box::new(self.wait_for(acceptor, deadline, lacks_permits).await?);
         self.turn(deadline).await;
         if Instant::now() >= deadline {
             return Err(HandshakeError::Shed);
         }
         let mut accepting = Box::pin(hello.into_stream(tls.current_at(local)));
-        let done = self.wait_for(&mut accepting, deadline).await;
+        drop(permit);
+        let done = self.wait_for(&mut accepting, deadline, lacks_memory).await;
         // Reset an abandoned socket, since its client may consider the handshake complete.
         if let Some(tcp) = accepting.get_ref() {
             socket::reset_on_close(tcp);
@@ -85,6 +93,7 @@ impl Handshakes {
         &self,
         mut part: impl Future<Output = io::Result<T>> + Unpin,
         deadline: Instant,
+        is_under_pressure: impl Fn() -> bool,
     ) -> Result<T, HandshakeError> {
         let began = Instant::now();
         loop {
@@ -95,7 +104,7 @@ impl Handshakes {
             if now >= deadline {
                 return Err(HandshakeError::Broken(io::ErrorKind::TimedOut.into()));
             }
-            if now >= began + GRACE && self.is_under_pressure() {
+            if now >= began + GRACE && is_under_pressure() {
                 return Err(HandshakeError::Shed);
             }
             // The next iteration finds out whether the socket or the timer woke the task.
@@ -104,8 +113,8 @@ impl Handshakes {
         }
     }
 
-    fn is_under_pressure(&self) -> bool {
-        self.permits.available_permits() == 0 || self.memory.level() >= Level::Tight
+    fn lacks_memory(&self) -> bool {
+        self.memory.level() >= Level::Tight
     }
 
     /// Waits for a turn on the CPU, or until `deadline`.
@@ -132,7 +141,9 @@ mod tests {
             memory.record_sample(0, level);
             let (handshakes, began) = (Handshakes::new(1, memory), Instant::now());
             let waited = handshakes
-                .wait_for::<()>(std::future::pending(), began + GRACE * 10)
+                .wait_for::<()>(std::future::pending(), began + GRACE * 10, || {
+                    handshakes.lacks_memory()
+                })
                 .await;
             assert_eq!(
                 matches!(waited, Err(HandshakeError::Shed)),
