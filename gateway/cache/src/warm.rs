@@ -44,18 +44,24 @@ impl FeedName {
 }
 
 impl Cache {
-    /// The feeds that the next process should load at its start, sorted.
+    /// The feeds that the next process should load at its start, sorted. Without open watches,
+    /// those from `before` stay: a replica that has no clients now gets them when others restart.
     #[must_use]
-    pub fn feeds_in_use(&self) -> Vec<FeedName> {
+    pub fn feeds_to_remember(&self, before: &[FeedName]) -> Vec<FeedName> {
         let feeds = self.feeds.load();
         let used = feeds.iter().filter(|feed| {
             let phase = feed.link.borrow().phase;
             !matches!(phase, Phase::TooLarge | Phase::Unavailable)
                 && feed.usage.is_requested(clock::now())
-                && self.counts(&feed.key.group, &feed.key.resource).is_some()
         });
         let mut names: Vec<_> = used.map(|feed| FeedName::of(&feed.key)).collect();
+        let mut loaded = feeds.iter().filter_map(|feed| feed.contents());
+        if loaded.all(|contents| contents.sizes().watchers == 0) {
+            names.extend_from_slice(before);
+        }
+        names.retain(|name| self.counts(&name.group, &name.resource).is_some());
         names.sort_unstable();
+        names.dedup();
         names
     }
 
@@ -74,8 +80,8 @@ impl Cache {
     pub async fn loaded(&self) {
         let feeds = self.feeds.load_full();
         let is_loading = || {
-            let mut phases = feeds.iter().map(|feed| feed.link.borrow().phase);
-            phases.any(|phase| phase == Phase::Loading) || self.authorization().is_loading()
+            feeds.iter().any(|feed| feed.link.borrow().is_loading())
+                || self.authorization().is_loading()
         };
         while is_loading() && !self.shared.cluster.is_down() {
             sleep(POLL_EVERY).await;

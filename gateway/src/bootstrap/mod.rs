@@ -35,6 +35,7 @@ mod shutdown;
 mod signals;
 mod sockets;
 mod store;
+mod warm_up;
 
 use std::net::TcpListener;
 use std::path::Path;

@@ -30,6 +30,7 @@ use super::profiles::SavedProfiles;
 use super::report::{self, SavedReport};
 use super::shutdown::ShutdownTimeouts;
 use super::sockets::Sockets;
+use super::warm_up::WarmUp;
 use super::{BootstrapError, admin_handles, bin, cache, etcd_access, gauges, guards, monitoring};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
@@ -101,10 +102,12 @@ impl Process {
         } else {
             Some(open_control(&loaded, live, None).await?)
         };
-        let mut preloaded = None;
+        let (mut preloaded, mut warm_up) = (None, None);
         if let Some(takeover) = &mut takeover {
             if let Some(control) = &early_control {
                 wait_for_clusters(control).await?;
+                let started = WarmUp::start(&config, control.snapshot());
+                warm_up.insert(started).finished().await;
             }
             preloaded = super::preload_store(&config).await?;
             if config.metastore.is_some() {
@@ -130,6 +133,7 @@ impl Process {
                 open_control(&loaded, live, api).await?
             }
         };
+        let warm_up = warm_up.unwrap_or_else(|| WarmUp::start(&config, control.snapshot()));
         let (manual, stop) = (&base.limits.manual, &base.stop_background);
         breakers::start_sharing(manual, base.limits.replicas.as_ref(), stop).await;
         if let Some(takeover) = takeover {
@@ -140,7 +144,7 @@ impl Process {
         // After a takeover nothing below may fail, because the old process has stopped accepting.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
         let serves_pods = control.serves_pods();
-        let mut process = base.serve(control, store, listeners.gateway, listeners.admin);
+        let mut process = base.serve(control, store, warm_up, listeners.gateway, listeners.admin);
         process.publish(
             &config,
             for_successor.gateway_address(),
@@ -165,6 +169,7 @@ impl Process {
             ));
         }
         process.serves_api = serves_api;
+        process.monitor_reachability(&snapshot);
         process.etcd = etcd;
         process.stop_etcd = stop_etcd;
         if let Some(path) = &config.upgrade_socket {
@@ -224,6 +229,7 @@ impl<'a> BaseComponents<'a> {
         self,
         control: Control,
         store: Option<Store>,
+        warm_up: WarmUp,
         gateway: Listener,
         admin: Option<TcpListener>,
     ) -> Process {
@@ -325,6 +331,7 @@ impl<'a> BaseComponents<'a> {
         ));
         let routes = routes.merge(profiles.serve(&telemetry, &stop_background));
         let health = Arc::clone(&handles.health);
+        warm_up.serve(&health, &stop_background);
         let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {

@@ -27,6 +27,7 @@ mod outage;
 mod quiet;
 mod recovery;
 mod relay;
+mod warm;
 mod wire;
 
 use std::panic::AssertUnwindSafe;
@@ -78,7 +79,8 @@ impl Checks {
 async fn cached_reads_equal_direct_reads() {
     let seed = std::env::var("SLUICE_CACHE_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");
-    let cluster = &Cluster::start(Storage::Etcd, 1, "").await;
+    let mut owned = Cluster::start(Storage::Etcd, 1, "").await;
+    let cluster = &owned;
     cluster.grant_api_services().await;
     objects::populate(cluster).await;
     let checks = &Checks::default();
@@ -124,6 +126,9 @@ async fn cached_reads_equal_direct_reads() {
             "hand-over: old version",
             handover::older_than_the_feed(cluster),
         )
+        .await;
+    checks
+        .run("warm restart", warm::resumed_watches(&mut owned, seed))
         .await;
     checks.finish();
 }

@@ -1,19 +1,8 @@
 //! What contents learn about the time before their list.
 
-use std::sync::atomic::Ordering;
-
 use super::{Change, Contents};
 
 impl Contents {
-    /// Whether the cluster is known not to have been restored since `revision`.
-    pub(crate) fn descends_from(&self, revision: u64) -> bool {
-        revision >= self.oldest_ancestor.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn note_ancestor(&self, revision: u64) {
-        self.oldest_ancestor.fetch_min(revision, Ordering::AcqRel);
-    }
-
     /// False once the history is as long as its limits allow.
     pub(crate) fn can_prepend_history(&self) -> bool {
         !self.state.read().ring.has_dropped()

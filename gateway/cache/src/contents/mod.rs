@@ -25,7 +25,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -100,8 +100,6 @@ pub(crate) struct Contents {
     pub(crate) retired: CancellationToken,
     /// They differ from the apiserver's, and so may what their watchers hold.
     is_wrong: AtomicBool,
-    /// See [`Contents::descends_from`].
-    oldest_ancestor: AtomicU64,
     state: RwLock<State>,
     progress: watch::Sender<u64>,
     rewound: Mutex<VecDeque<(u64, Objects)>>,
@@ -146,7 +144,6 @@ impl Contents {
             blocks: Blocks::new(budget),
             retired: CancellationToken::new(),
             is_wrong: AtomicBool::new(false),
-            oldest_ancestor: AtomicU64::new(revision),
             state: RwLock::new(State {
                 revision,
                 newest: None,

@@ -32,12 +32,12 @@ use crate::eviction::NoRoom;
 use crate::sizes::extrapolate;
 use crate::status::FeedStatus;
 use crate::upstream::back_off;
-use backfill::{Backfill, Evidence};
+use backfill::Backfill;
 use gap::Gap;
 use load::Loaded;
 use usage::Usage;
 
-pub(crate) use backfill::Resumption;
+pub(crate) use backfill::History;
 pub(crate) use crowd::{CROWD_SIZE, Crowd, Member};
 pub(crate) use source::{FeedKey, Source, SourceError};
 
@@ -57,6 +57,9 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 /// Pauses before the next list, doubling while lists fail or do not last.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Once the pause has grown to this, nothing waits for the first list any more.
+const FAILING_PAUSE: Duration = Duration::from_secs(2);
 
 /// A resource that did not fit is tried again when there is room, and after this long in case it
 /// has shrunk.
@@ -103,6 +106,8 @@ pub(crate) struct Link {
     pub(crate) is_unreachable: bool,
     /// When the phase began, or when it last found no apiserver.
     pub(crate) hopeful_since: Instant,
+    /// Several lists in a row have failed although an apiserver is ready.
+    keeps_failing: bool,
     pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
     /// The apiserver of the last watch, and when that began.
     connection: Option<(Arc<str>, Instant)>,
@@ -114,6 +119,11 @@ impl Link {
             (self.phase, self.since) = (phase, clock::now());
             self.hopeful_since = self.since;
         }
+    }
+
+    /// Whether its first list is under way, and worth waiting for.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.phase == Phase::Loading && !self.keeps_failing
     }
 
     /// Whether the policy lets it serve although no apiserver is reachable.
@@ -169,6 +179,7 @@ impl Feed {
                 since: clock::now(),
                 is_unreachable: false,
                 hopeful_since: clock::now(),
+                keeps_failing: false,
                 data: None,
                 connection: None,
             }),
@@ -362,7 +373,11 @@ impl Feed {
 
     /// Returns whether an outage has ended, after which all clients return.
     async fn wait_to_list(&self, pause: Duration) -> bool {
-        let has_recovered = back_off(&*self.shared.cluster, pause).await;
+        let cluster = &*self.shared.cluster;
+        let keeps_failing = pause >= FAILING_PAUSE && cluster.is_ready() && !cluster.is_starting();
+        self.link
+            .send_modify(|link| link.keeps_failing = keeps_failing);
+        let has_recovered = back_off(cluster, pause).await;
         if has_recovered {
             self.link
                 .send_modify(|link| link.hopeful_since = clock::now());
@@ -388,8 +403,7 @@ impl Feed {
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
             stop = verify::verify_periodically(self, &contents) => stop,
             stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
-            never = backfill::run(self, &contents, Evidence::NoRestore) => match never {},
-            never = backfill::run(self, &contents, Evidence::Events) => match never {},
+            never = backfill::run(self, &contents) => match never {},
         };
         self.note_size(contents.sizes().held_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {

@@ -64,13 +64,6 @@ impl FeedKey {
         Collection::new(resource.collection(namespace), self.encoding)
     }
 
-    fn absent_object(&self, is_namespaced: bool) -> Collection {
-        // Without a namespace the apiserver would scan the resource.
-        let namespace = if is_namespaced { "default" } else { "" };
-        self.collection(namespace)
-            .fields("metadata.name=sluice-cache-probe")
-    }
-
     /// Events share resource versions when they expire, and their watches send no bookmarks.
     pub(crate) fn is_supported(group: &str, resource: &str) -> bool {
         !matches!((group, resource), ("" | "events.k8s.io", "events"))
@@ -158,24 +151,12 @@ impl<'a> Source<'a> {
         is_namespaced: bool,
         timeout: Duration,
     ) -> Result<u64, SourceError> {
-        let absent = self.key.absent_object(is_namespaced);
+        // Without a namespace the apiserver would scan the resource.
+        let namespace = if is_namespaced { "default" } else { "" };
+        let absent = (self.key.collection(namespace)).fields("metadata.name=sluice-cache-probe");
         let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
         let client = Client::new(&*transport, Limits { timeout, bytes });
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)
-    }
-
-    /// Fails with [`SourceError::Expired`] if etcd has compacted `revision`.
-    pub(super) async fn check_stored(
-        self,
-        is_namespaced: bool,
-        revision: u64,
-        timeout: Duration,
-    ) -> Result<(), SourceError> {
-        let absent = self.key.absent_object(is_namespaced);
-        let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
-        let mut pages = sluice_kube::Pages::new(absent).at_version(revision);
-        Box::pin(pages.next(Client::new(&*transport, Limits { timeout, bytes }), 1)).await?;
-        Ok(())
     }
 
     /// An object as it was at a revision. Apiservers answer this from etcd, never from their own
@@ -294,9 +275,13 @@ pub(crate) struct Events {
 }
 
 impl Events {
+    pub(super) async fn next_raw(&mut self) -> Result<Option<sluice_kube::Event>, SourceError> {
+        Ok(self.watch.next().await?)
+    }
+
     /// The next event; `None` at the end. Safe to cancel.
     pub(crate) async fn next(&mut self) -> Result<Option<Event>, SourceError> {
-        let event = self.watch.next().await?;
+        let event = self.next_raw().await?;
         Ok(event.map(|it| self.codec.decode_event(&it)).transpose()?)
     }
 }

@@ -20,7 +20,7 @@ use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::contents::{Contents, WatchStart};
-use crate::feed::{Feed, FeedKey, Link, Phase, RECONNECT_GRACE, Resumption};
+use crate::feed::{Feed, FeedKey, History, Link, Phase, RECONNECT_GRACE};
 use crate::object;
 use crate::read::{Operation, Read, Version, WatchOptions};
 use crate::selector::Selector;
@@ -36,8 +36,11 @@ const CROWD_PATIENCE: Duration = Duration::from_millis(500);
 const NAMED_PATIENCE: Duration = Duration::from_millis(150);
 pub(super) const NAMED_WAIT: Duration = Duration::from_millis(400);
 
-/// How long any other read waits for a feed that is reconnecting, loading or filling its history.
+/// How long any other read waits for a feed that is reconnecting or loading.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a watch in a crowd waits for the events that it has missed. They take a second or two.
+const HISTORY_WAIT: Duration = Duration::from_secs(5);
 
 /// A response, and whether it is stale.
 pub(super) type Served = (Response<Body>, bool);
@@ -151,7 +154,7 @@ impl Attempt<'_> {
     /// The error is `None` if the contents were retired.
     async fn serve_from(&self, feed: &Arc<Feed>) -> Result<Served, Option<Miss>> {
         let mut link = feed.link.borrow().clone();
-        if self.waits_in(link.phase) {
+        if self.waits_for(&link) {
             Box::pin(self.in_time(self.wait_for_feed(feed, link.hopeful_since))).await;
             link = feed.link.borrow().clone();
         }
@@ -159,7 +162,7 @@ impl Attempt<'_> {
         let (contents, barrier, selector, needs_barrier) = self.prepare(feed, &link, is_stale)?;
         self.authorize(is_stale.then_some(link.since)).await?;
         if let Some(seen) = self.resumes_from().filter(|_| self.wait == Wait::InCrowd) {
-            let filling = timeout(RECONNECT_WAIT, feed.fill_back(contents, &selector, seen));
+            let filling = timeout(HISTORY_WAIT, feed.fill_back(contents, seen));
             Box::pin(self.in_time(filling)).await;
         }
         if needs_barrier {
@@ -213,10 +216,10 @@ impl Attempt<'_> {
         }
         // Before the review, which would be in vain.
         if let Some(seen) = self.resumes_from() {
-            let can_respond = match feed.resumption(contents, &selector, seen) {
-                Resumption::Above(_) => true,
-                Resumption::Needs(_) => self.wait == Wait::InCrowd && !is_stale,
-                Resumption::Impossible => {
+            let can_respond = match feed.history_above(contents, seen) {
+                History::Complete => true,
+                History::Missing | History::Expired => self.wait == Wait::InCrowd && !is_stale,
+                History::Unavailable => {
                     feed.gap_after(seen).is_some() || feed.is_wrong_at(contents, seen)
                 }
             };
@@ -238,7 +241,10 @@ impl Attempt<'_> {
             let allowed = Box::pin(access.allowed_before_outage(&self.question, since));
             return allowed.await.then_some(()).ok_or(Miss::Access);
         }
-        let deciding = access.decide(cluster, &self.question, self.resumes_from().is_some());
+        // An informer that lists again names its last version too.
+        let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
+        let is_resumed = is_relist || self.resumes_from().is_some();
+        let deciding = access.decide(cluster, &self.question, is_resumed);
         match self.in_time(deciding).await {
             Some(Decision::Allowed) => Ok(()),
             Some(Decision::Denied) => Err(Miss::Access),
@@ -246,11 +252,13 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether it waits for a feed that is in this phase.
-    fn waits_in(&self, phase: Phase) -> bool {
-        match phase {
+    /// Whether it waits for a feed that is in this state.
+    fn waits_for(&self, link: &Link) -> bool {
+        match link.phase {
             Phase::Reconnecting => true,
-            Phase::Loading => self.wait == Wait::InCrowd && self.resumes_from().is_some(),
+            Phase::Loading => {
+                link.is_loading() && self.wait == Wait::InCrowd && self.resumes_from().is_some()
+            }
             Phase::Ready | Phase::TooLarge | Phase::Unavailable => false,
         }
     }
@@ -270,7 +278,7 @@ impl Attempt<'_> {
             self.read.version != Version::Latest && shared.settings.load().stale_for.is_some();
         let is_outage =
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
-        let settled = changes.wait_for(|link| !self.waits_in(link.phase) || is_outage(link));
+        let settled = changes.wait_for(|link| !self.waits_for(link) || is_outage(link));
         drop(timeout(wait, settled).await);
     }
 
@@ -395,9 +403,7 @@ fn watch_start(
             let revision = gap.cross(contents, selector, after);
             revision.map(WatchStart::Above).ok_or(EXPIRED)
         }
-        _ => match feed.resumption(contents, selector, after) {
-            Resumption::Above(revision) if revision > after => Ok(WatchStart::Above(revision)),
-            _ => Ok(WatchStart::After(after)),
-        },
+        _ if feed.history_above(contents, after) == History::Expired => Err(EXPIRED),
+        _ => Ok(WatchStart::After(after)),
     }
 }

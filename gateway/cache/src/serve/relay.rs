@@ -29,7 +29,7 @@ use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::{Encoding, Form, INITIAL_EVENTS_END};
 use crate::contents::{Contents, WatchStart};
-use crate::feed::{Feed, FeedKey, Resumption};
+use crate::feed::{Feed, FeedKey, History};
 use crate::object::parse_revision;
 use crate::read::{Operation, WatchOptions};
 use crate::selector::Selector;
@@ -254,7 +254,7 @@ impl Follower {
         let [namespace, labels, fields] = &relay.selection;
         let selector = Selector::new(&contents.codec, namespace, labels, fields)?;
         let selector = Arc::new(selector.in_form(&contents.codec, relay.form)?);
-        let revision = continuation(&feed, &contents, &selector, seen)?;
+        let revision = continuation(&feed, &contents, seen)?;
         let (mut body, _) = WatchBody::open(
             (&feed, &contents),
             &selector,
@@ -270,19 +270,20 @@ impl Follower {
 }
 
 /// The revision above which the cache must send events. If it lacks some, it requests them.
-fn continuation(feed: &Feed, contents: &Contents, selector: &Selector, seen: Seen) -> Option<u64> {
+fn continuation(feed: &Feed, contents: &Contents, seen: Seen) -> Option<u64> {
     let (whole, last) = match seen {
         Seen::Whole(revision) => (revision, revision),
         Seen::Begun(revision) => (revision - 1, revision),
     };
-    match feed.resumption(contents, selector, whole) {
-        Resumption::Above(revision) if revision >= last => Some(revision),
-        Resumption::Above(_) => contents.has_one_change_at_most(last).then_some(last),
-        Resumption::Needs(evidence) => {
-            feed.backfill.request(evidence, whole);
+    match feed.history_above(contents, whole) {
+        History::Complete => {
+            (whole == last || contents.has_one_change_at_most(last)).then_some(last)
+        }
+        History::Missing => {
+            feed.backfill.request(whole);
             None
         }
-        Resumption::Impossible => None,
+        History::Expired | History::Unavailable => None,
     }
 }
 

@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use super::PAGE_ITEMS;
 use super::attempt::{Attempt, NAMED_WAIT};
 use crate::contents::Contents;
-use crate::feed::{CROWD_SIZE, Feed, Member, Phase, Resumption};
+use crate::feed::{CROWD_SIZE, Feed, History, Member, Phase};
 use crate::read::{Operation, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Attempt<'_> {
         feed: &Feed,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> (Wait, Option<Member>) {
-        if self.resumes_too_early(feed) && feed.backfill.note_early_watch() {
+        if self.resumes_before_history(feed) && feed.backfill.note_miss(clock::now()) {
             return (Wait::InCrowd, None);
         }
         if self.read.version == Version::Any || !self.could_be_served() {
@@ -91,21 +91,18 @@ impl Attempt<'_> {
         (wait, member)
     }
 
-    /// Whether it resumes a watch that the feed will probably be able to continue soon.
-    fn resumes_too_early(&self, feed: &Feed) -> bool {
+    /// Whether it resumes a watch from before the feed's history, which the feed may yet answer.
+    fn resumes_before_history(&self, feed: &Feed) -> bool {
         let Some(seen) = self.resumes_from() else {
             return false;
         };
-        if feed.link.borrow().phase == Phase::Loading {
+        if feed.link.borrow().is_loading() {
             return !self.cache.shared.cluster.is_down();
         }
-        let newer = feed
+        let history = feed
             .contents()
-            .filter(|contents| seen < contents.oldest_revision());
-        let resumption = newer.and_then(|contents| {
-            Some(feed.resumption(&contents, &self.selector(&contents)?, seen))
-        });
-        matches!(resumption, Some(Resumption::Needs(_)))
+            .map(|contents| feed.history_above(&contents, seen));
+        matches!(history, Some(History::Missing | History::Expired))
     }
 
     /// A review costs an apiserver as much as starting a small watch, and a kubelet gives its watch

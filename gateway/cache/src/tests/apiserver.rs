@@ -41,6 +41,7 @@ pub(super) struct State {
     pub(super) is_down: bool,
     /// A change ends all open watches.
     pub(super) epoch: u64,
+    pub(super) fails_lists: bool,
     /// Of lists and reviews.
     pub(super) delay: Duration,
 }
@@ -139,12 +140,11 @@ impl ApiServer {
         self.change(|state| (state.epoch, state.history_from) = (state.epoch + 1, state.revision));
     }
 
-    /// As `etcdutl snapshot restore --bump-revision --mark-compacted`.
+    /// Restores a backup without `--mark-compacted`. Other writes then pass the old revision.
     pub(super) fn restore(&self, backup: u64) {
         self.change(|state| {
             state.writes.retain(|write| write.revision <= backup);
             state.revision += 1000;
-            state.compacted = state.revision;
         });
         self.restart();
     }
@@ -185,6 +185,9 @@ impl ApiServer {
     fn list(&self, info: &RequestInfo) -> Response<Body> {
         let state = self.state.borrow();
         let revision = info.resource_version().parse().unwrap_or(state.revision);
+        if state.fails_lists {
+            return respond(StatusCode::INTERNAL_SERVER_ERROR, Body::default());
+        }
         if revision < state.compacted {
             return respond(StatusCode::GONE, Body::default());
         }

@@ -75,19 +75,31 @@ async fn a_lone_watch_is_forwarded_at_once_and_taken_back_without_an_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_watches_of_an_unchanged_object_outlive_the_apiservers_history() {
+async fn a_crowd_gets_its_410_from_the_cache_only_if_the_apiserver_would_send_one() {
     let (apiserver, seen) = cluster_with_missed_events();
+    apiserver.change(|state| state.compacted = state.revision);
+    let gateway = Gateway::warm(&apiserver).await;
+    for lines in read_all(&mut resume_many(&gateway, RED, seen).await).await {
+        assert_eq!(lines, expected(&apiserver, RED, seen));
+    }
     apiserver.restart();
     let gateway = Gateway::warm(&apiserver).await;
-    let watches = resume_many(&gateway, NAMED_A, seen).await;
-    assert_eq!(forwarded(&watches), CROWD_SIZE);
-    for selector in [
-        ALL,
-        "fieldSelector=metadata.name%3Db",
-        "fieldSelector=metadata.name%3De",
-    ] {
-        assert_all_expire(&gateway, selector, seen).await;
-    }
+    assert_eq!(
+        forwarded(&resume_many(&gateway, RED, seen).await),
+        CROWD_SIZE
+    );
+    assert_all_expire(&gateway, RED, seen).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(gateway.watch(0, RED, seen).await.unwrap().result, "history");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_waits_for_a_feed_whose_lists_keep_failing() {
+    let ((apiserver, seen), began) = (cluster_with_missed_events(), Instant::now());
+    apiserver.change(|state| state.fails_lists = true);
+    let gateway = Gateway::warm(&apiserver).await;
+    assert_eq!(forwarded(&resume_many(&gateway, ALL, seen).await), 100);
+    assert_eq!(began.elapsed().as_secs(), 1);
 }
 
 async fn assert_all_expire(gateway: &Gateway, selector: &str, seen: u64) {
@@ -167,7 +179,11 @@ async fn a_warm_up_loads_the_saved_feeds_that_the_policy_names() {
     cache.start_feeds(&["configmaps", "secrets"].map(feed_name));
     cache.loaded().await;
     assert!(matches!(&*cache.status(), [only] if only.is_ready()));
-    assert_eq!(cache.feeds_in_use(), [feed_name("configmaps")]);
+    let saved = cache.feeds_to_remember(&[feed_name("secrets")]);
+    assert_eq!(saved, [feed_name("configmaps")]);
+    sleep(700 * SECOND).await;
+    assert!(cache.status().is_empty());
+    assert_eq!(cache.feeds_to_remember(&saved), saved);
 }
 
 #[tokio::test(start_paused = true)]

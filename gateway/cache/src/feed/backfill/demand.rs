@@ -1,9 +1,15 @@
 //! The old revisions that watches want to resume from, and the order in which they are tried.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use super::Failure;
+
+/// After a temporary failure, watches are forwarded without waiting for this long.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A request that does not fit is repeated after the next attempt.
 const WANTED_MAX: usize = 4096;
@@ -11,8 +17,10 @@ const WANTED_MAX: usize = 4096;
 #[derive(Default)]
 struct State {
     wanted: BTreeSet<u64>,
-    /// This revision and all older ones are out of reach.
+    /// The newest revision with each kind of failure, which older ones share.
+    expired: u64,
     failed: u64,
+    postponed: Option<(u64, Instant)>,
     /// Set from a failure until nothing is wanted.
     is_searching: bool,
 }
@@ -28,13 +36,19 @@ impl Demand {
         *self.state.lock() = State::default();
     }
 
-    pub(super) fn may_reach(&self, revision: u64) -> bool {
-        revision > self.state.lock().failed
+    pub(super) fn failure(&self, revision: u64, now: Instant) -> Option<Failure> {
+        let state = self.state.lock();
+        match state.postponed {
+            _ if revision <= state.expired => Some(Failure::Expired),
+            _ if revision <= state.failed => Some(Failure::Permanent),
+            Some((newest, until)) if revision <= newest && now < until => Some(Failure::Temporary),
+            _ => None,
+        }
     }
 
     pub(super) fn add(&self, revision: u64) {
         let mut state = self.state.lock();
-        if revision > state.failed && state.wanted.insert(revision) {
+        if state.wanted.insert(revision) {
             if state.wanted.len() > WANTED_MAX {
                 state.wanted.pop_last();
             }
@@ -62,18 +76,19 @@ impl Demand {
         }
     }
 
-    /// Records the result of an attempt. Returns whether that settles all requests.
-    pub(super) fn settle(&self, revision: u64, is_reached: bool) -> bool {
-        let mut state = self.state.lock();
-        if is_reached {
-            state.wanted.retain(|wanted| *wanted < revision);
-        } else {
-            state.wanted.retain(|wanted| *wanted > revision);
-            (state.failed, state.is_searching) = (revision, true);
+    /// Records the result of an attempt.
+    pub(super) fn settle(&self, revision: u64, result: Result<(), Failure>, now: Instant) {
+        let state = &mut *self.state.lock();
+        match result {
+            Ok(()) => state.wanted.retain(|wanted| *wanted < revision),
+            Err(Failure::Expired) => state.expired = state.expired.max(revision),
+            Err(Failure::Permanent) => state.failed = state.failed.max(revision),
+            Err(Failure::Temporary) => state.postponed = Some((revision, now + RETRY_AFTER)),
         }
-        let is_done = state.wanted.is_empty();
-        state.is_searching &= !is_done;
-        is_done
+        if result.is_err() {
+            state.wanted.retain(|wanted| *wanted > revision);
+        }
+        state.is_searching = (state.is_searching || result.is_err()) && !state.wanted.is_empty();
     }
 }
 
@@ -83,15 +98,26 @@ mod tests {
 
     #[test]
     fn the_oldest_available_revision_is_found_in_few_attempts() {
+        let now = Instant::now();
         for (oldest, attempts_max) in [(1, 1), (700, 12), (2001, 12)] {
             let (demand, mut attempts) = (Demand::default(), 0);
             (1..=2000).for_each(|revision| demand.add(revision));
             while let Some(revision) = demand.choose() {
-                demand.settle(revision, revision >= oldest);
+                let result = (revision >= oldest).then_some(()).ok_or(Failure::Expired);
+                demand.settle(revision, result, now);
                 attempts += 1;
             }
             assert!(attempts <= attempts_max, "{attempts} for {oldest}");
-            assert!(demand.may_reach(oldest) && !demand.may_reach(oldest - 1));
+            assert_eq!(demand.failure(oldest, now), None);
+            assert_eq!(demand.failure(oldest - 1, now), Some(Failure::Expired));
         }
+    }
+
+    #[test]
+    fn a_temporary_failure_is_forgotten() {
+        let (demand, now) = (Demand::default(), Instant::now());
+        demand.settle(5, Err(Failure::Temporary), now);
+        assert_eq!(demand.failure(4, now), Some(Failure::Temporary));
+        assert_eq!(demand.failure(4, now + RETRY_AFTER), None);
     }
 }

@@ -8,12 +8,15 @@ use futures_util::future::try_join_all;
 use sluice_core::runtime::clock;
 use tokio::time::timeout;
 
-use super::{Failure, REQUEST_TIMEOUT};
+use super::Failure;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::Event;
 use crate::contents::{Change, Contents};
-use crate::feed::Source;
+use crate::feed::{Source, SourceError};
 use crate::object::Object;
+
+/// The apiserver itself may wait three seconds for etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The apiserver sends a bookmark two seconds before a watch ends; shorter watches get none.
 const WATCH_SECONDS: u64 = 3;
@@ -24,11 +27,27 @@ const WATCHES_MAX: usize = 5;
 /// Objects that are read from etcd at once.
 const READS_MAX: usize = 16;
 
+impl From<SourceError> for Failure {
+    fn from(error: SourceError) -> Self {
+        match error {
+            SourceError::Expired => Failure::Expired,
+            SourceError::Malformed(_) => Failure::Permanent,
+            _ => Failure::Temporary,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EventType {
+    Added,
+    Modified,
+    Deleted,
+}
+
 struct Replay<'a> {
     source: Source<'a>,
     contents: &'a Contents,
-    /// Each event's object, and whether it was deleted.
-    events: Vec<(Arc<Object>, bool)>,
+    events: Vec<(Arc<Object>, EventType)>,
     charge: Charge,
 }
 
@@ -73,18 +92,21 @@ impl Replay<'_> {
             .retain(|(object, _)| object.resource_version() <= after);
         let codec = &self.contents.codec;
         let mut watch = self.source.watch(codec, after, WATCH_SECONDS).await?;
-        while let Some(event) = watch.next().await? {
-            let (object, is_deleted) = match event {
-                Event::Put(object) => (object, false),
-                Event::Deleted(object) => (object, true),
-                Event::Bookmark(revision) if revision >= end => return Ok(true),
-                Event::Bookmark(_) => continue,
-            };
+        while let Some(event) = watch.next_raw().await? {
+            let is_added = matches!(event, sluice_kube::Event::Added(_));
+            let (object, event_type) =
+                match codec.decode_event(&event).map_err(SourceError::from)? {
+                    Event::Put(object) if is_added => (object, EventType::Added),
+                    Event::Put(object) => (object, EventType::Modified),
+                    Event::Deleted(object) => (object, EventType::Deleted),
+                    Event::Bookmark(revision) if revision >= end => return Ok(true),
+                    Event::Bookmark(_) => continue,
+                };
             if object.resource_version() > end {
                 return Ok(true);
             }
             reserve(&mut self.charge, &object)?;
-            self.events.push((object, is_deleted));
+            self.events.push((object, event_type));
         }
         Ok(false)
     }
@@ -94,8 +116,9 @@ impl Replay<'_> {
         let (source, codec) = (self.source, &*self.contents.codec);
         let mut latest: HashMap<Arc<str>, Option<Arc<Object>>> = HashMap::default();
         let mut firsts = Vec::new();
-        for (object, _) in &self.events {
-            if latest.insert(Arc::clone(&object.key), None).is_none() {
+        for (object, event_type) in &self.events {
+            let is_first = latest.insert(Arc::clone(&object.key), None).is_none();
+            if is_first && *event_type != EventType::Added {
                 firsts.push(Arc::clone(object));
             }
         }
@@ -104,17 +127,20 @@ impl Replay<'_> {
             for object in batch {
                 reads.push(source.stored(codec, object, object.resource_version() - 1));
             }
-            for old in try_join_all(reads).await?.into_iter().flatten() {
+            // A 410 from etcd does not mean that a watch would get one.
+            let failure = |error| Failure::from(error).min(Failure::Permanent);
+            let stored = try_join_all(reads).await.map_err(failure)?;
+            for old in stored.into_iter().flatten() {
                 reserve(&mut self.charge, &old)?;
                 latest.insert(Arc::clone(&old.key), Some(old));
             }
         }
-        let changes = self.events.into_iter().map(|(object, is_deleted)| {
+        let changes = self.events.into_iter().map(|(object, event_type)| {
             let (key, revision) = (Arc::clone(&object.key), object.resource_version());
             // The current version is in memory already.
             let current = self.contents.get(&key);
             let same = current.filter(|current| current.resource_version() == revision);
-            let new = (!is_deleted).then(|| same.unwrap_or(object));
+            let new = (event_type != EventType::Deleted).then(|| same.unwrap_or(object));
             Change {
                 old: latest.insert(key, new.clone()).flatten(),
                 new,
