@@ -206,7 +206,7 @@ groups:
       runbook_url: docs/troubleshooting.md#sluicesheddingload
 
   - alert: SluiceFileDescriptorsLow
-    expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) sluice_build_info
+    expr: process_open_fds / process_max_fds > 0.6 and on (job, instance) sluice_build_info
     for: 5m
     labels: { severity: warning }
     annotations:
