@@ -97,7 +97,8 @@ impl Attempt<'_> {
             return false;
         };
         if feed.link.borrow().is_loading() {
-            return !self.cache.shared.cluster.is_down();
+            // Also in an outage, where each 429 would double the client's pause.
+            return true;
         }
         let history = feed
             .contents()
