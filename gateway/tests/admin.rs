@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use clap::Parser as _;
@@ -18,6 +18,7 @@ use rcgen::{
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use serde_json::{Value, json};
+use sluice_core::runtime::clock;
 use sluice_gateway::admin::{
     Access, AdminChange, AdminHandles, AuditSink, BreakerError, BreakerRow, ConfigView, Control,
     EndpointBreakers, HealthChecks, Probe, router, serve,
@@ -175,7 +176,7 @@ impl Fixture {
         pki.issue("server", &[]);
         pki.issue("oncall", &["system:masters"]);
         pki.issue("intern", &["interns"]);
-        let live = LiveState::new(Instant::now(), 3);
+        let live = LiveState::new(clock::now(), 3);
         let rule = RuleSpec {
             rate: Some(RateSpec {
                 is_global: false,
@@ -259,7 +260,7 @@ impl Fixture {
             name: user.to_owned(),
             ..UserInfo::default()
         };
-        self.table.admit(&info, &user, None, Instant::now()).is_ok()
+        self.table.admit(&info, &user, None, clock::now()).is_ok()
     }
 
     fn last_change(&self) -> AdminChange {

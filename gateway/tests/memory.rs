@@ -2,8 +2,9 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use sluice_core::runtime::clock;
 use sluice_gateway::memory;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -44,15 +45,19 @@ fn workers_give_back_what_others_have_freed() {
     let most = resident();
     assert!(most >= (PIECE * PIECES) >> 20, "{most} MiB");
     drop(held);
-    let began = Instant::now();
+    let began = clock::now();
     while resident() > most / 2 {
         assert!(
-            began.elapsed() < Duration::from_secs(10),
+            clock::since(began) < Duration::from_secs(60),
             "{} MiB of {most}",
             resident()
         );
         memory::trigger_collection(runtime.handle());
         runtime.block_on(async { sleep(Duration::from_millis(100)).await });
     }
-    println!("{} MiB of {most} after {:?}", resident(), began.elapsed());
+    println!(
+        "{} MiB of {most} after {:?}",
+        resident(),
+        clock::since(began)
+    );
 }

@@ -53,7 +53,10 @@ pub enum Body {
 
 /// A response extension that lets the client pause reading indefinitely, as a pager on a log does.
 #[derive(Clone, Copy, Debug)]
-pub struct Endless;
+pub struct NoWriteTimeout;
+
+#[doc(hidden)]
+pub use NoWriteTimeout as Endless;
 
 /// A request extension that marks a request whose body the listener timed out waiting for.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +66,8 @@ pub struct Overdue;
 pub trait BodyObserver: Send {
     /// Called for each data frame that is yielded before the body ends.
     fn passed(&mut self, bytes: usize);
+    /// Called with the data of that frame, before [`BodyObserver::passed`].
+    fn inspect_data(&mut self, _data: &[u8]) {}
     /// Called at most once, when the body completes (`whole`) or fails. It is not called if the
     /// body is dropped early; the observer is then just dropped.
     fn ended(&mut self, whole: bool);
@@ -92,6 +97,7 @@ impl<W: BodyObserver + ?Sized> Watched<W> {
                 if let Some(data) = frame.data_ref()
                     && !self.has_ended
                 {
+                    self.observer.inspect_data(data);
                     self.observer.passed(data.len());
                 }
                 // The transport does not poll again once it sees the end of the stream or, in

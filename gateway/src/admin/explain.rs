@@ -16,7 +16,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::rules::{MatchedRule, RuleOutcome};
-use sluice_proxy::upstream::{Cluster, GateView, ProbeState};
+use sluice_proxy::upstream::{Cluster, EjectionState, ProbeState};
 
 use super::answer::{bad_request, json, refusal, refuse};
 use super::{AdminHandles, query};
@@ -255,7 +255,7 @@ fn endpoints(cluster: &Cluster) -> Vec<ExplainedEndpoint> {
     all.map(|(view, used)| ExplainedEndpoint {
         endpoint: view.id.to_string(),
         available: matches!(view.probe, ProbeState::Ready | ProbeState::Unjudged)
-            && view.gate == GateView::Admitting
+            && view.gate == EjectionState::Admitting
             && used.admitting_percent > 0,
     })
     .collect()

@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use super::AdminHandles;
 use super::access::Caller;
 
-/// Which question a check answers.
+/// Which probes a check is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
     /// Only whether requests should be sent here.
@@ -65,23 +65,23 @@ impl HealthChecks {
 
 /// `/livez` or `/readyz`.
 #[derive(Clone, Copy)]
-enum Question {
+enum HealthPath {
     Live,
     Ready,
 }
 
-impl Question {
+impl HealthPath {
     fn name(self) -> &'static str {
         match self {
-            Question::Live => "livez",
-            Question::Ready => "readyz",
+            HealthPath::Live => "livez",
+            HealthPath::Ready => "readyz",
         }
     }
 
-    fn asks(self, probe: Probe) -> bool {
+    fn includes(self, probe: Probe) -> bool {
         match self {
-            Question::Live => probe == Probe::LiveAndReady,
-            Question::Ready => true,
+            HealthPath::Live => probe == Probe::LiveAndReady,
+            HealthPath::Ready => true,
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) async fn live(
 ) -> Response {
     all(
         &handles.health,
-        Question::Live,
+        HealthPath::Live,
         query.as_deref(),
         caller.is_some(),
     )
@@ -106,7 +106,7 @@ pub(super) async fn ready(
 ) -> Response {
     all(
         &handles.health,
-        Question::Ready,
+        HealthPath::Ready,
         query.as_deref(),
         caller.is_some(),
     )
@@ -117,7 +117,7 @@ pub(super) async fn live_one(
     Path(check): Path<String>,
     caller: Option<Extension<Caller>>,
 ) -> Response {
-    one(&handles.health, Question::Live, &check, caller.is_some())
+    one(&handles.health, HealthPath::Live, &check, caller.is_some())
 }
 
 pub(super) async fn ready_one(
@@ -125,12 +125,12 @@ pub(super) async fn ready_one(
     Path(check): Path<String>,
     caller: Option<Extension<Caller>>,
 ) -> Response {
-    one(&handles.health, Question::Ready, &check, caller.is_some())
+    one(&handles.health, HealthPath::Ready, &check, caller.is_some())
 }
 
 fn all(
     health: &HealthChecks,
-    question: Question,
+    health_path: HealthPath,
     query: Option<&str>,
     shows_reasons: bool,
 ) -> Response {
@@ -140,7 +140,7 @@ fn all(
     let mut lines = String::from("[+]ping ok\n");
     let mut is_ok = true;
     for check in health.0.read().iter() {
-        if !question.asks(check.probe) {
+        if !health_path.includes(check.probe) {
             continue;
         }
         let name = check.name;
@@ -160,7 +160,7 @@ fn all(
         };
     }
     let outcome = if is_ok { "passed" } else { "failed" };
-    lines += &format!("{} check {outcome}\n", question.name());
+    lines += &format!("{} check {outcome}\n", health_path.name());
     match (is_ok, is_verbose) {
         (true, false) => text(StatusCode::OK, "ok".to_owned()),
         (true, true) => text(StatusCode::OK, lines),
@@ -168,14 +168,19 @@ fn all(
     }
 }
 
-fn one(health: &HealthChecks, question: Question, name: &str, shows_reasons: bool) -> Response {
+fn one(
+    health: &HealthChecks,
+    health_path: HealthPath,
+    name: &str,
+    shows_reasons: bool,
+) -> Response {
     if name == "ping" {
         return text(StatusCode::OK, "ok".to_owned());
     }
     let checks = health.0.read();
     let found = checks
         .iter()
-        .find(|it| it.name == name && question.asks(it.probe));
+        .find(|it| it.name == name && health_path.includes(it.probe));
     match found.map(|check| (check.run)()) {
         None => text(StatusCode::NOT_FOUND, format!("no check named {name}\n")),
         Some(Ok(())) => text(StatusCode::OK, "ok".to_owned()),

@@ -26,8 +26,8 @@ use super::places::{Place, Places};
 /// Connections at once: operators, dashboards, scrapers and probes.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Until the handshake must be done, and each request's head have come.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time allowed for the handshake, and for each request's headers.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Until open requests must be answered once `drain` is cancelled: none takes longer.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ impl Connection {
             router,
             mut place,
         } = self;
-        let handshake = tokio::time::timeout(PATIENCE, acceptor.accept(stream));
+        let handshake = tokio::time::timeout(HEADERS_TIMEOUT, acceptor.accept(stream));
         let Some(Ok(Ok(stream))) = place.while_held(handshake).await else {
             tracing::debug!(peer = %address, "admin handshake failed");
             return;
@@ -107,7 +107,7 @@ impl Connection {
         builder
             .http1()
             .timer(TokioTimer::new())
-            .header_read_timeout(PATIENCE);
+            .header_read_timeout(HEADERS_TIMEOUT);
         builder
             .http2()
             .timer(TokioTimer::new())

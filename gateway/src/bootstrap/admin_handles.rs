@@ -14,7 +14,7 @@ use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
 use sluice_policy::rules::LiveState;
-use sluice_proxy::upstream::{EndpointUse, EndpointView, GateView, ProbeState};
+use sluice_proxy::upstream::{EjectionState, EndpointUse, EndpointView, ProbeState};
 use tokio_util::sync::CancellationToken;
 
 use super::breakers::Breakers;
@@ -259,11 +259,11 @@ fn endpoint_json(cluster: &str, view: &EndpointView, usage: &EndpointUse) -> Val
 }
 
 /// The circuit breaker state that corresponds to an endpoint's outlier detection state.
-pub(super) fn breaker_state(gate: GateView) -> &'static str {
+pub(super) fn breaker_state(gate: EjectionState) -> &'static str {
     match gate {
-        GateView::Admitting => "closed",
-        GateView::Ejected => "open",
-        GateView::Trial => "half-open",
+        EjectionState::Admitting => "closed",
+        EjectionState::Ejected => "open",
+        EjectionState::Trial => "half-open",
     }
 }
 
@@ -294,6 +294,14 @@ impl crate::admin::Control for ProcessControl {
 
     fn rules_digest(&self) -> Option<String> {
         Some(self.snapshot.load().rules().digest.clone())
+    }
+
+    fn loaded_at(&self) -> Option<u64> {
+        Some(self.control.state().view().loaded_at.as_secs())
+    }
+
+    fn is_restart_needed(&self) -> bool {
+        self.control.state().view().restart_needed
     }
 
     fn drain(&self) {

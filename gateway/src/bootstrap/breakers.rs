@@ -12,7 +12,7 @@ use sluice_policy::breakers::{
     AutomaticChange, Ejection, EndpointState, Endpoints, Manual, Targets,
 };
 use sluice_policy::rules::LiveState;
-use sluice_proxy::upstream::GateView;
+use sluice_proxy::upstream::EjectionState;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -146,7 +146,7 @@ impl Breakers {
             for it in cluster.endpoint_use() {
                 for (requests, gate) in [("reads", it.reads), ("writes", it.writes)] {
                     readings.push(Reading {
-                        value: (gate != GateView::Admitting).into(),
+                        value: (gate != EjectionState::Admitting).into(),
                         labels: vec![
                             ("cluster", cluster.name()),
                             ("endpoint", it.id.to_string()),
@@ -183,7 +183,9 @@ impl Targets for ActiveTargets {
                     (Ejection::Reads, it.reads),
                     (Ejection::Writes, it.writes),
                 ];
-                let open = gates.into_iter().find(|it| it.1 != GateView::Admitting);
+                let open = gates
+                    .into_iter()
+                    .find(|it| it.1 != EjectionState::Admitting);
                 let mut state = EndpointState::new(&it.id, it.admitting_percent);
                 state.ejection = open.map(|(what, gate)| (what, breaker_state(gate)));
                 all.entry(cluster.name()).or_default().push(state);

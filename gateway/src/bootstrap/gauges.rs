@@ -12,7 +12,7 @@ use sluice_observe::telemetry::{Gauge, GaugeSource, Reading};
 use sluice_policy::breakers::Manual;
 use sluice_policy::rules::LiveState;
 use sluice_proxy::listener::ListenerCounters;
-use sluice_proxy::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
+use sluice_proxy::upstream::{Cluster, ClusterCounters, EjectionState, EndpointView, ProbeState};
 
 use crate::control::ControlHandle;
 use crate::global_limits::Replicas;
@@ -68,7 +68,7 @@ impl Sources {
                 self.endpoints(|view| u64::from(view.probe == ProbeState::Ready))
             }
             Gauge::EndpointEjected => {
-                self.endpoints(|view| u64::from(view.gate != GateView::Admitting))
+                self.endpoints(|view| u64::from(view.gate != EjectionState::Admitting))
             }
             Gauge::EndpointInflight => {
                 self.endpoints(|view| (view.in_flight + view.long_running) as u64)

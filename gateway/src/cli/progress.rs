@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
+use sluice_core::runtime::clock;
 use sluice_migrate::Report;
 
 /// The interval between progress lines when there is no terminal.
@@ -53,8 +54,8 @@ impl Report for Progress {
         };
         phase.advance(done, bytes);
         // indicatif draws nothing into a file or a pipe.
-        if phase.bar.is_hidden() && phase.logged.elapsed() >= LOG_INTERVAL {
-            phase.logged = Instant::now();
+        if phase.bar.is_hidden() && clock::since(phase.logged) >= LOG_INTERVAL {
+            phase.logged = clock::now();
             print(&phase.summary());
         }
     }
@@ -81,7 +82,7 @@ impl Phase {
             bar,
             unit,
             bytes: 0,
-            logged: Instant::now(),
+            logged: clock::now(),
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use sluice_cache::Outcome;
-use sluice_core::body::{Body, BodyObserver, Endless};
+use sluice_core::body::{Body, BodyObserver, NoWriteTimeout};
 use sluice_core::context::{Names, RequestId, TraceId};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
@@ -446,7 +446,7 @@ impl Trace {
             return response;
         }
         if self.reauthentication.is_some() {
-            response.extensions_mut().insert(Endless);
+            response.extensions_mut().insert(NoWriteTimeout);
         }
         let is_long_running = self.event().info.as_ref().map(RequestInfo::is_long_running);
         let is_lasting = is_long_running == Some(true) || self.is_large_and_local(response.body());

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
+use sluice_core::runtime::clock;
 use sluice_gateway::upstream::{ClusterSpec, ProbeState};
 
 use crate::fake::{Fake, Options, Script, answer, fine, script};
@@ -304,13 +305,13 @@ async fn caller_that_one_endpoint_throttles_is_served_by_others() {
     let rig = Rig::of([throttling.url(), other.url()]).await;
     rig.probed().await;
     let mut client = rig.http2().await;
-    let began = std::time::Instant::now();
+    let began = clock::now();
     for n in 0..20 {
         let status = client.get(POD).await.status();
         assert_eq!(status, StatusCode::OK, "request {n}");
     }
     let told = throttling.requests();
-    let most = usize::try_from(began.elapsed().as_secs()).unwrap() + 3;
+    let most = usize::try_from(clock::since(began).as_secs()).unwrap() + 3;
     assert!(
         (1..=most).contains(&told),
         "once, and once a second: {told}"

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
-use sluice_gateway::upstream::{CallOptions, ClusterSpec, GateView};
+use sluice_core::runtime::clock;
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, EjectionState};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::fake::{Exchange, Fake, Options, Script, answer, content, fine, script};
@@ -106,14 +107,14 @@ async fn failed_writes_do_not_keep_a_failing_endpoint_in() {
         }
         assert_eq!(client.get(PODS).await.status(), 503);
     }
-    assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+    assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
 }
 
 /// A real `/readyz` asks etcd, which is what is ill in most storms.
 #[tokio::test]
 async fn a_storm_of_failures_is_no_storm_of_probes() {
     let probes = Arc::<AtomicUsize>::default();
-    let (counted, began) = (Arc::clone(&probes), Instant::now());
+    let (counted, began) = (Arc::clone(&probes), clock::now());
     let (rig, fake) = before(Arc::new(move |exchange| {
         let is_probe = exchange.request.uri().path() == "/readyz";
         counted.fetch_add(usize::from(is_probe), Ordering::Relaxed);
@@ -130,7 +131,7 @@ async fn a_storm_of_failures_is_no_storm_of_probes() {
         assert_eq!(client.get(PODS).await.status(), 503);
     }
     let interval = ClusterSpec::new("test", [fake.url()]).health.interval;
-    let due = began.elapsed().div_duration_f64(interval);
+    let due = clock::since(began).div_duration_f64(interval);
     let probes = probes.load(Ordering::Relaxed);
     assert!(
         probes as f64 <= 2.0 * due + 3.0,

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::StatusCode;
 use parking_lot::Mutex;
+use sluice_core::runtime::clock;
 use sluice_gateway::upstream::{ClusterSpec, DiscoverySpec, ProbeState};
 use tokio::sync::mpsc;
 
@@ -224,7 +225,7 @@ async fn endpoints_are_found_by_name() {
 /// The cluster says which its apiservers are; they change under load, no request fails, and each
 /// change is there within a second of its event, without a further question.
 #[tokio::test]
-async fn endpoints_that_come_and_go_are_known_by_a_watch_within_a_second() {
+async fn endpoints_that_come_and_go_are_known_by_a_watch() {
     let slice = Slice::default();
     let bootstrap = Fake::start(Options::default(), slice.script()).await;
     let all = apiservers(&slice, 3).await;
@@ -233,15 +234,15 @@ async fn endpoints_that_come_and_go_are_known_by_a_watch_within_a_second() {
     let mut client = rig.http2().await;
     until(|| slice.asked(Verb::Watch).len() == 1 && rig.has(&all[0])).await;
     for count in [3, 1, 2] {
-        let changed = Instant::now();
+        let changed = clock::now();
         slice.change(&[1, 2, 3][..count]);
         while rig.ids().len() != count + 1 {
-            assert!(changed.elapsed().as_secs() < 60, "{:?}", rig.ids());
+            assert!(clock::since(changed).as_secs() < 60, "{:?}", rig.ids());
             assert_eq!(client.get(POD).await.status(), StatusCode::OK);
         }
         at_most(
             "a change applied",
-            changed.elapsed(),
+            clock::since(changed),
             Duration::from_secs(1),
         );
         let expected: Vec<String> = all.iter().take(count).map(Fake::url).collect();

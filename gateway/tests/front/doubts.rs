@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::StatusCode;
-use sluice_gateway::upstream::GateView;
+use sluice_gateway::upstream::EjectionState;
 
 use crate::fake::{Fake, Options, Script, answer, fine, script};
 use crate::rig::{Rig, post, text};
@@ -49,7 +49,7 @@ async fn an_ill_endpoint_is_not_believed_and_is_left_out() {
         assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
     assert_eq!(sick.requests(), 5, "five in a row, then it is left out");
-    assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+    assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
     assert_eq!(rig.cluster.endpoints()[1].failed, 0);
     // A write is never sent twice, whatever came back.
     let before = sick.requests() + healthy.requests();
@@ -73,7 +73,10 @@ async fn what_all_of_them_say_is_the_answer_and_nobodys_fault() {
         assert_eq!(text(answer).await, "{}");
     }
     for endpoint in rig.cluster.endpoints() {
-        assert_eq!((endpoint.gate, endpoint.failed), (GateView::Admitting, 0));
+        assert_eq!(
+            (endpoint.gate, endpoint.failed),
+            (EjectionState::Admitting, 0)
+        );
     }
     assert_eq!(first.requests() + second.requests(), 80);
 }

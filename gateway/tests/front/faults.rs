@@ -3,13 +3,14 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
+use sluice_core::runtime::clock;
 use sluice_gateway::forward::Served;
-use sluice_gateway::upstream::{CallOptions, Cluster, ClusterSpec, GateView};
+use sluice_gateway::upstream::{CallOptions, Cluster, ClusterSpec, EjectionState};
 
 use crate::fake::{Fake, Options, answer, content, fine, script};
 use crate::rig::{Rig, alice, get, post, text, until};
@@ -82,11 +83,11 @@ async fn watches_do_not_crowd_out_short_requests() {
         watches.push(client.get("/api/v1/pods?watch=true").await);
     }
     let mut client = rig.http2().await;
-    let begun = Instant::now();
+    let begun = clock::now();
     for _ in 0..100 {
         assert_eq!(text(client.get(PODS).await).await, "{}");
     }
-    at_most("100 lists", begun.elapsed(), Duration::from_secs(5));
+    at_most("100 lists", clock::since(begun), Duration::from_secs(5));
     let view = &rig.cluster.endpoints()[0];
     assert_eq!((view.long_running, view.in_flight), (450, 0));
     assert!(view.connections >= 5, "{} connections", view.connections);
@@ -245,7 +246,7 @@ async fn unsent_request_is_retried_on_another_endpoint() {
     }
     assert_eq!(stays.requests(), 20);
     assert_eq!(rig.cluster.counters().retries.load(Ordering::Relaxed), 5);
-    assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+    assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
 }
 
 #[tokio::test]
@@ -411,7 +412,7 @@ async fn failing_endpoint_is_left_out_and_others_answer() {
         assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
     }
     let endpoint = &rig.cluster.endpoints()[0];
-    assert_eq!(endpoint.gate, GateView::Ejected);
+    assert_eq!(endpoint.gate, EjectionState::Ejected);
     assert_eq!(
         sick.requests() - before,
         5,
@@ -442,7 +443,7 @@ async fn ejected_endpoint_is_used_when_no_other_is_left() {
             "the upstream's own answer"
         );
     }
-    assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+    assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
     is_sick.store(false, Ordering::SeqCst);
     assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
 }
@@ -640,11 +641,11 @@ async fn served_is_told_to_the_pipeline() {
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
     let peer = "192.0.2.1:1".parse().unwrap();
     let ctx = RequestContext {
-        connection: Arc::new(Connection::new(peer, peer, Instant::now())),
+        connection: Arc::new(Connection::new(peer, peer, clock::now())),
         client: peer,
         id: RequestId(1),
         trace: None,
-        received: Instant::now(),
+        received: clock::now(),
         user: Arc::new(alice()),
         impersonator: None,
         tether: None,

@@ -51,7 +51,7 @@ fn token_file(dir: &tempfile::TempDir) -> PathBuf {
 }
 
 /// The lines that differ from request to request or from run to run, taken out.
-fn told(headers: &HeaderMap) -> Vec<String> {
+fn format_headers(headers: &HeaderMap) -> Vec<String> {
     let mut lines = lines(headers);
     lines.retain(|l| !l.starts_with("via: ") && !l.starts_with("audit-id: "));
     lines
@@ -140,7 +140,7 @@ async fn client_identity_headers_are_replaced_with_the_authenticated_user() {
             let response = client.send(attacked("/api/v1/pods")).await.unwrap();
             assert_eq!(response.status(), StatusCode::OK);
             let (_, headers) = heads.lock().pop().unwrap();
-            assert_eq!(told(&headers), expected, "{mode:?}");
+            assert_eq!(format_headers(&headers), expected, "{mode:?}");
             let audit_id = "00000000-0000-0000-0000-000000000007";
             assert_eq!(headers["audit-id"], audit_id);
             assert!(headers["via"].to_str().unwrap().starts_with("2.0 sluice-"));
@@ -201,7 +201,7 @@ async fn configured_names_die_in_every_mode_and_are_said_where_they_are_meant() 
         let response = client.send(request).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK, "{mode:?}");
         let (_, headers) = heads.lock().pop().unwrap();
-        let seen: Vec<String> = told(&headers)
+        let seen: Vec<String> = format_headers(&headers)
             .into_iter()
             .filter(|line| {
                 line.starts_with("sso") || line.starts_with("x-old") || line.starts_with("x-remote")
@@ -240,7 +240,7 @@ async fn pass_through_keeps_the_callers_token_and_needs_one() {
         "user-agent: kubectl",
         "x-forwarded-for: 127.0.0.1",
     ];
-    assert_eq!(told(&headers), expected);
+    assert_eq!(format_headers(&headers), expected);
     let refused = client.get("/api/v1/pods").await;
     assert_eq!(refused.status(), StatusCode::UNAUTHORIZED);
     assert!(heads.lock().is_empty());
@@ -274,7 +274,7 @@ async fn connection_header_cannot_take_the_gateways_lines_away() {
         "x-forwarded-for: 127.0.0.1",
         "x-stays: 1",
     ];
-    assert_eq!(told(&headers), expected);
+    assert_eq!(format_headers(&headers), expected);
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
 //! HTTP/1.1 connections: keep-alive, timeouts, the drain, and responses that come before the body.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use sluice_core::runtime::clock;
 use sluice_gateway::listener::ListenerOptions;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -138,16 +139,16 @@ async fn later_heads_have_no_more_time_than_the_first() {
     })
     .await;
     let mut client = idle(&served).await;
-    let began = Instant::now();
+    let began = clock::now();
     client.write_all(b"GET / HTTP/1.1\r\nx: ").await.unwrap();
     while client.write_all(b"x").await.is_ok() {
         assert!(
-            began.elapsed() < Duration::from_secs(20),
+            clock::since(began) < Duration::from_secs(20),
             "it is still open"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(began.elapsed() >= WHILE);
+    assert!(clock::since(began) >= WHILE);
 }
 
 #[tokio::test]

@@ -246,7 +246,7 @@ async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
         tokens: Some(Arc::new(tokens)),
         ..AuthenticatorOptions::default()
     };
-    let whole = Whole::rejudging(cluster, options).await;
+    let whole = Whole::reauthenticating(cluster, options).await;
     let (_bot, mut watch) = bots_watch(&whole).await;
 
     until(|| reviewer.asked.load(Ordering::Relaxed) >= 4).await;
@@ -266,7 +266,7 @@ async fn a_stream_ends_with_the_authority_of_its_callers_certificate() {
     let go_on = Arc::new(Semaphore::new(0));
     let fake = Fake::start(Options::default(), on_demand(&go_on)).await;
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
-    let whole = Whole::rejudging(cluster, options(&old)).await;
+    let whole = Whole::reauthenticating(cluster, options(&old)).await;
     let stream = whole.rig.tls_by(showing(&whole, &old)).await;
     let mut jane = Client::over(stream).await;
     let mut watch = jane.get("/api/v1/pods?watch=true").await.into_body();
@@ -335,7 +335,7 @@ async fn a_stream_ends_when_its_caller_leaves_the_group_that_allowed_it() {
         rights: Some(Arc::new(Reauthorizer::new(admins.clone(), rights))),
         ..AuthenticatorOptions::default()
     };
-    let whole = Whole::rejudging(cluster, options).await;
+    let whole = Whole::reauthenticating(cluster, options).await;
     let (_bot, mut watch) = bots_watch(&whole).await;
     until(|| admins.allowed.load(Ordering::Relaxed) >= 3).await;
     admins.is_over.store(true, Ordering::Relaxed);

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method};
+use sluice_core::runtime::clock;
 use sluice_gateway::authn::{
     Authenticator, AuthenticatorOptions, Impersonation, ReviewFuture, Reviewer,
 };
@@ -68,7 +69,7 @@ impl InForce {
         fs::write(at("rules/c1.yaml"), text).unwrap();
         let loaded = sluice_config::load(&at("gateway.yaml"))
             .unwrap_or_else(|faults| panic!("{}", faults.render()));
-        let live = LiveState::new(Instant::now(), 1);
+        let live = LiveState::new(clock::now(), 1);
         let options = ControlOptions {
             poll: Duration::from_secs(3600),
             ..ControlOptions::default()
@@ -107,7 +108,7 @@ impl InForce {
         let snapshot = self.published.load_full();
         let route = snapshot.route(None, Some("c1.example:6443")).unwrap();
         let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new()).unwrap();
-        let admitted = route.flows.admit(&info, user, None, Instant::now());
+        let admitted = route.flows.admit(&info, user, None, clock::now());
         let admission = admitted.map_err(|refusal| refusal.code.as_u16())?;
         let rule = admission.rule().map(ToString::to_string);
         Ok(rule.unwrap_or_else(|| "none".to_owned()))
@@ -312,7 +313,7 @@ async fn refused_with(line: (&'static str, &'static str)) -> u16 {
         ..AuthenticatorOptions::default()
     });
     let address = "127.0.0.1:1".parse().unwrap();
-    let connection = Connection::new(address, address, Instant::now());
+    let connection = Connection::new(address, address, clock::now());
     let mut headers = HeaderMap::new();
     headers.insert(HeaderName::from_static(line.0), line.1.parse().unwrap());
     let now = Duration::from_secs(1_800_000_000);

@@ -10,7 +10,8 @@ use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use rustls_pki_types::ServerName;
-use sluice_gateway::body::{Body, BodyError, Endless};
+use sluice_core::runtime::clock;
+use sluice_gateway::body::{Body, BodyError, NoWriteTimeout};
 use sluice_gateway::context::Connection;
 use sluice_gateway::drain::Drain;
 use sluice_gateway::listener::{
@@ -55,7 +56,7 @@ fn telling() -> Handler {
                 stream::iter([Ok::<_, BodyError>(Frame::data("x".into()))])
                     .chain(stream::pending()),
             )));
-            response.extensions_mut().insert(Endless);
+            response.extensions_mut().insert(NoWriteTimeout);
             return Ok(response);
         }
         let connection = request.extensions().get::<Arc<Connection>>().unwrap();
@@ -222,10 +223,10 @@ async fn silence_is_not_waited_for() {
         (b"h2", "PRI * HT"),
     ] {
         let config = served.authority.client_config(false, &[alpn]);
-        let begun = std::time::Instant::now();
+        let begun = clock::now();
         let answer = served.ask(config, sends).await.unwrap_or_default();
         assert!(!answer.contains("200"), "{answer}");
-        assert!(begun.elapsed() < Duration::from_secs(5), "{sends:?}");
+        assert!(clock::since(begun) < Duration::from_secs(5), "{sends:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use sluice_core::runtime::clock;
 use sluice_gateway::audit::{self, AdminChange, Event, EventStage, Recorder, Sink};
 use sluice_gateway::authn::{Authenticator, AuthenticatorOptions};
 use sluice_gateway::drain::Drain;
@@ -72,7 +73,10 @@ impl Whole {
     }
 
     /// The same, where callers of streams are judged again all the time.
-    pub(crate) async fn rejudging(cluster: Arc<Cluster>, options: AuthenticatorOptions) -> Whole {
+    pub(crate) async fn reauthenticating(
+        cluster: Arc<Cluster>,
+        options: AuthenticatorOptions,
+    ) -> Whole {
         Whole::made(
             cluster,
             options,
@@ -92,7 +96,7 @@ impl Whole {
         rule: RuleSpec,
         rejudge_every: Option<Duration>,
     ) -> Whole {
-        let live = LiveState::new(Instant::now(), 1);
+        let live = LiveState::new(clock::now(), 1);
         let spec = FlowSpec { rules: vec![rule] };
         let flows = FlowTable::compile(&spec, "test", &live).unwrap();
         let snapshot = snapshot(&cluster, Authenticator::new(options), flows);
@@ -103,7 +107,9 @@ impl Whole {
         let (kept, metrics) = (recorder.clone(), telemetry.requests());
         let gateway = match rejudge_every {
             None => Gateway::new(Arc::clone(&published), kept, metrics),
-            Some(every) => Gateway::rejudging(Arc::clone(&published), kept, metrics, every),
+            Some(every) => {
+                Gateway::with_reauth_interval(Arc::clone(&published), kept, metrics, every)
+            }
         };
         let authority = Authority::new();
         let bounds = ListenerOptions {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use sluice_gateway::upstream::{CallOptions, ClusterSpec, GateView, ProbeState};
+use sluice_core::runtime::clock;
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, EjectionState, ProbeState};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -138,15 +139,18 @@ async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
     spec.ejection.base_time = Duration::from_secs(3600);
     let rig = Rig::with(spec, alice()).await;
     rig.probed().await;
-    let (mut client, began) = (rig.http2().await, std::time::Instant::now());
-    while rig.cluster.endpoint_use()[0].writes == GateView::Admitting {
-        assert!(began.elapsed().as_secs() < 60, "writes were not diverted");
+    let (mut client, began) = (rig.http2().await, clock::now());
+    while rig.cluster.endpoint_use()[0].writes == EjectionState::Admitting {
+        assert!(
+            clock::since(began).as_secs() < 60,
+            "writes were not diverted"
+        );
         for request in [post(PODS, "{}"), post(PODS, "{}"), get(PODS)] {
             text(client.send(request).await.unwrap()).await;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    println!("diverted after {:?}", began.elapsed());
+    println!("diverted after {:?}", clock::since(began));
     let before = broken.requests();
     for _ in 0..50 {
         assert_eq!(client.send(post(PODS, "{}")).await.unwrap().status(), 200);

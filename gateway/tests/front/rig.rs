@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -12,6 +12,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
+use sluice_core::runtime::clock;
 use sluice_gateway::body::Body;
 use sluice_gateway::context::{Connection, RequestContext, RequestId};
 use sluice_gateway::drain::Drain;
@@ -181,9 +182,9 @@ impl Rig {
 
 /// Waits for a condition that has to come about.
 pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = clock::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "it did not come about");
+        assert!(clock::now() < deadline, "it did not come about");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -211,7 +212,7 @@ async fn handle(
         client: connection.peer,
         id: RequestId(7),
         trace: None,
-        received: Instant::now(),
+        received: clock::now(),
         user,
         impersonator: None,
         tether: None,

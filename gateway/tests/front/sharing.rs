@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_gateway::identity::UserInfo;
-use sluice_gateway::upstream::{CallOptions, ClusterSpec, GateView, IdentityMode};
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, EjectionState, IdentityMode};
 
 use crate::fake::{Fake, Options, Script, answer, script};
 use crate::rig::{Rig, post, text};
@@ -126,6 +126,6 @@ async fn an_ejected_endpoint_is_asked_before_one_that_starts() {
         for _ in 0..20 {
             assert_eq!(client.get(POD).await.status(), 503, "beside {probe}");
         }
-        assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+        assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
     }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use sluice_gateway::authn::{
     Authenticator, AuthenticatorOptions, ReviewFuture, Reviewer, TokenReviews, TokenReviewsOptions,
 };
-use sluice_gateway::upstream::{Cluster, ClusterSpec, GateView};
+use sluice_gateway::upstream::{Cluster, ClusterSpec, EjectionState};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::fake::{Fake, Options, UpgradeAnswer, answer, fine, script};
@@ -181,7 +181,7 @@ async fn a_slow_aggregated_api_does_not_eject_its_apiserver() {
         assert_eq!(futures_util::future::join_all(reads).await, [true; 10]);
         assert_eq!(
             rig.cluster.endpoints()[0].gate,
-            GateView::Admitting,
+            EjectionState::Admitting,
             "{path}"
         );
     }
@@ -229,7 +229,7 @@ async fn a_log_ends_with_a_reason_when_its_token_expires_unless_that_is_off() {
             tokens: Some(Arc::new(TokenReviews::new(reviewer.clone(), options))),
             ..AuthenticatorOptions::default()
         };
-        let whole = Whole::rejudging(cluster, AuthenticatorOptions::default()).await;
+        let whole = Whole::reauthenticating(cluster, AuthenticatorOptions::default()).await;
         whole.authenticate_by(Authenticator::new(options).with_reauthentication(reauthenticates));
         let mut request = get("/api/v1/namespaces/n/pods/p/log?follow=true");
         request

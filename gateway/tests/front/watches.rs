@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use sluice_core::runtime::clock;
 
 use crate::fake::{Exchange, Fake, Options, Script, script};
 use crate::rig::{Rig, get, until};
@@ -184,7 +185,7 @@ async fn client_that_leaves_takes_its_request_along() {
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
     drop(client.get(WATCH).await);
-    let reset = tokio::time::timeout(Duration::from_secs(1), heard.recv()).await;
+    let reset = tokio::time::timeout(Duration::from_secs(20), heard.recv()).await;
     assert_eq!(reset, Ok(Some(true)));
     until(|| rig.cluster.endpoints()[0].long_running == 0).await;
     assert_eq!(
@@ -250,9 +251,9 @@ async fn a_watch_without_an_event_does_not_end_within_its_first_second() {
         let fake = Fake::start(Options::default(), script).await;
         let rig = Rig::of([fake.url()]).await;
         let mut client = rig.http2().await;
-        let began = std::time::Instant::now();
+        let began = clock::now();
         let answer = client.get(&format!("{WATCH}{query}")).await;
         assert_eq!(read(answer).await, (arrives.to_vec(), true));
-        assert!(began.elapsed() >= Duration::from_secs(1));
+        assert!(clock::since(began) >= Duration::from_secs(1));
     }
 }

@@ -140,8 +140,8 @@ impl IntoLive {
     async fn source(&self, report: Arc<dyn Report>) -> Result<(Side, String), MigrateError> {
         match &self.from {
             Origin::Live(access) => {
-                let (source, standing) = Remote::connect(access, "source", report).await?;
-                Ok((Side::Live(source), format!("{:x}", standing.cluster)))
+                let (source, status) = Remote::connect(access, "source", report).await?;
+                Ok((Side::Live(source), format!("{:x}", status.cluster)))
             }
             Origin::Directory(dir) => {
                 let place = dir.canonicalize();
@@ -210,7 +210,7 @@ impl IntoLive {
         report: &Arc<dyn Report>,
     ) -> Result<(i64, Option<Equal>), MigrateError> {
         let at = match source {
-            Side::Live(remote) => remote.standing().await?.revision,
+            Side::Live(remote) => remote.status().await?.revision,
             Side::Dir(store) => store.revision().to_wire(),
         };
         pad::raise(target, at, self.pad, &**report).await?;
@@ -245,7 +245,7 @@ impl IntoLive {
         report.begin("comparing both", "keys", Some(total));
         let there = Side::Live(target.clone());
         let left = Walk::begin(source.clone(), spans.to_vec(), Some(at), Some(OWN));
-        let now = target.standing().await?.revision;
+        let now = target.status().await?.revision;
         let right = Walk::begin(there, spans.to_vec(), Some(now), Some(OWN));
         let mut compare = Compare::new(Strict::Values, &**report);
         let missing = compare.run(left, right).await?;

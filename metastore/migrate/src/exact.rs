@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::compare::{Compare, Equal, Strict};
 use super::lease;
-use super::remote::{Remote, Standing};
+use super::remote::{Remote, RemoteStatus};
 use super::report::Report;
 use super::side::{Item, Side, Span};
 use super::spool::Pages;
@@ -71,9 +71,9 @@ impl IntoDirectory {
         stop: CancellationToken,
         report: Arc<dyn Report>,
     ) -> Result<Done, MigrateError> {
-        let (source, standing) = Remote::connect(&self.from, "source", Arc::clone(&report)).await?;
+        let (source, status) = Remote::connect(&self.from, "source", Arc::clone(&report)).await?;
         let work = Work::take(&self.dir)?;
-        let state = match self.begin(&work, standing, &*report) {
+        let state = match self.begin(&work, status, &*report) {
             Ok(state) => state,
             Err(error) => {
                 if matches!(work.state(), Ok(None)) {
@@ -106,10 +106,10 @@ impl IntoDirectory {
     fn begin(
         &self,
         work: &Work,
-        standing: Standing,
+        status: RemoteStatus,
         report: &dyn Report,
     ) -> Result<State, MigrateError> {
-        let fresh = State::begin(standing.cluster, standing.revision);
+        let fresh = State::begin(status.cluster, status.revision);
         let dir = self.dir.display();
         if let Some(state) = work.state()? {
             if state.cluster != fresh.cluster {
@@ -174,17 +174,17 @@ impl Filling<'_> {
                     self.state.revision
                 )));
             }
-            let standing = self.source.standing().await?;
+            let status = self.source.status().await?;
             self.report.say(&format!(
                 "{lost}; scanning again at revision {}",
-                standing.revision
+                status.revision
             ));
             // A kill in between must find neither an import without its spool, nor the spool of
             // another revision.
             self.state.phase = Phase::Scan;
             self.work.note(&self.state)?;
             self.work.forget_spool()?;
-            self.state = State::begin(standing.cluster, standing.revision);
+            self.state = State::begin(status.cluster, status.revision);
             self.work.note(&self.state)?;
             if self.is_made_here {
                 remove(&self.job.dir)?;
@@ -355,13 +355,13 @@ fn import(
     report: &dyn Report,
 ) -> Result<(), MigrateError> {
     let at = Revision::from_wire(revision).unwrap_or(Revision::FIRST);
-    let standing = ImportCounters {
+    let counters = ImportCounters {
         revision: at,
         compacted: at,
         next_lease: 1,
     };
     report.begin("creating the data directory", "keys", None);
-    let mut import = Import::begin(dir, "sluice metastore migrate", standing)?;
+    let mut import = Import::begin(dir, "sluice metastore migrate", counters)?;
     let mut deleted: BTreeMap<&Bytes, Revision> = BTreeMap::new();
     for change in newest {
         if let Change::Delete { key, revision } = change {

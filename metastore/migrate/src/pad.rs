@@ -33,7 +33,7 @@ pub(super) async fn raise(
     is_allowed: bool,
     report: &dyn Report,
 ) -> Result<(), MigrateError> {
-    let begun = target.standing().await?.revision;
+    let begun = target.status().await?.revision;
     let needed = goal - begun;
     if needed <= 0 {
         return Ok(());
@@ -78,7 +78,7 @@ pub(super) async fn raise(
                 other => other?,
             }
         }
-        at = target.standing().await?.revision;
+        at = target.status().await?.revision;
         report.at(u64::try_from(at - begun).unwrap_or(0), 0);
     }
     report.end();

@@ -45,7 +45,7 @@ enum ChannelError {
 
 /// What a revision was asked of, and where it stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct RemoteStatus {
     /// Which cluster answered.
     pub(super) cluster: u64,
     /// Its newest revision.
@@ -80,10 +80,10 @@ impl Remote {
         access: &Access,
         role: &'static str,
         report: Arc<dyn Report>,
-    ) -> Result<(Remote, Standing), MigrateError> {
+    ) -> Result<(Remote, RemoteStatus), MigrateError> {
         let remote = Remote::open(access, role, report).await?;
-        let standing = remote.standing().await?;
-        Ok((remote, standing))
+        let status = remote.status().await?;
+        Ok((remote, status))
     }
 
     /// As [`Remote::connect`], without a first read.
@@ -121,12 +121,12 @@ impl Remote {
 
     /// Its revision, if that is above this one; one that is stopped by now is not waited for.
     pub(super) async fn revision_beyond(&self, revision: i64) -> Option<i64> {
-        const PATIENCE: Duration = Duration::from_secs(10);
-        let standing = tokio::time::timeout(PATIENCE, self.standing())
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        let status = tokio::time::timeout(TIMEOUT, self.status())
             .await
             .ok()?
             .ok()?;
-        (standing.revision > revision).then_some(standing.revision)
+        (status.revision > revision).then_some(status.revision)
     }
 
     /// Tries one linearizable read, after which the server has every acknowledged write.
@@ -145,7 +145,7 @@ impl Remote {
     }
 
     /// Where it stands now.
-    pub(super) async fn standing(&self) -> Result<Standing, MigrateError> {
+    pub(super) async fn status(&self) -> Result<RemoteStatus, MigrateError> {
         let request = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
             count_only: true,
@@ -153,7 +153,7 @@ impl Remote {
         };
         let answer = self.range("read its revision", request).await?;
         let header = answer.header.unwrap_or_default();
-        Ok(Standing {
+        Ok(RemoteStatus {
             cluster: header.cluster_id,
             revision: header.revision,
         })

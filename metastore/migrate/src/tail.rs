@@ -111,7 +111,7 @@ impl<'a> Tail<'a> {
     }
 
     async fn end_here(&mut self) -> Result<(), MigrateError> {
-        let goal = self.source.standing().await?.revision;
+        let goal = self.source.status().await?.revision;
         self.report
             .say(&format!("stopping at the source's revision {goal}"));
         self.goal = Some(goal);
@@ -121,7 +121,7 @@ impl<'a> Tail<'a> {
     /// Sees how far behind it is.
     async fn look(&mut self, until: &Until) -> Result<(), MigrateError> {
         let (source, here) = (
-            self.source.standing().await?.revision,
+            self.source.status().await?.revision,
             self.follower.revision().to_wire(),
         );
         if source < here {

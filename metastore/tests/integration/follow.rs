@@ -78,7 +78,7 @@ async fn changes(store: &Store, from: u64) -> Vec<Change> {
     }
 }
 
-fn told(changes: &[Change]) -> Vec<String> {
+fn format_changes(changes: &[Change]) -> Vec<String> {
     changes.iter().map(|change| format!("{change:?}")).collect()
 }
 
@@ -117,7 +117,10 @@ async fn what_was_followed_is_the_other_store() {
     let store = Store::open(engine.reopened(), StoreOptions::default()).unwrap();
     assert_eq!(store.revision(), source.revision());
     assert_eq!(content(&store), content(&source));
-    assert_eq!(told(&changes(&store, 2).await), told(&all));
+    assert_eq!(
+        format_changes(&changes(&store, 2).await),
+        format_changes(&all)
+    );
     let lease = store.lease_remaining(LeaseId(5)).unwrap();
     assert_eq!(lease.granted, left);
     let keys = source.lease_remaining(LeaseId(5)).unwrap().keys;

@@ -381,8 +381,8 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    let patience = Duration::from_secs(20);
-    tokio::time::timeout(patience, waiting).await.expect(what);
+    let timeout = Duration::from_secs(20);
+    tokio::time::timeout(timeout, waiting).await.expect(what);
 }
 
 /// A store over files in memory that may keep next to nothing, with one checkpoint and one batch.

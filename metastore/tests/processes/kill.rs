@@ -88,12 +88,12 @@ fn say(line: &str) {
 
 /// What a process said before it was killed.
 #[derive(Default)]
-struct Said {
+struct ChildReport {
     puts: BTreeMap<u64, (String, String)>,
     floor: u64,
 }
 
-fn run_and_kill(dir: &Path, lines: u64) -> Said {
+fn run_and_kill(dir: &Path, lines: u64) -> ChildReport {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--ignored",
@@ -105,7 +105,7 @@ fn run_and_kill(dir: &Path, lines: u64) -> Said {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut said = Said::default();
+    let mut said = ChildReport::default();
     let mut count = 0;
     let out = BufReader::new(child.stdout.take().unwrap());
     for line in out.lines() {
@@ -130,7 +130,7 @@ fn run_and_kill(dir: &Path, lines: u64) -> Said {
     said
 }
 
-fn check(store: &Store, said: &Said, before: Revision) {
+fn check(store: &Store, said: &ChildReport, before: Revision) {
     let (newest, floor) = (store.revision(), store.compacted());
     assert!(
         floor.get() >= said.floor,

@@ -273,6 +273,7 @@ mod tests {
     use http::{HeaderMap, Method};
 
     use super::*;
+    use crate::runtime::clock;
 
     fn request(method: Method, uri: &str) -> RequestInfo {
         RequestInfo::parse(&method, &uri.parse().unwrap(), &HeaderMap::new()).unwrap()
@@ -285,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_list_is_expensive_until_the_same_list_was_recently_small() {
-        let (model, now) = (Arc::default(), Instant::now());
+        let (model, now) = (Arc::default(), clock::now());
         let pods = "/api/v1/namespaces/a/pods";
         let unseen = estimate(&model, pods, now);
         assert_eq!(unseen.units(), 101);
@@ -307,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_selector_is_charged_for_the_collection_that_it_scans() {
-        let (model, now): (Arc<CostModel>, _) = (Arc::default(), Instant::now());
+        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
         model.set_size("prod", "", "pods", 500_000_000, now);
         assert_eq!(estimate(&model, "/api/v1/pods", now).units(), 5001);
         let selected = "/api/v1/pods?labelSelector=app";
@@ -319,7 +320,7 @@ mod tests {
 
     #[test]
     fn the_pods_of_one_node_cost_what_those_of_other_nodes_did() {
-        let (model, now): (Arc<CostModel>, _) = (Arc::default(), Instant::now());
+        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
         model.set_size("prod", "", "pods", 500_000_000, now);
         let streamed = |selector: &str| {
             let uri =
@@ -343,7 +344,7 @@ mod tests {
     #[test]
     fn a_million_selectors_fill_no_more_than_the_table() {
         let (mut sizes, hasher) = (Sizes::default(), RandomState::default());
-        let now = Instant::now();
+        let now = clock::now();
         for selector in 0..1_000_000_u64 {
             sizes.record(hasher.hash_one(selector), 1, now);
         }

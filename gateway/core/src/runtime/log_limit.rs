@@ -60,7 +60,7 @@ mod tests {
     fn a_flood_gets_the_burst_and_then_the_rate() {
         let (began, limit) = (clock::now(), LogRateLimit::per_second(10));
         let taken: u64 = (0..100_000).map(|_| u64::from(limit.take(1))).sum();
-        let since = 10 * (began.elapsed().as_secs() + 1);
+        let since = 10 * (clock::since(began).as_secs() + 1);
         assert!((1_200..=1_201 + since).contains(&taken), "{taken}");
     }
 }

@@ -43,20 +43,20 @@ enum Fixed {
     /// How long ago the time at a dotted path was.
     Since(&'static str),
     /// Anything else.
-    Made(fn(&Value, Timestamp) -> Value),
+    Computed(fn(&Value, Timestamp) -> Value),
 }
 
-use Fixed::{Flag, Made, Number, Since, Text};
+use Fixed::{Computed, Flag, Number, Since, Text};
 
 /// Heading, priority (1 is shown by `-o wide` only), value.
 type Row = (&'static str, i64, Fixed);
 
 const NAME: Row = ("Name", 0, Text("metadata.name", ""));
 const AGE: Row = ("Age", 0, Since("metadata.creationTimestamp"));
-const CONTAINERS: Row = ("Containers", 1, Made(cells::containers));
-const IMAGES: Row = ("Images", 1, Made(cells::images));
-const SELECTOR: Row = ("Selector", 1, Made(cells::selector));
-const ROLE_REF: Row = ("Role", 0, Made(cells::role_ref));
+const CONTAINERS: Row = ("Containers", 1, Computed(cells::containers));
+const IMAGES: Row = ("Images", 1, Computed(cells::images));
+const SELECTOR: Row = ("Selector", 1, Computed(cells::selector));
+const ROLE_REF: Row = ("Role", 0, Computed(cells::role_ref));
 const CREATED: Row = (
     "Created At",
     0,
@@ -69,50 +69,50 @@ type Entry = (&'static str, &'static str, &'static [Row]);
 #[rustfmt::skip]
 const BUILT_IN: &[Entry] = &[
     ("", "pods", &[
-        NAME, ("Ready", 0, Made(pods::ready)), ("Status", 0, Made(pods::status)),
-        ("Restarts", 0, Made(pods::restarts)), AGE, ("IP", 1, Text("status.podIP", "<none>")),
+        NAME, ("Ready", 0, Computed(pods::ready)), ("Status", 0, Computed(pods::status)),
+        ("Restarts", 0, Computed(pods::restarts)), AGE, ("IP", 1, Text("status.podIP", "<none>")),
         ("Node", 1, Text("spec.nodeName", "<none>")),
         ("Nominated Node", 1, Text("status.nominatedNodeName", "<none>")),
-        ("Readiness Gates", 1, Made(pods::readiness_gates)),
+        ("Readiness Gates", 1, Computed(pods::readiness_gates)),
     ]),
     ("", "nodes", &[
-        NAME, ("Status", 0, Made(cells::node_status)), ("Roles", 0, Made(cells::node_roles)), AGE,
+        NAME, ("Status", 0, Computed(cells::node_status)), ("Roles", 0, Computed(cells::node_roles)), AGE,
         ("Version", 0, Text("status.nodeInfo.kubeletVersion", "")),
-        ("Internal-IP", 1, Made(cells::internal_ip)), ("External-IP", 1, Made(cells::external_ip)),
+        ("Internal-IP", 1, Computed(cells::internal_ip)), ("External-IP", 1, Computed(cells::external_ip)),
         ("OS-Image", 1, Text("status.nodeInfo.osImage", "<unknown>")),
         ("Kernel-Version", 1, Text("status.nodeInfo.kernelVersion", "<unknown>")),
         ("Container-Runtime", 1, Text("status.nodeInfo.containerRuntimeVersion", "<unknown>")),
     ]),
     ("", "events", &[
-        ("Last Seen", 0, Made(cells::last_seen)), ("Type", 0, Text("type", "")),
-        ("Reason", 0, Text("reason", "")), ("Object", 0, Made(cells::event_object)),
+        ("Last Seen", 0, Computed(cells::last_seen)), ("Type", 0, Text("type", "")),
+        ("Reason", 0, Text("reason", "")), ("Object", 0, Computed(cells::event_object)),
         ("Subobject", 1, Text("involvedObject.fieldPath", "")),
-        ("Source", 1, Made(cells::event_source)), ("Message", 0, Made(cells::event_message)),
-        ("First Seen", 1, Made(cells::first_seen)), ("Count", 1, Made(cells::event_count)),
+        ("Source", 1, Computed(cells::event_source)), ("Message", 0, Computed(cells::event_message)),
+        ("First Seen", 1, Computed(cells::first_seen)), ("Count", 1, Computed(cells::event_count)),
         ("Name", 1, Text("metadata.name", "")),
     ]),
     ("", "namespaces", &[NAME, ("Status", 0, Text("status.phase", "")), AGE]),
-    ("", "configmaps", &[NAME, ("Data", 0, Made(cells::data_count)), AGE]),
+    ("", "configmaps", &[NAME, ("Data", 0, Computed(cells::data_count)), AGE]),
     ("", "secrets", &[
-        NAME, ("Type", 0, Text("type", "Opaque")), ("Data", 0, Made(cells::data_count)), AGE,
+        NAME, ("Type", 0, Text("type", "Opaque")), ("Data", 0, Computed(cells::data_count)), AGE,
     ]),
     ("", "services", &[
         NAME, ("Type", 0, Text("spec.type", "ClusterIP")),
         ("Cluster-IP", 0, Text("spec.clusterIP", "<none>")),
-        ("External-IP", 0, Made(cells::service_external)), ("Port(s)", 0, Made(cells::service_ports)),
-        AGE, ("Selector", 1, Made(cells::plain_selector)),
+        ("External-IP", 0, Computed(cells::service_external)), ("Port(s)", 0, Computed(cells::service_ports)),
+        AGE, ("Selector", 1, Computed(cells::plain_selector)),
     ]),
-    ("", "endpoints", &[NAME, ("Endpoints", 0, Made(cells::endpoints)), AGE]),
+    ("", "endpoints", &[NAME, ("Endpoints", 0, Computed(cells::endpoints)), AGE]),
     ("", "replicationcontrollers", &[
         NAME, ("Desired", 0, Number("spec.replicas")), ("Current", 0, Number("status.replicas")),
         ("Ready", 0, Number("status.readyReplicas")), AGE, CONTAINERS, IMAGES,
-        ("Selector", 1, Made(cells::plain_selector)),
+        ("Selector", 1, Computed(cells::plain_selector)),
     ]),
     ("", "persistentvolumes", &[
         NAME, ("Capacity", 0, Text("spec.capacity.storage", "")),
-        ("Access Modes", 0, Made(cells::access_modes)),
+        ("Access Modes", 0, Computed(cells::access_modes)),
         ("Reclaim Policy", 0, Text("spec.persistentVolumeReclaimPolicy", "")),
-        ("Status", 0, Text("status.phase", "")), ("Claim", 0, Made(cells::claim)),
+        ("Status", 0, Text("status.phase", "")), ("Claim", 0, Computed(cells::claim)),
         ("StorageClass", 0, Text("spec.storageClassName", "")),
         ("VolumeAttributesClass", 0, Text("spec.volumeAttributesClassName", "<unset>")),
         ("Reason", 0, Text("status.reason", "")), AGE,
@@ -121,13 +121,13 @@ const BUILT_IN: &[Entry] = &[
     ("", "persistentvolumeclaims", &[
         NAME, ("Status", 0, Text("status.phase", "")), ("Volume", 0, Text("spec.volumeName", "")),
         ("Capacity", 0, Text("status.capacity.storage", "")),
-        ("Access Modes", 0, Made(cells::access_modes)),
+        ("Access Modes", 0, Computed(cells::access_modes)),
         ("StorageClass", 0, Text("spec.storageClassName", "")),
         ("VolumeAttributesClass", 0, Text("spec.volumeAttributesClassName", "<unset>")), AGE,
         ("VolumeMode", 1, Text("spec.volumeMode", "<unset>")),
     ]),
     ("apps", "deployments", &[
-        NAME, ("Ready", 0, Made(cells::ready_of_wished)),
+        NAME, ("Ready", 0, Computed(cells::ready_of_wished)),
         ("Up-to-date", 0, Number("status.updatedReplicas")),
         ("Available", 0, Number("status.availableReplicas")), AGE, CONTAINERS, IMAGES, SELECTOR,
     ]),
@@ -136,7 +136,7 @@ const BUILT_IN: &[Entry] = &[
         ("Ready", 0, Number("status.readyReplicas")), AGE, CONTAINERS, IMAGES, SELECTOR,
     ]),
     ("apps", "statefulsets", &[
-        NAME, ("Ready", 0, Made(cells::ready_of_wished)), AGE, CONTAINERS, IMAGES,
+        NAME, ("Ready", 0, Computed(cells::ready_of_wished)), AGE, CONTAINERS, IMAGES,
     ]),
     ("apps", "daemonsets", &[
         NAME, ("Desired", 0, Number("status.desiredNumberScheduled")),
@@ -144,44 +144,44 @@ const BUILT_IN: &[Entry] = &[
         ("Ready", 0, Number("status.numberReady")),
         ("Up-to-date", 0, Number("status.updatedNumberScheduled")),
         ("Available", 0, Number("status.numberAvailable")),
-        ("Node Selector", 0, Made(cells::node_selector)), AGE, CONTAINERS, IMAGES, SELECTOR,
+        ("Node Selector", 0, Computed(cells::node_selector)), AGE, CONTAINERS, IMAGES, SELECTOR,
     ]),
     ("apps", "controllerrevisions", &[
-        NAME, ("Controller", 0, Made(cells::controller)), ("Revision", 0, Number("revision")), AGE,
+        NAME, ("Controller", 0, Computed(cells::controller)), ("Revision", 0, Number("revision")), AGE,
     ]),
     ("batch", "jobs", &[
-        NAME, ("Status", 0, Made(cells::job_status)),
-        ("Completions", 0, Made(cells::job_completions)), ("Duration", 0, Made(cells::job_duration)),
+        NAME, ("Status", 0, Computed(cells::job_status)),
+        ("Completions", 0, Computed(cells::job_completions)), ("Duration", 0, Computed(cells::job_duration)),
         AGE, CONTAINERS, IMAGES, SELECTOR,
     ]),
     ("batch", "cronjobs", &[
         NAME, ("Schedule", 0, Text("spec.schedule", "")),
         ("Timezone", 0, Text("spec.timeZone", "<none>")), ("Suspend", 0, Flag("spec.suspend")),
-        ("Active", 0, Made(cells::active_jobs)), ("Last Schedule", 0, Made(cells::last_schedule)),
+        ("Active", 0, Computed(cells::active_jobs)), ("Last Schedule", 0, Computed(cells::last_schedule)),
         AGE, CONTAINERS, IMAGES,
     ]),
     ("coordination.k8s.io", "leases", &[NAME, ("Holder", 0, Text("spec.holderIdentity", "")), AGE]),
     ("autoscaling", "horizontalpodautoscalers", &[
-        NAME, ("Reference", 0, Made(cells::scale_target)),
+        NAME, ("Reference", 0, Computed(cells::scale_target)),
         ("MinPods", 0, Text("spec.minReplicas", "<unset>")),
         ("MaxPods", 0, Number("spec.maxReplicas")),
         ("Replicas", 0, Number("status.currentReplicas")), AGE,
     ]),
     ("discovery.k8s.io", "endpointslices", &[
-        NAME, ("AddressType", 0, Text("addressType", "")), ("Ports", 0, Made(cells::slice_ports)),
-        ("Endpoints", 0, Made(cells::slice_addresses)), AGE,
+        NAME, ("AddressType", 0, Text("addressType", "")), ("Ports", 0, Computed(cells::slice_ports)),
+        ("Endpoints", 0, Computed(cells::slice_addresses)), AGE,
     ]),
     ("networking.k8s.io", "ingresses", &[
         NAME, ("Class", 0, Text("spec.ingressClassName", "<none>")),
-        ("Hosts", 0, Made(cells::ingress_hosts)), ("Address", 0, Made(cells::balancer)),
-        ("Ports", 0, Made(cells::ingress_ports)), AGE,
+        ("Hosts", 0, Computed(cells::ingress_hosts)), ("Address", 0, Computed(cells::balancer)),
+        ("Ports", 0, Computed(cells::ingress_ports)), AGE,
     ]),
     ("networking.k8s.io", "ingressclasses", &[
         NAME, ("Controller", 0, Text("spec.controller", "")),
         ("Parameters", 0, Text("spec.parameters.name", "<none>")), AGE,
     ]),
     ("networking.k8s.io", "networkpolicies", &[
-        NAME, ("Pod-Selector", 0, Made(cells::pod_selector)), AGE,
+        NAME, ("Pod-Selector", 0, Computed(cells::pod_selector)), AGE,
     ]),
     ("node.k8s.io", "runtimeclasses", &[NAME, ("Handler", 0, Text("handler", "")), AGE]),
     ("policy", "poddisruptionbudgets", &[
@@ -192,12 +192,12 @@ const BUILT_IN: &[Entry] = &[
     ("rbac.authorization.k8s.io", "roles", &[NAME, CREATED]),
     ("rbac.authorization.k8s.io", "clusterroles", &[NAME, CREATED]),
     ("rbac.authorization.k8s.io", "rolebindings", &[
-        NAME, ROLE_REF, AGE, ("Users", 1, Made(cells::bound_users)),
-        ("Groups", 1, Made(cells::bound_groups)), ("ServiceAccounts", 1, Made(cells::bound_accounts)),
+        NAME, ROLE_REF, AGE, ("Users", 1, Computed(cells::bound_users)),
+        ("Groups", 1, Computed(cells::bound_groups)), ("ServiceAccounts", 1, Computed(cells::bound_accounts)),
     ]),
     ("rbac.authorization.k8s.io", "clusterrolebindings", &[
-        NAME, ROLE_REF, AGE, ("Users", 1, Made(cells::bound_users)),
-        ("Groups", 1, Made(cells::bound_groups)), ("ServiceAccounts", 1, Made(cells::bound_accounts)),
+        NAME, ROLE_REF, AGE, ("Users", 1, Computed(cells::bound_users)),
+        ("Groups", 1, Computed(cells::bound_groups)), ("ServiceAccounts", 1, Computed(cells::bound_accounts)),
     ]),
     ("scheduling.k8s.io", "priorityclasses", &[
         NAME, ("Value", 0, Number("value")), ("Global-Default", 0, Flag("globalDefault")), AGE,
@@ -222,7 +222,7 @@ impl Fixed {
         match self {
             Number(_) => "integer",
             Flag(_) => "boolean",
-            Text(..) | Since(_) | Made(_) => "string",
+            Text(..) | Since(_) | Computed(_) => "string",
         }
     }
 
@@ -236,7 +236,7 @@ impl Fixed {
             Number(path) => at(object, path).cloned().unwrap_or(json!(0)),
             Flag(path) => at(object, path).cloned().unwrap_or(json!(false)),
             Since(path) => json!(age::since(at(object, path), now)),
-            Made(make) => make(object, now),
+            Computed(make) => make(object, now),
         }
     }
 }

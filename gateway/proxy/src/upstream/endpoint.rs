@@ -110,7 +110,7 @@ pub struct EndpointView {
     /// Why the last probe failed.
     pub probe_fault: Option<Arc<str>>,
     /// The state of outlier detection.
-    pub gate: GateView,
+    pub gate: EjectionState,
     /// Short requests in flight.
     pub in_flight: usize,
     /// Watches, logs and tunnels in flight.
@@ -127,7 +127,7 @@ pub struct EndpointView {
 
 /// The state of an endpoint's outlier detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GateView {
+pub enum EjectionState {
     /// It gets requests.
     Admitting,
     /// It gets no requests while others can take them.
@@ -136,12 +136,12 @@ pub enum GateView {
     Trial,
 }
 
-impl From<State> for GateView {
+impl From<State> for EjectionState {
     fn from(state: State) -> Self {
         match state {
-            State::Admitting => GateView::Admitting,
-            State::Ejected => GateView::Ejected,
-            State::Trial => GateView::Trial,
+            State::Admitting => EjectionState::Admitting,
+            State::Ejected => EjectionState::Ejected,
+            State::Trial => EjectionState::Trial,
         }
     }
 }

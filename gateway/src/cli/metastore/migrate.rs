@@ -116,7 +116,7 @@ pub(super) fn run(args: MigrateArgs) -> ExitCode {
     };
     match done {
         Ok(done) => {
-            println!("{}", told(&done));
+            println!("{}", format_summary(&done));
             ExitCode::SUCCESS
         }
         Err(e) => fail(e),
@@ -146,7 +146,7 @@ async fn end_on_signal(stop: CancellationToken) {
     std::process::exit(INTERRUPTED);
 }
 
-fn told(done: &Done) -> String {
+fn format_summary(done: &Done) -> String {
     let mut text = format!(
         "moved: source at revision {}, target at {}",
         done.source_revision, done.revision
@@ -294,7 +294,7 @@ mod tests {
             lower("--data-dir d --to http://b:1"),
             Ok(Job::Live(_))
         ));
-        for (wrong, told) in [
+        for (wrong, expected) in [
             ("", "--from and --data-dir"),
             ("--from http://a:1", "--from and --data-dir"),
             ("--from a --to b --data-dir d", "--from and --data-dir"),
@@ -303,7 +303,7 @@ mod tests {
             ("--from a --data-dir d --prefix /x", "go with --to"),
         ] {
             let error = lower(wrong).unwrap_err().to_string();
-            assert!(error.contains(told), "{wrong}: {error}");
+            assert!(error.contains(expected), "{wrong}: {error}");
         }
     }
 }

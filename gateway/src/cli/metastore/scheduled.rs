@@ -76,7 +76,7 @@ mod tests {
         let schedule = schedule.unwrap();
         assert_eq!(schedule.interval, Duration::from_secs(5400));
         assert_eq!((schedule.keep, schedule.dir), (28, PathBuf::from("d")));
-        for (wrong, told) in [
+        for (wrong, expected) in [
             ("--snapshots-interval 1h", "--snapshots-dir"),
             (
                 "--snapshots-dir d --snapshots-interval 0s",
@@ -89,7 +89,7 @@ mod tests {
             ("--snapshots-dir d --snapshots-keep 0", "--snapshots-keep"),
         ] {
             let fault = lower(wrong).unwrap_err().to_string();
-            assert!(fault.contains(told), "{wrong}: {fault}");
+            assert!(fault.contains(expected), "{wrong}: {fault}");
         }
     }
 }

@@ -193,7 +193,7 @@ fn save(args: SaveArgs) -> Result<String, Failure> {
     Ok(format!(
         "saved {}: {}, digest {}",
         file.display(),
-        told(contents.summary()),
+        format_summary(contents.summary()),
         digest.get()
     ))
 }
@@ -317,7 +317,7 @@ fn verify(args: &FileArgs) -> Result<String, Failure> {
         "{} is {checked}: {}, digest {}\nthe digest is the hash that `etcdctl endpoint hashkv \
          --rev {}` returns on a Sluice with this data",
         args.file.display(),
-        told(contents.summary()),
+        format_summary(contents.summary()),
         digest.get(),
         contents.summary().revision,
     ))
@@ -348,7 +348,7 @@ fn look(file: &Path, check: HashCheck) -> Result<Contents, Failure> {
     Ok(contents)
 }
 
-fn told(summary: &Summary) -> String {
+fn format_summary(summary: &Summary) -> String {
     format!(
         "revision {}, {}, {} keys, {} versions, {} leases, {}",
         summary.revision,
@@ -408,7 +408,7 @@ mod tests {
         };
         parse("restore f --data-dir d").unwrap();
         parse("restore f --data-dir d --bump-revision 9 --mark-compacted").unwrap();
-        for (wrong, told) in [
+        for (wrong, expected) in [
             (
                 "restore f --data-dir d --bump-revision 9",
                 "--mark-compacted",
@@ -418,7 +418,7 @@ mod tests {
             ("save --endpoint http://a:1", "FILE"),
         ] {
             let fault = parse(wrong).unwrap_err().to_string();
-            assert!(fault.contains(told), "{wrong}: {fault}");
+            assert!(fault.contains(expected), "{wrong}: {fault}");
         }
     }
 

@@ -155,9 +155,9 @@ pub(crate) async fn changes(store: &Store, from: u64, to: u64) -> Vec<String> {
         })
         .unwrap();
     let mut lines = Vec::new();
-    let patience = Duration::from_secs(20);
+    let timeout = Duration::from_secs(20);
     loop {
-        let batch = tokio::time::timeout(patience, watcher.next());
+        let batch = tokio::time::timeout(timeout, watcher.next());
         let batch = batch.await.expect("a batch in time").unwrap();
         for event in batch.events {
             let revision = event.change.revision();

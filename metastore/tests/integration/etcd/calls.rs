@@ -324,7 +324,7 @@ async fn unfinished_bodies_are_bounded(path: &str) {
     for _ in 0..64 * 1024 * 1024 / BODY + 1 {
         calls.push(unfinished(&client, path, body.clone()).await);
     }
-    let refused = tokio::time::timeout(PATIENCE, futures_util::future::select_all(calls)).await;
+    let refused = tokio::time::timeout(TIMEOUT, futures_util::future::select_all(calls)).await;
     let (answer, _, others) = refused.expect("one of them is refused");
     let headers = answer.unwrap().headers().clone();
     let answer = Answer {
@@ -345,7 +345,7 @@ async fn a_body_that_drips_is_given_up() {
     let member = Member::with_write_timeout(Duration::from_millis(50)).await;
     let client = raw(&member).await;
     let body = frame(0, &put("k", b"value")).slice(..8);
-    let answer = tokio::time::timeout(PATIENCE, unfinished(&client, PUT, body).await).await;
+    let answer = tokio::time::timeout(TIMEOUT, unfinished(&client, PUT, body).await).await;
     let headers = answer.expect("it is refused").unwrap().headers().clone();
     let answer = Answer {
         body: Bytes::new(),
@@ -372,7 +372,7 @@ async fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
     let mut silent = TcpStream::connect(member.address).await.unwrap();
     silent.write_all(HELLO).await.unwrap();
     let mut heard = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, silent.read_to_end(&mut heard)).await;
+    let ended = tokio::time::timeout(TIMEOUT, silent.read_to_end(&mut heard)).await;
     ended.expect("it is given up").unwrap();
     let is_ping = |frame: &[u8]| frame.starts_with(&[0, 0, 8, 6, 0]);
     assert!(heard.windows(9).any(is_ping), "it was asked first");
@@ -401,7 +401,7 @@ async fn a_write_that_waits_for_the_disk_holds_up_neither_reads_nor_pings() {
     tokio::task::spawn_blocking(move || reached.wait_reached())
         .await
         .unwrap();
-    let pong = tokio::time::timeout(PATIENCE, pings.ping(h2::Ping::opaque())).await;
+    let pong = tokio::time::timeout(TIMEOUT, pings.ping(h2::Ping::opaque())).await;
     pong.expect("the ping is answered").unwrap();
     let read = call(
         &client,
@@ -409,11 +409,11 @@ async fn a_write_that_waits_for_the_disk_holds_up_neither_reads_nor_pings() {
         &[],
         vec![frame(0, &get("k").encode_to_vec())],
     );
-    let read = tokio::time::timeout(PATIENCE, read).await.unwrap();
+    let read = tokio::time::timeout(TIMEOUT, read).await.unwrap();
     assert_eq!(read.status().0, 0);
     assert!(!written.is_finished(), "it was not durable");
     gate.release();
-    let written = tokio::time::timeout(PATIENCE, written).await.unwrap();
+    let written = tokio::time::timeout(TIMEOUT, written).await.unwrap();
     assert_eq!(written.unwrap().status().0, 0);
     assert_eq!(value_of(&member, "k").await.as_deref(), Some(&b"v"[..]));
 }

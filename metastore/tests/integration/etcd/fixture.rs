@@ -24,7 +24,7 @@ use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 
 /// Far above what any step takes; only a fault runs into it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running member. It stops when dropped.
 pub(crate) struct Member {
@@ -250,7 +250,7 @@ impl Watching {
     }
 
     pub(crate) async fn try_next(&mut self) -> Result<pb::WatchResponse, Status> {
-        let next = tokio::time::timeout(PATIENCE, self.responses.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
         let next = next.expect("a watch response was due");
         next.map(|response| response.expect("the stream goes on"))
     }

@@ -79,7 +79,7 @@ async fn answers_that_nobody_reads_give_their_room_to_those_who_do() {
             Ok(answer) => break answer.into_inner(),
             Err(status) => assert_eq!(status.message(), text),
         }
-        assert!(begun.elapsed() < PATIENCE, "the room comes back");
+        assert!(begun.elapsed() < TIMEOUT, "the room comes back");
     };
     assert_eq!((answer.kvs.len(), answer.count), (8, 8));
     let mut cut = 0;
@@ -159,7 +159,7 @@ async fn a_watch_that_is_not_read_holds_little_and_loses_nothing() {
     let mut read = BytesMut::new();
     let mut revisions = Vec::new();
     while revisions.len() < 32 {
-        let data = tokio::time::timeout(PATIENCE, body.data()).await;
+        let data = tokio::time::timeout(TIMEOUT, body.data()).await;
         let data = data.expect("events are due").unwrap().unwrap();
         body.flow_control().release_capacity(data.len()).unwrap();
         read.extend_from_slice(&data);
@@ -361,7 +361,7 @@ async fn clients_beyond_the_seats_wait_and_silent_ones_lose_theirs() {
     member.put("k", "v").await;
     let waiting = connect(member.address).await;
     let mut kv = pb::kv_client::KvClient::new(waiting);
-    let answer = tokio::time::timeout(PATIENCE, kv.range(get("k"))).await;
+    let answer = tokio::time::timeout(TIMEOUT, kv.range(get("k"))).await;
     assert_eq!(
         answer
             .expect("a seat comes free")

@@ -152,7 +152,7 @@ async fn only_certificates_of_the_client_ca_come_in() {
         assert!(outcome.is_err(), "{outcome:?}");
     }
     shutdown.cancel();
-    tokio::time::timeout(PATIENCE, serving)
+    tokio::time::timeout(TIMEOUT, serving)
         .await
         .expect("a drain ends")
         .unwrap();
@@ -189,7 +189,7 @@ async fn a_drain_lets_calls_finish_and_frees_the_port() {
     let serving = tokio::spawn(listener.serve(open(Memory::new()).await, shutdown.clone()));
     let _idle = connect(address).await;
     shutdown.cancel();
-    tokio::time::timeout(PATIENCE, serving)
+    tokio::time::timeout(TIMEOUT, serving)
         .await
         .expect("idle clients hold nothing up")
         .unwrap();
@@ -234,7 +234,7 @@ async fn a_port_for_metrics_serves_nothing_else() {
         assert!(page.contains("etcd_mvcc_put_total 2\n"), "{page}");
     }
     shutdown.cancel();
-    tokio::time::timeout(PATIENCE, serving)
+    tokio::time::timeout(TIMEOUT, serving)
         .await
         .expect("a drain ends")
         .unwrap();

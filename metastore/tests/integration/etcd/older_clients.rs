@@ -66,7 +66,7 @@ async fn an_invalid_authority_is_ignored() {
         // Then from the dynamic table, and spelled out again as after an eviction.
         let indexed = vec![0x83, 0x86, 0xc0, 0xbf, 0xbe];
         for (stream, headers) in [(1, literals.concat()), (3, indexed), (5, literals.concat())] {
-            let done = tokio::time::timeout(PATIENCE, put(&mut socket, stream, &headers));
+            let done = tokio::time::timeout(TIMEOUT, put(&mut socket, stream, &headers));
             done.await.expect("a response");
         }
         let stored = member.range(get("k")).await.kvs;

@@ -243,7 +243,7 @@ async fn quiet_watches_are_told_now_and_then() {
     assert_progress(&watching.next().await, id, 1);
     let at = member.put("/elsewhere", "v").await;
     // Notifications that were sent during the write come first.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut response = watching.next().await;
     while revision(&response.header) < at && Instant::now() < deadline {
         assert_progress(&response, id, 1);

@@ -92,7 +92,7 @@ async fn a_server_that_ends_does_not_wait_for_a_snapshot() {
     let mut pieces = open(&member).await.unwrap();
     pieces.message().await.unwrap().unwrap();
     member.shutdown.cancel();
-    let ended = tokio::time::timeout(PATIENCE, async {
+    let ended = tokio::time::timeout(TIMEOUT, async {
         loop {
             match pieces.message().await {
                 Ok(Some(piece)) => assert_ne!(piece.blob.len(), 32, "the end came first"),

@@ -190,8 +190,8 @@ pub(crate) async fn take(watcher: &mut Watcher, count: usize) -> Vec<Event> {
 
 /// The next batch; a watcher that should have something and has not within ten seconds is a fault.
 pub(crate) async fn next(watcher: &mut Watcher) -> Result<EventBatch, Error> {
-    let patience = Duration::from_secs(10);
-    let answer = tokio::time::timeout(patience, watcher.next()).await;
+    let timeout = Duration::from_secs(10);
+    let answer = tokio::time::timeout(timeout, watcher.next()).await;
     answer.expect("an event within ten seconds")
 }
 
@@ -202,8 +202,8 @@ pub(crate) async fn until(store: &Store, what: &str, holds: impl Fn(&Store) -> b
             tokio::task::yield_now().await;
         }
     };
-    let patience = Duration::from_secs(10);
-    tokio::time::timeout(patience, waiting).await.expect(what);
+    let timeout = Duration::from_secs(10);
+    tokio::time::timeout(timeout, waiting).await.expect(what);
 }
 
 /// An event in one line: `+key@rev create/mod/version value (previous)`.

@@ -160,8 +160,8 @@ async fn a_checkpoint_drops_nothing_that_it_has_not_seen() {
                 tokio::task::yield_now().await;
             }
         };
-        let patience = Duration::from_secs(10);
-        tokio::time::timeout(patience, waiting).await.expect(what);
+        let timeout = Duration::from_secs(10);
+        tokio::time::timeout(timeout, waiting).await.expect(what);
     };
     let start_big = || {
         let store = store.clone();
@@ -205,8 +205,8 @@ async fn a_store_that_closes_does_not_wait_for_a_checkpoint() {
             tokio::task::yield_now().await;
         }
     };
-    let patience = Duration::from_secs(10);
-    tokio::time::timeout(patience, begun).await.unwrap();
+    let timeout = Duration::from_secs(10);
+    tokio::time::timeout(timeout, begun).await.unwrap();
     store.close().await;
     let (chunks, is_whole) = late.change(|held| (held.chunks, held.is_checkpointed));
     assert!(chunks < 60, "{chunks} chunks, and at least one a value");

@@ -23,15 +23,15 @@ async fn history_older_than_what_is_kept_goes_by_itself() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let patience = Duration::from_secs(20);
-    tokio::time::timeout(patience, compacted)
+    let timeout = Duration::from_secs(20);
+    tokio::time::timeout(timeout, compacted)
         .await
         .expect("it is compacted");
     let below = read_at(&store, key("/k"), then.get() - 1);
     assert!(matches!(below, Err(Error::Compacted { .. })));
     assert_eq!(read_at(&store, key("/k"), then.get()).unwrap().count, 1);
     stop.cancel();
-    tokio::time::timeout(patience, running)
+    tokio::time::timeout(timeout, running)
         .await
         .expect("it ends")
         .unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use sluice_core::body::{Body, BodyError, Endless};
+use sluice_core::body::{Body, BodyError, NoWriteTimeout};
 use tokio::time::{Instant, Sleep};
 
 use super::SEND_BUFFER_BYTES;
@@ -89,7 +89,7 @@ fn poll_unread(
 pub(super) struct ResponseBody {
     body: Body,
     /// Its client may pause for as long as it likes, as a pager on a log does.
-    is_endless: bool,
+    has_no_write_timeout: bool,
     sent_bytes: usize,
     space: SpaceWaiter,
     _charge: Option<HeaderCharge>,
@@ -101,10 +101,10 @@ impl ResponseBody {
         space: SpaceWaiter,
         charge: Option<HeaderCharge>,
     ) -> Response<Self> {
-        let is_endless = response.extensions().get::<Endless>().is_some();
+        let has_no_write_timeout = response.extensions().get::<NoWriteTimeout>().is_some();
         response.map(|body| ResponseBody {
             body,
-            is_endless,
+            has_no_write_timeout,
             sent_bytes: 0,
             space,
             _charge: charge,
@@ -120,7 +120,7 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if self.is_endless {
+        if self.has_no_write_timeout {
             return Pin::new(&mut self.body).poll_frame(cx);
         }
         let before = PROGRESS.with(Cell::get);

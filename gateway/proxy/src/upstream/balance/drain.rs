@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::upstream::cluster::Cluster;
-use crate::upstream::endpoint::{Endpoint, GateView};
+use crate::upstream::endpoint::{EjectionState, Endpoint};
 use crate::upstream::health::divert::Class;
 use crate::upstream::view::View;
 
@@ -32,9 +32,9 @@ pub struct EndpointUse {
     /// The part of its normal share that operators allow; 0 while it is drained.
     pub admitting_percent: u8,
     /// Whether reads are sent elsewhere because they fail here.
-    pub reads: GateView,
+    pub reads: EjectionState,
     /// The same for writes.
-    pub writes: GateView,
+    pub writes: EjectionState,
 }
 
 impl Default for Allowance {
@@ -110,6 +110,8 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
     use crate::upstream::balance::pick;
     use crate::upstream::{ClusterSpec, LoadClass, PickCriteria, ProbeState, Tried};
@@ -120,7 +122,7 @@ mod tests {
         spec.slow_start = std::time::Duration::ZERO;
         let view = View::compile(spec, Default::default(), None).unwrap();
         let [a, b] = [0, 1].map(|at| view.endpoints().nth(at).unwrap());
-        let (now, criteria) = (Instant::now(), PickCriteria::any(LoadClass::Short));
+        let (now, criteria) = (clock::now(), PickCriteria::any(LoadClass::Short));
         let allow = |percent| view.allow(&[("http://a:1".to_owned(), percent)].into(), now);
         let is_a = |tried: &mut Tried, n| {
             let ticket = view.pick(&criteria, tried, pick::mix(n), now).unwrap();

@@ -152,11 +152,13 @@ pub(in crate::upstream) fn slowness(mine: Option<u64>, others: Option<u64>) -> u
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     #[test]
     fn turns_follow_shares_and_lag_is_forgotten() {
-        let now = Instant::now();
+        let now = clock::now();
         let (a, b, newest) = (Schedule::new(now), Schedule::new(now), AtomicU64::new(0));
         let mut taken = [0; 2];
         let take = |count: usize, taken: &mut [usize; 2]| {
@@ -182,7 +184,7 @@ mod tests {
 
     #[test]
     fn share_grows_from_a_tenth_to_all_of_it() {
-        let start = Instant::now();
+        let start = clock::now();
         let (schedule, span) = (Schedule::new(start), Duration::from_secs(10));
         let share = |now| schedule.ramp(1_000, span, now);
         assert_eq!(share(start), 1_000, "never away");
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(slowness(ms(30), ms(8)), 1, "not marked");
         assert_eq!(slowness(ms(9_000), ms(8)), 16);
         assert_eq!(slowness(ms(9_000), None), 1);
-        let now = Instant::now();
+        let now = clock::now();
         let schedule = Schedule::new(now);
         schedule.measure(Duration::from_millis(8), now);
         schedule.measure(Duration::from_millis(16), now);

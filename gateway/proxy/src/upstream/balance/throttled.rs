@@ -77,11 +77,13 @@ fn tag(caller: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     #[test]
     fn one_caller_stays_away_for_its_time_and_no_other() {
-        let now = Instant::now();
+        let now = clock::now();
         let throttled = ThrottledCallers::new(now);
         let (alice, bob) = (5 << 40 | 1, 6 << 40 | 1);
         assert!(!throttled.has_any(now) && !throttled.contains(alice, now));

@@ -207,6 +207,8 @@ impl View {
 mod tests {
     use std::sync::Arc;
 
+    use sluice_core::runtime::clock;
+
     use super::*;
     use crate::upstream::{LoadClass, PickCriteria, ProbeState, Tried};
 
@@ -234,7 +236,7 @@ mod tests {
             let view = View::compile(spec, Default::default(), None).unwrap();
             view.endpoints()
                 .for_each(|it| it.probe_status.set(ProbeState::Ready));
-            let (now, requests) = (Instant::now(), 0);
+            let (now, requests) = (clock::now(), 0);
             Pair {
                 view,
                 now,

@@ -228,6 +228,8 @@ fn ratio(spec: &BreakerSpec) -> Option<FailureRatio> {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     fn fail(outlier: &OutlierDetector, times: usize, now: Instant) {
@@ -244,7 +246,7 @@ mod tests {
 
     #[test]
     fn failures_in_a_row_eject_and_one_trial_readmits() {
-        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
         fail(&outlier, 4, start);
         succeed(&outlier, start);
         fail(&outlier, 4, start);
@@ -265,7 +267,7 @@ mod tests {
 
     #[test]
     fn failed_trial_doubles_the_time() {
-        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
         let base = EjectionSpec::default().base_time;
         fail(&outlier, 5, start);
         outlier.enter(start + base);
@@ -276,7 +278,7 @@ mod tests {
 
     #[test]
     fn half_of_twenty_in_a_second_trips() {
-        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
         for _ in 0..9 {
             fail(&outlier, 1, start);
             succeed(&outlier, start);
@@ -299,8 +301,8 @@ mod tests {
     #[test]
     fn a_trial_that_says_nothing_is_followed_by_one_a_second() {
         let (outlier, start, ejection) = (
-            OutlierDetector::new(Instant::now()),
-            Instant::now(),
+            OutlierDetector::new(clock::now()),
+            clock::now(),
             EjectionSpec::default(),
         );
         fail(&outlier, 5, start);
@@ -313,7 +315,7 @@ mod tests {
 
     #[test]
     fn lost_trial_is_made_again() {
-        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
         fail(&outlier, 5, start);
         let over = start + EjectionSpec::default().base_time;
         outlier.enter(over);
@@ -323,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_trial_long_after_the_ejection_is_still_the_only_one() {
-        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
         fail(&outlier, 5, start);
         let late = start + EJECTION_MAX;
         assert!(outlier.is_available(late));
@@ -340,7 +342,7 @@ mod tests {
         let ejection = EjectionSpec::default();
         let base = ejection.base_time;
         for (healthy, next) in [(WINDOW, base * 2), (EJECTION_MAX, base)] {
-            let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+            let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
             outlier.eject(&ejection, start);
             outlier.enter(start + base);
             assert!(succeed(&outlier, start + base));
