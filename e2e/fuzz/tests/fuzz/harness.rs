@@ -1,4 +1,5 @@
-//! Runs one target: its corpus, then random inputs for its share of the time.
+//! Runs one target: its corpus, then a fixed number of random inputs, or as many as fit its share
+//! of the time in `make fuzz`.
 //!
 //! If a check fails or panics, also on a thread that it started, the test fails with a minimized
 //! input. An input that runs longer than [`HANG_TIMEOUT`] exits the process, because a thread cannot
@@ -77,7 +78,8 @@ struct Progress {
 }
 
 /// Builds and runs a target. On failure, panics with the smallest failing input that it finds.
-pub(crate) fn run(make: fn() -> Target) {
+/// Choose a `count` of random inputs that takes about a second.
+pub(crate) fn run(make: fn() -> Target, count: u64) {
     count_panics();
     IS_CHECKING.set(true);
     let Target {
@@ -87,7 +89,7 @@ pub(crate) fn run(make: fn() -> Target) {
         mut check,
     } = make();
     let seed = number("SLUICE_FUZZ_SEED").unwrap_or(1);
-    let share = share(number("SLUICE_FUZZ_SECONDS"));
+    let share = number("SLUICE_FUZZ_SECONDS").map(share);
     let progress = Arc::new(Progress::default());
     let (done, is_done) = channel();
     let watchdog = {
@@ -109,7 +111,7 @@ pub(crate) fn run(make: fn() -> Target) {
     );
     let start = Instant::now();
     let mut n = 0;
-    while start.elapsed() < share {
+    while share.map_or(n < count, |share| start.elapsed() < share) {
         let input = mutate::next(&mut mutate::rng_for(seed, n), format, &inputs);
         try_one(&mut check, &input, &progress).unwrap_or_else(|why| {
             fail(
@@ -180,10 +182,7 @@ fn run_watchdog(name: &str, progress: &Progress, is_done: &Receiver<()>) {
 }
 
 /// One target's share of the total time, given that one target runs on each core.
-fn share(seconds: Option<u64>) -> Duration {
-    let Some(seconds) = seconds else {
-        return Duration::from_secs(1);
-    };
+fn share(seconds: u64) -> Duration {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let cores = u32::try_from(cores).unwrap_or(TARGETS).min(TARGETS);
     Duration::from_secs(seconds) * cores / TARGETS

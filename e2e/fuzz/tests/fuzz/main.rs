@@ -1,7 +1,7 @@
 //! Fuzz tests of the code that reads untrusted data. Each target checks its results with an oracle.
 //!
 //! `make fuzz SECONDS= SEED=` divides the time between the targets. In `make test`, each target
-//! runs its corpus and one second of random inputs. An input is a byte string that determines the
+//! runs its corpus and a fixed set of random inputs. An input is a byte string that determines the
 //! whole run, so a failure is printed as one line to add to `e2e/fuzz/corpus/<target>/`. Input n of
 //! a seed stays the same until the corpus or the generator changes.
 //!
@@ -40,85 +40,85 @@ const TARGETS: u32 = 17;
 
 #[test]
 fn request() {
-    harness::run(request::target);
+    harness::run(request::target, 15_000);
 }
 
 #[test]
 fn labels() {
-    harness::run(labels::target);
+    harness::run(labels::target, 20_000);
 }
 
 #[test]
 fn fields() {
-    harness::run(fields::target);
+    harness::run(fields::target, 20_000);
 }
 
 #[test]
 fn config() {
-    harness::run(config::target);
+    harness::run(config::target, 600);
 }
 
 #[test]
 fn object() {
-    harness::run(object::target);
+    harness::run(object::target, 15_000);
 }
 
 #[test]
 fn bodies() {
-    harness::run(bodies::target);
+    harness::run(bodies::target, 3_000);
 }
 
 #[test]
 fn protobuf() {
-    harness::run(protobuf::target);
+    harness::run(protobuf::target, 4_000);
 }
 
 #[test]
 fn recovery() {
-    harness::run(recovery::target);
+    harness::run(recovery::target, 300);
 }
 
 #[test]
 fn replay() {
-    harness::run(replay::target);
+    harness::run(replay::target, 800);
 }
 
 #[test]
 fn keys() {
-    harness::run(keys::target);
+    harness::run(keys::target, 4_000);
 }
 
 #[test]
 fn limits() {
-    harness::run(limits::target);
+    harness::run(limits::target, 15_000);
 }
 
 #[test]
 fn rules() {
-    harness::run(rules::target);
+    harness::run(rules::target, 3_000);
 }
 
 #[test]
 fn etcd() {
-    harness::run(etcd::target);
+    harness::run(etcd::target, 70);
 }
 
 #[test]
 fn snapshot() {
-    harness::run(snapshot::target);
+    harness::run(snapshot::target, 200);
 }
 
 #[test]
 fn cache_codecs() {
-    harness::run(cache_codecs::target);
+    harness::run(cache_codecs::target, 10_000);
 }
 
 #[test]
 fn replica_format() {
-    harness::run(replica_format::target);
+    harness::run(replica_format::target, 70);
 }
 
 #[test]
 fn guard_bodies() {
-    harness::run(guard_bodies::target);
+    harness::run(guard_bodies::target, 1_000);
 }
