@@ -35,7 +35,8 @@ pub struct OverloadSpec {
     /// With `observe`, no request is queued or rejected; those that would be are only counted.
     #[serde(default)]
     pub mode: Mode,
-    /// How long a request may wait in the queue before it gets a 429.
+    /// How long a request may wait in the queue before it gets a 429. A watch of one named object
+    /// may wait for a minute.
     #[serde(default = "default_max_wait")]
     pub max_wait: Located<TimeSpan>,
     /// Additional users whose requests have system priority.

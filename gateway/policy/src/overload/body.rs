@@ -116,12 +116,15 @@ impl ListBody {
         // Without what it scanned, which was done before the response started.
         let sent = of_bytes(sending.price.uncompressed(self.sent));
         // A slow reader says nothing about the apiserver.
-        let is_telling = sent > SMALL_SEATS_MAX && self.client_time < took / 2;
-        let transfer = sending.kind.filter(|_| is_telling).map(|kind| Transfer {
-            kind: kind.wrapping_add(sent.ilog2().into()),
-            took,
-            units: sent,
-        });
+        let is_valid_sample = sent > SMALL_SEATS_MAX && self.client_time < took / 2;
+        let transfer = sending
+            .kind
+            .filter(|_| is_valid_sample)
+            .map(|kind| Transfer {
+                kind: kind.wrapping_add(sent.ilog2().into()),
+                took,
+                units: sent,
+            });
         sending.permit.finish(units, transfer, now);
     }
 }

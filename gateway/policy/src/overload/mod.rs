@@ -340,15 +340,9 @@ impl Overload {
             }),
             is_exempt: caller.is_exempt,
             is_observed,
+            watches_one_object: info.is_watch() && !info.name().is_empty(),
         };
-        // The same on every replica, since a client's requests may reach several.
-        let ranks = || {
-            let hasher = FixedState::with_seed(clock::wall().as_secs() / RANK_SECONDS);
-            Ranks {
-                client: hasher.hash_one(&real.name),
-                source: hasher.hash_one((&real.name, caller.source)),
-            }
-        };
+        let ranks = || ranks(real, caller.source);
         let shared = self.pool(caller.subset, now);
         let mut pool = shared.lock();
         let (id, joined) = pool.join(arrival, ranks, now);
@@ -389,8 +383,9 @@ impl Overload {
             return Ok(permit);
         };
         let settings = self.settings();
+        let max_wait = permit.pool.lock().max_wait_of(id);
         // The pool says what happened: the turn may have come together with the timeout.
-        let _ = Box::pin(tokio::time::timeout(settings.max_wait, woken)).await;
+        let _ = Box::pin(tokio::time::timeout(max_wait, woken)).await;
         let now = clock::now();
         let mut pool = permit.pool.lock();
         if !pool.claim(id, now) {
@@ -515,6 +510,15 @@ impl Overload {
         std::iter::once((None, Arc::clone(&self.main)))
             .chain(named)
             .collect()
+    }
+}
+
+/// The same on every replica, since a client's requests may reach several.
+fn ranks(user: &UserInfo, source: IpAddr) -> Ranks {
+    let hasher = FixedState::with_seed(clock::wall().as_secs() / RANK_SECONDS);
+    Ranks {
+        client: hasher.hash_one(&user.name),
+        source: hasher.hash_one((&user.name, source)),
     }
 }
 

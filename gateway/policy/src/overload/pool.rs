@@ -40,6 +40,10 @@ const STORM_QUEUE: usize = 32;
 /// An apiserver ends a list after this time. A streaming list may lack its final bookmark.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
+/// How long a watch of one object may wait. It has no deadline and no cheaper form, so shedding it
+/// only makes it come back. This is the longest that an apiserver would queue it.
+const OBJECT_WATCH_WAIT: Duration = Duration::from_secs(60);
+
 /// A request that asks for seats.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival<'a> {
@@ -56,6 +60,7 @@ pub(super) struct Arrival<'a> {
     pub(super) is_exempt: bool,
     /// It is sent on whether or not it gets seats.
     pub(super) is_observed: bool,
+    pub(super) watches_one_object: bool,
 }
 
 /// The order in which a herd is served: by client, and within a client by source.
@@ -88,6 +93,7 @@ struct Request {
     seats: u64,
     since: Instant,
     state: State,
+    watches_one_object: bool,
 }
 
 impl Request {
@@ -137,6 +143,19 @@ pub(super) struct Flow {
     pub(super) waiting_seats: u64,
     /// Since when it has asked for far more than its share.
     pub(super) excessive_since: Option<Instant>,
+}
+
+impl Flow {
+    fn new(user: &Arc<UserInfo>, lane: Lane) -> Self {
+        Flow {
+            user: Arc::clone(user),
+            lane,
+            requests: 0,
+            running_seats: 0,
+            waiting_seats: 0,
+            excessive_since: None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -269,14 +288,8 @@ impl Pool {
 
         let id = self.next_id;
         self.next_id += 1;
-        let entry = self.flows.entry(flow).or_insert_with(|| Flow {
-            user: Arc::clone(arrival.user),
-            lane,
-            requests: 0,
-            running_seats: 0,
-            waiting_seats: 0,
-            excessive_since: None,
-        });
+        let entry = self.flows.entry(flow);
+        let entry = entry.or_insert_with(|| Flow::new(arrival.user, lane));
         entry.requests += 1;
         let request = |state| Request {
             flow,
@@ -288,6 +301,7 @@ impl Pool {
             seats,
             since: now,
             state,
+            watches_one_object: arrival.watches_one_object,
         };
         let counts = self.counts.get_mut(lane);
         if let Some(endpoint) = endpoint {
@@ -347,6 +361,14 @@ impl Pool {
             .excess(clients_max.max(WAITING_CLIENTS_MIN))
         {
             self.reject(id, now);
+        }
+    }
+
+    /// How long a request may stay in the queue.
+    pub(super) fn max_wait_of(&self, id: u64) -> Duration {
+        match self.requests.get(&id) {
+            Some(request) if request.watches_one_object => self.max_wait.max(OBJECT_WATCH_WAIT),
+            _ => self.max_wait,
         }
     }
 
@@ -575,8 +597,9 @@ impl Pool {
 
     /// Other requests time out by themselves.
     fn expire_observed(&mut self, now: Instant) {
-        let is_due = |it: &Request| it.observed().is_some() && now >= it.since + self.max_wait;
-        let due = self.requests.iter().filter(|(_, it)| is_due(it));
+        let due = self.requests.iter().filter(|(id, request)| {
+            request.observed().is_some() && now >= request.since + self.max_wait_of(**id)
+        });
         for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.reject(id, now);
         }

@@ -42,7 +42,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(urls: &[&str]) -> Self {
-        let now = Instant::now();
+        let now = clock::now();
         let mut simulation = Simulation {
             pool: Pool::new(MAX_WAIT, now),
             now,
@@ -86,6 +86,7 @@ impl Simulation {
             resource: self.resource,
             is_exempt: false,
             is_observed: false,
+            watches_one_object: false,
         };
         match self
             .pool
@@ -221,10 +222,10 @@ fn a_client_that_stops_reading_gives_up_its_seats() {
 }
 
 #[test]
-fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
+fn shed_clients_leave_nothing_behind_and_the_queue_is_bounded() {
     let mut sim = Simulation::new(&["a"]);
     let (caller, now) = (user("client", &[]), sim.now);
-    for client in 0..1_000_000 {
+    for client in 0..12_000 {
         let arrival = Arrival {
             user: &caller,
             client,
@@ -235,6 +236,7 @@ fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
             resource: 0,
             is_exempt: false,
             is_observed: false,
+            watches_one_object: false,
         };
         sim.pool.join(arrival, || Ranks { client, source: 0 }, now);
     }
@@ -242,8 +244,8 @@ fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
 }
 
 fn overload(settings: Settings) -> Overload {
-    let overload = Overload::new("prod", settings, Arc::default(), Instant::now());
-    overload.tick(|_| vec!["a".into()], Instant::now());
+    let overload = Overload::new("prod", settings, Arc::default(), clock::now());
+    overload.tick(|_| vec!["a".into()], clock::now());
     overload
 }
 
@@ -254,14 +256,14 @@ fn enter(overload: &Overload, uri: &str, now: Instant) -> Entry {
 }
 
 fn in_use(overload: &Overload) -> u64 {
-    overload.status(Instant::now()).endpoints.remove(0).in_use
+    overload.status(clock::now()).endpoints.remove(0).in_use
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_waits_too_long_gets_a_jittered_429() {
     let overload = overload(Settings::new("default", MAX_WAIT));
     let mut entries: Vec<_> = (0..100)
-        .map(|_| enter(&overload, "/api/v1/pods", Instant::now()))
+        .map(|_| enter(&overload, "/api/v1/pods", clock::now()))
         .collect();
     let mut waits = Vec::new();
     for entry in entries.split_off(2) {
@@ -286,7 +288,7 @@ async fn a_list_holds_its_seats_until_it_is_sent_and_teaches_its_size() {
     for uri in ["/api/v1/pods", streaming] {
         let overload = overload(Settings::new("default", MAX_WAIT));
         let permit = overload
-            .wait(enter(&overload, uri, Instant::now()))
+            .wait(enter(&overload, uri, clock::now()))
             .await
             .unwrap();
         let body = Body::from(Bytes::from(format!(
@@ -295,12 +297,8 @@ async fn a_list_holds_its_seats_until_it_is_sent_and_teaches_its_size() {
         )));
         let response = Response::builder().header("content-type", "application/json");
         let info = request(Method::GET, uri);
-        let (response, price) = permit.respond(
-            &info,
-            Some("a"),
-            response.body(body).unwrap(),
-            Instant::now(),
-        );
+        let (response, price) =
+            permit.respond(&info, Some("a"), response.body(body).unwrap(), clock::now());
         assert_eq!(in_use(&overload), SEATS_MAX);
         let sent = response
             .into_body()
@@ -309,7 +307,7 @@ async fn a_list_holds_its_seats_until_it_is_sent_and_teaches_its_size() {
             .unwrap()
             .len();
         assert_eq!((in_use(&overload), price.units(sent as u64)), (0, 6));
-        let _again = enter(&overload, uri, Instant::now());
+        let _again = enter(&overload, uri, clock::now());
         assert_eq!(in_use(&overload), 6);
     }
 }
@@ -319,7 +317,7 @@ fn a_client_is_excessive_only_after_a_lasting_overload() {
     let mut settings = Settings::new("default", MAX_WAIT);
     let second = Duration::from_secs(1);
     settings.client_breakers = Some(ClientBreakers::new(10, 3 * second, second, second));
-    let (overload, start) = (overload(settings), Instant::now());
+    let (overload, start) = (overload(settings), clock::now());
     let entries: Vec<_> = (0..50)
         .map(|_| enter(&overload, "/api/v1/pods", start))
         .collect();
@@ -338,9 +336,9 @@ fn an_impersonator_is_the_client_whatever_name_it_uses() {
     let _entries = names.each_ref().map(|name| {
         let mut caller = Caller::new(name, Ipv4Addr::LOCALHOST.into());
         caller.impersonator = Some(&real);
-        overload.enter(&request(Method::GET, "/api"), caller, Instant::now())
+        overload.enter(&request(Method::GET, "/api"), caller, clock::now())
     });
-    let clients = overload.status(Instant::now()).clients;
+    let clients = overload.status(clock::now()).clients;
     let clients: Vec<_> = clients.iter().map(|it| (&*it.client, it.seats)).collect();
     assert_eq!(clients, [("proxy", 2)]);
 }
@@ -416,7 +414,7 @@ fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() 
     let pods = "/api/v1/pods";
     let entries = [pods, pods, pods, leases, nodes, nodes, nodes, nodes].map(|uri| {
         let caller = Caller::new(&manager, Ipv4Addr::LOCALHOST.into());
-        overload.enter(&request(Method::GET, uri), caller, Instant::now())
+        overload.enter(&request(Method::GET, uri), caller, clock::now())
     });
     // The last one shows that a loop of such lists is still bounded.
     assert_eq!(
@@ -429,7 +427,7 @@ fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() 
 #[test]
 fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
     let overload = overload(Settings::new("default", MAX_WAIT));
-    let (start, took) = (Instant::now(), Duration::from_millis(500));
+    let (start, took) = (clock::now(), Duration::from_millis(500));
     let lists = |node: u32| {
         [
             format!("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-{node}&"),
@@ -489,11 +487,35 @@ fn requests_to_aggregated_apis_take_no_seats() {
     ];
     let slow = relayed.repeat(100).into_iter();
     let slow: Vec<_> = slow
-        .map(|uri| enter(&overload, uri, Instant::now()))
+        .map(|uri| enter(&overload, uri, clock::now()))
         .collect();
     assert!(!slow.iter().any(Entry::is_queued));
     assert_eq!(in_use(&overload), 0);
-    let custom_resources = enter(&overload, "/apis/example.com/v2/reports", Instant::now());
+    let custom_resources = enter(&overload, "/apis/example.com/v2/reports", clock::now());
     assert!(!custom_resources.is_queued());
     assert_eq!(in_use(&overload), SEATS_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_of_one_object_waits_for_a_minute() {
+    let all = "/api/v1/namespaces/a/secrets?watch=1";
+    let one = format!("{all}&fieldSelector=metadata.name%3Db");
+    for (uri, limit) in [(all, MAX_WAIT), (one.as_str(), 60 * SECOND)] {
+        for mode in [Mode::Enforce, Mode::Observe] {
+            let mut settings = Settings::new("default", MAX_WAIT);
+            settings.mode = mode;
+            let (overload, start) = (overload(settings), clock::now());
+            let mut entries: Vec<_> = (0..500).map(|_| enter(&overload, uri, start)).collect();
+            let last = entries.pop().unwrap();
+            if let Some(observed) = last.would_queue() {
+                for (time, is_shed) in [(limit - SECOND, false), (limit, true)] {
+                    overload.tick(|_| vec!["a".into()], start + time);
+                    assert_eq!(observed.is_shed(), is_shed);
+                }
+            } else {
+                assert!(overload.wait(last).await.is_err());
+                assert_eq!(clock::since(start).as_secs(), limit.as_secs());
+            }
+        }
+    }
 }

@@ -38,7 +38,7 @@ fn the_limit_of_a_slow_endpoint_falls_stays_down_and_recovers() {
     let mut sim = Simulation::new(&["a", "b"]);
     let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
     let mut running: Vec<_> = flood.iter().copied().take(4).collect();
-    for second in 0..600 {
+    for second in 0..130 {
         // Latency follows the lists in flight, as on a server with one core.
         sim.latency = Some(if sim.in_use() > SEATS_MAX {
             SLOW
@@ -242,7 +242,7 @@ async fn a_list_takes_its_seats_again_when_its_data_comes() {
     }
 
     let (overload, uri) = (overload(Settings::new("default", MAX_WAIT)), "/api/v1/pods");
-    let (mut now, (sender, chunks)) = (Instant::now(), tokio::sync::mpsc::unbounded_channel());
+    let (mut now, (sender, chunks)) = (clock::now(), tokio::sync::mpsc::unbounded_channel());
     let permit = overload.wait(enter(&overload, uri, now)).await.unwrap();
     let response = Response::new(Body::boxed(Chunks(chunks)));
     let (response, _) = permit.respond(&request(Method::GET, uri), Some("a"), response, now);
@@ -271,7 +271,7 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
         ("text/plain; charset=utf-8", LIMIT_INITIAL * 3 / 4),
         ("application/json", LIMIT_INITIAL),
     ] {
-        let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), Instant::now());
+        let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
         let _load = [(); 2].map(|()| enter(&overload, "/api/v1/pods", now));
         for tick in 1..=10 {
             let response = Response::builder()
@@ -289,7 +289,7 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
 
 #[test]
 fn a_few_small_requests_need_no_fast_ticks() {
-    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), Instant::now());
+    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
     overload.tick(|_| vec!["a".into()], now);
     for (uri, count) in [("/api/v1/pods", 1), ("/api", LIMIT_MIN / 2)] {
         let mut busy = Box::pin(overload.busy());

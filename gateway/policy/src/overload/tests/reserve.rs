@@ -60,7 +60,7 @@ fn a_request_that_found_the_reserve_full_does_not_wait_for_the_lists() {
 
 #[test]
 fn underestimated_lists_are_bounded_and_delay_no_get() {
-    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), Instant::now());
+    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
     let enter_as = |client: u32, uri: &str| {
         let client = user(&client.to_string(), &[]);
         let caller = Caller::new(&client, Ipv4Addr::LOCALHOST.into());
