@@ -2,7 +2,7 @@
 //!
 //! Every `*.yaml` and `*.yml` file directly in the directory is read, in name order and following
 //! links. Names that start with a dot are skipped, which excludes the `..data` link and the
-//! timestamped directories of a mounted ConfigMap.
+//! timestamped directories of a mounted ConfigMap. The case of the extension does not matter.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -326,6 +326,7 @@ pub(crate) fn rules_of(
     rules
         .warnings
         .extend(validate::cache_warnings(&rules.caches));
+    rules.warnings.extend(validate::ban_warnings(&rules.rates));
     // If a file failed to decode, references to its objects would be reported as unknown too.
     let is_whole = errors.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut errors);
@@ -357,9 +358,9 @@ pub fn rule_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         let is_hidden = path
             .file_name()
             .is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
-        let is_yaml = path
-            .extension()
-            .is_some_and(|extension| extension == "yaml" || extension == "yml");
+        let is_yaml = path.extension().is_some_and(|extension| {
+            extension.eq_ignore_ascii_case("yaml") || extension.eq_ignore_ascii_case("yml")
+        });
         // Keep a dangling link, so that reading it reports the error.
         if !is_hidden && is_yaml && !path.is_dir() {
             files.push(path);

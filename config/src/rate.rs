@@ -1,7 +1,7 @@
 //! `kind: RateRules`: rate and concurrency limits.
 //!
-//! Rules are tried in order, by file name and then by position, and the first match applies. The
-//! `selector` module describes the lists in a [`Match`].
+//! Rules are tried in order, by file name and then by position, up to the first match that does not
+//! continue. The `selector` module describes the lists in a [`Match`].
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -49,6 +49,9 @@ pub struct RateRule {
     /// Whether it is enforced.
     #[serde(default)]
     pub mode: Mode,
+    /// Whether later rules apply as well. A rule with only `sendTo` always continues.
+    #[serde(rename = "continue")]
+    pub continues: Option<Located<bool>>,
     /// Admits matching requests without a limit, and skips later rules.
     #[serde(default)]
     pub exempt: Located<bool>,
@@ -65,6 +68,8 @@ pub struct RateRule {
     pub cost: Option<CostRate>,
     /// A limit on response bytes.
     pub bytes: Option<ByteRate>,
+    /// A limit on the bytes that writes store.
+    pub stored_bytes: Option<ByteRate>,
     /// A limit on concurrent short requests.
     pub in_flight: Option<InFlight>,
     /// A limit on concurrent watches, logs and tunnels.
@@ -72,6 +77,29 @@ pub struct RateRule {
     /// The subsets to route requests to, by weight. Defaults to all endpoints.
     #[serde(default)]
     pub send_to: Located<Vec<SendTo>>,
+}
+
+impl RateRule {
+    /// Whether later rules also apply to the requests that this one admits.
+    #[must_use]
+    pub fn is_continuing(&self) -> bool {
+        self.only_routes() || self.continues.as_ref().is_some_and(|flag| **flag)
+    }
+
+    /// Whether it has `sendTo`, and neither limits, exempts nor refuses.
+    #[must_use]
+    pub fn only_routes(&self) -> bool {
+        !self.send_to.is_empty() && !self.has_limit() && !*self.exempt && self.refuse.is_none()
+    }
+
+    pub(crate) fn has_limit(&self) -> bool {
+        self.rate.is_some()
+            || self.in_flight.is_some()
+            || self.long_running.is_some()
+            || self.cost.is_some()
+            || self.bytes.is_some()
+            || self.stored_bytes.is_some()
+    }
 }
 
 /// A weighted route to a subset.
@@ -143,7 +171,7 @@ pub struct CostRate {
     pub key: Located<Vec<KeyField>>,
 }
 
-/// A limit in response bytes per second.
+/// A limit in bytes per second.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]

@@ -131,6 +131,17 @@ impl Bucket {
         let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, take);
     }
 
+    /// Returns the token of a request that another limit has rejected.
+    pub fn refund(&self) {
+        let interval = self.refill_times().interval;
+        let refund = |at: Option<Nanos>| {
+            let at = at.map_or(0, Nanos::as_u64);
+            Ok::<_, ()>(((), Nanos::from(at.saturating_sub(interval))))
+        };
+        // The closure never fails.
+        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, refund);
+    }
+
     /// The number of tokens left.
     #[must_use]
     pub fn available(&self, now: Moment) -> u64 {

@@ -102,6 +102,18 @@ impl Global {
         Ok(())
     }
 
+    /// Returns the token of a request that another limit has rejected. If it was reported already,
+    /// the peers get it back only as far as the next report has usage to subtract it from.
+    pub fn refund(&self, key: GlobalKey) {
+        if let Some(bucket) = self.buckets.peek(&key.local()) {
+            bucket.refund();
+        }
+        self.unreported.remove_if_mut(&key, |_, (_, count)| {
+            *count = count.saturating_sub(1);
+            *count == 0
+        });
+    }
+
     /// The number of tokens that this process has left for a key.
     #[must_use]
     pub fn available(&self, key: GlobalKey, quota: &Quota, now: Moment) -> u64 {

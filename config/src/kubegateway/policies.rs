@@ -196,6 +196,8 @@ fn rule(name: String, matches: Match, at: Position) -> RateRule {
         rate: None,
         cost: None,
         bytes: None,
+        stored_bytes: None,
+        continues: None,
         in_flight: None,
         long_running: None,
         send_to: Located::default(),

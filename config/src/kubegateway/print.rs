@@ -181,6 +181,8 @@ impl Printer<'_> {
             send_to,
             // KubeGateway has none of these.
             message: _,
+            continues: _,
+            stored_bytes: _,
             cost: _,
             bytes: _,
         } = rule;

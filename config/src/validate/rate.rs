@@ -36,6 +36,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
             );
         }
         check_limits(rule, report);
+        check_continue(rule, report);
         check_send_to(rule, report);
         check_match(&rule.matches, rule, report);
     }
@@ -44,11 +45,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
 
 fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     let name = &rule.name;
-    let has_limit = rule.rate.is_some()
-        || rule.in_flight.is_some()
-        || rule.long_running.is_some()
-        || rule.cost.is_some()
-        || rule.bytes.is_some();
+    let has_limit = rule.has_limit();
     check_refusal(rule, has_limit, report);
     if *rule.exempt && has_limit {
         let help = "keep `exempt` or the limits";
@@ -62,8 +59,8 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         let message = format!("rule `{}` is exempt: there is nothing to observe", **name);
         report.error(rule.exempt.at, message, "remove `mode`");
     }
-    if !*rule.exempt && !has_limit && rule.refuse.is_none() {
-        let help = "give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`";
+    if !*rule.exempt && !has_limit && rule.refuse.is_none() && rule.send_to.is_empty() {
+        let help = "give `rate`, `cost`, `bytes`, `storedBytes`, `inFlight` or `longRunning`, or set `exempt: true`, `refuse` or `sendTo`";
         report.error(name.at, format!("rule `{}` has no limit", **name), help);
     }
     let keys = [
@@ -72,10 +69,17 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         rule.long_running.as_ref().map(|limit| &limit.key),
         rule.cost.as_ref().map(|limit| &limit.key),
         rule.bytes.as_ref().map(|limit| &limit.key),
+        rule.stored_bytes.as_ref().map(|limit| &limit.key),
     ];
-    if let Some(limit) = rule.bytes.as_ref().filter(|it| it.per_second.bytes() == 0) {
-        let help = "write a size such as 10Mi, or use `refuse`";
-        report.error(limit.per_second.at, "bytes.perSecond is zero", help);
+    for (field, limit) in [("bytes", &rule.bytes), ("storedBytes", &rule.stored_bytes)] {
+        if let Some(limit) = limit.as_ref().filter(|limit| limit.per_second.bytes() == 0) {
+            let help = "write a size such as 10Mi, or use `refuse`";
+            report.error(
+                limit.per_second.at,
+                format!("{field}.perSecond is zero"),
+                help,
+            );
+        }
     }
     for key in keys.into_iter().flatten() {
         check_key(key, report);
@@ -90,6 +94,20 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         report.error(rate.global.at, message, help);
     }
     check_queues(rule, report);
+}
+
+fn check_continue(rule: &RateRule, report: &mut Report<'_>) {
+    let Some(continues) = &rule.continues else {
+        return;
+    };
+    let problem = match **continues {
+        true if *rule.exempt => "is exempt from later rules, so it cannot continue",
+        true if rule.refuse.is_some() => "refuses its requests, so it cannot continue",
+        false if rule.only_routes() => "has only `sendTo`, so it always continues",
+        _ => return,
+    };
+    let message = format!("rule `{}` {problem}", *rule.name);
+    report.error(continues.at, message, "remove `continue`");
 }
 
 /// Rejects global rates, for a gateway without `globalLimits`.
@@ -238,6 +256,7 @@ fn check_shares(rules: &[RateRule], report: &mut Report<'_>) {
         let is_same = other.rate == rule.rate
             && other.cost == rule.cost
             && other.bytes == rule.bytes
+            && other.stored_bytes == rule.stored_bytes
             && other.in_flight == rule.in_flight
             && other.long_running == rule.long_running;
         if !is_same {

@@ -1,5 +1,5 @@
 //! Finds shadowed rules, which never match because an earlier enforced rule matches all their
-//! requests.
+//! requests and does not continue.
 //!
 //! Only cases that are certain from comparing list entries are reported.
 //!
@@ -35,14 +35,14 @@ pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
                 );
                 Report::new(&rates.source, errors).error(rule.name.at, message, &help);
             }
-            if rule.mode == Mode::Enforce {
+            if rule.mode == Mode::Enforce && !rule.is_continuing() {
                 earlier.add(rates, rule);
             }
         }
     }
 }
 
-type RuleWithSource<'a> = (&'a Sourced<RateRules>, &'a RateRule);
+pub(super) type RuleWithSource<'a> = (&'a Sourced<RateRules>, &'a RateRule);
 
 /// The number of match lists that [`indexed`] returns.
 const INDEXED_LISTS: usize = 5;
@@ -158,7 +158,7 @@ pub(crate) fn covers(wide: &Match, narrow: &Match) -> bool {
         && list_covers(user_agents, &narrow.user_agents, Values::One)
 }
 
-type List<T> = Option<Located<Terms<T>>>;
+pub(super) type List<T> = Option<Located<Terms<T>>>;
 
 /// Compares resources and paths. A rule with neither list matches both kinds of request, and a rule
 /// with one list only that kind.

@@ -98,6 +98,39 @@ fn every_yaml_example_loads() {
 }
 
 #[test]
+fn the_rules_of_all_pages_load_together_in_either_order() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let entries = fs::read_dir(root.join("docs")).unwrap();
+    let mut pages: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.sort();
+    pages.push(root.join("README.md"));
+    let mut objects = std::collections::BTreeMap::new();
+    for page in pages {
+        for (_, example) in examples(&fs::read_to_string(page).unwrap()) {
+            for document in example.split("\n---\n").filter(|text| !is_foreign(text)) {
+                let first = |key| values(document, key).first().map(|text| (*text).to_owned());
+                // Pages that show the same object describe edits of one file.
+                objects.insert((first("kind:"), first("name:")), document.to_owned());
+            }
+        }
+    }
+    objects.retain(|(kind, _), _| kind.as_deref() != Some("GatewayConfig"));
+    for step in [1, -1] {
+        let dir = tempfile::tempdir().unwrap();
+        let rules = dir.path().join("rules");
+        fs::create_dir(&rules).unwrap();
+        for (number, document) in (0..).zip(objects.values()) {
+            let file = rules.join(format!("{}.yaml", 500 + number * step));
+            install(document, &file, dir.path());
+        }
+        let loaded = lint_rules(&rules).unwrap_or_else(|errors| panic!("{}", errors.render()));
+        assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
+        assert!(loaded.clusters.len() >= 2 && loaded.rates.len() >= 6);
+    }
+}
+
+#[test]
 fn fragments_and_unknown_keys_fail_and_only_foreign_groups_are_skipped() {
     assert!(load("rulesDir: rules\n").is_err());
     let unknown = load("apiVersion: sluice.io/v1alpha1\nkind: GatewayConfig\nlisten2: {}\n");

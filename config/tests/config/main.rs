@@ -1,6 +1,7 @@
 //! Tests of the configuration crate through its public API.
 
 mod cache;
+mod combining;
 mod docs;
 mod errors;
 mod examples;

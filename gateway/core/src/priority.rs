@@ -1,4 +1,5 @@
-//! Which requests a cluster needs most, for overload protection and circuit breakers.
+//! Which requests a cluster needs most, for overload protection, circuit breakers and memory
+//! load shedding.
 
 use crate::identity::UserInfo;
 use crate::request::{RequestInfo, Verb};
@@ -7,7 +8,7 @@ use crate::request::{RequestInfo, Verb};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Node heartbeats, the control plane's reads of them, leader election and health checks.
+    /// The requests that are [essential](is_essential).
     Critical,
     /// Control-plane components and administrators.
     System,
@@ -23,10 +24,7 @@ impl Lane {
     #[must_use]
     pub fn of(info: &RequestInfo, user: &UserInfo, impersonator: Option<&UserInfo>) -> Lane {
         let caller = impersonator.unwrap_or(user);
-        if is_health_check(info)
-            || (impersonator.is_none()
-                && (is_heartbeat(info, user) || is_node_monitoring(info, user)))
-        {
+        if is_essential(info, user, impersonator) {
             Lane::Critical
         } else if is_administrator(caller) || is_control_plane(caller) {
             Lane::System
@@ -44,6 +42,20 @@ impl Lane {
             Lane::Workload => "workload",
         }
     }
+}
+
+/// The longest URI of an essential request: twice that of a Lease request with the longest names
+/// and query options. Essential requests are never shed, so their size must be limited.
+const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
+
+/// Whether rejecting the request would make the gateway, a node or a leader appear dead: a health
+/// check, a heartbeat, or the control plane's read of heartbeats.
+#[must_use]
+pub fn is_essential(info: &RequestInfo, user: &UserInfo, impersonator: Option<&UserInfo>) -> bool {
+    // Acting as a node does not make a heartbeat.
+    let keeps_alive =
+        || impersonator.is_none() && (is_heartbeat(info, user) || is_node_monitoring(info, user));
+    (is_health_check(info) || keeps_alive()) && info.uri().as_str().len() <= ESSENTIAL_URI_BYTES_MAX
 }
 
 /// Whether a node reports that it is alive, or a controller takes or keeps its leadership.
@@ -119,7 +131,9 @@ pub fn is_control_plane(user: &UserInfo) -> bool {
     }
 }
 
-fn is_health_check(info: &RequestInfo) -> bool {
+/// Whether the path is one of kube-apiserver's health endpoints, or below one.
+#[must_use]
+pub fn is_health_check(info: &RequestInfo) -> bool {
     !info.is_resource()
         && matches!(
             info.path().split('/').nth(1),

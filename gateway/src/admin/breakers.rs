@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::breakers::{
-    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Kept, Manual, Target,
+    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Manual,
+    PersistStatus, Target,
 };
 use sluice_ratelimit::{Percent, Ramp};
 
@@ -54,6 +55,12 @@ struct TripBody {
     allow_groups: Vec<String>,
     #[serde(default)]
     stop_admins: bool,
+    #[serde(default)]
+    clusters: Vec<String>,
+    #[serde(default)]
+    sources: Vec<String>,
+    #[serde(default)]
+    close_watches: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -184,7 +191,15 @@ impl TripBody {
         filter.allow_users.clone_from(&self.allow_users);
         filter.allow_groups.clone_from(&self.allow_groups);
         filter.stop_admins = self.stop_admins;
+        filter.clusters.clone_from(&self.clusters);
+        filter.sources.clone_from(&self.sources);
+        filter.close_watches = self.close_watches;
         filter.check().map_err(bad_request)?;
+        if self.scope == Target::Cluster && !self.clusters.is_empty() {
+            return Err(bad_request(
+                "clusters: this breaker is for one cluster already; remove the filter",
+            ));
+        }
         if self.scope == Target::Endpoint && filter != BreakerFilter::default() {
             return Err(bad_request(
                 "an endpoint is drained of all requests; remove the filters",
@@ -226,10 +241,13 @@ impl Context {
         let by = &self.caller.user.name;
         let (terms, lasting) = (body.terms(by)?, body.lasting()?);
         let (scope, name) = (body.scope, &body.name);
+        let clusters = self.handles.control.clusters();
         let before = self.manual.terms(scope, name);
         let changed = if scope == Target::Endpoint {
             let endpoints = &self.handles.endpoint_breakers;
             endpoints.trip(name, &body.reason, lasting, by)
+        } else if let Some(unknown) = body.clusters.iter().find(|name| !clusters.contains(name)) {
+            Err(BreakerError::unknown("cluster", unknown, clusters))
         } else {
             self.open(scope, name, Action::trip(lasting), &terms)
         };
@@ -360,7 +378,7 @@ impl Context {
         changed.map_err(|it| answer_fault(&it))?;
         let kept = match self.is_kept {
             true => self.manual.keep().await,
-            false => Kept::default(),
+            false => PersistStatus::default(),
         };
         warnings.extend(kept.warnings.iter().map(ToString::to_string));
         warnings.splice(..0, hint.iter().map(|it| it.text().to_owned()));
@@ -389,6 +407,8 @@ fn describe(filter: &BreakerFilter, stops_heartbeats: bool) -> String {
         ("resource", &filter.resources),
         ("namespace", &filter.namespaces),
         ("user-agent", &filter.user_agents),
+        ("cluster", &filter.clusters),
+        ("source", &filter.sources),
         ("allow-user", &filter.allow_users),
         ("allow-group", &filter.allow_groups),
     ];
@@ -396,6 +416,7 @@ fn describe(filter: &BreakerFilter, stops_heartbeats: bool) -> String {
     let mut words: Vec<_> = lists
         .map(|(name, list)| format!("{name}={}", list.join(",")))
         .collect();
+    words.extend(filter.close_watches.then(|| "close-watches".to_owned()));
     words.extend(filter.stop_admins.then(|| "stop-admins".to_owned()));
     words.extend(stops_heartbeats.then(|| "stop-heartbeats".to_owned()));
     words.join(" ")

@@ -278,7 +278,15 @@ fn attributes(info: &RequestInfo) -> ExplainedRequest {
 
 fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static str, String) {
     let enforced = rules.iter().filter(|it| it.is_enforced);
-    let rule = enforced.rev().max_by_key(|it| it.outcome);
+    let is_neutral = |rule: &MatchedRule| {
+        rule.continues
+            && rule.rate.is_none()
+            && rule.volumes.is_empty()
+            && rule.concurrency.is_empty()
+    };
+    let rule = enforced
+        .rev()
+        .max_by_key(|rule| (!is_neutral(rule), rule.outcome));
     let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
     let by_breaker = |it: &ExplainedBreaker| {
         let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
@@ -290,6 +298,7 @@ fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static st
         (Some(it), _) => ("partial", by_breaker(it)),
         (_, Some((RuleOutcome::Queue, id))) => ("queue", format!("rule {id} has no free permit")),
         (_, Some((RuleOutcome::Exempt, id))) => ("admit", format!("rule {id} exempts it")),
+        _ if rule.is_some_and(is_neutral) => ("admit", "no rule limits it".to_owned()),
         (_, Some((_, id))) => ("admit", format!("it is within the limits of rule {id}")),
         (None, None) => ("admit", "no enforced rule matches".to_owned()),
     }

@@ -81,6 +81,15 @@ struct FilterArgs {
     /// Reject only user agents that begin with this text, or match it if it contains *. Repeatable.
     #[arg(long, help_heading = "Filters")]
     user_agent: Vec<String>,
+    /// Reject only requests to these clusters.
+    #[arg(long, value_delimiter = ',', help_heading = "Filters")]
+    cluster: Vec<String>,
+    /// Reject only clients at these IP addresses or networks, such as 10.0.3.7 or 10.0.3.0/24.
+    #[arg(long, value_delimiter = ',', help_heading = "Filters")]
+    source: Vec<String>,
+    /// Also close the open watches that the trip would reject.
+    #[arg(long, help_heading = "Filters")]
+    close_watches: bool,
     /// Let this user pass. Repeatable.
     #[arg(long, value_name = "USER", help_heading = "Filters")]
     allow_user: Vec<String>,
@@ -104,12 +113,19 @@ impl FilterArgs {
             ("resources", self.resource),
             ("namespaces", self.namespace),
             ("userAgents", self.user_agent),
+            ("clusters", self.cluster),
+            ("sources", self.source),
             ("allowUsers", self.allow_user),
             ("allowGroups", self.allow_group),
         ] {
             put(body, field, (!list.is_empty()).then(|| list.into()));
         }
         put(body, "stopAdmins", self.stop_admins.then(|| true.into()));
+        put(
+            body,
+            "closeWatches",
+            self.close_watches.then(|| true.into()),
+        );
         let heartbeats = self.stop_heartbeats.then(|| "stop".into());
         put(body, "heartbeats", heartbeats);
     }
@@ -233,7 +249,7 @@ fn cells(item: BreakerItem) -> [String; 10] {
     ]
 }
 
-fn span(seconds: u64) -> String {
+pub(super) fn span(seconds: u64) -> String {
     let span = Duration::from_secs(seconds);
     jiff::SignedDuration::try_from(span)
         .map_or_else(|_| format!("{span:?}"), |it| format!("{it:#}"))

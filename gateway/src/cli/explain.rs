@@ -129,7 +129,11 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
         RuleOutcome::Reject => "would reject",
         _ => "would admit",
     };
-    let mut lines = vec![format!("{} ({}): {outcome}", rule.rule, rule.mode)];
+    let continues = if rule.continues { ", continues" } else { "" };
+    let mut lines = vec![format!(
+        "{} ({}{continues}): {outcome}",
+        rule.rule, rule.mode
+    )];
     lines.extend(
         rule.rate
             .iter()

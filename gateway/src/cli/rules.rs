@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use sluice_config::{Diagnostics, LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 
-use super::check::{complaints, finish};
+use super::check::{finish, format_diagnostics};
 use super::import::differences;
 
 /// Validate, suggest and simulate rules.
@@ -38,7 +38,7 @@ enum RulesCommand {
 #[must_use]
 pub fn run(args: &RulesArgs) -> ExitCode {
     match &args.command {
-        RulesCommand::Lint { dir } => finish(lint(dir).map_err(|it| complaints(&it))),
+        RulesCommand::Lint { dir } => finish(lint(dir).map_err(|it| format_diagnostics(&it))),
         RulesCommand::Suggest(args) => super::call_admin(async {
             let text = suggest::run(args).await?;
             std::io::stdout().write_all(text.as_bytes())?;
@@ -100,7 +100,10 @@ pub(super) fn summary(rules: &RuleSet) -> String {
     for cluster in &rules.clusters {
         let name = cluster.metadata.name.as_str();
         let is_covered = all.iter().any(|(of, rule)| {
-            (*of == "*" || *of == name) && rule.mode == Mode::Enforce && is_for_all(&rule.matches)
+            (*of == "*" || *of == name)
+                && rule.mode == Mode::Enforce
+                && !rule.only_routes()
+                && is_for_all(&rule.matches)
         });
         if !is_covered {
             // Writing into a String cannot fail.
@@ -232,7 +235,7 @@ spec:
             text.replace("MODE", "maybe").replace("observe", "look"),
         )
         .unwrap();
-        let said = complaints(&lint(dir.path()).unwrap_err());
+        let said = format_diagnostics(&lint(dir.path()).unwrap_err());
         assert!(
             said.contains("r.yaml:16:50: unknown value `look`"),
             "{said}"

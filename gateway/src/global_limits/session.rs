@@ -1,4 +1,4 @@
-//! Telling and hearing over one connection, until it fails or falls behind.
+//! Publishes and receives usage over one connection, until it fails or falls behind.
 //!
 //! Nothing is made up for afterwards: old news, taken out of a bucket in one lump, would refuse
 //! clients who have kept to their rate.
@@ -25,7 +25,7 @@ const TELL_EVERY: Duration = Duration::from_millis(200);
 
 /// How long a report that came back keeps its replica in touch, from when it was written: the share
 /// has to hold within a second of an outage.
-const TOUCH_LASTS: Duration = Duration::from_millis(900);
+const LIVENESS_TTL: Duration = Duration::from_millis(900);
 
 /// For a connection and the beginning of the watch; then the next endpoint has its turn.
 const BEGIN_MAX: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub(crate) enum SessionError {
     StartTimeout,
     #[error("{}", .0.message())]
     Call(#[from] Status),
-    #[error("no report came back within {TOUCH_LASTS:?}")]
+    #[error("no report came back within {LIVENESS_TTL:?}")]
     ReportTimeout,
     #[error("the watch was cancelled: {reason}")]
     WatchCancelled { reason: String },
@@ -66,8 +66,8 @@ pub(super) async fn run(
         replicas.live.global.take_usage(0); // left from before the outage
     }
     tokio::select! {
-        ended = tell(replicas, channel) => ended,
-        ended = hear(replicas, watch) => ended,
+        ended = publish_usage(replicas, channel) => ended,
+        ended = receive_usage(replicas, watch) => ended,
     }
 }
 
@@ -88,7 +88,7 @@ async fn begin(
     Ok((channel, watch))
 }
 
-async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, SessionError> {
+async fn publish_usage(replicas: &Replicas, channel: Channel) -> Result<Infallible, SessionError> {
     let mut store = pb::kv_client::KvClient::new(channel);
     let mut ticks = interval(TELL_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,12 +108,12 @@ async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, Sessi
     }
 }
 
-async fn hear(
+async fn receive_usage(
     replicas: &Replicas,
     mut watch: Streaming<pb::WatchResponse>,
 ) -> Result<Infallible, SessionError> {
     let global = &replicas.live.global;
-    let mut due = now(replicas) + TOUCH_LASTS;
+    let mut due = now(replicas) + LIVENESS_TTL;
     let mut has_echoed = false;
     loop {
         let answer = timeout(due.since(now(replicas)), next(&mut watch)).await;
@@ -125,7 +125,7 @@ async fn hear(
         for version in answer?.events.into_iter().filter_map(|event| event.kv) {
             let kind = match Report::decode(&version.value) {
                 Some(report) if report.by == replicas.id => {
-                    due = due.max(report.at.min(now) + TOUCH_LASTS);
+                    due = due.max(report.at.min(now) + LIVENESS_TTL);
                     if global.is_connected(now) {
                         global.set_connected_until(due);
                     } else if has_echoed {

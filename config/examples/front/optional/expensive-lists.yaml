@@ -22,3 +22,4 @@ spec:
       groups: [system:serviceaccounts, -system:serviceaccounts:kube-system]
       listShape: {}
     cost: { perSecond: 100, burst: 2000, key: [user, sourceAddress] }
+    continue: true

@@ -164,12 +164,14 @@ impl AutomaticBreakers {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
     use crate::breakers::{Action, Manual, Scope, Target};
 
     #[test]
     fn an_operators_ramp_is_neither_released_nor_tripped_again() {
-        let (now, minute) = (Instant::now(), Duration::from_secs(60));
+        let (now, minute) = (clock::now(), Duration::from_secs(60));
         let breakers = Arc::new(Breakers::new(now));
         let mut automatic = AutomaticBreakers::new(Arc::clone(&breakers));
         let timing = ClientBreakers::new(2, minute, minute, minute);

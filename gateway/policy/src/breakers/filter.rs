@@ -1,13 +1,17 @@
 //! Which of the requests in its scope a breaker rejects, and which it always spares.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
+use sluice_core::net::networks::Networks;
 use sluice_core::priority;
 use sluice_core::request::{RequestInfo, Verb};
 
 use super::{Heartbeats, Scope};
 use crate::matching::terms::{Terms, excluding};
-use crate::matching::{MatchSpec, Matcher, SpecFault, Subject};
+use crate::matching::{MatchSpec, Matcher, SourceMatch, SpecError, Subject};
 
 /// A verb outside this list is a typing error, and would leave a breaker that stops nothing.
 const VERBS: [&str; 13] = [
@@ -66,6 +70,15 @@ pub struct BreakerFilter {
     /// Whether a cluster's breaker also rejects administrators.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stop_admins: bool,
+    /// Only requests to these clusters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clusters: Vec<String>,
+    /// Only clients at these IP addresses or networks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<String>,
+    /// Whether a trip also closes the open watches that it would reject.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub close_watches: bool,
 }
 
 impl BreakerFilter {
@@ -87,8 +100,12 @@ pub(super) enum FilterError {
     UnknownVerb(String),
     #[error("userAgents: an entry is empty")]
     EmptyUserAgent,
+    #[error("sources: {0:?} is neither an IP address nor a network such as 10.0.0.0/24")]
+    Source(String),
+    #[error("closeWatches: the clients would reopen their watches at once; add watch to the verbs")]
+    WatchesPass,
     #[error("{}: {}", .0.field.trim_start_matches("match."), .0.fault)]
-    Match(SpecFault),
+    Match(SpecError),
     #[error("{field}[{index}]: {reason}")]
     Exception {
         field: &'static str,
@@ -102,19 +119,19 @@ pub(super) enum FilterError {
 pub(crate) struct Who<'a> {
     subject: &'a Subject<'a>,
     impersonator: Option<&'a UserInfo>,
-    user_agent: Option<&'a str>,
+    pub(super) cluster: &'a str,
 }
 
 impl<'a> Who<'a> {
     pub(crate) fn new(
+        cluster: &'a str,
         subject: &'a Subject<'a>,
         impersonator: Option<&'a UserInfo>,
-        user_agent: Option<&'a str>,
     ) -> Self {
         Who {
             subject,
             impersonator,
-            user_agent,
+            cluster,
         }
     }
 
@@ -124,17 +141,17 @@ impl<'a> Who<'a> {
     }
 
     pub(super) fn is_interactive(&self) -> bool {
-        let program = self.user_agent.and_then(|it| it.split_once('/'));
+        let program = self.subject.user_agent.split_once('/');
         program.is_some_and(|(name, _)| INTERACTIVE.contains(&name.trim_end_matches(".exe")))
     }
 
-    /// Acting as a node does not make a heartbeat, nor does a write to a node's lease by others.
-    fn is_heartbeat(&self) -> bool {
+    fn is_essential(&self) -> bool {
         let (info, user) = (self.subject.info, self.subject.user);
-        let is_sent = priority::is_heartbeat(info, user)
-            && (info.namespace() != "kube-node-lease" || user.is_member("system:nodes"));
-        // A heartbeat that the control plane cannot read keeps no node alive.
-        self.impersonator.is_none() && (is_sent || priority::is_node_monitoring(info, user))
+        // An operator must be able to stop a client that tampers with the nodes' heartbeats.
+        let is_foreign_lease = info.namespace() == "kube-node-lease"
+            && !user.is_member("system:nodes")
+            && !priority::is_node_monitoring(info, user);
+        priority::is_essential(info, user, self.impersonator) && !is_foreign_lease
     }
 }
 
@@ -144,7 +161,10 @@ pub(super) struct Selection {
     matcher: Matcher,
     allow_users: Option<Terms>,
     allow_groups: Option<Terms>,
+    clusters: Vec<String>,
     spares_admins: bool,
+    /// A cluster's trip always does, or load balancers would take every replica out of service.
+    spares_health_checks: bool,
     spares_heartbeats: bool,
     /// The filter has `-deletecollection`.
     spares_collections: bool,
@@ -175,7 +195,9 @@ impl Selection {
             user_agents: filter.user_agents.iter().map(as_prefix).collect(),
             ..MatchSpec::default()
         };
-        let matcher = Matcher::compile("", &matches).map_err(FilterError::Match)?;
+        let sources = source_match(&filter.sources)?;
+        let matcher =
+            Matcher::compile_with("", &matches, None, Some(sources)).map_err(FilterError::Match)?;
         let terms = |field, entries: &[String]| {
             Terms::compile(entries).map_err(|(index, reason)| FilterError::Exception {
                 field,
@@ -183,8 +205,14 @@ impl Selection {
                 reason,
             })
         };
+        let verbs = terms("verbs", &filter.verbs)?;
+        if filter.close_watches && verbs.is_some_and(|verbs| !verbs.admits(Verb::Watch.as_str())) {
+            return Err(FilterError::WatchesPass);
+        }
         Ok(Selection {
             matcher,
+            clusters: filter.clusters.clone(),
+            spares_health_checks: scope == Scope::Cluster,
             allow_users: terms("allowUsers", &filter.allow_users)?,
             allow_groups: terms("allowGroups", &filter.allow_groups)?,
             spares_admins: scope == Scope::Cluster && !filter.stop_admins,
@@ -197,13 +225,21 @@ impl Selection {
     }
 
     pub(super) fn contains(&self, who: &Who<'_>) -> bool {
-        let subject = who.subject;
-        let is_spared = (self.spares_heartbeats && who.is_heartbeat())
+        let is_spared = (self.spares_heartbeats && who.is_essential())
             // Both, or a proxy that impersonates its users would take all of them through.
-            || who.users().all(|user| self.allows(user))
+            || who.users().all(|user| self.allows(user));
+        !is_spared && self.contains_for_some_caller(who)
+    }
+
+    /// The part of [`Selection::contains`] that does not depend on the user.
+    pub(super) fn contains_for_some_caller(&self, who: &Who<'_>) -> bool {
+        let subject = who.subject;
+        let is_spared = (self.spares_health_checks && priority::is_health_check(subject.info))
             || (is_discovery(subject.info) && who.is_interactive());
-        let matches = |it: &Subject<'_>| self.matcher.matches(it, it.verbs).is_some();
+        let matches =
+            |subject: &Subject<'_>| self.matcher.matches(subject, subject.verbs).is_some();
         !is_spared
+            && (self.clusters.is_empty() || self.clusters.iter().any(|name| name == who.cluster))
             && (matches(subject)
                 || (self.counts_as_delete(subject) && matches(&subject.as_delete())))
     }
@@ -220,6 +256,20 @@ impl Selection {
             || users.is_some_and(|it| it.admits(&user.name))
             || groups.is_some_and(|it| it.admits_all(&user.groups))
     }
+}
+
+fn source_match(entries: &[String]) -> Result<SourceMatch, FilterError> {
+    let network = |entry: &String| match entry.parse::<IpAddr>() {
+        Ok(address) => Ok(IpNet::from(address.to_canonical())),
+        Err(_) => entry
+            .parse()
+            .map_err(|_| FilterError::Source(entry.clone())),
+    };
+    let networks: Vec<IpNet> = entries.iter().map(network).collect::<Result<_, _>>()?;
+    Ok(SourceMatch {
+        included: Networks::new(networks),
+        excluded: Networks::default(),
+    })
 }
 
 /// client-go drops the message of an error on these paths, so kubectl can only show the reason for

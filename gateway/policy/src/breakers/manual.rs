@@ -54,7 +54,7 @@ struct State {
 /// How far a change got beyond this process.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Kept {
+pub struct PersistStatus {
     /// It is in the file in `stateDir`.
     pub saved: bool,
     /// It is in the store that replicas share.
@@ -183,7 +183,7 @@ impl Manual {
     }
 
     /// Saves and shares the changes so far, and reports what failed. Both are retried later.
-    pub async fn keep(self: &Arc<Self>) -> Kept {
+    pub async fn keep(self: &Arc<Self>) -> PersistStatus {
         let (saved, shared) = tokio::join!(self.save(), self.share());
         let mut warnings = Vec::new();
         let is_saved = self.file.is_some() && saved.is_ok();
@@ -194,7 +194,7 @@ impl Manual {
         if self.file.is_none() && self.sharing.is_none() {
             warnings.push(Warning::InMemoryOnly);
         }
-        Kept {
+        PersistStatus {
             saved: is_saved,
             shared,
             warnings,

@@ -26,7 +26,9 @@ pub use automatic::{AutomaticBreakers, AutomaticChange};
 pub use endpoints::{Ejection, EndpointState, Endpoints, Targets};
 pub use filter::BreakerFilter;
 pub(crate) use filter::Who;
-pub use manual::{Drained, Kept, Manual, RestoreError, Warning};
+#[doc(hidden)]
+pub use manual::PersistStatus as Kept;
+pub use manual::{Drained, Manual, PersistStatus, RestoreError, Warning};
 pub use record::{Action, Target};
 pub use sharing::SharedStore;
 pub use table::{BreakerFault, BreakerTerms, Breakers, Heartbeats, ManualBreaker, Scope, Trip};

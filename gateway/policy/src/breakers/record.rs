@@ -3,6 +3,9 @@
 //! Two sets merge by keeping the higher version for each breaker, so replicas and the two processes
 //! of an upgrade agree whatever the order. A reset is a record too: without it, a replica that was
 //! away would open the breaker again. The format is JSON; see `format-v1.json`.
+//!
+//! Format 2 adds `clusters`, `sources` and `closeWatches`. An earlier release would ignore them and
+//! stop too many requests, so it must not read them. Format 1 is written whenever it is enough.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use sluice_ratelimit::Ramp;
 
 use super::{BreakerFilter, BreakerTerms, Breakers, Heartbeats, Scope};
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// Records of closed breakers that are kept, about 150 bytes each. A replica would have to miss this
 /// many resets to bring an old trip back.
@@ -121,6 +124,11 @@ pub(super) fn millis(span: Duration) -> u64 {
 }
 
 impl Record {
+    fn needs_format_2(&self) -> bool {
+        let filter = &self.filter;
+        !filter.clusters.is_empty() || !filter.sources.is_empty() || filter.close_watches
+    }
+
     pub(super) fn terms(&self) -> BreakerTerms {
         let heartbeats = match self.stop_heartbeats {
             true => Heartbeats::Stop,
@@ -173,7 +181,7 @@ pub(super) struct Records(BTreeMap<(Target, String), Record>);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
     /// It must not be overwritten: a newer release is using it.
-    #[error("the breakers are in format {0}, and this release reads only format {FORMAT}")]
+    #[error("the breakers are in format {0}, and this release reads up to format {FORMAT}")]
     Newer(u32),
     #[error("the breakers cannot be parsed: {0}")]
     Invalid(#[from] serde_json::Error),
@@ -205,8 +213,9 @@ impl Records {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
+        let is_new = self.iter().any(Record::needs_format_2);
         let document = Document {
-            format: FORMAT,
+            format: if is_new { FORMAT } else { 1 },
             breakers: self.iter().collect(),
         };
         serde_json::to_vec(&document).expect("records have only text keys")
@@ -233,6 +242,12 @@ impl Records {
 
     /// Forgets the oldest closed breakers beyond [`CLOSED_MAX`].
     pub(super) fn prune(&mut self, wall: Duration) {
+        // A trip that has run out must not keep an earlier release from reading the others.
+        for record in self.0.values_mut() {
+            if record.needs_format_2() && record.phase(wall).is_none() {
+                (record.action, record.filter) = (Action::Reset, BreakerFilter::default());
+            }
+        }
         if self.0.len() <= CLOSED_MAX {
             return;
         }

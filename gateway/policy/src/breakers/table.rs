@@ -18,6 +18,7 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::{
     Breaker, BreakerPolicy, Cause, Epoch, Percent, PhaseView, Ramp, Reason, Rejection,
 };
+use tokio::sync::watch;
 
 use super::filter::{BreakerFilter, Selection, Who};
 use crate::matching::terms::Glob;
@@ -167,8 +168,12 @@ impl Entry {
         self.scope == scope && self.name == name
     }
 
-    fn stops_caller(&self, cluster: &str, who: &Who<'_>) -> bool {
-        self.stops(Scope::Cluster, cluster)
+    fn has_in_scope(&self, who: &Who<'_>, rules: &[&str]) -> bool {
+        self.stops_caller(who) || rules.iter().any(|rule| self.stops(Scope::Rule, rule))
+    }
+
+    fn stops_caller(&self, who: &Who<'_>) -> bool {
+        self.stops(Scope::Cluster, who.cluster)
             || who.users().any(|it| self.stops(Scope::Client, &it.name))
     }
 
@@ -215,6 +220,8 @@ pub struct Breakers {
     entries: ArcSwap<Vec<Arc<Entry>>>,
     /// Held by who changes `entries`.
     change: Mutex<()>,
+    /// Wakes the open watches after a trip that closes some.
+    closing_trips: watch::Sender<()>,
 }
 
 impl Breakers {
@@ -227,6 +234,7 @@ impl Breakers {
             open: AtomicUsize::new(0),
             entries: ArcSwap::default(),
             change: Mutex::default(),
+            closing_trips: watch::Sender::default(),
         }
     }
 
@@ -262,7 +270,11 @@ impl Breakers {
         let at = self.epoch.moment(since);
         entry.breaker.trip(terms.reason.clone(), lasting, at);
         let _held = self.change.lock();
-        self.put_locked(entry)
+        self.put_locked(entry)?;
+        if terms.filter.close_watches {
+            self.closing_trips.send_replace(());
+        }
+        Ok(())
     }
 
     /// As [`Breakers::ramp`], under these terms. `since` may be in the past.
@@ -396,29 +408,46 @@ impl Breakers {
     }
 
     /// Asks the breakers of cluster and client.
-    pub(crate) fn admit(
-        &self,
-        cluster: &str,
-        who: &Who<'_>,
-        now: Instant,
-        noise: u64,
-    ) -> Result<(), Refusal> {
-        self.ask(who, now, noise, |entry| entry.stops_caller(cluster, who))
+    pub(crate) fn admit(&self, who: &Who<'_>, now: Instant, noise: u64) -> Result<(), Refusal> {
+        self.ask(who, now, noise, |entry| entry.stops_caller(who))
+    }
+
+    /// Whether a breaker could reject a request that may match `rules`, whoever its caller is.
+    pub(crate) fn could_stop(&self, who: &Who<'_>, rules: &[&str], now: Instant) -> bool {
+        self.entries.load().iter().any(|entry| {
+            (entry.scope == Scope::Client || entry.has_in_scope(who, rules))
+                && entry.selection.contains_for_some_caller(who)
+                && self.phase(entry, now) != PhaseView::Closed
+        })
+    }
+
+    /// Whether a breaker closes a watch that matches `rules`. A ramp keeps those that it admits.
+    pub(crate) fn closes_watch(&self, who: &Who<'_>, rules: &[&str], now: Instant) -> bool {
+        self.entries.load().iter().any(|entry| {
+            entry.terms.filter.close_watches
+                && entry.has_in_scope(who, rules)
+                && entry.selection.contains(who)
+                && matches!(self.phase(entry, now), PhaseView::Open { .. })
+        })
+    }
+
+    pub(crate) fn closing_trips(&self) -> watch::Receiver<()> {
+        self.closing_trips.subscribe()
+    }
+
+    fn phase(&self, entry: &Entry, now: Instant) -> PhaseView {
+        entry.breaker.view(&POLICY, self.epoch.moment(now)).phase
     }
 
     /// The breakers that would be asked about a request that matches `rules`. Counts nothing.
     pub(crate) fn concerning(
         &self,
-        cluster: &str,
         who: &Who<'_>,
         rules: &[&str],
         now: Instant,
     ) -> Vec<ManualBreaker> {
-        let concerns = |entry: &&Arc<Entry>| {
-            let is_in_scope = entry.stops_caller(cluster, who)
-                || rules.iter().any(|rule| entry.stops(Scope::Rule, rule));
-            is_in_scope && entry.selection.contains(who)
-        };
+        let concerns =
+            |entry: &&Arc<Entry>| entry.has_in_scope(who, rules) && entry.selection.contains(who);
         let (at, entries) = (self.epoch.moment(now), self.entries.load());
         let show = |entry: &Arc<Entry>| show(entry, &entry.breaker.view(&POLICY, at));
         entries.iter().filter(concerns).filter_map(show).collect()

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+use super::spec::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
 use super::terms::{Terms, excluding};
 use super::verbs::{VerbTerms, Verbs};
 
@@ -52,6 +52,14 @@ impl<'a> Subject<'a> {
     pub(crate) fn is_eviction(&self) -> bool {
         self.verbs.contains(Verb::Create)
             && (self.group, self.resource, self.subresource) == ("", "pods", "eviction")
+    }
+
+    /// The same request as a plain watch, which a streaming list is after its initial events.
+    pub(crate) fn as_watch(&self) -> Self {
+        Subject {
+            verbs: Verbs::NONE.with(Verb::Watch),
+            ..*self
+        }
     }
 
     /// The same request as a plain `delete` of its resource.
@@ -185,6 +193,10 @@ enum Predicate {
 }
 
 impl Predicate {
+    fn is_about_caller(&self) -> bool {
+        matches!(self, Predicate::User(_) | Predicate::Groups(_))
+    }
+
     /// About how many comparisons of texts it takes to say no.
     fn cost(&self) -> usize {
         match self {
@@ -213,7 +225,7 @@ pub(crate) struct Matcher {
 impl Matcher {
     /// # Errors
     /// The entry that admits nothing or cannot be read, with its place.
-    pub(crate) fn compile(rule: &str, matches: &MatchSpec) -> Result<Self, SpecFault> {
+    pub(crate) fn compile(rule: &str, matches: &MatchSpec) -> Result<Self, SpecError> {
         Matcher::compile_with(rule, matches, None, None)
     }
 
@@ -222,7 +234,7 @@ impl Matcher {
         matches: &MatchSpec,
         list_shape: Option<ShapeMatch>,
         sources: Option<SourceMatch>,
-    ) -> Result<Self, SpecFault> {
+    ) -> Result<Self, SpecError> {
         let MatchSpec {
             users,
             groups,
@@ -234,7 +246,7 @@ impl Matcher {
             non_resource_paths,
         } = matches;
         let fault = |field: &'static str| {
-            move |(place, fault): (usize, String)| SpecFault {
+            move |(place, fault): (usize, String)| SpecError {
                 rule: rule.to_owned(),
                 field: format!("match.{field}[{place}]"),
                 fault,
@@ -268,11 +280,29 @@ impl Matcher {
 
     /// The request's verbs under which the rule matches; `None` unless one of them is `undecided`.
     pub(crate) fn matches(&self, subject: &Subject<'_>, undecided: Verbs) -> Option<Verbs> {
-        let verbs = match &self.verbs {
+        let verbs = self.select_verbs(subject);
+        let admits = |predicate| Matcher::admits(predicate, subject);
+        (verbs.and(undecided) != Verbs::NONE && self.predicates.iter().all(admits)).then_some(verbs)
+    }
+
+    /// Whether the rule matches if its users and groups are left aside.
+    pub(crate) fn matches_some_caller(&self, subject: &Subject<'_>) -> bool {
+        let admits = |predicate: &Predicate| {
+            predicate.is_about_caller() || Matcher::admits(predicate, subject)
+        };
+        self.select_verbs(subject) != Verbs::NONE && self.predicates.iter().all(admits)
+    }
+
+    /// Whether the rule has `users` or `groups`.
+    pub(crate) fn selects_callers(&self) -> bool {
+        self.predicates.iter().any(Predicate::is_about_caller)
+    }
+
+    fn select_verbs(&self, subject: &Subject<'_>) -> Verbs {
+        match &self.verbs {
             Some(terms) => terms.select(subject.verbs, subject.info),
             None => subject.verbs,
-        };
-        (verbs.and(undecided) != Verbs::NONE && self.admits(subject)).then_some(verbs)
+        }
     }
 
     /// Whether an entry of `resources` excludes the request.
@@ -286,8 +316,8 @@ impl Matcher {
         })
     }
 
-    fn admits(&self, subject: &Subject<'_>) -> bool {
-        self.predicates.iter().all(|predicate| match predicate {
+    fn admits(predicate: &Predicate, subject: &Subject<'_>) -> bool {
+        match predicate {
             Predicate::Target { resources, paths } if subject.is_resource => match resources {
                 Some(resources) => resources.admits(subject),
                 None => paths.is_none(),
@@ -306,6 +336,6 @@ impl Matcher {
                 .list_shape()
                 .is_some_and(|it| wanted.admits(it)),
             Predicate::Source(sources) => sources.admits(subject.source),
-        })
+        }
     }
 }

@@ -8,5 +8,5 @@ mod verbs;
 pub(crate) use sluice_core::terms;
 
 pub(crate) use matcher::{Matcher, Subject};
-pub use spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+pub use spec::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
 pub(crate) use verbs::{Verbs, is_streaming_list};

@@ -82,7 +82,7 @@ impl SourceMatch {
 /// What is wrong with a rule, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("rule {rule}: {field}: {fault}")]
-pub struct SpecFault {
+pub struct SpecError {
     /// The rule's id.
     pub rule: String,
     /// The field, as operators write it.

@@ -23,6 +23,8 @@ pub struct Admission {
     list: Option<ListPermits>,
     /// What it owes under limits in cost or bytes, until its response takes that over.
     pub(super) charges: Option<Box<Charges>>,
+    /// The same under limits in stored bytes, until the write's result is known.
+    pub(super) stored: Option<Box<Charges>>,
     decided_by: Option<Arc<RuleState>>,
     subset: Option<Arc<str>>,
     would_refuse: Vec<Arc<RuleState>>,
@@ -60,6 +62,13 @@ impl Admission {
     pub fn settle(&mut self, bytes: u64, now: Instant) {
         if let Some(charges) = self.charges.take() {
             charges.settle(bytes, now);
+        }
+    }
+
+    /// Charges the `bytes` that a write has stored to the limits in stored bytes.
+    pub fn charge_stored(&mut self, bytes: u64, now: Instant) {
+        if let Some(stored) = self.stored.take() {
+            stored.settle(bytes, now);
         }
     }
 
@@ -106,9 +115,13 @@ impl Admission {
         self.would_refuse.push(Arc::clone(rule));
     }
 
-    /// If several rules decide, one for each verb, the first rule and the first subset count.
-    pub(super) fn decide(&mut self, rule: &Arc<RuleState>, subset: Option<&Arc<str>>) {
+    /// If several rules apply, the first counts.
+    pub(super) fn decide(&mut self, rule: &Arc<RuleState>) {
         self.decided_by.get_or_insert_with(|| Arc::clone(rule));
+    }
+
+    /// If several rules name a subset, the first counts.
+    pub(super) fn route(&mut self, subset: Option<&Arc<str>>) {
         if self.subset.is_none() {
             self.subset = subset.map(Arc::clone);
         }

@@ -29,6 +29,10 @@ pub struct RuleExtras {
     pub cost: Option<VolumeSpec>,
     /// A limit in response bytes per second.
     pub bytes: Option<VolumeSpec>,
+    /// A limit in stored bytes per second.
+    pub stored_bytes: Option<VolumeSpec>,
+    /// Whether later rules apply as well.
+    pub continues: bool,
 }
 
 /// Key fields that tell the processes of one account apart.

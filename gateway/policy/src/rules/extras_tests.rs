@@ -7,6 +7,7 @@ use http::{Method, Response};
 use sluice_core::body::Body;
 use sluice_core::identity::UserInfo;
 use sluice_core::net::networks::Networks;
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_ratelimit::Quota;
 
@@ -19,7 +20,7 @@ fn table(rule: RuleSpec, extras: RuleExtras) -> FlowTable {
     let extras = Extras::from([(rule.id.clone(), extras)]);
     let (spec, live) = (
         FlowSpec { rules: vec![rule] },
-        LiveState::new(Instant::now(), 7),
+        LiveState::new(clock::now(), 7),
     );
     FlowTable::compile_with(&spec, &extras, "prod", &live).unwrap()
 }
@@ -66,7 +67,7 @@ fn a_rule_refuses_one_shape_from_one_network_with_its_own_message() {
     };
     let mut rule = RuleSpec::new("r");
     rule.refuse = Some(Refuse::Forbidden);
-    let (table, now) = (table(rule, extras), Instant::now());
+    let (table, now) = (table(rule, extras), clock::now());
     let refusal = ask(&table, "::ffff:10.0.0.1", "", PODS, now).unwrap_err();
     assert_eq!(refusal.message, "rule r forbids this request: use a watch");
     for (source, uri) in [
@@ -95,7 +96,7 @@ fn one_account_gets_a_bucket_for_each_source_and_agent() {
         },
         ..RuleExtras::default()
     };
-    let (table, now) = (table(rule, extras), Instant::now());
+    let (table, now) = (table(rule, extras), clock::now());
     for (source, agent) in [("10.0.0.1", "a"), ("10.0.0.2", "a"), ("10.0.0.1", "b")] {
         assert!(ask(&table, source, agent, PODS, now).is_ok());
         let refusal = ask(&table, source, agent, PODS, now).unwrap_err();
@@ -113,7 +114,7 @@ fn cost_is_reserved_by_estimate_and_settled_by_the_real_size() {
         cost: volume(10, 50),
         ..RuleExtras::default()
     };
-    let (table, now) = (table(RuleSpec::new("r"), extras), Instant::now());
+    let (table, now) = (table(RuleSpec::new("r"), extras), clock::now());
     let mut first = ask(&table, "", "", PODS, now).unwrap();
     let refusal = ask(&table, "", "", PODS, now).unwrap_err();
     assert!(
@@ -141,7 +142,7 @@ async fn a_cache_hit_counts_as_bytes_but_not_as_cost() {
             bytes,
             ..RuleExtras::default()
         };
-        let (table, now) = (table(RuleSpec::new("r"), extras), Instant::now());
+        let (table, now) = (table(RuleSpec::new("r"), extras), clock::now());
         let response = Response::new(Body::from(vec![0; 1_000_000]));
         let response = ask(&table, "", "", PODS, now)
             .unwrap()

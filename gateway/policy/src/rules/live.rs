@@ -27,7 +27,7 @@ const GONE_GRACE: Duration = Duration::from_secs(600);
 const WAITING_MAX: u64 = 16_384;
 
 /// A rule's number leaves room for the kinds of limits it has.
-const KINDS: u64 = 2;
+const KINDS: u64 = 3;
 
 /// All live state of limits and breakers; one a process.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct LiveState {
     seed: u64,
     pub(super) buckets: Keyed<Bucket>,
     pub(super) in_flight: Keyed<InFlight>,
-    /// Of limits in cost under a rule's short id, and in bytes under its long id.
+    /// Of limits in cost under a rule's short id, in bytes under its long id, and in stored bytes.
     pub(super) debts: Keyed<Debt>,
     costs: Arc<CostModel>,
     #[doc(hidden)]
@@ -211,7 +211,7 @@ pub(super) struct RuleState {
     pub(super) cluster: Arc<str>,
     pub(super) id: Arc<str>,
     /// It is no rule and has a number only, which is of several rules' limits.
-    is_share: bool,
+    pub(super) is_share: bool,
     pub(super) tally: Tally,
     /// Since when nobody holds it, in nanoseconds; zero while somebody does.
     unused_since: AtomicU64,
@@ -240,6 +240,11 @@ impl RuleState {
     /// The rule's number among counts of long-running requests.
     pub(super) fn long_id(&self) -> RuleId {
         RuleId::new(self.number * KINDS + 1)
+    }
+
+    /// The rule's number among debts in stored bytes.
+    pub(super) fn stored_id(&self) -> RuleId {
+        RuleId::new(self.number * KINDS + 2)
     }
 
     pub(super) fn count_refusal(&self, reason: Reason) {

@@ -7,8 +7,8 @@
 //! neither refills a bucket nor drops a permit.
 //!
 //! The order within one request: breakers of cluster and client, then for each matching rule its
-//! breaker and its limits, up to the first rule that is enforced (for each verb, if the request
-//! has several). It reads no body, waits for
+//! breaker and its limits, up to the first rule that is enforced and does not continue (for each
+//! verb, if the request has several). It reads no body, waits for
 //! nothing but a turn in the line that a rule may have, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
 
 mod admission;
@@ -17,13 +17,17 @@ mod global;
 mod initial_events;
 mod live;
 mod refuse;
+mod request;
 mod request_filter;
 mod shares;
 mod spec;
 mod table;
+mod token;
 mod turn;
 mod volume;
 
+#[cfg(test)]
+mod combining_tests;
 #[cfg(test)]
 mod extras_tests;
 #[cfg(test)]
@@ -31,10 +35,13 @@ mod tests;
 #[cfg(test)]
 mod verbs_tests;
 
-pub use crate::matching::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+#[doc(hidden)]
+pub use crate::matching::SpecError as SpecFault;
+pub use crate::matching::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
 pub use admission::Admission;
 pub use extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
 pub use live::{LiveState, RuleCounts};
+pub use request::ClientRequest;
 pub use request_filter::RequestFilter;
 pub use spec::{
     FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec, SendSpec,

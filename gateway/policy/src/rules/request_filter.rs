@@ -3,7 +3,7 @@
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 
-use crate::matching::{MatchSpec, Matcher, SpecFault, Subject};
+use crate::matching::{MatchSpec, Matcher, SpecError, Subject};
 
 /// Selects the requests that a rule with the same `match` would.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ impl RequestFilter {
     ///
     /// # Errors
     /// The first entry that is invalid.
-    pub fn compile(matches: MatchSpec) -> Result<Self, SpecFault> {
+    pub fn compile(matches: MatchSpec) -> Result<Self, SpecError> {
         Matcher::compile("filter", &matches).map(RequestFilter)
     }
 

@@ -6,7 +6,9 @@
 //! own. A streaming list is the exception: it also holds an in-flight permit of the rule that it
 //! matches as a list, until its initial events are sent.
 
+mod enter;
 pub(super) mod explain;
+mod walk;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -17,23 +19,21 @@ use serde::Serialize;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
-use sluice_ratelimit::{
-    Bucket, Debt, Decision, Idle, InFlight, Joined, Key, Keyed, Moment, Permit, Reason, Rejection,
-    RuleId, decide,
-};
-use tokio::sync::oneshot;
+use sluice_core::{cost, priority};
+use sluice_ratelimit::{Bucket, Idle, InFlight, Key, Keyed, Moment, Reason, Rejection, RuleId};
 
-use super::admission::{Admission, Ticket};
+use super::admission::Admission;
 use super::extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
-use super::global;
 use super::live::{LiveState, RuleCounts, RuleState};
-use super::refuse;
 use super::shares::Shares;
 use super::spec::{FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec};
-use super::turn::{Turn, Waiting};
-use super::volume::{Charge, Charges, Unit};
+use super::token::Token;
+use super::turn::Waiting;
+use super::volume::Unit;
+use super::{ClientRequest, global, refuse};
 use crate::breakers::Who;
-use crate::matching::{Matcher, SpecFault, Subject, Verbs, is_streaming_list};
+use crate::matching::{Matcher, SpecError, Subject, Verbs};
+use walk::Walk;
 
 /// The rules of one cluster, over the live state of the process.
 #[derive(Debug)]
@@ -48,12 +48,15 @@ struct Rule {
     state: Arc<RuleState>,
     matcher: Matcher,
     mode: Mode,
+    continues: bool,
     refuse: Option<Refuse>,
     message: Option<String>,
     /// Whose numbers its limits are counted under; held, so that they are not swept.
     counts: Arc<RuleState>,
     rate: Option<Limit<RateSpec, Bucket>>,
     in_flight: Option<Limit<InFlightSpec, InFlight>>,
+    /// That limit in words, for requests that wait beyond a reload.
+    in_flight_text: Arc<str>,
     long_running: Option<Limit<InFlightSpec, InFlight>>,
     volumes: Vec<Volume>,
     send_to: Shares,
@@ -101,14 +104,14 @@ impl<S, V: Idle> Limit<S, V> {
         &self,
         fields: &[KeyField],
         map: &Keyed<V>,
-        asked: &Asked<'_>,
+        input: &RuleInput<'_>,
         make: impl FnOnce() -> V,
     ) -> Arc<V> {
         match &self.only {
             Some(only) => Arc::clone(only),
             None => map.get(
-                &key(self.id, fields, self.client_key, asked),
-                asked.at,
+                &key(self.id, fields, self.client_key, input),
+                input.at,
                 make,
             ),
         }
@@ -140,19 +143,20 @@ impl Limit<RateSpec, Bucket> {
         )
     }
 
-    /// Takes one admission out.
-    fn check(&self, live: &LiveState, asked: &Asked<'_>) -> Result<(), Rejection> {
+    fn take(&self, live: &LiveState, input: &RuleInput<'_>) -> Result<Token, Rejection> {
         let RateSpec {
             quota,
             is_global,
             key: fields,
         } = &self.spec;
         if *is_global {
-            let name = global::name(&key(self.id, fields, self.client_key, asked));
-            return live.global.check(name, quota, asked.at, asked.noise);
+            let name = global::name(&key(self.id, fields, self.client_key, input));
+            live.global.check(name, quota, input.at, input.noise)?;
+            return Ok(Token::Global(name));
         }
-        let bucket = self.entry(fields, &live.buckets, asked, || Bucket::new(quota));
-        bucket.check(quota, asked.at, asked.noise)
+        let bucket = self.entry(fields, &live.buckets, input, || Bucket::new(quota));
+        bucket.check(quota, input.at, input.noise)?;
+        Ok(Token::Local(bucket))
     }
 }
 
@@ -176,10 +180,11 @@ impl Entry {
     }
 }
 
-/// What is asked, by whom and when.
+/// A request as one limit counts it.
 #[derive(Clone, Copy)]
-struct Asked<'a> {
+struct RuleInput<'a> {
     subject: Subject<'a>,
+    impersonator: Option<&'a UserInfo>,
     /// The verb in the keys of limits.
     verb: &'a str,
     is_long_running: bool,
@@ -189,13 +194,37 @@ struct Asked<'a> {
     noise: u64,
 }
 
-impl Asked<'_> {
+impl<'a> RuleInput<'a> {
+    fn new(request: &ClientRequest<'a>, live: &LiveState, now: Instant) -> Self {
+        let at = live.moment(now);
+        RuleInput {
+            subject: request.subject(),
+            impersonator: request.impersonator,
+            verb: request.info.verb_name(),
+            takes_token: true,
+            // Not by its headers: those of an upgrade are easily added to a list.
+            is_long_running: request.info.is_long_running(),
+            at,
+            noise: live.noise(at),
+        }
+    }
+
+    /// The watch that follows a streaming list.
+    fn as_watch(&self) -> Self {
+        RuleInput {
+            verb: Verb::Watch.as_str(),
+            is_long_running: true,
+            takes_token: false,
+            ..*self
+        }
+    }
+
     /// The request as seen by a rule that matches it under `verbs`.
     fn under(&self, verbs: Verbs) -> Self {
         let counted_as = [Verb::List, Verb::Create]
             .into_iter()
             .find(|verb| verbs.contains(*verb));
-        Asked {
+        RuleInput {
             verb: counted_as.map_or(self.verb, |verb| verb.as_str()),
             is_long_running: self.is_long_running && counted_as != Some(Verb::List),
             ..*self
@@ -212,7 +241,7 @@ impl FlowTable {
         spec: &FlowSpec,
         cluster: &str,
         live: &Arc<LiveState>,
-    ) -> Result<Self, SpecFault> {
+    ) -> Result<Self, SpecError> {
         FlowTable::compile_with(spec, &Extras::new(), cluster, live)
     }
 
@@ -225,7 +254,7 @@ impl FlowTable {
         extras: &Extras,
         cluster: &str,
         live: &Arc<LiveState>,
-    ) -> Result<Self, SpecFault> {
+    ) -> Result<Self, SpecError> {
         let none = RuleExtras::default();
         let cluster: Arc<str> = cluster.into();
         let mut seen = HashSet::new();
@@ -235,7 +264,7 @@ impl FlowTable {
             let (shape, sources) = (extras.list_shape, extras.sources.clone());
             let matcher = Matcher::compile_with(&rule.id, &rule.matches, shape, sources)?;
             if !seen.insert(&rule.id) {
-                return Err(SpecFault {
+                return Err(SpecError {
                     rule: rule.id.clone(),
                     field: "name".to_owned(),
                     fault: "another rule has the same name: rename one".to_owned(),
@@ -305,207 +334,61 @@ impl FlowTable {
         user_agent: Option<&str>,
         now: Instant,
     ) -> Result<Entry, Refusal> {
-        let at = self.live.moment(now);
-        let mut subject = Subject::new(info, user, user_agent);
-        subject.source = source;
-        let asked = Asked {
-            subject,
-            verb: info.verb_name(),
-            takes_token: true,
-            // Not by its headers: those of an upgrade are easily added to a list.
-            is_long_running: info.is_long_running(),
-            at,
-            noise: self.live.noise(at),
+        let request = ClientRequest {
+            impersonator,
+            user_agent,
+            source,
+            ..ClientRequest::new(info, user)
         };
-        let breakers = self.live.breakers();
-        let any_open = breakers.any_open();
-        let who = Who::new(&asked.subject, impersonator, user_agent);
-        if any_open {
-            breakers.admit(&self.cluster, &who, now, asked.noise)?;
-        }
-        let mut admission = Admission::new(is_streaming_list(info));
-        let mut undecided = asked.subject.verbs;
-        let mut decided_by: Option<&Rule> = None;
-        let mut is_exempt = true;
-        let mut queued = None;
-        for rule in &self.rules {
-            let Some(matched) = rule.matcher.matches(&asked.subject, undecided) else {
-                continue;
-            };
-            if undecided.is_only_implied_get(info) && matched.contains(Verb::Create) {
-                continue;
-            }
-            if any_open
-                && let Err(refusal) = breakers.admit_rule(&rule.state.id, &who, now, asked.noise)
-            {
-                rule.state.count_refusal(Reason::BreakerOpen);
-                return Err(refusal);
-            }
-            if let Some(refuse) = rule.refuse {
-                if rule.mode == Mode::Enforce {
-                    rule.state.count_refused_always();
-                    return Err(refuse::always(
-                        &rule.state.id,
-                        refuse,
-                        rule.message.as_deref(),
-                        asked.noise,
-                    ));
-                }
-                admission.observe_refusal(&rule.state);
-                continue;
-            }
-            let verbs = matched.and(undecided);
-            let mut asked = asked.under(verbs);
-            asked.takes_token = !decided_by.is_some_and(|it| Arc::ptr_eq(&it.counts, &rule.counts));
-            if !self.reserve_volumes(rule, &asked, &mut admission, now)? {
-                admission.observe_refusal(&rule.state);
-                continue;
-            }
-            queued = queued.or(self.enter_rule(rule, &asked, verbs, &mut admission)?);
-            if rule.mode == Mode::Enforce {
-                admission.decide(&rule.state, rule.send_to.draw(asked.noise));
-                is_exempt &= rule.is_exempt();
-                decided_by = Some(rule);
-                undecided = undecided.without(verbs);
-                if undecided == Verbs::NONE {
-                    break;
-                }
-            }
-        }
-        let is_decided = undecided == Verbs::NONE || undecided.is_only_implied_get(info);
-        admission.exempt(is_exempt && is_decided);
-        Ok(match queued {
-            Some((turn, queue)) => Entry::Waiting(Waiting::new(turn, queue.wait, admission)),
-            None => Entry::Admitted(admission),
-        })
+        self.enter_request(&request, now)
     }
 
-    /// Reserves the request's estimate under the rule's limits in cost and bytes. Returns false if
-    /// the rule only observes and would have rejected the request.
-    fn reserve_volumes(
+    /// Whether a `refuse` rule or a breaker could reject the request of a caller who is not known
+    /// yet. Changes nothing.
+    #[must_use]
+    pub fn could_refuse(
         &self,
-        rule: &Rule,
-        asked: &Asked<'_>,
-        admission: &mut Admission,
+        source: Option<IpAddr>,
+        info: &RequestInfo,
+        user_agent: Option<&str>,
         now: Instant,
-    ) -> Result<bool, Refusal> {
-        for Volume { spec, unit, id } in rule.volumes.iter().filter(|_| asked.takes_token) {
-            let key = key(*id, &spec.key, spec.client_key, asked);
-            let bucket = self.live.debts.get(&key, asked.at, Debt::default);
-            if let Err(mut rejection) = bucket.check(spec.per_second, spec.burst, asked.at) {
-                if rule.mode != Mode::Enforce {
-                    return Ok(false);
-                }
-                rule.state.count_refusal(rejection.reason);
-                // Up to twice as long, so that the clients of one bucket do not return together.
-                rejection.retry_after += rejection
-                    .retry_after
-                    .mul_f64((asked.noise % 100) as f64 / 100.0);
-                return Err(refuse::by_limit(
-                    &rule.state.id,
-                    &volume_text(spec, *unit),
-                    &rejection,
-                ));
+    ) -> bool {
+        let nobody = UserInfo::default();
+        let mut subject = Subject::new(info, &nobody, user_agent);
+        subject.source = source;
+        let mut rules = Vec::new();
+        for rule in self
+            .rules
+            .iter()
+            .filter(|rule| rule.matcher.matches_some_caller(&subject))
+        {
+            if rule.mode == Mode::Enforce && rule.refuse.is_some() {
+                return true;
             }
-            let info = asked.subject.info;
-            let charges = admission.charges.get_or_insert_with(|| {
-                Box::new(Charges {
-                    epoch: self.live.epoch,
-                    list: self.live.costs().estimate(&self.cluster, info, now),
-                    is_watch: info.is_watch(),
-                    all: Vec::new(),
-                })
-            });
-            let charge = Charge::reserve(bucket, spec, *unit, charges.list.as_ref(), asked.at);
-            charges.all.push(charge);
+            rules.push(&*rule.state.id);
         }
-        Ok(true)
+        let who = Who::new(&self.cluster, &subject, None);
+        self.live.breakers().could_stop(&who, &rules, now)
     }
 
-    /// Applies the limits of a rule that matches under `verbs`. Returns the queue position if the
-    /// request has to wait.
-    fn enter_rule(
-        &self,
-        rule: &Rule,
-        asked: &Asked<'_>,
-        verbs: Verbs,
-        admission: &mut Admission,
-    ) -> Result<Option<(Turn, QueueSpec)>, Refusal> {
-        if !asked.takes_token && asked.is_long_running && !verbs.contains(Verb::Watch) {
-            // A tunnel already holds the permit of the limit that this rule shares.
-            admission.add(Ticket::new(&rule.state, true, Permit::unlimited()));
-            return Ok(None);
+    /// Whether an open breaker closes this watch.
+    #[must_use]
+    pub fn closes_watch(&self, watch: &ClientRequest<'_>, now: Instant) -> bool {
+        let breakers = self.live.breakers();
+        if !breakers.any_open() || !watch.info.is_watch() {
+            return false;
         }
-        // The watch that follows a streaming list cannot be rejected once it has begun.
-        let mut watch = None;
-        if verbs.contains(Verb::List) && verbs.contains(Verb::Watch) {
-            let as_watch = Asked {
-                verb: Verb::Watch.as_str(),
-                is_long_running: true,
-                takes_token: false,
-                ..*asked
-            };
-            let Some(permit) = rule.permit(&self.live, &as_watch)? else {
-                admission.observe_refusal(&rule.state);
-                return Ok(None);
-            };
-            watch = Some(permit);
-        }
-        let may_queue = rule.mode == Mode::Enforce && !asked.is_long_running;
-        let (permit, queued) = match rule.line().filter(|_| may_queue) {
-            Some((limit, queue)) => match self.join(rule, (limit, queue), asked)? {
-                Ok(permit) => (Some(permit), None),
-                Err(turn) => (None, Some((turn, queue))),
-            },
-            None => {
-                let Some(permit) = rule.permit(&self.live, asked)? else {
-                    admission.observe_refusal(&rule.state);
-                    return Ok(None);
-                };
-                (Some(permit), None)
-            }
-        };
-        if let Some(permit) = permit {
-            admission.add(Ticket::new(&rule.state, asked.is_long_running, permit));
-        }
-        if let Some(permit) = watch {
-            admission.add(Ticket::uncounted(&rule.state, true, permit));
-        }
-        Ok(queued)
+        let subject = watch.subject().as_watch();
+        let walk = Walk::new(self, &subject, watch.is_unverified);
+        let rules: Vec<&str> = walk.map(|(rule, _)| &*rule.state.id).collect();
+        let who = Who::new(&self.cluster, &subject, watch.impersonator);
+        breakers.closes_watch(&who, &rules, now)
     }
 
-    /// A permit, or a turn to wait for. The rate is taken from before the wait: who asks too often
-    /// takes no place.
-    fn join(
-        &self,
-        rule: &Rule,
-        (limit, queue): (&Limit<InFlightSpec, InFlight>, QueueSpec),
-        asked: &Asked<'_>,
-    ) -> Result<Result<Permit, Turn>, Refusal> {
-        let InFlightSpec { max, key, queue: _ } = &limit.spec;
-        let count = limit.entry(key, &self.live.in_flight, asked, InFlight::default);
-        let mut turn = None;
-        let call = || {
-            let (called, it) = oneshot::channel();
-            turn = Some(it);
-            move |permit| drop(called.send(permit))
-        };
-        let joined = count.join((*max, queue.max), asked.at, asked.noise, call);
-        let joined = joined.map_err(|rejection| rule.refuse(asked, &rejection))?;
-        let checked = rule.take_token(&self.live, asked);
-        checked.map_err(|rejection| rule.refuse(asked, &rejection))?;
-        match (joined, turn) {
-            (Joined::Now(permit), _) => Ok(Ok(permit)),
-            (Joined::Later(place), Some(turn)) if self.live.may_wait() => Ok(Err(Turn::new(
-                (place, turn),
-                (&rule.state, &self.live),
-                (count, *max, in_flight_text(limit)),
-            ))),
-            (Joined::Later(_), _) => {
-                let rejection = count.reject(*max, asked.at, asked.noise);
-                Err(rule.refuse(asked, &rejection))
-            }
-        }
+    /// Changes whenever [`FlowTable::closes_watch`] may have become true, also after a reload.
+    #[must_use]
+    pub fn closing_trips(&self) -> tokio::sync::watch::Receiver<()> {
+        self.live.breakers().closing_trips()
     }
 
     /// The rules with their counters, in order.
@@ -546,21 +429,29 @@ fn lower(
     let volumes = [
         (&extras.cost, Unit::Cost, counts.short_id()),
         (&extras.bytes, Unit::Bytes, counts.long_id()),
+        (&extras.stored_bytes, Unit::StoredBytes, counts.stored_id()),
     ];
     let volumes = volumes.into_iter().filter_map(|(spec, unit, id)| {
         let spec = Arc::new(spec.clone()?);
         Some(Volume { spec, unit, id })
     });
+    let in_flight = in_flight
+        .as_ref()
+        .map(|spec| at_once(spec, extras.in_flight_key, counts.short_id()));
     Rule {
         matcher,
+        continues: extras.continues,
         mode: *mode,
         refuse: *refuse,
         message: extras.message.clone(),
         volumes: volumes.collect(),
         rate,
-        in_flight: in_flight
+        in_flight_text: in_flight
             .as_ref()
-            .map(|it| at_once(it, extras.in_flight_key, counts.short_id())),
+            .map(in_flight_text)
+            .unwrap_or_default()
+            .into(),
+        in_flight,
         long_running: long_running
             .as_ref()
             .map(|it| at_once(it, extras.long_running_key, counts.long_id())),
@@ -571,59 +462,33 @@ fn lower(
 }
 
 impl Rule {
-    /// Whether it only says that what it matches is let in.
+    fn has_limit(&self) -> bool {
+        self.rate.is_some()
+            || self.in_flight.is_some()
+            || self.long_running.is_some()
+            || !self.volumes.is_empty()
+    }
+
+    /// Whether it admits what it matches, and keeps later rules from limiting that.
     fn is_exempt(&self) -> bool {
-        self.rate.is_none()
-            && self.in_flight.is_none()
-            && self.long_running.is_none()
-            && self.volumes.is_empty()
+        !self.has_limit() && !self.continues && self.refuse.is_none()
     }
 
-    /// The limit that may be waited for.
-    fn line(&self) -> Option<(&Limit<InFlightSpec, InFlight>, QueueSpec)> {
-        let limit = self.in_flight.as_ref()?;
-        Some((limit, limit.spec.queue?))
-    }
-
-    fn decide(&self, live: &LiveState, asked: &Asked<'_>) -> Decision {
-        let at_once = if asked.is_long_running {
-            &self.long_running
-        } else {
-            &self.in_flight
-        };
-        let count = at_once.as_ref().map(|limit| {
-            let InFlightSpec { max, key, queue: _ } = &limit.spec;
-            (
-                limit.entry(key, &live.in_flight, asked, InFlight::default),
-                *max,
-            )
-        });
-        let in_flight = count.as_ref().map(|(count, max)| (count, *max));
-        let rate = || self.take_token(live, asked);
-        decide(in_flight, rate, asked.at, asked.noise)
-    }
-
-    fn take_token(&self, live: &LiveState, asked: &Asked<'_>) -> Result<(), Rejection> {
-        let rate = self.rate.as_ref().filter(|_| asked.takes_token);
-        rate.map_or(Ok(()), |it| it.check(live, asked))
-    }
-
-    /// A permit; `None` if the rule only observes and would have rejected the request.
-    fn permit(&self, live: &LiveState, asked: &Asked<'_>) -> Result<Option<Permit>, Refusal> {
-        match self.decide(live, asked) {
-            Decision::Admit(permit) => Ok(Some(permit)),
-            Decision::Reject(rejection) if self.mode == Mode::Enforce => {
-                Err(self.refuse(asked, &rejection))
-            }
-            Decision::Reject(_) => Ok(None),
-        }
+    /// A client that has stored too much can still read, delete and keep its leadership.
+    fn volumes_for(&self, input: &RuleInput<'_>) -> impl Iterator<Item = &Volume> {
+        let (info, user, impersonator) =
+            (input.subject.info, input.subject.user, input.impersonator);
+        self.volumes.iter().filter(move |volume| {
+            volume.unit != Unit::StoredBytes
+                || (cost::may_store(info) && !priority::is_essential(info, user, impersonator))
+        })
     }
 
     #[cold]
-    fn refuse(&self, asked: &Asked<'_>, rejection: &Rejection) -> Refusal {
+    fn refuse(&self, input: &RuleInput<'_>, rejection: &Rejection) -> Refusal {
         self.state.count_refusal(rejection.reason);
         let limit = match rejection.reason {
-            Reason::InFlight if asked.is_long_running => {
+            Reason::InFlight if input.is_long_running => {
                 self.long_running.as_ref().map(in_flight_text)
             }
             Reason::InFlight => self.in_flight.as_ref().map(in_flight_text),
@@ -646,13 +511,20 @@ impl Rule {
     }
 }
 
-fn key(rule: RuleId, fields: &[KeyField], client: ClientKey, asked: &Asked<'_>) -> Key {
-    let subject = asked.subject;
+fn key(rule: RuleId, fields: &[KeyField], client: ClientKey, input: &RuleInput<'_>) -> Key {
+    let subject = input.subject;
     let mut key = Key::new(rule);
-    for field in fields {
+    // In a fixed order, so that reordering a rule's `key` finds the same buckets.
+    let order = [
+        KeyField::User,
+        KeyField::Verb,
+        KeyField::Resource,
+        KeyField::Namespace,
+    ];
+    for field in order.iter().filter(|field| fields.contains(field)) {
         match field {
             KeyField::User => key.field(subject.user.name.as_bytes()),
-            KeyField::Verb => key.field(asked.verb.as_bytes()),
+            KeyField::Verb => key.field(input.verb.as_bytes()),
             KeyField::Namespace => key.field(cut(subject.namespace, LABEL_BYTES_MAX)),
             KeyField::Resource => {
                 key.field(cut(subject.group, DOMAIN_BYTES_MAX));
@@ -686,6 +558,7 @@ fn volume_text(spec: &VolumeSpec, unit: Unit) -> String {
     let unit = match unit {
         Unit::Cost => "cost units",
         Unit::Bytes => "bytes",
+        Unit::StoredBytes => "stored bytes",
     };
     let (rate, burst, by) = (spec.per_second, spec.burst, by(&spec.key, spec.client_key));
     format!("{rate} {unit} a second, {burst} in a burst{by}")

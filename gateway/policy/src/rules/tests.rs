@@ -8,6 +8,7 @@ use http::{HeaderMap, Method, StatusCode};
 use proptest::prelude::*;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_ratelimit::{Percent, Quota, Ramp};
 
@@ -66,7 +67,7 @@ struct Gateway {
 
 impl Gateway {
     fn new(rules: Vec<RuleSpec>) -> Self {
-        let now = Instant::now();
+        let now = clock::now();
         let live = LiveState::new(now, 7);
         let table = FlowTable::compile(&FlowSpec { rules }, "c1", &live).unwrap();
         Gateway { live, table, now }
@@ -678,7 +679,7 @@ fn breakers_are_bounded_and_name_somebody() {
 fn faults_name_rule_field_and_cure() {
     let compile = |matches: MatchSpec| {
         let rules = vec![rule("r", matches)];
-        let live = LiveState::new(Instant::now(), 0);
+        let live = LiveState::new(clock::now(), 0);
         let compiled = FlowTable::compile(&FlowSpec { rules }, "c1", &live);
         compiled.unwrap_err().to_string()
     };
@@ -705,7 +706,7 @@ fn faults_name_rule_field_and_cure() {
         rule("r", MatchSpec::default()),
         rule("r", MatchSpec::default()),
     ];
-    let live = LiveState::new(Instant::now(), 0);
+    let live = LiveState::new(clock::now(), 0);
     let fault = FlowTable::compile(&FlowSpec { rules: twice }, "c1", &live).unwrap_err();
     assert_eq!(
         fault.to_string(),
@@ -722,7 +723,7 @@ fn rules_of_another_cluster_are_left_out_and_shared_ones_count_apart() {
     let spec = FlowSpec {
         rules: vec![elsewhere, everywhere],
     };
-    let now = Instant::now();
+    let now = clock::now();
     let live = LiveState::new(now, 0);
     let mut spec_of_third = spec.clone();
     spec_of_third.rules.remove(0);

@@ -8,6 +8,7 @@ use http::{HeaderMap, Response};
 use sluice_core::body::Body;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use sluice_ratelimit::Quota;
 
 use super::*;
@@ -56,7 +57,7 @@ struct Table {
 
 impl Table {
     fn new(rules: impl Into<Vec<RuleSpec>>) -> Self {
-        let (rules, now) = (rules.into(), Instant::now());
+        let (rules, now) = (rules.into(), clock::now());
         let live = LiveState::new(now, 7);
         let table = FlowTable::compile(&FlowSpec { rules }, "c", &live).unwrap();
         Table { live, table, now }

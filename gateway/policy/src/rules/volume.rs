@@ -23,6 +23,7 @@ use sluice_core::cost::{ListCost, Price};
 pub(super) enum Unit {
     Cost,
     Bytes,
+    StoredBytes,
 }
 
 /// What one request owes to one bucket.
@@ -48,6 +49,7 @@ impl Charge {
         let estimate = match unit {
             Unit::Cost => list.map_or(1, ListCost::units),
             Unit::Bytes => list.map_or(0, ListCost::bytes),
+            Unit::StoredBytes => 0,
         };
         Charge {
             reserved: bucket.reserve(estimate, spec.per_second, spec.burst, at),
@@ -128,7 +130,7 @@ impl Charges {
         for charge in &mut self.all {
             let used = match charge.unit {
                 Unit::Cost => price.map_or(0, |it| it.units(sent)),
-                Unit::Bytes => sent,
+                Unit::Bytes | Unit::StoredBytes => sent,
             };
             charge.use_up_to(used, || self.epoch.moment(now()));
         }

@@ -12,11 +12,11 @@ use sluice_core::runtime::clock;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
 use sluice_policy::rules::{
-    Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecFault,
+    Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecError,
 };
 
 use crate::cli::audit_files::{self, AuditError, describe, plural, timestamp, warn};
-use crate::cli::check::complaints;
+use crate::cli::check::format_diagnostics;
 use crate::cli::output::{OutputFormat, structured, table};
 
 /// Further clients are counted together.
@@ -46,12 +46,12 @@ pub(super) struct SimulateArgs {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SimulateError {
-    #[error("{}", complaints(.0).trim_end())]
+    #[error("{}", format_diagnostics(.0).trim_end())]
     Invalid(#[from] Diagnostics),
     #[error(transparent)]
     Lower(#[from] crate::control::RateError),
     #[error(transparent)]
-    Compile(#[from] SpecFault),
+    Compile(#[from] SpecError),
     #[error("{} has no RateRules; `sluice rules suggest` writes some", .0.display())]
     NoRules(PathBuf),
     #[error("no rule applies to cluster {name}; the rules name {}", known.join(", "))]
@@ -143,7 +143,7 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, SpecFault> {
+    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, SpecError> {
         let epoch = clock::now();
         let live = LiveState::new(epoch, 0);
         Ok(Simulation {
@@ -224,6 +224,7 @@ impl Simulation {
             self.open.insert(request.id, admission);
         } else {
             admission.settle(request.outcome.bytes.unwrap_or(0), now);
+            admission.charge_stored(request.outcome.stored_bytes, now);
             self.count += 1;
             self.running.insert(
                 (request.at + request.outcome.duration, self.count),

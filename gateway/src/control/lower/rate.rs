@@ -68,6 +68,8 @@ fn rule(
         message: _,
         cost: _,
         bytes: _,
+        stored_bytes: _,
+        continues: _,
     } = configured;
     let rate = match rate {
         Some(rate) => Some(lower_rate(rate).map_err(|source| RateError {
@@ -208,11 +210,9 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
         let burst = it.burst.map(|it| it.get().get().into());
         volume_spec(it.per_second.get().into(), burst, &it.key)
     });
-    extras.bytes = rule.bytes.as_ref().map(|it| {
-        // Validation rejects zero.
-        let per_second = NonZeroU64::new(it.per_second.bytes()).unwrap_or(NonZeroU64::MIN);
-        volume_spec(per_second, it.burst.map(config::ByteSize::bytes), &it.key)
-    });
+    extras.bytes = rule.bytes.as_ref().map(lower_bytes);
+    extras.stored_bytes = rule.stored_bytes.as_ref().map(lower_bytes);
+    extras.continues = rule.is_continuing();
     extras.list_shape = rule.matches.list_shape.map(|configured| {
         let mut shape = ShapeMatch::default();
         shape.unpaged = configured.unpaged;
@@ -231,6 +231,16 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
         sources
     });
     extras
+}
+
+fn lower_bytes(limit: &config::ByteRate) -> VolumeSpec {
+    // Validation rejects zero.
+    let per_second = NonZeroU64::new(limit.per_second.bytes()).unwrap_or(NonZeroU64::MIN);
+    volume_spec(
+        per_second,
+        limit.burst.map(config::ByteSize::bytes),
+        &limit.key,
+    )
 }
 
 /// Converts a `cost` or `bytes` limit. The default burst is ten times the rate, because a single

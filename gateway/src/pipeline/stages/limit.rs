@@ -6,7 +6,7 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
-use sluice_policy::rules::Entry;
+use sluice_policy::rules::{ClientRequest, Entry};
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
@@ -23,20 +23,29 @@ impl Limit {
     }
 }
 
+/// Whether a `refuse` rule or a breaker could reject the request, whoever its caller turns out to be.
+pub(super) fn could_refuse_some_caller(exchange: &Exchange) -> bool {
+    let (source, agent) = (Some(exchange.client.ip()), exchange.trace.user_agent());
+    let flows = &exchange.route.get().flows;
+    flows.could_refuse(source, exchange.info.get(), agent, clock::now())
+}
+
 impl RequestStage for Limit {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let (info, caller) = (exchange.info.get(), exchange.caller.get());
         let trace = &mut exchange.trace;
         let started = trace.start_span();
-        // With the impersonator: a tripped client stays tripped whatever name it acts under.
-        let entry = exchange.route.get().flows.enter_from(
-            Some(exchange.client.ip()),
-            info,
-            &caller.user,
-            caller.impersonator.as_deref(),
-            trace.user_agent(),
-            clock::now(),
-        );
+        let mut request = ClientRequest::new(info, &caller.user);
+        // A tripped client stays tripped whatever name it acts under.
+        request.impersonator = caller.impersonator.as_deref();
+        request.source = Some(exchange.client.ip());
+        request.user_agent = trace.user_agent();
+        request.is_unverified = exchange.is_unverified;
+        let entry = exchange
+            .route
+            .get()
+            .flows
+            .enter_request(&request, clock::now());
         trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {

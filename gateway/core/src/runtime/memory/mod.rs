@@ -142,26 +142,15 @@ impl Memory {
         info: &RequestInfo,
         noise: u128,
     ) -> Result<Option<Reservation>, Refusal> {
-        if self.limit.is_none() {
-            return Ok(None);
-        }
-        let level = self.level();
-        if shed::is_refused(level, info) && !(level == Level::Tight && self.passes()) {
-            return Err(self.refuse(level, noise));
-        }
-        if !shed::needs_reservation(info) {
-            return Ok(None);
-        }
-        match self.reservations.reserve() {
-            Some(sample) => Ok(Some(Reservation::of(self, sample))),
-            None if level == Level::Calm => Err(self.refuse(level, noise)),
-            // The few that pass while memory is tight need no reservation.
-            None => Ok(None),
-        }
+        // The caller is unknown, so whatever could be a node's heartbeat passes.
+        let node = UserInfo {
+            groups: vec!["system:nodes".to_owned()],
+            ..UserInfo::default()
+        };
+        self.enter_as(info, &node, None, noise)
     }
 
-    /// As [`Memory::enter`] for an authenticated request, which also spares the control plane's
-    /// reads of leases and nodes, and a kubelet's read of its node.
+    /// As [`Memory::enter`] for an authenticated request.
     ///
     /// # Errors
     /// As [`Memory::enter`].
@@ -172,10 +161,22 @@ impl Memory {
         impersonator: Option<&UserInfo>,
         noise: u128,
     ) -> Result<Option<Reservation>, Refusal> {
-        if self.limit.is_some() && impersonator.is_none() && shed::is_essential_from(info, user) {
+        if self.limit.is_none() || crate::priority::is_essential(info, user, impersonator) {
             return Ok(None);
         }
-        self.enter(info, noise)
+        let level = self.level();
+        if shed::is_refused(level, info) && !(level == Level::Tight && self.passes()) {
+            return Err(self.refuse(level, noise));
+        }
+        if !shed::is_heavy(info) {
+            return Ok(None);
+        }
+        match self.reservations.reserve() {
+            Some(sample) => Ok(Some(Reservation::of(self, sample))),
+            None if level == Level::Calm => Err(self.refuse(level, noise)),
+            // The few that pass while memory is tight need no reservation.
+            None => Ok(None),
+        }
     }
 
     fn refuse(&self, level: Level, noise: u128) -> Refusal {

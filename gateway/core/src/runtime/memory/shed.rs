@@ -3,8 +3,6 @@
 use http::StatusCode;
 
 use super::Level;
-use crate::identity::UserInfo;
-use crate::priority;
 use crate::request::{RequestInfo, Verb};
 use crate::status::{Refusal, Stage};
 
@@ -15,61 +13,20 @@ const RETRY_AFTER_SECONDS: u32 = 1;
 /// The range of the jitter in seconds, so that clients do not retry together.
 const RETRY_JITTER_SECONDS: u128 = 3;
 
-/// kube-apiserver's health endpoints. Their subpaths count too.
-const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthz"];
-
-/// The longest URI of an essential request: twice that of a Lease request with the longest names
-/// and query options. Essential requests are never shed, so their size must be limited.
-const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
-
+/// For a request that is not essential.
 pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
     match level {
         Level::Calm => false,
-        Level::Tight => needs_reservation(info),
-        Level::Scarce | Level::Spent => !is_essential(info),
+        Level::Tight => is_heavy(info),
+        Level::Scarce | Level::Spent => true,
     }
-}
-
-/// Whether the request can use much memory and is not essential.
-pub(super) fn needs_reservation(info: &RequestInfo) -> bool {
-    is_heavy(info) && !is_essential(info)
 }
 
 /// Whether the response has no size limit, or the request is long-running.
-fn is_heavy(info: &RequestInfo) -> bool {
+pub(super) fn is_heavy(info: &RequestInfo) -> bool {
     let is_collection = matches!(info.verb(), Verb::List | Verb::DeleteCollection);
     // A list that selects by name returns one object.
     (is_collection && info.name().is_empty()) || info.is_long_running() || info.is_upgrade()
-}
-
-/// Whether rejecting the request would make the gateway, a node or a leader appear dead.
-fn is_essential(info: &RequestInfo) -> bool {
-    if info.uri().as_str().len() > ESSENTIAL_URI_BYTES_MAX {
-        return false;
-    }
-    if !info.is_resource() {
-        let path = info.path();
-        return PROBES.iter().any(|probe| {
-            let rest = path.strip_prefix(probe);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        });
-    }
-    let is_small = matches!(
-        info.verb(),
-        Verb::Get | Verb::Create | Verb::Update | Verb::Patch
-    );
-    is_small
-        && matches!(
-            (info.group(), info.resource(), info.subresource()),
-            ("coordination.k8s.io", "leases", "") | ("", "nodes", "status")
-        )
-}
-
-/// Whether the request is essential when this user sends it: a heartbeat, or the control plane's
-/// read of nodes or leases.
-pub(super) fn is_essential_from(info: &RequestInfo, user: &UserInfo) -> bool {
-    info.uri().as_str().len() <= ESSENTIAL_URI_BYTES_MAX
-        && (priority::is_heartbeat(info, user) || priority::is_node_monitoring(info, user))
 }
 
 pub(super) fn refusal(level: Level, noise: u128) -> Refusal {

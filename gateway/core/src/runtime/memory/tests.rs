@@ -330,10 +330,10 @@ fn lease_with_an_oversized_name_is_not_essential() {
             "/apis/coordination.k8s.io/v1/namespaces/n/leases/{}",
             "a".repeat(bytes)
         );
-        assert_eq!(
-            super::shed::is_refused(Level::Scarce, &request("GET", uri.leak())),
-            is_refused
-        );
+        let memory = Memory::of(LIMIT);
+        memory.record_sample(LIMIT, Level::Scarce);
+        let entered = memory.enter(&request("GET", uri.leak()), 0);
+        assert_eq!(entered.is_err(), is_refused);
     }
 }
 

@@ -111,10 +111,20 @@ async fn a_file_that_cannot_be_used_is_reported() {
     let refused = Manual::open(Arc::clone(&manual.breakers), Some(dir.path()), false).err();
     assert!(refused.unwrap().to_string().contains("remove the file"));
 
-    std::fs::write(&file, r#"{"format":2}"#).unwrap();
+    std::fs::write(&file, r#"{"format":3}"#).unwrap();
     change(&manual, Target::Client, "a", TRIP);
     let kept = manual.keep().await;
-    assert!(!kept.saved && kept.warnings[0].to_string().contains("format 2"));
-    assert_eq!(std::fs::read(&file).unwrap(), br#"{"format":2}"#);
+    assert!(!kept.saved && kept.warnings[0].to_string().contains("format 3"));
+    assert_eq!(std::fs::read(&file).unwrap(), br#"{"format":3}"#);
     assert_eq!(open(&manual), ["a"]);
+}
+
+#[test]
+fn format_2_is_written_only_while_a_breaker_needs_it() {
+    let bytes = include_bytes!("../format-v2.json");
+    let mut records = Records::decode(bytes).unwrap();
+    records.prune(Duration::from_secs(1100));
+    assert_eq!(records.encode(), bytes.trim_ascii());
+    records.prune(Duration::from_secs(2000));
+    assert!(records.encode().starts_with(br#"{"format":1,"#));
 }

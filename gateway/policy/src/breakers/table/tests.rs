@@ -3,9 +3,10 @@
 use http::{HeaderMap, Method};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 
 use super::*;
-use crate::rules::{FlowSpec, FlowTable, LiveState, RuleSpec};
+use crate::rules::{ClientRequest, FlowSpec, FlowTable, LiveState, RuleSpec};
 
 const PODS: &str = "/api/v1/namespaces/ci/pods";
 const KUBECTL: &str = "kubectl/v1.36.2 (linux/amd64) kubernetes/abcdef0";
@@ -21,7 +22,7 @@ fn terms(filter: BreakerFilter) -> BreakerTerms {
 }
 
 fn tripped(scope: Scope, name: &str, terms: &BreakerTerms) -> Tripped {
-    let now = Instant::now();
+    let now = clock::now();
     let live = LiveState::new(now, 7);
     let rules = vec![RuleSpec::new("all")];
     let table = FlowTable::compile(&FlowSpec { rules }, "prod", &live).unwrap();
@@ -260,4 +261,71 @@ fn an_invalid_filter_names_its_field() {
         ..BreakerFilter::default()
     };
     assert!(resource.check().unwrap_err().starts_with("resources[1]: "));
+}
+
+#[test]
+fn health_checks_pass_unless_a_clients_heartbeats_are_stopped() {
+    for (scope, name, heartbeats, passes) in [
+        (Scope::Cluster, "prod", Heartbeats::Spare, true),
+        (Scope::Cluster, "prod", Heartbeats::Stop, true),
+        (Scope::Client, "probe", Heartbeats::Spare, true),
+        (Scope::Client, "probe", Heartbeats::Stop, false),
+    ] {
+        let terms = BreakerTerms::new("storm", "oncall", heartbeats, BreakerFilter::default());
+        let (gateway, probe) = (tripped(scope, name, &terms), user("probe", &[]));
+        for path in ["/readyz", "/livez/ping", "/healthz"] {
+            assert_eq!(gateway.passes(&probe, path), passes, "{scope:?} {path}");
+        }
+        assert!(!gateway.passes(&probe, "/readyzz"));
+    }
+}
+
+#[test]
+fn a_trip_is_narrowed_to_a_cluster_and_sources() {
+    let (info, bot) = (crate::test_request(Method::GET, PODS), user("bot", &[]));
+    for (cluster, source, is_stopped) in [
+        ("prod", "10.0.0.7", true),
+        ("prod", "::ffff:192.0.2.1", true),
+        ("prod", "10.0.1.7", false),
+        ("staging", "10.0.0.7", false),
+    ] {
+        let filter = BreakerFilter {
+            clusters: list(&[cluster]),
+            sources: list(&["10.0.0.0/24", "192.0.2.1"]),
+            ..BreakerFilter::default()
+        };
+        let Tripped { table, now, .. } = tripped(Scope::Client, "bot", &terms(filter));
+        let source = source.parse().ok();
+        let entry = table.enter_from(source, &info, &bot, None, None, now);
+        assert_eq!(entry.is_err(), is_stopped, "{cluster} {source:?}");
+        assert_eq!(table.could_refuse(source, &info, None, now), is_stopped);
+    }
+}
+
+#[test]
+fn a_trip_closes_watches_only_if_told_and_not_while_it_ramps() {
+    let manager = user("system:kube-controller-manager", &[]);
+    for (scope, name) in [
+        (Scope::Cluster, "prod"),
+        (Scope::Rule, "all"),
+        (Scope::Client, "system:*"),
+    ] {
+        let mut terms = terms(BreakerFilter::default());
+        let Tripped { live, table, now } = tripped(scope, name, &terms);
+        let closes = |uri| {
+            let info = crate::test_request(Method::GET, uri);
+            table.closes_watch(&ClientRequest::new(&info, &manager), now)
+        };
+        assert!(!closes("/api/v1/pods?watch=1"));
+        let (trips, breakers) = (table.closing_trips(), live.breakers());
+        terms.filter.close_watches = true;
+        breakers.open(scope, name, &terms, None, now).unwrap();
+        assert!(trips.has_changed().unwrap() && closes("/api/v1/pods?watch=1"));
+        assert!(!closes("/api/v1/nodes?watch=1"), "it is essential");
+        assert!(!closes("/api/v1/namespaces/a/pods/b/log?follow=1"));
+        breakers
+            .ramp(scope, name, Breakers::RELEASE, "oncall", now)
+            .unwrap();
+        assert!(!closes("/api/v1/pods?watch=1"));
+    }
 }

@@ -1,6 +1,6 @@
 //! What [`FlowTable::enter`] would do with a request, without taking a token or counting anything.
 //!
-//! It walks the rules in the same order; a test checks that the two agree.
+//! A test checks that the two agree.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -11,13 +11,15 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_ratelimit::{Bucket, InFlight};
 
-use super::{Asked, FlowTable, Limit, Rule, Volume, in_flight_text, key, rate_text, volume_text};
+use super::walk::Walk;
+use super::{
+    FlowTable, Limit, Rule, RuleInput, Volume, in_flight_text, key, rate_text, volume_text,
+};
 use crate::breakers::{ManualBreaker, Who};
-use crate::matching::Subject;
 use crate::matching::Verbs;
-use crate::rules::global;
 use crate::rules::live::LiveState;
 use crate::rules::spec::{InFlightSpec, Mode, RateSpec};
+use crate::rules::{ClientRequest, global};
 
 /// The breakers and rules that apply to one request.
 #[derive(Clone, Debug)]
@@ -41,11 +43,14 @@ pub struct MatchedRule {
     /// Whether `mode` is `enforce`. Not part of the JSON.
     #[serde(skip)]
     pub is_enforced: bool,
+    /// Whether later rules apply as well.
+    #[serde(default)]
+    pub continues: bool,
     /// What it would do now if it were enforced.
     pub outcome: RuleOutcome,
     /// Its token bucket.
     pub rate: Option<RateState>,
-    /// Its limits in cost and bytes.
+    /// Its limits in cost, bytes and stored bytes.
     pub volumes: Vec<VolumeState>,
     /// The concurrency limits that the request needs a permit of.
     pub concurrency: Vec<ConcurrencyState>,
@@ -119,51 +124,31 @@ impl FlowTable {
         source: Option<IpAddr>,
         now: Instant,
     ) -> FlowExplanation {
-        let mut subject = Subject::new(info, user, user_agent);
-        subject.source = source;
-        let asked = Asked {
-            subject,
-            verb: info.verb_name(),
-            takes_token: true,
-            is_long_running: info.is_long_running(),
-            at: self.live.moment(now),
-            noise: 0,
+        let request = ClientRequest {
+            user_agent,
+            source,
+            ..ClientRequest::new(info, user)
         };
-        let mut rules = Vec::new();
-        let mut undecided = asked.subject.verbs;
-        for rule in &self.rules {
-            let Some(matched) = rule.matcher.matches(&asked.subject, undecided) else {
-                continue;
-            };
-            if undecided.is_only_implied_get(info) && matched.contains(Verb::Create) {
-                continue;
-            }
-            let verbs = matched.and(undecided);
-            rules.push(rule.inspect(&self.live, &asked.under(verbs), verbs));
-            if rule.mode == Mode::Enforce {
-                undecided = undecided.without(verbs);
-                if undecided == Verbs::NONE || rule.refuse.is_some() {
-                    break;
-                }
-            }
-        }
+        let input = RuleInput::new(&request, &self.live, now);
+        let rules: Vec<_> = Walk::new(self, &input.subject, false)
+            .map(|(rule, verbs)| rule.inspect(&self.live, &input.under(verbs), verbs))
+            .collect();
         let ids: Vec<&str> = rules.iter().map(|it| it.rule.as_str()).collect();
-        let who = Who::new(&asked.subject, None, user_agent);
+        let who = Who::new(&self.cluster, &input.subject, None);
         let breakers = self.live.breakers();
         FlowExplanation {
-            breakers: breakers.concerning(&self.cluster, &who, &ids, now),
+            breakers: breakers.concerning(&who, &ids, now),
             rules,
         }
     }
 }
 
 impl Rule {
-    fn inspect(&self, live: &LiveState, asked: &Asked<'_>, verbs: Verbs) -> MatchedRule {
-        let rate = self.rate.as_ref().map(|it| it.inspect(live, asked));
+    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>, verbs: Verbs) -> MatchedRule {
+        let rate = self.rate.as_ref().map(|it| it.inspect(live, input));
         let volumes: Vec<_> = self
-            .volumes
-            .iter()
-            .map(|it| it.inspect(live, asked))
+            .volumes_for(input)
+            .map(|it| it.inspect(live, input))
             .collect();
         let mut concurrency = Vec::new();
         let mut outcome = match &rate {
@@ -173,22 +158,18 @@ impl Rule {
             Some(rate) if rate.tokens == 0 => RuleOutcome::Reject,
             _ => RuleOutcome::Admit,
         };
-        let as_watch = Asked {
-            verb: Verb::Watch.as_str(),
-            is_long_running: true,
-            ..*asked
-        };
+        let as_watch = input.as_watch();
         let is_streaming_list = verbs.contains(Verb::List) && verbs.contains(Verb::Watch);
-        for asked in std::iter::once(asked).chain(is_streaming_list.then_some(&as_watch)) {
-            let limit = if asked.is_long_running {
+        for input in std::iter::once(input).chain(is_streaming_list.then_some(&as_watch)) {
+            let limit = if input.is_long_running {
                 &self.long_running
             } else {
                 &self.in_flight
             };
             let Some(limit) = limit else { continue };
-            let state = limit.inspect(live, asked);
+            let state = limit.inspect(live, input);
             if state.used >= state.max {
-                let queue = limit.spec.queue.filter(|_| !asked.is_long_running);
+                let queue = limit.spec.queue.filter(|_| !input.is_long_running);
                 outcome = outcome.max(match queue {
                     Some(queue) if state.max > 0 && state.waiting < queue.max => RuleOutcome::Queue,
                     _ => RuleOutcome::Reject,
@@ -200,6 +181,7 @@ impl Rule {
             rule: self.state.id.to_string(),
             mode: self.mode.as_str().to_owned(),
             is_enforced: self.mode == Mode::Enforce,
+            continues: self.continues,
             outcome,
             rate,
             volumes,
@@ -210,12 +192,12 @@ impl Rule {
 }
 
 impl Volume {
-    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> VolumeState {
-        let key = key(self.id, &self.spec.key, self.spec.client_key, asked);
+    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> VolumeState {
+        let key = key(self.id, &self.spec.key, self.spec.client_key, input);
         let debt = live
             .debts
             .peek(&key)
-            .map(|it| it.owed(asked.at))
+            .map(|it| it.owed(input.at))
             .unwrap_or_default();
         let owed = debt.as_micros() * u128::from(self.spec.per_second.get()) / 1_000_000;
         VolumeState {
@@ -227,17 +209,17 @@ impl Volume {
 }
 
 impl Limit<RateSpec, Bucket> {
-    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> RateState {
+    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> RateState {
         let (quota, key) = (
             &self.spec.quota,
-            key(self.id, &self.spec.key, self.client_key, asked),
+            key(self.id, &self.spec.key, self.client_key, input),
         );
         let burst = quota.burst().get();
         let tokens = if self.spec.is_global {
-            live.global.available(global::name(&key), quota, asked.at)
+            live.global.available(global::name(&key), quota, input.at)
         } else {
             let bucket = self.only.clone().or_else(|| live.buckets.peek(&key));
-            bucket.map_or(burst.into(), |it| it.available(asked.at))
+            bucket.map_or(burst.into(), |it| it.available(input.at))
         };
         RateState {
             limit: rate_text(self),
@@ -249,8 +231,8 @@ impl Limit<RateSpec, Bucket> {
 }
 
 impl Limit<InFlightSpec, InFlight> {
-    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> ConcurrencyState {
-        let key = key(self.id, &self.spec.key, self.client_key, asked);
+    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> ConcurrencyState {
+        let key = key(self.id, &self.spec.key, self.client_key, input);
         let count = self.only.clone().or_else(|| live.in_flight.peek(&key));
         ConcurrencyState {
             limit: in_flight_text(self),
@@ -268,6 +250,8 @@ mod tests {
 
     use http::{HeaderMap, Method};
     use sluice_ratelimit::Quota;
+
+    use sluice_core::runtime::clock;
 
     use super::*;
     use crate::rules::{Entry, FlowSpec, KeyField, QueueSpec, RuleSpec};
@@ -307,7 +291,7 @@ mod tests {
 
     #[test]
     fn it_predicts_every_decision_and_changes_nothing() {
-        let mut now = Instant::now();
+        let mut now = clock::now();
         let live = LiveState::new(now, 7);
         let table = FlowTable::compile(&FlowSpec { rules: rules() }, "c", &live).unwrap();
         let requests = [

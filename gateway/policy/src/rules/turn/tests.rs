@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, Method, StatusCode};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_ratelimit::Quota;
 use tokio::task::JoinHandle;
@@ -43,7 +44,7 @@ struct Gateway {
 
 impl Gateway {
     fn new(rules: Vec<RuleSpec>) -> Self {
-        let now = Instant::now();
+        let now = clock::now();
         let live = LiveState::new(now, 7);
         let table = FlowTable::compile(&FlowSpec { rules }, "c1", &live).unwrap();
         let table = Arc::new(table);
