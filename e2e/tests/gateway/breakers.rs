@@ -19,6 +19,8 @@ use sluice_e2e::store::Store;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const PODS: &str = "/api/v1/namespaces/ci/pods";
+const FULL: &str =
+    r#"{"kind":"Status","message":"etcdserver: mvcc: database space exceeded","code":500}"#;
 const STATE: &str = "stateDir: state\nupgradeSocket: upgrade.sock\n";
 
 const RULES: &str = "\
@@ -42,7 +44,14 @@ impl Replica {
     async fn start(more: &str) -> Replica {
         let site = Site::create();
         let leaf = site.own.issue("upstream", &[], &[]);
-        let upstream = || Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") });
+        let upstream = || {
+            Fake::start(0, &leaf, |request| async move {
+                match request.method().as_str() {
+                    "PATCH" => fake::answer(500, FULL),
+                    _ => fake::answer(200, "{}"),
+                }
+            })
+        };
         let upstreams = [upstream().await, upstream().await];
         site.write("sluice.yaml", &format!("{}{more}", site.proxy_config()));
         site.write("rules/limits.yaml", RULES);
@@ -67,8 +76,23 @@ impl Replica {
     }
 
     fn run(&self, line: &str) -> Output {
+        self.sluice(&format!("breaker {line}"))
+    }
+
+    /// Runs a command that must exit with `code`, and print each of `expected`.
+    fn expect(&self, line: &str, code: i32, expected: &[&str]) {
+        let output = self.sluice(line);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        println!("$ sluice {line}\n{text}");
+        assert_eq!(output.status.code(), Some(code));
+        for part in expected {
+            assert!(text.contains(part), "{part} is missing");
+        }
+    }
+
+    fn sluice(&self, line: &str) -> Output {
         let (site, mut command) = (&self.site, Command::new(binary()));
-        command.arg("breaker").args(line.split(' '));
+        command.args(line.split(' '));
         command.arg(format!("--server=https://127.0.0.1:{}", site.ports[1]));
         command.arg("--certificate-authority").arg(&site.own.ca);
         command.arg("--client-certificate").arg(&site.operator.cert);
@@ -238,4 +262,73 @@ async fn kubectl_shows_the_reason_and_an_administrator_gets_in() {
     let said = process.log_tail(5);
     assert!(said.contains("is open: restoring etcd"), "{said}");
     kubectl("admin", &site.admin).ok(&["get", "configmaps"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_narrowed_trip_checks_its_filters_and_survives_a_restart() {
+    let mut one = Replica::start(STATE).await;
+    let trip = "breaker trip client runner --reason storm";
+    for (filter, error) in [
+        ("--cluster mian", "there is no cluster \"mian\""),
+        ("--source node-7", "neither an IP address nor a network"),
+        ("--verb list --close-watches", "add watch to the verbs"),
+    ] {
+        one.expect(&format!("{trip} {filter}"), 1, &[error]);
+    }
+    one.expect(&format!("{trip} --cluster main --source 127.0.0.9"), 0, &[]);
+    one.kill_and_start().await;
+    one.expect("breaker list", 0, &["cluster=main source=127.0.0.9"]);
+    assert_eq!(one.status("runner", PODS).await, 200);
+    one.expect(
+        &format!("{trip} --cluster main --source 127.0.0.0/8"),
+        0,
+        &[],
+    );
+    assert_eq!(one.status("runner", PODS).await, 429);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_reload_name_what_needs_attention() {
+    let one = Replica::start("").await;
+    eventually("a healthy status", LIMIT, || async {
+        let output = one.sluice("status");
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or(format!("{output:?}"))
+    })
+    .await;
+    one.expect("reload", 0, &["is active"]);
+    let gone = format!("--server=https://127.0.0.1:{}", sluice_e2e::ports::free());
+    one.expect(
+        &format!("status {gone}"),
+        1,
+        &["! Replicas:   1 of 2 ready"],
+    );
+    one.expect(
+        &format!("reload {gone}"),
+        1,
+        &["is active", "1 of 2 replicas"],
+    );
+
+    one.site
+        .write("rules/limits.yaml", &RULES.replace("exempt", "exmept"));
+    one.expect("reload", 1, &["limits.yaml:7", "exmept"]);
+    one.breaker("trip client runner --reason storm");
+    let client = one
+        .site
+        .client(Some(&one.site.users.issue("writer", &[], &[])));
+    for _ in 0..10 {
+        let response = client.once("PATCH", &format!("{PODS}/a"), "{}").await;
+        assert_eq!(response.unwrap().body, FULL);
+    }
+    let expected = [
+        "! Reload:     failed: ",
+        "exmept",
+        "client runner admits 0%: storm",
+        "! Errors:     10 x 500 from main: etcdserver: mvcc: database space exceeded",
+    ];
+    one.expect("status", 1, &expected);
+    one.expect("status -o json", 1, &["\"needsAttention\": true"]);
 }

@@ -1,0 +1,155 @@
+//! Counts the recent errors of a cluster's apiservers by their message, for `sluice status`.
+//!
+//! Only failed requests get here, so one lock is enough.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{Response, StatusCode};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use sluice_core::body::Body;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_objects::raw::Status;
+
+/// Long enough to see why an alert fired, and short enough to see that a fix works.
+const WINDOW: Duration = Duration::from_secs(300);
+
+/// Errors within this time share a counter, so a cause has at most 30.
+const STEP: Duration = Duration::from_secs(10);
+
+/// A message that names an object is a cause of its own, and only displaces the rarest one.
+const CAUSES_MAX: usize = 64;
+
+/// Enough for the name of a webhook. Later parts of a message tend to differ between requests.
+const CAUSE_BYTES_MAX: usize = 120;
+
+/// Counts with the start of their step, oldest first.
+type Steps = VecDeque<(Instant, u64)>;
+
+/// The 5xx and 429 responses of the last five minutes, and the requests that got no response.
+#[derive(Debug, Default)]
+pub struct RecentErrors(Mutex<HashMap<(u16, String), Steps>>);
+
+/// How often one error occurred.
+#[derive(Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErrorCount {
+    /// The HTTP status.
+    pub code: u16,
+    /// The beginning of the message.
+    pub cause: String,
+    /// The number of requests.
+    pub count: u64,
+}
+
+impl RecentErrors {
+    /// Counts the result of a forwarded request if it is an error.
+    pub fn observe(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        result: &mut Result<Response<Body>, Refusal>,
+    ) {
+        let is_error =
+            |code: StatusCode| code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS;
+        match result {
+            // The response comes from a pod or a node.
+            _ if info.is_proxied() => {}
+            Ok(response) if is_error(response.status()) => self.read_cause(info, response),
+            Err(refusal) if refusal.code.is_server_error() => {
+                self.count(refusal.code, &refusal.message)
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts the response when its first data passes, which has the whole of a short `Status`.
+    fn read_cause(self: &Arc<Self>, info: &RequestInfo, response: &mut Response<Body>) {
+        let code = response.status();
+        // A message can quote the request body.
+        let is_secret = matches!(info.resource(), "secrets" | "tokenreviews");
+        if is_secret || response.body().is_end_stream() {
+            return self.count(code, "");
+        }
+        let mut uncounted = Some(Arc::clone(self));
+        let body = std::mem::take(response.body_mut()).inspect_frame(move |frame| {
+            if let Some(data) = frame.data_ref()
+                && let Some(errors) = uncounted.take()
+            {
+                errors.count(code, &Status::read(data).message);
+            }
+        });
+        *response.body_mut() = Body::boxed(body);
+    }
+
+    fn count(&self, code: StatusCode, message: &str) {
+        let cause = match message
+            .split_at(message.floor_char_boundary(CAUSE_BYTES_MAX))
+            .0
+        {
+            "" => code.canonical_reason().unwrap_or_default(),
+            cause => cause,
+        };
+        let (key, now) = ((code.as_u16(), cause.to_owned()), clock::now());
+        let mut causes = self.0.lock();
+        if causes.len() >= CAUSES_MAX && !causes.contains_key(&key) {
+            let rarest = causes.iter().min_by_key(|(_, steps)| total(steps, now));
+            if let Some(rarest) = rarest.map(|(key, _)| key.clone()) {
+                causes.remove(&rarest);
+            }
+        }
+        let steps = causes.entry(key).or_default();
+        match steps.back_mut() {
+            Some((start, count)) if now < *start + STEP => *count += 1,
+            _ => {
+                steps.retain(|(start, _)| now < *start + WINDOW);
+                steps.push_back((now, 1));
+            }
+        }
+    }
+
+    /// The errors, in no particular order.
+    #[must_use]
+    pub fn counts(&self) -> Vec<ErrorCount> {
+        let (causes, now) = (self.0.lock(), clock::now());
+        let counts = causes.iter().map(|((code, cause), steps)| ErrorCount {
+            code: *code,
+            cause: cause.clone(),
+            count: total(steps, now),
+        });
+        counts.filter(|error| error.count > 0).collect()
+    }
+}
+
+fn total(steps: &Steps, now: Instant) -> u64 {
+    let recent = steps.iter().filter(|(start, _)| now < *start + WINDOW);
+    recent.map(|(_, count)| count).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frequent_cause_outlasts_many_rare_ones_and_then_expires() {
+        let (errors, code) = (RecentErrors::default(), StatusCode::INTERNAL_SERVER_ERROR);
+        for number in 0..200 {
+            errors.count(code, "full");
+            errors.count(code, &number.to_string());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        let counts = errors.counts();
+        assert_eq!(counts.len(), CAUSES_MAX);
+        assert!(
+            counts
+                .iter()
+                .any(|error| error.cause == "full" && error.count == 200)
+        );
+        tokio::time::advance(WINDOW).await;
+        assert_eq!(errors.counts(), []);
+    }
+}

@@ -1,0 +1,43 @@
+//! `GET /admin/v1/errors`: the apiservers' recent errors by cause, the most frequent first.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use axum::Router;
+use axum::routing::get;
+use serde::Serialize;
+
+use super::AdminHandles;
+use super::answer::items;
+use crate::snapshot::{RoutingSnapshot, Target};
+
+#[derive(Serialize)]
+struct UpstreamError {
+    cluster: Arc<str>,
+    code: u16,
+    cause: String,
+    count: u64,
+}
+
+pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {
+    let handler = async move || items(&recent(&snapshot.load()));
+    Router::new().route("/admin/v1/errors", get(handler))
+}
+
+fn recent(snapshot: &RoutingSnapshot) -> Vec<UpstreamError> {
+    let mut errors = Vec::new();
+    for route in snapshot.routes() {
+        if let Target::Upstream(cluster) = &route.target {
+            let counts = cluster.recent_errors().counts().into_iter();
+            errors.extend(counts.map(|error| UpstreamError {
+                cluster: Arc::clone(&route.name),
+                code: error.code,
+                cause: error.cause,
+                count: error.count,
+            }));
+        }
+    }
+    errors.sort_by_cached_key(|error| (Reverse(error.count), error.cause.clone()));
+    errors
+}
