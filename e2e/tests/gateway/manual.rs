@@ -4,6 +4,7 @@
 //! pages make.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod incident;
 mod roll_out;
 
 use std::collections::VecDeque;
@@ -71,6 +72,7 @@ impl Reader {
                 ("sluice run", "exec sluice run".to_owned()),
                 ("GATEWAY_HOST", "127.0.0.1".to_owned()),
                 ("CLUSTER_NAME", "it".to_owned()),
+                ("-admission kubernetes", "-admission it".to_owned()),
             ],
             settings: String::new(),
         }
@@ -221,8 +223,22 @@ async fn getting_started_and_the_runbook_work_in_order() {
         assert!(applied.contains("unchanged"), "{applied}");
     }
 
+    stop_a_lister(&mut reader, &agent, &admin).await;
+    incident::stop_a_watcher_and_a_writer(&mut reader, &pki, port).await;
+    reader.run("rules suggest", &[AGENT]);
+    reader.output("mv suggested.yaml site/rules && sluice check --config site/sluice.yaml");
+    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+}
+
+async fn stop_a_lister(reader: &mut Reader, agent: &Client, admin: &Client) {
     let flood = tokio::spawn(flood(agent.clone()));
     reader.run("SLUICE_KUBECONFIG", &[]);
+    let status = reader
+        .next("sluice status")
+        .replace('\n', " && echo healthy || true");
+    reader
+        .until(&status, |text| text.ends_with("healthy\n"))
+        .await;
     reader
         .until("sluice top", |it| it.contains(&format!("! {AGENT}")))
         .await;
@@ -231,20 +247,17 @@ async fn getting_started_and_the_runbook_work_in_order() {
 
     let tripped = reader.run("breaker trip", &["open"]);
     assert!(!tripped.contains("warning"), "{tripped}");
-    until_listed(&agent, 429, "ask the platform team").await;
+    until_listed(agent, 429, "ask the platform team").await;
     assert_eq!(admin.once("GET", PODS, "").await.unwrap().status, 200);
 
     let explain = format!("sluice explain --user {AGENT} GET {PODS}");
-    reader.run("sluice check", &[]);
-    reader
-        .until(&explain, |it| it.contains("agent/pod-lists"))
-        .await;
+    reader.run("sluice reload", &["is active"]);
     reader.run("sluice explain", &["agent/pod-lists", "Verdict:    reject"]);
 
     reader.run("breaker ramp", &["LANE"]);
     assert!(reader.output("sluice breaker list").contains("ramp"));
     reader.run("breaker reset", &[]);
-    until_listed(&agent, 429, "agent/pod-lists").await;
+    until_listed(agent, 429, "agent/pod-lists").await;
     reader.run("rm ", &[]);
     reader
         .until(&explain, |it| it.contains("no enforced rule matches"))
@@ -253,7 +266,4 @@ async fn getting_started_and_the_runbook_work_in_order() {
 
     assert!(!flood.is_finished());
     flood.abort();
-    reader.run("rules suggest", &[AGENT]);
-    reader.output("mv suggested.yaml site/rules && sluice check --config site/sluice.yaml");
-    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 }
