@@ -7,7 +7,7 @@ use crate::cluster::Metadata;
 use crate::located::Located;
 use crate::rate::Mode;
 use crate::selector::{Glob, Terms};
-use crate::units::{Count, TimeSpan};
+use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The overload protection of one cluster.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -45,6 +45,20 @@ pub struct OverloadSpec {
     pub system_groups: Option<Located<Terms<Glob>>>,
     /// Automatically trips the circuit breaker of a client that causes sustained overload.
     pub client_breakers: Option<ClientBreakers>,
+    /// Follows the size of etcd's database, and keeps one client from filling it.
+    pub etcd: Option<EtcdSpace>,
+}
+
+/// The protection of etcd's space.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct EtcdSpace {
+    /// etcd's `--quota-backend-bytes`. Without it, the size is only shown.
+    pub quota: Option<Located<ByteSize>>,
+    /// Whether writers are held back. It only observes if the policy does.
+    #[serde(default)]
+    pub mode: Mode,
 }
 
 /// When a client's circuit breaker trips automatically, and how it closes again.

@@ -116,7 +116,8 @@ async function handleFlood(page) {
   await submit(page, 'Trip', { reason: 'lists pods in a loop', duration: 'soon' });
   await page.getByRole('dialog').getByText('is not a duration').waitFor();
   await screenshot(page, 'dialog');
-  await submit(page, 'Trip', { duration: '1h' });
+  await page.getByLabel('Close open watches').check();
+  await submit(page, 'Trip', { duration: '1h', clusters: 'prod', sources: '127.0.0.0/8' });
   await page.getByRole('heading').getByText('tripped').waitFor();
   await until('the chart shows only rejections', async () =>
     (await charted(page, 'Admitted')) === 0 && (await charted(page, 'Rejected')) > 0);
@@ -172,6 +173,43 @@ async function readReport(page) {
   await page.getByRole('heading', { name: settings.clients[0].name }).waitFor();
 }
 
+/**
+ * Changes the responses of an admin route, for what the test's upstream cannot supply.
+ * @param {Page} page @param {string} name @param {(body: any) => void} change
+ */
+function amend(page, name, change) {
+  return page.route((url) => url.pathname.endsWith(`/admin/v1/${name}`), async (route) => {
+    const json = await (await route.fetch()).json();
+    change(json);
+    await route.fulfill({ json });
+  });
+}
+
+/** @param {Page} page */
+async function findWriters(page) {
+  const card = (/** @type {string} */ name) => page.getByRole('region', { name });
+  await visit(page, 'Clients', 'Stored/s');
+  const fight = card('Most written objects').locator('tbody tr').first();
+  assert.match(await fight.innerText(), /default\/contested\s+secrets · prod\s+scaler-a \(3\)\s+scaler-b \(2\)\s+5\s+9\d KiB/);
+
+  // The upstream is an embedded API server, which has neither etcd's metrics nor pods.
+  await amend(page, 'overload', (body) => {
+    const sizes = { sizeBytes: 2 ** 30, quotaBytes: 2 ** 31, growthBytesPerSecond: 2 ** 22, secondsUntilFull: 240 };
+    body.items[0].etcd = { ...sizes, mode: 'enforce', filling: true, error: null, heldClients: ['scaler-a'] };
+  });
+  await amend(page, 'client', (body) => body.pods.push({ pod: MARKUP, node: 'node-7', address: '10.0.0.7', requests: 3 }));
+  await visit(page, 'Overview', 'filling up');
+  assert.match(await card('Space in etcd').innerText(), /1 GiB of 2 GiB\s+4 MiB\s+4 min/);
+  assert.match(await card('Stored in etcd').innerText(), /KiB\s+Writers\s+scaler-a\s+scaler-b\s+Resources\s+secrets/);
+  await screenshot(page, 'etcd');
+  await card('Space in etcd').getByRole('link', { name: 'scaler-a' }).click();
+  await card('Most written objects').getByText('default/contested').waitFor();
+  await card('Heaviest pods').getByText(MARKUP).waitFor();
+  await screenshot(page, 'writer');
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  console.log('ok: two writers of one object are found');
+}
+
 /** @param {Page} page */
 async function resetLatch(page) {
   await visit(page, 'Overview', 'Guard bulk/secrets of cluster prod is latched');
@@ -202,6 +240,7 @@ async function visitAllViews(page) {
   await resetLatch(page);
   await screenshot(page, 'overview-unlatched');
   await visit(page, 'Breakers', 'lists pods in a loop');
+  await page.getByText('clusters: prod; sources: 127.0.0.0/8; closes watches').waitFor();
   await page.getByRole('button', { name: 'Reset' }).click();
   await submit(page, 'Reset', {});
   await page.getByText('All breakers are closed').waitFor();
@@ -254,6 +293,7 @@ async function main() {
       await handleFlood(page);
       await sortAndTap(page);
       await readReport(page);
+      await findWriters(page);
       await visitAllViews(page);
     } catch (error) {
       console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));

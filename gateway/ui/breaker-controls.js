@@ -16,7 +16,7 @@ const EFFECTS = {
   reset: 'Closes the breaker. All waiting clients return at once; a ramp is gentler.',
 };
 const DRAIN_EFFECT = 'Drains this apiserver: its requests go to the others.';
-const FILTERS = ['verbs', 'resources', 'namespaces'];
+const FILTERS = ['verbs', 'resources', 'namespaces', 'clusters', 'sources'];
 
 /** @param {Breaker | undefined} breaker */
 export function phaseBadge(breaker) {
@@ -57,6 +57,7 @@ function readForm(form) {
     const value = String(entry).trim();
     if (value === '') continue;
     if (FILTERS.includes(key)) body[key] = value.split(/[\s,]+/).filter(Boolean);
+    else if (key === 'closeWatches') body[key] = true;
     else body[key] = key === 'from' ? Number(value) : value;
   }
   return body;
@@ -72,7 +73,12 @@ function fields(action, scope, breaker) {
         ${field('Only verbs', 'verbs', { placeholder: 'all', defaultValue: breaker?.verbs?.join(', ') })}
         ${field('Only resources', 'resources', { placeholder: 'all', defaultValue: breaker?.resources?.join(', ') })}
         ${field('Only namespaces', 'namespaces', { placeholder: 'all', defaultValue: breaker?.namespaces?.join(', ') })}
-      </div>`}`;
+      </div>
+      <div class="row">
+        ${scope !== 'cluster' && field('Only clusters', 'clusters', { placeholder: 'all', defaultValue: breaker?.clusters?.join(', ') })}
+        ${field('Only source addresses', 'sources', { placeholder: 'all; or 10.0.3.7, 10.1.0.0/16', defaultValue: breaker?.sources?.join(', ') })}
+      </div>
+      <label class="check"><input type="checkbox" name="closeWatches" defaultChecked=${breaker?.closeWatches} />Close open watches</label>`}`;
   }
   return html`
     ${action === 'ramp' && html`<div class="row">

@@ -28,6 +28,7 @@ export interface Client {
   load: number;
   ratePerSecond: number;
   bytesPerSecond: number;
+  storedBytesPerSecond?: number;
   rejectedPerSecond: number;
   errorsPerSecond: number;
   openWatches: number;
@@ -43,14 +44,34 @@ export interface RequestRow {
   ratePerSecond: number;
   requests: number;
   bytes: number;
+  storedBytes?: number;
   errors: number;
   rejected: number;
   latencySeconds: number[] | null;
   lists: Record<'total' | 'unpaged' | 'clusterWide' | 'noSelector' | 'readThrough', number> | null;
 }
 
+export interface WrittenObject {
+  cluster: string;
+  resource: string;
+  namespace: string;
+  name: string;
+  writes: number;
+  storedBytes: number;
+  writers: { client: string; writes: number }[];
+}
+
+export interface Pod {
+  pod: string;
+  node: string;
+  address: string | null;
+  requests: number;
+}
+
 export interface ClientDetail extends Client {
   rows: RequestRow[];
+  pods?: Pod[];
+  objects?: WrittenObject[];
   userAgents: { userAgent: string; requests: number }[];
   recent: { points: Point[] };
   history: Hour[];
@@ -83,6 +104,9 @@ export interface Breaker {
   resources?: string[];
   namespaces?: string[];
   userAgents?: string[];
+  clusters?: string[];
+  sources?: string[];
+  closeWatches?: boolean;
   allowUsers?: string[];
   allowGroups?: string[];
   heartbeats?: string;
@@ -114,11 +138,23 @@ export interface Lane {
   rejected: number;
 }
 
+export interface Etcd {
+  mode: string;
+  sizeBytes: number | null;
+  quotaBytes: number | null;
+  growthBytesPerSecond: number;
+  secondsUntilFull: number | null;
+  filling: boolean;
+  error: string | null;
+  heldClients: string[];
+}
+
 export interface Overload {
   cluster: string;
   overloaded: boolean;
   endpoints: { limit: number; inUse: number }[];
   lanes: Lane[];
+  etcd?: Etcd | null;
 }
 
 export interface Flow {
@@ -217,6 +253,7 @@ export interface Report {
     clients: Ranked[];
     wouldStopClients: Ranked[];
   };
+  stored?: { bytes: number; clients: Ranked[]; resources: Ranked[] };
   comparisons: { total: number; differences: number };
   cost: { cpuSeconds: number; peakMemoryBytes: number; ownRequests: number; addedLatencySeconds: number[] | null };
   next: { ready: boolean; advice: string } | null;
@@ -286,7 +323,7 @@ export interface Routes {
   breakers: { items: Breaker[] };
   cache: { items: Feed[]; reads?: ResourceReads[] };
   client: ClientDetail;
-  clients: { total: number; items: Client[] };
+  clients: { total: number; items: Client[]; objects?: WrittenObject[] };
   config: { generation: number; lastError?: string; rulesDiffer?: boolean };
   endpoints: { items: Endpoint[] };
   flows: { items: Flow[] };

@@ -36,6 +36,12 @@ fn check(policy: &OverloadPolicy, report: &mut Report<'_>) {
     check_wait("maxWait", &spec.max_wait, report);
     check_list("systemUsers", spec.system_users.as_ref(), report);
     check_list("systemGroups", spec.system_groups.as_ref(), report);
+    if let Some(quota) = spec.etcd.as_ref().and_then(|etcd| etcd.quota.as_ref())
+        && quota.bytes() < 1 << 20
+    {
+        let help = "write etcd's --quota-backend-bytes, which is 2GiB by default";
+        report.error(quota.at, "etcd.quota is less than 1MiB", help);
+    }
     if let Some(breakers) = &spec.client_breakers {
         report.not_zero("after", &breakers.after);
         report.not_zero("openFor", &breakers.open_for);

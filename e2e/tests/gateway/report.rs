@@ -6,6 +6,8 @@
     reason = "tests fail loudly"
 )]
 
+mod etcd_space;
+
 use std::fs;
 use std::process::Output;
 use std::time::Duration;
@@ -194,7 +196,8 @@ fn ranked(list: &Value) -> Vec<(&str, u64)> {
 async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
     let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start_with(&parts, dir.path(), &["--unsafe-no-fsync"]).await;
+    let quota = format!("--quota-backend-bytes={}", etcd_space::QUOTA);
+    let etcd = Etcd::start_with(&parts, dir.path(), &["--unsafe-no-fsync", &quota]).await;
     let options = StackOptions {
         store: Store::Etcd(etcd.url.clone()),
         apiservers: 1,
@@ -224,6 +227,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
     it.report_of(&seen, 0).await;
     check_watch(&it, &mut seen, &jane[1]).await;
     check_errors(&it);
+    etcd_space::a_patcher_and_a_creator_are_named_and_held_back(&it).await;
 }
 
 async fn send_traffic(it: &Replicas, seen: &mut Seen) {
@@ -330,12 +334,12 @@ fn check_errors(it: &Replicas) {
     let files = fs::read_dir(it.stack.dir.join("b/report")).unwrap();
     let mut files = files.map(|file| file.unwrap().path());
     let file = files.find(|it| it.extension().is_some_and(|it| it == "json"));
-    let newer = file.unwrap().display().to_string().replace(".v1.", ".v2.");
+    let newer = file.unwrap().display().to_string().replace(".v2.", ".v3.");
     fs::write(newer, "").unwrap();
     let warning = stderr(it.run("report"));
     let replica = format!("warning: replica {}: ", it.second.admin.address());
     assert!(
-        warning.contains(&replica) && warning.contains("format version 2"),
+        warning.contains(&replica) && warning.contains("format version 3"),
         "{warning}"
     );
 }

@@ -53,7 +53,11 @@ pub(super) fn start(
         })?;
         sinks.push(Box::new(sink.with_policy(policy)));
     }
-    Ok(audit::spawn(sinks)?.blocking(blocks))
+    let recorder = audit::spawn(sinks)?.blocking(blocks);
+    if config.profiles.enabled {
+        recorder.report_to(profiles);
+    }
+    Ok(recorder)
 }
 
 pub(super) fn read_policy(path: &Path) -> Result<Policy, BootstrapError> {

@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use sluice_core::runtime::clock;
 use sluice_observe::telemetry::{OverloadMetric, Reading, Telemetry};
 use sluice_policy::breakers::AutomaticBreakers;
-use sluice_policy::overload::{EndpointStatus, LaneStatus, Status, TICK};
+use sluice_policy::overload::{EndpointStatus, EtcdStatus, LaneStatus, Status, TICK};
 use sluice_policy::rules::LiveState;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -38,6 +38,9 @@ pub(super) async fn run(
         let (snapshot, now) = (snapshot.load_full(), clock::now());
         for (index, (cluster, overload)) in snapshot.overloads().enumerate() {
             overload.tick(|subset| cluster.serving_endpoints(subset), now);
+            if overload.start_etcd_reading(now) {
+                tokio::spawn(read_etcd_size(Arc::clone(&snapshot), index));
+            }
             for endpoint in overload.start_probes(now) {
                 tokio::spawn(probe(Arc::clone(&snapshot), index, endpoint));
             }
@@ -72,6 +75,14 @@ async fn probe(snapshot: Arc<RoutingSnapshot>, index: usize, endpoint: Arc<str>)
     if let Some(latency) = cluster.measure_latency(&endpoint, PROBE_TIMEOUT).await {
         overload.record_probe(&endpoint, latency, clock::now());
     }
+}
+
+async fn read_etcd_size(snapshot: Arc<RoutingSnapshot>, index: usize) {
+    let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
+        return;
+    };
+    let size = crate::etcd_size::read(cluster).await;
+    overload.record_etcd_size(size, clock::now());
 }
 
 /// Passes the size of each cached resource to the cost model, which estimates the cost of lists.
@@ -126,6 +137,10 @@ fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
         };
         status.lanes.iter().map(reading).collect()
     };
+    let of_etcd = |value: fn(&EtcdStatus) -> Option<u64>| {
+        let (value, labels) = (status.etcd.as_ref().and_then(value), vec![cluster()]);
+        Vec::from_iter(value.map(|value| Reading { value, labels }))
+    };
     match metric {
         OverloadMetric::Active => vec![Reading {
             value: status.overloaded.into(),
@@ -138,6 +153,12 @@ fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
         OverloadMetric::Rejected => per_lane(|it| it.rejected),
         OverloadMetric::WouldQueue => per_lane(|it| it.would_queue),
         OverloadMetric::WouldReject => per_lane(|it| it.would_reject),
+        OverloadMetric::EtcdSize => of_etcd(|etcd| etcd.size_bytes),
+        OverloadMetric::EtcdQuota => of_etcd(|etcd| etcd.quota_bytes),
+        OverloadMetric::EtcdUntilFull => of_etcd(|etcd| etcd.seconds_until_full),
+        OverloadMetric::EtcdHeld => of_etcd(|etcd| Some(etcd.held_clients.len() as u64)),
+        OverloadMetric::EtcdRejected => of_etcd(|etcd| Some(etcd.rejected)),
+        OverloadMetric::EtcdWouldReject => of_etcd(|etcd| Some(etcd.would_reject)),
         _ => Vec::new(),
     }
 }

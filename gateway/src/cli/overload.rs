@@ -1,11 +1,13 @@
 //! `sluice overload`: the limits, queues and heaviest clients of a running gateway.
 
 use std::io::Write as _;
+use std::time::Duration;
 
-use sluice_policy::overload::Status;
+use indicatif::{BinaryBytes, HumanDuration};
+use sluice_policy::overload::{EtcdStatus, Status};
 
 use super::ConnectionArgs;
-use super::output::{OutputFormat, structured, table};
+use super::output::{OutputFormat, printable, structured, table};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct OverloadArgs {
@@ -83,6 +85,12 @@ fn render(status: &Status) -> String {
             "observing: nothing waits; it would have queued {queued} requests, and shed {shed} of them\n"
         ));
     }
+    parts.extend(
+        status
+            .etcd
+            .iter()
+            .map(|etcd| format!("etcd: {}\n", etcd_line(etcd))),
+    );
     if !status.clients.is_empty() {
         parts.push(table(
             ["CLIENT", "SEATS", "WAITING"],
@@ -90,4 +98,33 @@ fn render(status: &Status) -> String {
         ));
     }
     parts.join("\n")
+}
+
+/// etcd's space in one line, without a label.
+pub(super) fn etcd_line(etcd: &EtcdStatus) -> String {
+    let size = etcd.size_bytes.map(|size| BinaryBytes(size).to_string());
+    let mut line = size.unwrap_or_else(|| "an unknown size".to_owned());
+    line.extend(
+        etcd.quota_bytes
+            .map(|quota| format!(" of {}", BinaryBytes(quota))),
+    );
+    if etcd.growth_bytes_per_second > 0 {
+        line += &format!(
+            ", growing by {}/s",
+            BinaryBytes(etcd.growth_bytes_per_second)
+        );
+    }
+    line.extend(etcd.seconds_until_full.map(|seconds| match seconds {
+        0 => ", full (database space exceeded) unless etcd.quota is too low".to_owned(),
+        _ => format!(", full in {}", HumanDuration(Duration::from_secs(seconds))),
+    }));
+    if !etcd.held_clients.is_empty() {
+        let action = match etcd.mode.as_str() {
+            "observe" => "would hold back",
+            _ => "holding back",
+        };
+        line += &format!("; {action} {}", etcd.held_clients.join(", "));
+    }
+    line.extend(etcd.error.iter().map(|error| format!("; {error}")));
+    printable(&line)
 }

@@ -156,6 +156,7 @@ fn report(args: &ProfileArgs) -> Result<String, ReportError> {
         "total": clients.total,
         "evicted": clients.evicted,
         "items": clients.items,
+        "objects": clients.objects,
         "topSources": top_sources,
         "anomalies": traffic.anomalies,
         "history": traffic.history,

@@ -7,21 +7,27 @@ use std::time::Duration;
 use indicatif::BinaryBytes;
 use serde_json::from_value;
 use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
+use sluice_policy::overload::Status;
 
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
 use super::output::{OutputFormat, elide, printable, structured, table};
-use super::profile::render::{baseline, number};
+use super::overload::etcd_line;
+use super::profile::render::{baseline, number, objects};
 
 const TABLE_ROWS: usize = 20;
+const OBJECT_ROWS: usize = 5;
+/// The totals, the headings, the objects and two warnings.
+const OTHER_LINES: usize = OBJECT_ROWS + 9;
 const STRUCTURED_ROWS: usize = 1000;
 
-const HEAD: [&str; 8] = [
+const HEAD: [&str; 9] = [
     "CLIENT",
     "LOAD",
     "BASELINE",
     "REQ/S",
     "SENT/S",
+    "STORED/S",
     "REJECTED/S",
     "WATCHES",
     "TOP REQUEST",
@@ -66,6 +72,9 @@ pub(super) async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
     }
     let terminal = console::Term::stdout();
     let columns = || Some(usize::from(terminal.size().1));
+    // Unless a number was given, the objects stay on the screen.
+    let fitting = usize::from(terminal.size().0).saturating_sub(OTHER_LINES);
+    let limit = args.limit.unwrap_or(fitting.clamp(OBJECT_ROWS, TABLE_ROWS));
     let mut text = screen(&admin, limit, columns()).await?;
     loop {
         let (height, width) = terminal.size();
@@ -93,7 +102,11 @@ async fn screen(
     width: Option<usize>,
 ) -> Result<String, Box<dyn Error>> {
     let path = path(limit);
-    let (clients, traffic) = tokio::join!(admin.read(&path), admin.read("/admin/v1/traffic"));
+    let (clients, traffic, etcd) = tokio::join!(
+        admin.read(&path),
+        admin.read("/admin/v1/traffic"),
+        Box::pin(etcd_lines(admin))
+    );
     let (clients, traffic) = (clients?, traffic?);
     let mut missing = fleet::missing(&clients);
     if missing.is_empty() {
@@ -119,6 +132,7 @@ async fn screen(
     for it in &missing {
         text += &format!("! {}\n", printable(it));
     }
+    text += &etcd.unwrap_or_default();
     for it in &traffic.anomalies {
         let room = width.map(|all| all.saturating_sub(it.anomaly.reason.len() + 3).max(all / 2));
         let client = elide(&it.client, room.unwrap_or(usize::MAX));
@@ -129,10 +143,26 @@ async fn screen(
     if let Some(width) = width {
         shorten_names(&mut rows, width);
     }
-    Ok(format!("{text}\n{}", table(HEAD, &rows)))
+    let objects = objects(&clients.objects, OBJECT_ROWS);
+    Ok(format!("{text}\n{}{objects}", table(HEAD, &rows)))
 }
 
-fn shorten_names(rows: &mut [[String; 8]], width: usize) {
+async fn etcd_lines(admin: &Fleet) -> Option<String> {
+    let mut response = admin.read("/admin/v1/overload").await.ok()?;
+    let clusters: Vec<Status> = from_value(response.get_mut("items")?.take()).ok()?;
+    let line = |status: &Status| {
+        let etcd = status.etcd.as_ref()?;
+        let mark = if etcd.needs_attention() { "! " } else { "" };
+        Some(format!(
+            "{mark}etcd of {}: {}\n",
+            status.cluster,
+            etcd_line(etcd)
+        ))
+    };
+    Some(clusters.iter().filter_map(line).collect())
+}
+
+fn shorten_names(rows: &mut [[String; 9]], width: usize) {
     let column_width = |(column, title): (usize, &&str)| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(String::len).fold(title.len(), usize::max) + 2
@@ -146,7 +176,7 @@ fn shorten_names(rows: &mut [[String; 8]], width: usize) {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a rate for display")]
-fn cells(client: &ClientSummary) -> [String; 8] {
+fn cells(client: &ClientSummary) -> [String; 9] {
     let flag = if client.anomaly.is_some() { " !" } else { "" };
     [
         client.client.clone(),
@@ -154,6 +184,7 @@ fn cells(client: &ClientSummary) -> [String; 8] {
         baseline(client),
         number(client.rate_per_second),
         BinaryBytes(client.bytes_per_second as u64).to_string(),
+        BinaryBytes(client.stored_bytes_per_second as u64).to_string(),
         number(client.rejected_per_second),
         client.open_watches.to_string(),
         client.top_request.clone(),
@@ -174,6 +205,7 @@ mod tests {
                 "2.0",
                 "80.0",
                 "120.00 MiB",
+                "0 B",
                 "0",
                 "7",
                 "list pods",
@@ -186,7 +218,7 @@ mod tests {
                 "{text}"
             );
             assert!(
-                text.contains("\narn:aws") && text.contains("/jane  800 !"),
+                text.contains("\narn:") && text.contains("/jane  800 !"),
                 "{text}"
             );
         }

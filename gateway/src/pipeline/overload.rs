@@ -21,6 +21,7 @@ use sluice_proxy::forward::PreferredEndpoint;
 
 use super::backend::Backend;
 use super::exchange::Exchange;
+use super::held_write;
 
 /// Calls the inner backend once the apiservers have capacity for the request.
 #[derive(Clone, Copy)]
@@ -28,7 +29,7 @@ pub(super) struct Queued<B>(pub(super) B);
 
 impl<B: Backend> Backend for Queued<B> {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
-        let (overload, mut permit) = (exchange.overload.as_deref(), None);
+        let (overload, mut permit) = (exchange.overload.as_ref(), None);
         if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
             let (verdict, arrived) = (exchange.caller.get(), clock::now());
             let mut caller = Caller::new(&verdict.user, exchange.client.ip());
@@ -50,6 +51,17 @@ impl<B: Backend> Backend for Queued<B> {
                 exchange.request.extensions_mut().insert(preferred);
             }
             permit = Some(admitted);
+            // Unverified callers share one name.
+            caller.is_exempt |= exchange.is_unverified;
+            if !exchange.is_probe
+                && let Some(write) = overload.start_write(exchange.info.get(), caller, arrived)
+            {
+                if write.is_over_allowance() {
+                    // Boxed, so that other requests do not carry this future.
+                    Box::pin(held_write::check(&write, exchange)).await?;
+                }
+                exchange.trace.set_etcd_write(write);
+            }
         }
         let mut response = self.0.call(exchange).await?;
         // The response to a dry run is not the client's, so it must not set the price.

@@ -12,11 +12,12 @@ import { table } from '../table.js';
 /** @import { Breaker, Routes } from '../types.js' */
 
 /** @param {Breaker} breaker */
-function filters({ verbs, resources, namespaces, userAgents, allowUsers, allowGroups }) {
+function filters({ verbs, resources, namespaces, clusters, sources, userAgents, allowUsers, allowGroups, closeWatches }) {
   const except = [...(allowUsers ?? []), ...(allowGroups ?? [])];
-  return Object.entries({ verbs, resources, namespaces, 'user agents': userAgents, except })
+  return Object.entries({ verbs, resources, namespaces, clusters, sources, 'user agents': userAgents, except })
     .filter(([, values]) => values?.length)
     .map(([name, values]) => `${name}: ${values?.join(', ')}`)
+    .concat(closeWatches ? ['closes watches'] : [])
     .join('; ');
 }
 

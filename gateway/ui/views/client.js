@@ -8,9 +8,10 @@ import { Card, Heading, alarming, loaded, notice, stats, twoLines } from '../com
 import { bytes, count, duration, percent } from '../format.js';
 import { table } from '../table.js';
 import { againstBaseline } from './clients.js';
+import { objectsCard } from './storage.js';
 
 /** @import { Polled } from '../api.js' */
-/** @import { RequestRow, Routes } from '../types.js' */
+/** @import { Pod, RequestRow, Routes } from '../types.js' */
 
 /** @param {{ name: string, breakers: Polled<Routes['breakers']> }} props */
 export function ClientDetail({ name, breakers }) {
@@ -38,6 +39,8 @@ export function ClientDetail({ name, breakers }) {
         ${requestChart(data.recent.points, data.baseline?.ratePerSecond)}
       <//>
       <${Card} title="Requests">${requests(data.rows)}<//>
+      ${objectsCard(data.objects)}
+      ${podsCard(data.pods)}
       <div class="columns">
         <${Card} title="Load by hour" note="cost per second">${historyChart(data.history)}<//>
         <${Card} title="User agents">
@@ -69,7 +72,21 @@ function requests(rows) {
     { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)), sort: (it) => it.rejected },
     { title: 'Errors', numeric: true, cell: (it) => alarming(it.errors, count(it.errors)), sort: (it) => it.errors },
     { title: 'Sent', numeric: true, cell: (it) => bytes(it.bytes), sort: (it) => it.bytes },
+    { title: 'Stored', numeric: true, cell: (row) => bytes(row.storedBytes), sort: (row) => row.storedBytes },
     { title: 'Latency, p50', numeric: true, cell: (it) => duration(it.latencySeconds?.[0]), sort: (it) => it.latencySeconds?.[0] },
     { title: 'Latency, p99', numeric: true, cell: (it) => duration(it.latencySeconds?.[2]), sort: (it) => it.latencySeconds?.[2] },
   ]);
+}
+
+/** @param {Pod[] | undefined} pods */
+function podsCard(pods) {
+  if (!pods?.length) return null;
+  return html`<${Card} title="Heaviest pods" note="as their tokens name them">
+    ${table(pods, ({ pod, node }) => `${pod} ${node}`, [
+      { title: 'Pod', cell: (row) => twoLines(row.pod, null), sort: (row) => row.pod },
+      { title: 'Node', cell: (row) => twoLines(row.node, null), sort: (row) => row.node },
+      { title: 'Address', cell: (row) => row.address, sort: (row) => row.address },
+      { title: 'Requests', numeric: true, cell: (row) => count(row.requests), sort: (row) => row.requests },
+    ])}
+  <//>`;
 }

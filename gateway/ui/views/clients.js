@@ -6,6 +6,7 @@ import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js'
 import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, twoLines } from '../components.js';
 import { bytes, count } from '../format.js';
 import { table } from '../table.js';
+import { objectsCard } from './storage.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Client, Routes } from '../types.js' */
@@ -48,6 +49,7 @@ export function Clients({ breakers }) {
       { title: 'Requests/s', numeric: true, cell: (it) => count(it.ratePerSecond), sort: (it) => it.ratePerSecond },
       { title: 'Rejected/s', numeric: true, cell: (it) => alarming(it.rejectedPerSecond, count(it.rejectedPerSecond)), sort: (it) => it.rejectedPerSecond },
       { title: 'Sent/s', numeric: true, cell: (it) => bytes(it.bytesPerSecond), sort: (it) => it.bytesPerSecond },
+      { title: 'Stored/s', numeric: true, cell: (client) => bytes(client.storedBytesPerSecond), sort: (client) => client.storedBytesPerSecond },
       { title: 'Watches', numeric: true, cell: (it) => count(it.openWatches), sort: (it) => it.openWatches },
       { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.breaker) },
     ]);
@@ -59,5 +61,6 @@ export function Clients({ breakers }) {
     <//>
     <${Card} title="Heaviest clients" note=${clients.data && `${count(clients.data.total)} in total`}>
       ${loaded(clients, content)}
-    <//>`;
+    <//>
+    ${objectsCard(clients.data?.objects)}`;
 }

@@ -9,6 +9,7 @@ import { count, duration, percent, sum } from '../format.js';
 import { latchNotice } from '../guard-controls.js';
 import { table } from '../table.js';
 import { ReportCard } from './report.js';
+import { etcdCard } from './storage.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Breaker, Endpoint, Overload, Point, Routes } from '../types.js' */
@@ -39,6 +40,7 @@ export function Overview({ breakers }) {
         <${Card} title="Requests per second" note="up to 5 minutes">${requestChart(data.recent.points)}<//>
         <${Card} title="Latency" note="without watches">${latencyChart(sinceFirstRequest(data.recent.points))}<//>
       </div>`)}
+    ${etcdCard(overload.data?.items ?? [])}
     <${ReportCard} />
     <${Apiservers} breakers=${breakers.data?.items} />
     <div class="columns">

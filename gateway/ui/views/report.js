@@ -17,6 +17,11 @@ export function ReportCard() {
       <div class="report">
         ${section('Taken off the apiservers', offload(data))}
         ${section('Stopped or saved', protection(data))}
+        ${data.stored && section('Stored in etcd', [
+          ['All writes', bytes(data.stored.bytes)],
+          ...names('Writers', data.stored.clients, clientLink),
+          ...names('Resources', data.stored.resources, (name) => name),
+        ])}
         ${section('Cost', cost(data))}
       </div>
       ${data.next && notice(data.next.ready ? 'info' : 'warn', `Next: ${data.next.advice}`)}

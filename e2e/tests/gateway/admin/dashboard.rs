@@ -110,6 +110,23 @@ async fn the_development_server_has_sample_rules_and_a_protected_dashboard() {
     assert!(!samples.exists());
 }
 
+async fn fight_over_an_object(rig: &Rig) {
+    let (writers, secrets) = (
+        ["scaler-a", "scaler-b"].map(|name| rig.user(name)),
+        "/api/v1/namespaces/default/secrets",
+    );
+    let secret = json!({"metadata": {"name": "contested"}, "data": {"a": "A".repeat(19_000)}});
+    let created = writers[0].once("POST", secrets, secret.to_string()).await;
+    assert_eq!(created.unwrap().status, 201);
+    for (turn, writer) in writers.iter().cycle().take(5).enumerate() {
+        let patch = json!({"metadata": {"labels": {"turn": turn.to_string()}}});
+        let patched = writer
+            .once("PATCH", &format!("{secrets}/contested"), patch.to_string())
+            .await;
+        assert_eq!(patched.unwrap().status, 200);
+    }
+}
+
 async fn latch_a_guard(rig: &Rig) {
     let guards = "apiVersion: sluice.io/v1alpha1\nkind: Guards\nmetadata: { name: bulk }\n\
         spec: { cluster: prod, guards: [{ name: secrets, deletionLimit: { resources: [secrets], max: 1, per: 1h } }] }\n";
@@ -137,6 +154,7 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
     let modules = Path::new(playwright.trim()).ancestors().nth(2).unwrap();
     let rig = Rig::start().await;
     latch_a_guard(&rig).await;
+    fight_over_an_object(&rig).await;
     let proxy = rig.spawn("dashboard", "dashboard");
     let clients = [
         "system:serviceaccount:ops:agent",

@@ -255,3 +255,44 @@ fn the_conversion_that_an_error_names_works() {
         assert_eq!(report["log"]["requests"], 3, "{stderr}");
     }
 }
+
+#[test]
+fn a_log_shows_stored_bytes_pods_and_failed_authentications() {
+    let dir = tempfile::tempdir().unwrap();
+    let changed = |lines: String, fields: serde_json::Value| -> String {
+        let change = |line: &str| {
+            let mut event: serde_json::Map<_, _> = serde_json::from_str(line).unwrap();
+            event.extend(fields.as_object().unwrap().clone());
+            format!("{}\n", json!(event))
+        };
+        lines.lines().map(change).collect()
+    };
+    let extra = json!({"authentication.kubernetes.io/pod-name": ["web-1"]});
+    let sizes = json!({"sluice.io/response-bytes": "900", "sluice.io/stored-bytes": "204800"});
+    let write_fields = json!({"user": {"username": "web", "extra": extra}, "annotations": sizes});
+    let failure = json!({"user": {}, "stage": "ResponseStarted", "responseStatus": {"code": 401}});
+    let patch = ("patch", "/api/v1/namespaces/a/configmaps/b");
+    let log = changed(requests("web", patch, MINUTE, 0..20, 2), write_fields)
+        + &changed(requests("nobody", LIST, MINUTE, 0..20, 10), failure);
+    let log = write(dir.path(), "audit.log", &log);
+    let report = sluice_json(&["profile", "--audit", &log]);
+    assert_eq!(
+        report["items"][0]["client"],
+        "system:sluice:unauthenticated"
+    );
+    assert_eq!(report["items"][0]["rejected"], 200);
+    assert_eq!(report["objects"][0]["storedBytes"], 40 * 204_800);
+    assert!(sluice(&["profile", "web", "--audit", &log]).contains("web-1"));
+
+    let rules = sluice(&["rules", "suggest", "--audit", &log]);
+    let limit = "storedBytes: { perSecond: 1200KiB, burst: 12000KiB, key: [user] }";
+    assert!(
+        rules.contains(limit) && rules.contains("continue: true"),
+        "{rules}"
+    );
+    write(dir.path(), "rules/suggested.yaml", &rules);
+    let rules_dir = dir.path().join("rules").display().to_string();
+    assert!(!sluice(&["rules", "lint", &rules_dir]).contains("warning"));
+    let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
+    assert_eq!(rejected(&result), []);
+}

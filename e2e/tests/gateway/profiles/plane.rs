@@ -99,7 +99,10 @@ async fn rules_from_the_first_half_of_a_log_reject_only_a_flood_in_the_second() 
     let report = sluice_json(&["profile", "--audit", &second, &first]);
     let counted = events
         .iter()
-        .filter(|it| it["stage"] != "RequestReceived" && it["user"]["username"].is_string());
+        .filter(|it| it["stage"] != "RequestReceived")
+        .filter(|event| {
+            event["user"]["username"].is_string() || event["responseStatus"]["code"] == 401
+        });
     let ids: BTreeSet<_> = counted.map(|it| it["auditID"].as_str().unwrap()).collect();
     assert_eq!(report["log"]["requests"], ids.len(), "{}", report["log"]);
     assert_eq!(report["log"]["badLines"], 0, "{}", report["log"]);

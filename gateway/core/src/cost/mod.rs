@@ -1,8 +1,10 @@
 //! The unit in which limits and profiles count an apiserver's work, and the estimates for lists.
 
 mod lists;
+mod stored;
 
 pub use lists::{CostModel, ListCost, Price};
+pub use stored::may_store;
 
 /// The bytes that cost as much as one more request. Priority and Fairness sizes a seat the same.
 pub const BYTES_PER_UNIT: u64 = 100_000;

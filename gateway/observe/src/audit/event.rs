@@ -8,6 +8,7 @@ use http::HeaderValue;
 use sluice_core::context::{RequestId, TraceId};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use sluice_core::status::Stage;
 
 use super::response::ResponseSummary;
 
@@ -55,12 +56,12 @@ pub struct Event {
     /// Whether the response was cut off before its end.
     pub broken: bool,
     /// What the phases added.
-    pub facts: Facts,
+    pub facts: AuditAnnotations,
 }
 
 /// What the gateway's phases know beyond a kube-apiserver's audit.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct AuditAnnotations {
     /// The cluster it went to.
     pub cluster: Option<Arc<str>>,
     /// The endpoint that was asked last.
@@ -93,7 +94,7 @@ pub struct Details {
     /// cache did not serve it.
     pub cache: Option<&'static str>,
     /// An overload policy in observe mode would have queued it. If it would then have shed it,
-    /// [`Facts::would_refuse`] has `overload/NAME` by the end of the request.
+    /// [`AuditAnnotations::would_refuse`] has `overload/NAME` by the end of the request.
     pub would_queue: bool,
     /// What it cost an apiserver, where overload protection has counted that.
     pub cost: Option<u64>,
@@ -109,6 +110,12 @@ pub struct Details {
     pub is_open: bool,
     /// What the response says of a created object or of an error.
     pub response: Option<Box<ResponseSummary>>,
+    /// For a successful write, the bytes that it stored in etcd.
+    pub stored_bytes: Option<u64>,
+    /// In observe mode, it would have been rejected to protect etcd's space.
+    pub would_hold_back: bool,
+    /// The profiles have counted its bytes as they were sent.
+    pub(crate) is_metered: bool,
 }
 
 impl Details {
@@ -143,6 +150,11 @@ pub struct AdminChange {
 }
 
 impl Event {
+    /// Whether it was rejected before its caller was known.
+    pub(crate) fn failed_authentication(&self) -> bool {
+        self.user.is_none() && self.facts.refused_by == Some(Stage::Authn.as_str())
+    }
+
     /// The user agent, as far as it is UTF-8.
     #[must_use]
     pub fn agent(&self) -> Option<&str> {

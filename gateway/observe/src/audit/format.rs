@@ -273,6 +273,9 @@ struct Annotations<'a> {
     request_bytes: Option<Text<u64>>,
     #[serde(rename = "sluice.io/response-bytes")]
     response_bytes: Text<u64>,
+    #[serde(rename = "sluice.io/stored-bytes")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stored_bytes: Option<Text<u64>>,
     #[serde(rename = "sluice.io/tunnel-bytes-taken")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tunnel_bytes_taken: Option<Text<u64>>,
@@ -299,6 +302,7 @@ impl<'a> Annotations<'a> {
             queue_seconds: facts.waited.map(Seconds),
             request_bytes: (facts.content_bytes > 0).then_some(Text(facts.content_bytes)),
             response_bytes: Text(event.sent),
+            stored_bytes: details.stored_bytes.map(Text),
             tunnel_bytes_taken: (event.taken > 0).then_some(Text(event.taken)),
             latency_seconds: Seconds(event.head_took),
         }

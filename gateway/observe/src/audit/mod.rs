@@ -11,12 +11,16 @@ mod format;
 mod policy;
 mod recorder;
 mod response;
+mod stored;
 
-pub use event::{AdminChange, Details, Event, EventStage, Facts};
+#[doc(hidden)]
+pub use event::AuditAnnotations as Facts;
+pub use event::{AdminChange, AuditAnnotations, Details, Event, EventStage};
 pub use file::{FileOptions, FileSink};
 pub use policy::Policy;
 pub use recorder::{Recorder, Sink, spawn};
 pub use response::{ResponsePrefix, ResponseSummary};
+pub use stored::StoredMeter;
 
 #[cfg(test)]
 mod tests;

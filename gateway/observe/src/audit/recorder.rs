@@ -1,8 +1,8 @@
 //! The bounded hand-over from requests to the writer thread.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -10,6 +10,8 @@ use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::{Refusal, Stage};
 
 use super::event::{AdminChange, Details, Event, EventStage};
+use super::stored::{LastWrites, StoredMeter};
+use crate::profile::{Pending, Profiles, StreamMeter};
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -87,6 +89,9 @@ struct Shared {
     queued_bytes: AtomicUsize,
     /// Of the last events that were to be written, some were not.
     is_failing: AtomicBool,
+    last_writes: LastWrites,
+    /// What the profiles count without an event.
+    unreported: OnceLock<Arc<Pending>>,
 }
 
 #[derive(Default)]
@@ -146,6 +151,29 @@ impl Recorder {
         }
     }
 
+    /// Lets `profiles` count what has no event: the bytes of open streams, and the failed
+    /// authentications that are too many to record. They take it at each [`Profiles::tick`].
+    pub fn report_to(&self, profiles: &Profiles) {
+        self.shared.unreported.get_or_init(|| profiles.pending());
+    }
+
+    /// The meter for a watch or log that has started, if any profiles want its bytes.
+    pub fn meter_stream(&self, event: &Event, details: &mut Details) -> Option<StreamMeter> {
+        let meter = StreamMeter::new(self.shared.unreported.get()?, event, details)?;
+        details.is_metered = true;
+        Some(meter)
+    }
+
+    /// The bytes that a write has stored, once its response has ended.
+    #[must_use]
+    pub fn stored_bytes(&self, meter: StoredMeter, event: &Event, is_whole: bool) -> u64 {
+        let (request_bytes, last) = (event.facts.content_bytes, &self.shared.last_writes);
+        event
+            .info
+            .as_ref()
+            .map_or(0, |info| meter.finish(info, request_bytes, is_whole, last))
+    }
+
     /// Whether a sink uses [`Details::response`].
     #[must_use]
     pub fn wants_responses(&self) -> bool {
@@ -158,6 +186,11 @@ impl Recorder {
         }
         let bytes = size(&event, &details);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
+            if let Some(pending) = self.shared.unreported.get()
+                && event.failed_authentication()
+            {
+                pending.add_failed_authentication();
+            }
             return Err("too many unauthenticated requests");
         }
         // Whoever is refused in numbers must not have the others blocked.
@@ -270,6 +303,8 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         pending: AtomicUsize::new(0),
         queued_bytes: AtomicUsize::new(0),
         is_failing: AtomicBool::new(false),
+        last_writes: LastWrites::default(),
+        unreported: OnceLock::new(),
     });
     let has_sinks = !sinks.is_empty();
     let wants_responses = sinks.iter().any(|sink| sink.wants_responses());

@@ -35,11 +35,11 @@ fn event(uri: &'static str) -> Event {
         sent: 42,
         taken: 0,
         broken: false,
-        facts: Facts {
+        facts: AuditAnnotations {
             rule: Some("noisy".into()),
             attempts: 2,
             trace: std::num::NonZeroU128::new(0xab).map(TraceId),
-            ..Facts::default()
+            ..AuditAnnotations::default()
         },
     }
 }
@@ -262,7 +262,7 @@ fn every_field_keeps_its_name_and_form() {
         extra: vec![("sessionName".into(), vec!["x".into()])],
     }));
     (full.taken, full.broken) = (5, true);
-    full.facts = Facts {
+    full.facts = AuditAnnotations {
         cluster: Some("main".into()),
         endpoint: Some("https://e".into()),
         content_bytes: 9,
@@ -301,7 +301,7 @@ fn every_field_keeps_its_name_and_form() {
         user: None,
         source: "[2001:db8::9]:1".parse().unwrap(),
         user_agent: None,
-        facts: Facts::default(),
+        facts: AuditAnnotations::default(),
         ..event("/")
     };
     let expected = concat!(

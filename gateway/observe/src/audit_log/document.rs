@@ -137,6 +137,8 @@ pub(super) struct User<'a> {
     username: Option<Text<'a>>,
     #[serde(borrow)]
     groups: Option<&'a RawValue>,
+    #[serde(borrow)]
+    extra: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -174,6 +176,8 @@ pub(super) struct Annotations<'a> {
     pub(super) broken_off: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/response-bytes")]
     pub(super) response_bytes: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/stored-bytes")]
+    pub(super) stored_bytes: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/latency-seconds")]
     pub(super) latency_seconds: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/admin-target")]
@@ -198,11 +202,28 @@ impl Stage {
     }
 }
 
-/// A user, with the groups still as JSON.
+/// A user, with the groups and extras still as JSON.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Who<'a> {
     pub(super) name: &'a str,
     pub(super) groups: &'a str,
+    pub(super) extra: &'a str,
+}
+
+impl<'a> Who<'a> {
+    /// The pod and the node that the user's token names. Each may be empty.
+    pub(super) fn pod_and_node(self) -> [&'a str; 2] {
+        #[derive(Deserialize)]
+        struct Extra<'a> {
+            #[serde(borrow, rename = "authentication.kubernetes.io/pod-name")]
+            pod: Option<&'a RawValue>,
+            #[serde(borrow, rename = "authentication.kubernetes.io/node-name")]
+            node: Option<&'a RawValue>,
+        }
+        let json = Some(self.extra).filter(|json| !json.is_empty());
+        let extra = json.and_then(|json| serde_json::from_str::<Extra<'a>>(json).ok());
+        extra.map_or([""; 2], |extra| [extra.pod, extra.node].map(first_string))
+    }
 }
 
 /// One event, in whichever format it came.
@@ -341,6 +362,7 @@ impl User<'_> {
         Who {
             name: text(&self.username),
             groups: self.groups.map_or("", RawValue::get),
+            extra: self.extra.map_or("", RawValue::get),
         }
     }
 }

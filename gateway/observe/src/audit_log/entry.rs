@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use foldhash::quality::RandomState;
 use http::{HeaderMap, Method, Uri};
+use sluice_core::cost::may_store;
 use sluice_core::request::{RequestInfo, Verb};
 
 use super::document::{Stage, Who};
 use super::record::{Key, Record};
 use super::skip::Skip;
-use crate::profile::{Outcome, Phase, Sample};
+use crate::profile::{Outcome, Phase, Sample, UNAUTHENTICATED_CLIENT};
 
 /// Requests that have started and not ended, in 30 MB. Further ones count at their end.
 const OPEN_MAX: usize = 1_000_000;
@@ -59,12 +60,20 @@ impl Tracker {
             return Ok(());
         }
         let info = self.parse(event)?;
-        let Some(phase) = self.phase(event.request, key.stage) else {
+        let phase = match event.user.as_str() {
+            // An apiserver logs only the start of a 401.
+            UNAUTHENTICATED_CLIENT => Some(Phase::Whole),
+            _ => self.phase(event.request, key.stage),
+        };
+        let Some(phase) = phase else {
             return Ok(());
         };
         visit(&Entry {
             sample: Sample {
                 client: &event.user,
+                cluster: &event.cluster,
+                pod: &event.pod,
+                node: &event.node,
                 agent: &event.agent,
                 source: event.source.parse().ok(),
                 info: &info,
@@ -130,12 +139,14 @@ impl Tracker {
 
 fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
     let (duration, bytes) = (at.saturating_sub(event.received()), event.response_bytes);
-    // In an apiserver's log, a 429 is its own rejection.
-    let is_rejected = event.is_refused || (bytes.is_none() && event.code == 429);
+    // In an apiserver's log, a 401 or 429 is its own rejection.
+    let is_rejected = event.is_refused || (bytes.is_none() && matches!(event.code, 401 | 429));
     let logged = event
         .latency_seconds
         .and_then(|it| Duration::try_from_secs_f64(it).ok());
     let measured = Some(duration).filter(|it| !it.is_zero() && !info.is_long_running());
+    // For the logs of releases that did not count stored bytes.
+    let written = || bytes.filter(|_| (200..300).contains(&event.code) && may_store(info));
     let outcome = Outcome {
         latency: logged.or(measured),
         duration,
@@ -146,6 +157,8 @@ fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
         would_reject: event.would_refuse,
         code: event.code.try_into().unwrap_or(0),
         is_cached: false,
+        is_metered: false,
+        stored_bytes: event.stored_bytes.or_else(written).unwrap_or(0),
     };
     outcome.priced(event.counted_cost, Some(&event.cache))
 }

@@ -95,7 +95,7 @@ impl Payload<'_> {
             has_query: false,
             user: Who {
                 name: user.map_or("", |it| text(&it.principal_email)),
-                groups: "",
+                ..Who::default()
             },
             impersonated: None,
             source: caller.map_or("", |it| text(&it.caller_ip)),

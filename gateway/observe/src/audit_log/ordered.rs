@@ -13,7 +13,7 @@ use sluice_core::request::RequestInfo;
 
 use super::document::Who;
 use super::entry::Entry;
-use crate::profile::{Outcome, Phase, Sample};
+use crate::profile::{Outcome, Phase, Sample, UNAUTHENTICATED_CLIENT};
 
 /// Requests held back, in about 150 MB: a minute, the longest request, at 3,000 per second.
 const HELD_MAX: usize = 200_000;
@@ -60,6 +60,9 @@ impl Request {
             phase: self.phase,
             at: self.at,
             outcome: self.outcome,
+            cluster: "",
+            pod: "",
+            node: "",
         }
     }
 }
@@ -91,6 +94,10 @@ impl<F: FnMut(&Request)> Ordered<F> {
     /// Takes the next entry of the log.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let sample = &entry.sample;
+        // These never reach a rule.
+        if sample.client == UNAUTHENTICATED_CLIENT {
+            return;
+        }
         let request = Request {
             at: if sample.phase == Phase::End {
                 sample.at

@@ -11,6 +11,7 @@ use foldhash::quality::FixedState;
 use prost::Message;
 
 use super::document::{Logged, Stage, Text, Who, text};
+use crate::profile::UNAUTHENTICATED_CLIENT;
 
 /// What identifies an event. Its copies are neighbors after the sort.
 #[derive(Clone, Copy, PartialEq)]
@@ -91,11 +92,19 @@ pub(super) struct Record {
     pub(super) would_refuse: bool,
     #[prost(bool, tag = "21")]
     pub(super) is_broken_off: bool,
+    #[prost(uint64, optional, tag = "22")]
+    pub(super) stored_bytes: Option<u64>,
+
+    // From the user's token.
+    #[prost(string, tag = "23")]
+    pub(super) pod: String,
+    #[prost(string, tag = "24")]
+    pub(super) node: String,
 
     // Last, so that an event's position orders it only among its equals.
-    #[prost(uint64, tag = "22")]
+    #[prost(uint64, tag = "25")]
     pub(super) file: u64,
-    #[prost(uint64, tag = "23")]
+    #[prost(uint64, tag = "26")]
     pub(super) line: u64,
 }
 
@@ -128,7 +137,11 @@ impl Record {
             "" => (&self.user, &self.groups),
             _ => (&self.impersonated, &self.impersonated_groups),
         };
-        Who { name, groups }
+        Who {
+            name,
+            groups,
+            extra: "",
+        }
     }
 
     fn fill(&mut self, event: &Logged<'_>) {
@@ -136,8 +149,11 @@ impl Record {
             text.as_deref()?.parse().ok()
         }
         let (notes, impersonated) = (event.annotations, event.impersonated.unwrap_or_default());
+        let [pod, node] = event.user.pod_and_node();
         for (field, value) in [
-            (&mut self.user, event.user.name),
+            (&mut self.user, client(event)),
+            (&mut self.pod, pod),
+            (&mut self.node, node),
             (&mut self.groups, event.user.groups),
             (&mut self.impersonated, impersonated.name),
             (&mut self.impersonated_groups, impersonated.groups),
@@ -157,10 +173,20 @@ impl Record {
         self.request = FixedState::default().hash_one((event.id, event.user.name));
         self.counted_cost = number(&notes.cost);
         self.response_bytes = number(&notes.response_bytes);
+        self.stored_bytes = number(&notes.stored_bytes);
         self.latency_seconds = number(&notes.latency_seconds);
         self.is_refused = notes.refused_by.is_some();
         self.would_refuse = notes.would_refuse.is_some();
         self.is_broken_off = notes.broken_off.is_some();
+    }
+}
+
+/// Empty for a request that ended before authentication.
+fn client<'a>(event: &Logged<'a>) -> &'a str {
+    let has_failed = event.code == 401 || text(&event.annotations.refused_by) == "authn";
+    match event.user.name {
+        "" if has_failed => UNAUTHENTICATED_CLIENT,
+        name => name,
     }
 }
 
@@ -181,7 +207,7 @@ impl Encoder {
         self.bytes.put_u64(key.identity);
         // The first stage has no impersonated user yet, and a later one always follows.
         let is_request = event.stage != Stage::Received
-            && !event.user.name.is_empty()
+            && !client(event).is_empty()
             && event.annotations.admin_target.is_none();
         if is_request {
             self.record.clear();

@@ -11,8 +11,9 @@ use super::anomaly::{Excess, Flag, LINGER};
 use super::counts::{Counts, Meter, Step, WINDOW};
 use super::engine::Settings;
 use super::history::{HOUR, History, Level};
+use super::pods::Pods;
 use super::report::Basis;
-use super::row::{Row, RowKey, Sources, cut};
+use super::row::{Period, Row, RowKey, Sources, cut};
 use super::sample::{Phase, Sample};
 use super::timeline::Timeline;
 
@@ -27,6 +28,21 @@ const OBSERVED_MIN: f32 = 60.0;
 /// one, as all clients are when a gateway first starts.
 const ACCEPTED_AFTER: u64 = HOUR;
 const NEW_ACCEPTED_AFTER: u64 = 600;
+
+/// The mean follows a load that rises slowly. So a load is also compared with the mean of between
+/// one and two such periods ago, and a client is new for two of them.
+const LOOK_BACK: u64 = 900;
+
+/// A load of so many times the usual one may be the start of a flood.
+const ELEVATED_FACTOR: f32 = 2.0;
+
+/// A client's mean load at two earlier times.
+#[derive(Clone, Copy)]
+struct Earlier {
+    older: f32,
+    newer: f32,
+    newer_at: u64,
+}
 
 /// The mean of about the last hour, without the times in which the client was flagged.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -70,6 +86,9 @@ pub(super) struct Client {
     pub(super) name: Arc<str>,
     pub(super) meter: Meter,
     pub(super) mean: Mean,
+    earlier: Option<Earlier>,
+    /// It appeared recently, among clients that were known already.
+    pub(super) is_new: bool,
     pub(super) first_seen: u64,
     pub(super) last_seen: u64,
     /// The load so far, fading over hours. It decides what is evicted.
@@ -80,12 +99,16 @@ pub(super) struct Client {
     pub(super) detail: Option<Box<Detail>>,
 }
 
+type Rows = HashMap<u64, Box<Row>, RandomState>;
+
 pub(super) struct Detail {
     /// By the hash of the key, so that a lookup builds no strings.
-    pub(super) rows: HashMap<u64, Box<Row>, RandomState>,
+    pub(super) rows: Rows,
     /// With their requests, the latest first.
     pub(super) agents: Vec<(Box<str>, u64)>,
     pub(super) sources: Sources,
+    pub(super) pods: Pods,
+    stored: Period,
     pub(super) timeline: Timeline,
 }
 
@@ -105,6 +128,8 @@ impl Client {
                 ..Mean::default()
             },
             first_seen: second,
+            earlier: None,
+            is_new: false,
             last_seen: second,
             weight: 0.0,
             is_active: false,
@@ -142,6 +167,35 @@ impl Client {
         (mean.seconds >= OBSERVED_MIN).then_some(mean.level)
     }
 
+    /// The load that `second` is compared with.
+    fn usual_load(&mut self, second: u64) -> Option<f32> {
+        let recent = self.recent(second).map(|Level { load, .. }| {
+            let first = Earlier {
+                older: load,
+                newer: load,
+                newer_at: second,
+            };
+            let earlier = self.earlier.get_or_insert(first);
+            if self.flag.is_none() && second.abs_diff(earlier.newer_at) >= LOOK_BACK {
+                *earlier = Earlier {
+                    older: earlier.newer,
+                    ..first
+                };
+            }
+            load.min(earlier.older)
+        });
+        let weekly = self
+            .detail
+            .as_ref()
+            .and_then(|detail| detail.timeline.history.baseline(second));
+        // Load that has become normal in the last hour is not abnormal for its hour of the week.
+        weekly
+            .map(|level| level.load)
+            .into_iter()
+            .chain(recent)
+            .reduce(f32::max)
+    }
+
     /// Accounts for a finished second, in whose window all clients made `total_load`.
     pub(super) fn close_second(
         &mut self,
@@ -154,27 +208,35 @@ impl Client {
             detail.timeline.close_second(&self.meter, second);
             detail.timeline.history.current.baseline = baseline;
         }
-        // Load that has become normal in the last hour is not abnormal for its hour of the week.
-        let usual = baseline.map(|it| it.max(self.recent(second).map_or(0.0, |it| it.load)));
-        let change = match Excess::find(&self.meter, second, usual, total_load, settings) {
+        let usual = self.usual_load(second);
+        self.is_new &= self.flag.is_some() || second.abs_diff(self.first_seen) < 2 * LOOK_BACK;
+        let find = |usual| Excess::find(&self.meter, second, usual, total_load, settings);
+        let excess = find(usual).or_else(|| self.is_new.then(|| find(None)).flatten());
+        let change = match excess {
             Some(excess) => self.raise(excess, second),
             None => {
                 let is_over = |flag: &mut Box<Flag>| second.abs_diff(flag.last_abnormal) >= LINGER;
                 self.flag.take_if(is_over).map(Change::Cleared)
             }
         };
-        if let (Some(Change::Raised), Some(detail)) = (&change, &mut self.detail) {
-            detail.timeline.history.discard_recent_peaks(second);
+        if let Some(detail) = &mut self.detail {
+            let history = &mut detail.timeline.history;
+            if matches!(change, Some(Change::Raised)) {
+                history.discard_recent_peaks(second);
+            }
+            let load = self.meter.sum(second).load / WINDOW as f32;
+            history.set_elevated(usual.is_some_and(|usual| load > usual * ELEVATED_FACTOR));
         }
         // Learning lags by a window, so that the start of a flood is not learned before it is seen.
         let learned = second.saturating_sub(WINDOW);
-        let patience = baseline.map_or(NEW_ACCEPTED_AFTER, |_| ACCEPTED_AFTER);
+        let accepted_after = baseline.map_or(NEW_ACCEPTED_AFTER, |_| ACCEPTED_AFTER);
         match &self.flag {
-            Some(flag) if second.saturating_sub(flag.anomaly.since) < patience => {
+            Some(flag) if second.saturating_sub(flag.anomaly.since) < accepted_after => {
                 self.mean.next = self.mean.next.max(learned + 1);
             }
             Some(_) => {
                 let rates = self.meter.sum(second).per(WINDOW as f32);
+                (self.earlier, self.is_new) = (None, false);
                 self.mean = Mean {
                     level: Level {
                         rate: rates.requests,
@@ -220,39 +282,34 @@ impl Detail {
             rows: HashMap::default(),
             agents: Vec::new(),
             sources: Sources::new(),
+            pods: Pods::default(),
+            stored: Period::default(),
             timeline: Timeline::new(history),
         })
     }
 
-    /// Returns whether a row was added.
     pub(super) fn observe(
         &mut self,
         sample: &Sample<'_>,
         second: u64,
         (totals, step): (Counts, Step),
         is_flagged: bool,
-    ) -> bool {
-        let before = self.rows.len();
-        let mut key = RowKey::of(sample);
-        let mut hash = self.rows.hasher().hash_one(key);
-        if before >= ROWS_MAX && !self.rows.contains_key(&hash) {
-            key = RowKey::any(sample.info.verb());
-            hash = self.rows.hasher().hash_one(key);
-        }
-        let row = self
-            .rows
-            .entry(hash)
-            .or_insert_with(|| Box::new(Row::new(key)));
+    ) {
+        let row = row_of(&mut self.rows, RowKey::of(sample));
         row.meter.add(second, totals, step);
         row.observe(sample, second, &mut self.sources);
         if step.requests > 0.0 && !sample.outcome.is_rejected {
-            let counts = row.count_peak(sample.info, second);
+            let mut counts = row.count_peak(sample.info, second);
+            if counts.writes > 0 {
+                let bytes = u32::try_from(totals.stored).unwrap_or(u32::MAX);
+                counts.stored_bytes = self.stored.add(second, bytes);
+            }
             self.timeline.history.add_peaks(second, counts, is_flagged);
         }
         if sample.phase != Phase::End {
             self.count_agent(cut(sample.agent));
+            self.pods.count(sample);
         }
-        self.rows.len() > before
     }
 
     fn count_agent(&mut self, agent: &str) {
@@ -271,4 +328,13 @@ impl Detail {
             *count += 1;
         }
     }
+}
+
+pub(super) fn row_of<'a>(rows: &'a mut Rows, mut key: RowKey<'_>) -> &'a mut Row {
+    let mut hash = rows.hasher().hash_one(key);
+    if rows.len() >= ROWS_MAX && !rows.contains_key(&hash) {
+        key = RowKey::any(key.verb);
+        hash = rows.hasher().hash_one(key);
+    }
+    rows.entry(hash).or_insert_with(|| Box::new(Row::new(key)))
 }

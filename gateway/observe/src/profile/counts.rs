@@ -17,6 +17,8 @@ pub(super) struct Counts {
     /// As `cost`, but at least 1 for each request.
     pub(super) load: u64,
     pub(super) bytes: u64,
+    #[serde(default)]
+    pub(super) stored: u64,
     pub(super) errors: u64,
     pub(super) rejected: u64,
     pub(super) would_reject: u64,
@@ -29,6 +31,7 @@ impl AddAssign for Counts {
         self.cost = self.cost.saturating_add(other.cost);
         self.load = self.load.saturating_add(other.load);
         self.bytes = self.bytes.saturating_add(other.bytes);
+        self.stored = self.stored.saturating_add(other.stored);
         self.errors += other.errors;
         self.rejected += other.rejected;
         self.would_reject += other.would_reject;
@@ -42,6 +45,7 @@ pub(super) struct Step {
     pub(super) cost: f32,
     pub(super) load: f32,
     pub(super) bytes: f32,
+    pub(super) stored: f32,
     pub(super) errors: f32,
     pub(super) rejected: f32,
 }
@@ -53,6 +57,7 @@ impl Step {
             cost: self.cost / seconds,
             load: self.load / seconds,
             bytes: self.bytes / seconds,
+            stored: self.stored / seconds,
             errors: self.errors / seconds,
             rejected: self.rejected / seconds,
         }
@@ -70,6 +75,7 @@ impl From<Counts> for Step {
             cost: counts.cost as f32,
             load: counts.load as f32,
             bytes: counts.bytes as f32,
+            stored: counts.stored as f32,
             errors: counts.errors as f32,
             rejected: counts.rejected as f32,
         }
@@ -82,6 +88,7 @@ impl AddAssign for Step {
         self.cost += other.cost;
         self.load += other.load;
         self.bytes += other.bytes;
+        self.stored += other.stored;
         self.errors += other.errors;
         self.rejected += other.rejected;
     }

@@ -7,11 +7,12 @@ use foldhash::quality::RandomState;
 use sluice_core::runtime::log_limit::may_warn;
 
 use super::anomaly::Flag;
-use super::client::{Change, Client, Detail};
-use super::counts::{Meter, Step, WINDOW};
+use super::client::{Change, Client, Detail, row_of};
+use super::counts::{Counts, Meter, Step, WINDOW};
 use super::forecast::DailyPeaks;
 use super::history::{HOUR, History};
-use super::row::{Percentiles, cut};
+use super::objects::Objects;
+use super::row::{Percentiles, RowKey, cut};
 use super::sample::Sample;
 use super::timeline::{STEP_SECONDS, Steps, Timeline};
 
@@ -27,6 +28,9 @@ const ROWS_MAX: usize = 16_384;
 /// A log is written as requests end, so it is only roughly in order. A sample that is later than
 /// this counts in totals alone.
 const LATE_MAX: u64 = 60;
+
+/// A client that appears this soon after the first sample was probably there before it.
+const START_SECONDS: u64 = 60;
 
 /// What is left of a client's weight after an hour.
 const FADING: f64 = 0.9;
@@ -95,6 +99,7 @@ pub(super) struct Engine {
     /// The clients that have something in their window, or a flag.
     pub(super) active: Vec<usize>,
     pub(super) total: Total,
+    pub(super) objects: Objects,
     /// The current second, and the earliest one; 0 before the first sample.
     pub(super) second: u64,
     pub(super) first_second: u64,
@@ -113,6 +118,7 @@ impl Default for Engine {
             clients: Vec::new(),
             index: HashMap::default(),
             active: Vec::new(),
+            objects: Objects::default(),
             total: Total {
                 meter: Meter::default(),
                 timeline: Timeline::new(History::new(0)),
@@ -148,7 +154,6 @@ impl Engine {
             step = Step::default();
         }
         self.first_second = self.first_second.min(at);
-        self.total.meter.add(second, totals, step);
         sample.track_watch(&mut self.total.meter.open_watches);
         if let Some(micros) = sample
             .latency_micros()
@@ -157,16 +162,53 @@ impl Engine {
             self.total.latency.record(micros);
         }
 
-        let (detailed_max, rows_max) = self.bounds();
-        let number = self.find_or_add(cut(sample.client));
+        if sample.is_change() {
+            self.objects.record(sample);
+        }
+        self.update(sample.client, totals, step, |client| {
+            sample.track_watch(&mut client.meter.open_watches);
+            client.first_seen = client.first_seen.min(at);
+            client.last_seen = client.last_seen.max(at);
+            if let Some(detail) = &mut client.detail {
+                detail.observe(sample, second, (totals, step), client.flag.is_some());
+            }
+        });
+    }
+
+    /// Adds counts that have no sample to the current second.
+    pub(super) fn count(
+        &mut self,
+        name: &str,
+        row: Option<RowKey<'_>>,
+        totals: Counts,
+        step: Step,
+    ) {
+        let second = self.second;
+        self.update(name, totals, step, |client| {
+            if let Some((detail, key)) = client.detail.as_mut().zip(row) {
+                row_of(&mut detail.rows, key)
+                    .meter
+                    .add(second, totals, step);
+            }
+        });
+    }
+
+    /// Adds to a client's counts, lets `describe` add the rest, and keeps the bounds.
+    fn update(
+        &mut self,
+        name: &str,
+        totals: Counts,
+        step: Step,
+        describe: impl FnOnce(&mut Client),
+    ) {
+        let (second, (detailed_max, rows_max)) = (self.second, self.bounds());
+        self.total.meter.add(second, totals, step);
+        let number = self.find_or_add(cut(name));
         let Some(client) = self.clients.get_mut(number) else {
             return;
         };
         client.meter.add(second, totals, step);
-        sample.track_watch(&mut client.meter.open_watches);
         client.weight += totals.load as f64;
-        client.first_seen = client.first_seen.min(at);
-        client.last_seen = client.last_seen.max(at);
         if !std::mem::replace(&mut client.is_active, true) {
             self.active.push(number);
         }
@@ -178,10 +220,10 @@ impl Engine {
                 self.detailed += 1;
             }
         }
-        if let Some(detail) = &mut client.detail {
-            let is_flagged = client.flag.is_some();
-            self.rows += usize::from(detail.observe(sample, second, (totals, step), is_flagged));
-        }
+        let rows = |client: &Client| client.detail.as_ref().map_or(0, |detail| detail.rows.len());
+        let before = rows(client);
+        describe(client);
+        self.rows += rows(client) - before;
         if self.detailed > detailed_max || self.rows > rows_max {
             self.evict_details();
         }
@@ -200,7 +242,9 @@ impl Engine {
         if self.clients.len() >= CLIENTS_MAX {
             self.evict_clients();
         }
-        self.add(Client::new(name.into(), self.second))
+        let mut client = Client::new(name.into(), self.second);
+        client.is_new = self.second > self.first_second + START_SECONDS;
+        self.add(client)
     }
 
     pub(super) fn add(&mut self, client: Client) -> usize {
@@ -257,6 +301,9 @@ impl Engine {
         if now <= self.second {
             return;
         }
+        if !self.settings.is_log {
+            self.objects.advance(now);
+        }
         if self.second == 0 {
             self.first_second = now;
             return self.resume(now);
@@ -274,7 +321,12 @@ impl Engine {
         self.second = now;
         if now / HOUR > before / HOUR {
             self.advance_histories();
-            self.clients.iter_mut().for_each(|it| it.weight *= FADING);
+            for client in &mut self.clients {
+                client.weight *= FADING;
+                if let Some(detail) = &mut client.detail {
+                    detail.pods.fade();
+                }
+            }
             self.bar *= FADING;
         }
     }

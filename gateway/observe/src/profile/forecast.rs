@@ -10,8 +10,13 @@ use super::report::Forecast;
 const DAY: u64 = 86_400;
 const DAYS_MAX: usize = 90;
 
-/// The complete days that a trend needs.
-const DAYS_MIN: usize = 3;
+const WEEK_DAYS: u64 = 7;
+
+/// The complete days that a trend needs: each day of the week twice.
+const DAYS_MIN: usize = 14;
+
+/// The share of the comparisons that must agree on a direction. Less is noise.
+const AGREEMENT_MIN: f64 = 0.8;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Peak {
@@ -41,28 +46,35 @@ impl DailyPeaks {
         }
     }
 
-    /// Today's expected peak and its change per day, by the Theil-Sen estimator: a few days with
-    /// floods do not move it.
+    /// The expected peak of the busiest weekday as of today, and its change per day, by the seasonal
+    /// Theil-Sen estimator. It compares only equal weekdays, and a few floods do not move it.
     fn trend(&self, now: u64) -> Option<(f64, f64)> {
         let complete = self.0.iter().filter(|peak| peak.time / DAY < now / DAY);
-        let days: Vec<(f64, f64)> = complete
-            .map(|peak| {
-                (
-                    (peak.time / DAY) as f64 - (now / DAY) as f64,
-                    f64::from(peak.load),
-                )
-            })
-            .collect();
+        let days = Vec::from_iter(
+            complete.map(|peak| (now / DAY - peak.time / DAY, f64::from(peak.load))),
+        );
         if days.len() < DAYS_MIN {
             return None;
         }
-        let slopes = days.iter().flat_map(|a| {
-            let later = days.iter().filter(move |b| b.0 > a.0);
-            later.map(move |b| (b.1 - a.1) / (b.0 - a.0))
-        });
-        let slope = median(slopes.collect())?;
-        let today = median(days.iter().map(|(day, load)| load - slope * day).collect())?;
-        Some((today, slope))
+        let same_weekday = |age: u64| {
+            days.iter()
+                .filter(move |day| day.0 % WEEK_DAYS == age % WEEK_DAYS)
+        };
+        let slopes = Vec::from_iter(days.iter().flat_map(|&(age, load)| {
+            let later = same_weekday(age).filter(move |day| day.0 < age);
+            later.map(move |day| (day.1 - load) / (age - day.0) as f64)
+        }));
+        let typical = median(slopes.clone())?;
+        let agreeing = slopes
+            .iter()
+            .filter(|slope| **slope * typical > 0.0)
+            .count();
+        let is_trend = agreeing as f64 >= slopes.len() as f64 * AGREEMENT_MIN;
+        let slope = if is_trend { typical } else { 0.0 };
+        let as_of_today = |&(age, load): &(u64, f64)| load + slope * age as f64;
+        let levels =
+            (0..WEEK_DAYS).filter_map(|age| median(same_weekday(age).map(as_of_today).collect()));
+        Some((levels.reduce(f64::max)?, slope))
     }
 
     pub(super) fn forecast(&self, now: u64, capacity: Option<f64>) -> Forecast {
@@ -92,10 +104,10 @@ impl DailyPeaks {
     }
 }
 
+/// Of two middle values the lower, since the higher may be a flood.
 fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
-    let (low, high) = (values.len().checked_sub(1)? / 2, values.len() / 2);
-    Some(f64::midpoint(*values.get(low)?, *values.get(high)?))
+    values.get(values.len().checked_sub(1)? / 2).copied()
 }
 
 fn summary(forecast: &Forecast) -> String {

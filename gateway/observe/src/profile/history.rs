@@ -34,6 +34,9 @@ pub(super) struct PeakCounts {
     pub(super) streaming_lists: u32,
     pub(super) writes: u32,
     pub(super) reads: u32,
+    /// Of all verbs and resources.
+    #[serde(default)]
+    pub(super) stored_bytes: u32,
 }
 
 impl PeakCounts {
@@ -43,6 +46,7 @@ impl PeakCounts {
             streaming_lists: self.streaming_lists.max(other.streaming_lists),
             writes: self.writes.max(other.writes),
             reads: self.reads.max(other.reads),
+            stored_bytes: self.stored_bytes.max(other.stored_bytes),
         }
     }
 }
@@ -82,6 +86,9 @@ pub(super) struct History {
     /// begins. At most two periods are that recent.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     recent_peaks: VecDeque<(u64, PeakCounts)>,
+    /// The peaks since the load became elevated, which a flag discards as the start of its flood.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    elevated_peaks: Option<PeakCounts>,
     /// The second up to which time has been counted as observed.
     #[serde(skip)]
     counted: u64,
@@ -97,6 +104,7 @@ impl History {
             past: VecDeque::new(),
             week: Vec::new(),
             recent_peaks: VecDeque::new(),
+            elevated_peaks: None,
             counted: now,
         }
     }
@@ -129,17 +137,32 @@ impl History {
     pub(super) fn discard_recent_peaks(&mut self, second: u64) {
         self.keep_older_peaks(second);
         self.recent_peaks.clear();
+        self.elevated_peaks = None;
+    }
+
+    /// Records whether the load is well above what is usual. A rise that ends without a flag counts.
+    pub(super) fn set_elevated(&mut self, is_elevated: bool) {
+        if is_elevated {
+            self.elevated_peaks.get_or_insert_default();
+        } else if let Some(peaks) = self.elevated_peaks.take() {
+            self.keep_peaks(peaks);
+        }
     }
 
     fn keep_older_peaks(&mut self, second: u64) {
         let first_recent = second.saturating_sub(WINDOW) / Peaks::SECONDS;
         while let Some((_, peaks)) = self.recent_peaks.pop_front_if(|it| it.0 < first_recent) {
-            let kept = self
-                .current
-                .unflagged_peaks
-                .get_or_insert(self.current.peaks);
-            *kept = kept.max(peaks);
+            self.keep_peaks(peaks);
         }
+    }
+
+    fn keep_peaks(&mut self, peaks: PeakCounts) {
+        let hour = &mut self.current;
+        let kept = match &mut self.elevated_peaks {
+            Some(elevated) => elevated,
+            None => hour.unflagged_peaks.get_or_insert(hour.peaks),
+        };
+        *kept = kept.max(peaks);
     }
 
     /// Counts the time until `now` as observed.
@@ -210,10 +233,12 @@ impl History {
             Periods::Unflagged => hour.unflagged_peaks.unwrap_or(hour.peaks),
         });
         let mut peaks = Peaks::default();
-        for it in of_hours.chain(self.recent_peaks.iter().map(|it| it.1)) {
+        let recent = self.recent_peaks.iter().map(|(_, peaks)| *peaks);
+        for it in of_hours.chain(recent).chain(self.elevated_peaks) {
             peaks.lists = peaks.lists.max(it.lists.saturating_add(it.streaming_lists));
             peaks.writes = peaks.writes.max(it.writes);
             peaks.reads = peaks.reads.max(it.reads);
+            peaks.stored_bytes = peaks.stored_bytes.max(it.stored_bytes);
         }
         peaks
     }

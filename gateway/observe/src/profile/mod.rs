@@ -9,6 +9,9 @@ mod counts;
 mod engine;
 mod forecast;
 mod history;
+mod objects;
+mod pending;
+mod pods;
 mod query;
 mod report;
 mod row;
@@ -20,13 +23,16 @@ mod timeline;
 mod view;
 
 pub use engine::{Counters, Settings};
+pub(crate) use pending::Pending;
+pub use pending::StreamMeter;
 pub use report::{
     AgentCount, Anomaly, Baseline, Basis, ClientAnomaly, ClientDetail, ClientList, ClientSummary,
-    Forecast, HourPoint, ListCounts, Peaks, Point, RowDetail, Series, Traffic,
+    Forecast, HourPoint, ListCounts, ObjectWriter, Peaks, PodCount, Point, RowDetail, Series,
+    Traffic, WrittenObject,
 };
 pub use row::TEXT_MAX;
 pub(crate) use row::cut;
-pub use sample::{Outcome, Phase, Sample};
+pub use sample::{Outcome, Phase, Sample, UNAUTHENTICATED_CLIENT};
 pub use sources::{SourceCount, SourceCounts};
 pub use table::{ProfileSink, Profiles};
 pub use view::{ClientView, RowView, ShapesView};

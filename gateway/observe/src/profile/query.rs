@@ -82,6 +82,7 @@ impl<'a> Query<'a> {
             time: self.now.as_secs(),
             total: self.engine.clients.len() as u64,
             evicted: self.engine.counters.evicted,
+            objects: self.engine.objects.heaviest(None),
             items: heaviest
                 .into_iter()
                 .map(|it| self.summary(it, periods))
@@ -107,11 +108,13 @@ impl<'a> Query<'a> {
             rate_per_second: rounded(rates.requests),
             cost_per_second: rounded(rates.cost),
             bytes_per_second: rounded(rates.bytes),
+            stored_bytes_per_second: rounded(rates.stored),
             rejected_per_second: rounded(rates.rejected),
             errors_per_second: rounded(rates.errors),
             requests: totals.requests,
             cost: totals.cost,
             bytes: totals.bytes,
+            stored_bytes: totals.stored,
             errors: totals.errors,
             rejected: totals.rejected,
             would_reject: totals.would_reject,
@@ -154,6 +157,12 @@ impl<'a> Query<'a> {
             summary: self.summary(client, Periods::All),
             rows: rows.map(|row| row.detail(self.rates(&row.meter))).collect(),
             user_agents,
+            pods: client
+                .detail
+                .iter()
+                .flat_map(|detail| detail.pods.heaviest())
+                .collect(),
+            objects: engine.objects.heaviest(Some(&client.name)),
             recent: timeline.map_or_else(no_series, |it| it.series(engine.second)),
             history: timeline
                 .map(|it| it.history.points(engine.second))

@@ -18,6 +18,9 @@ pub struct ClientList {
     pub evicted: u64,
     /// Heaviest first.
     pub items: Vec<ClientSummary>,
+    /// The objects whose writes have stored the most.
+    #[serde(default)]
+    pub objects: Vec<WrittenObject>,
 }
 
 /// One client. Rates are over the last five seconds.
@@ -39,6 +42,9 @@ pub struct ClientSummary {
     pub cost_per_second: f64,
     /// Response bytes per second.
     pub bytes_per_second: f64,
+    /// Bytes per second that its writes store in etcd.
+    #[serde(default)]
+    pub stored_bytes_per_second: f64,
     /// Rejected requests per second.
     pub rejected_per_second: f64,
     /// 5xx and interrupted responses per second.
@@ -49,6 +55,9 @@ pub struct ClientSummary {
     pub cost: u64,
     /// The size of all response bodies.
     pub bytes: u64,
+    /// The bytes that all writes have stored in etcd.
+    #[serde(default)]
+    pub stored_bytes: u64,
     /// 5xx and interrupted responses.
     pub errors: u64,
     /// Rejected requests.
@@ -82,6 +91,9 @@ pub struct Peaks {
     pub writes: u32,
     /// Gets or watches.
     pub reads: u32,
+    /// The bytes that the writes of all verbs and resources stored.
+    #[serde(default)]
+    pub stored_bytes: u32,
 }
 
 impl Peaks {
@@ -150,6 +162,12 @@ pub struct ClientDetail {
     pub rows: Vec<RowDetail>,
     /// Its most frequent user agents.
     pub user_agents: Vec<AgentCount>,
+    /// The pods that made most of its requests, where their tokens name them.
+    #[serde(default)]
+    pub pods: Vec<PodCount>,
+    /// Those of the most written objects that it writes.
+    #[serde(default)]
+    pub objects: Vec<WrittenObject>,
     /// The last five minutes.
     pub recent: Series,
     /// The observed hours of the last week, oldest first.
@@ -177,6 +195,9 @@ pub struct RowDetail {
     pub cost: u64,
     /// The size of all response bodies.
     pub bytes: u64,
+    /// The bytes that all writes have stored in etcd.
+    #[serde(default)]
+    pub stored_bytes: u64,
     /// 5xx and interrupted responses.
     pub errors: u64,
     /// Rejected requests.
@@ -223,6 +244,55 @@ pub struct AgentCount {
     pub user_agent: String,
     /// Requests that had it.
     pub requests: u64,
+}
+
+/// One pod of a client.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PodCount {
+    /// Its name, in the namespace of the service account. Empty for a token bound to a node.
+    pub pod: String,
+    /// Its node; empty if the token names none.
+    pub node: String,
+    /// The source address of its latest request.
+    pub address: Option<String>,
+    /// A lower bound of its requests.
+    pub requests: u64,
+}
+
+/// The writes of one object in the last five to ten minutes, or in a log. Counts are lower bounds.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WrittenObject {
+    /// The cluster; empty if a log names none.
+    pub cluster: String,
+    /// The resource with its group, such as `deployments.apps`.
+    pub resource: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// Empty for all objects that were created in the namespace.
+    pub name: String,
+    /// Writes that changed it.
+    pub writes: u64,
+    /// The bytes that they stored.
+    pub stored_bytes: u64,
+    /// Heaviest first.
+    pub writers: Vec<ObjectWriter>,
+}
+
+/// One client's writes of an object.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ObjectWriter {
+    /// The user name.
+    pub client: String,
+    /// Writes that changed the object.
+    pub writes: u64,
+    /// The bytes that they stored.
+    pub stored_bytes: u64,
 }
 
 /// Rates over time.
@@ -301,7 +371,7 @@ pub struct Traffic {
     pub forecast: Forecast,
 }
 
-/// Daily peaks of the total load. The trend is null until there are three complete days.
+/// Daily peaks of the total load. The trend is null until there are 14 complete days.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

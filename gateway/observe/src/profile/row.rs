@@ -10,7 +10,7 @@ use sluice_core::request::{ListShape, RequestInfo, Verb};
 use super::counts::{Meter, Step, rounded};
 use super::history::PeakCounts;
 use super::report::{ListCounts, Peaks, RowDetail};
-use super::sample::{Phase, Sample};
+use super::sample::{Phase, Sample, UNAUTHENTICATED_CLIENT};
 use super::view::{RowView, ShapesView};
 
 /// The bytes kept of a name, user agent or resource, all of which a caller can choose.
@@ -24,7 +24,7 @@ pub(crate) fn cut(text: &str) -> &str {
 /// What tells a client's rows apart.
 #[derive(Clone, Copy, Hash)]
 pub(super) struct RowKey<'a> {
-    verb: Verb,
+    pub(super) verb: Verb,
     group: &'a str,
     resource: &'a str,
     subresource: &'a str,
@@ -35,7 +35,7 @@ impl<'a> RowKey<'a> {
     pub(super) fn of(sample: &Sample<'a>) -> Self {
         let info = sample.info;
         let any = RowKey::any(info.verb());
-        if sample.client == ANONYMOUS {
+        if matches!(sample.client, ANONYMOUS | UNAUTHENTICATED_CLIENT) {
             // Unauthenticated callers must not be able to use up the rows.
             any
         } else if info.is_resource() {
@@ -63,6 +63,36 @@ impl<'a> RowKey<'a> {
             resource: "*",
             subresource: "",
             is_path: false,
+        }
+    }
+}
+
+/// A [`RowKey`] that outlives its request's URI.
+pub(super) struct OwnedRowKey {
+    verb: Verb,
+    texts: [Box<str>; 3],
+    is_path: bool,
+}
+
+impl From<RowKey<'_>> for OwnedRowKey {
+    fn from(key: RowKey<'_>) -> Self {
+        OwnedRowKey {
+            verb: key.verb,
+            texts: [key.group, key.resource, key.subresource].map(Box::from),
+            is_path: key.is_path,
+        }
+    }
+}
+
+impl OwnedRowKey {
+    pub(super) fn borrowed(&self) -> RowKey<'_> {
+        let [group, resource, subresource] = &self.texts;
+        RowKey {
+            verb: self.verb,
+            group,
+            resource,
+            subresource,
+            is_path: self.is_path,
         }
     }
 }
@@ -116,20 +146,20 @@ impl Sources {
     }
 }
 
-/// Requests in the current period of [`Peaks::SECONDS`].
+/// Requests or bytes in the current period of [`Peaks::SECONDS`].
 #[derive(Default)]
-struct Period {
+pub(super) struct Period {
     number: u64,
     count: u32,
 }
 
 impl Period {
-    fn add(&mut self, second: u64) -> u32 {
+    pub(super) fn add(&mut self, second: u64, amount: u32) -> u32 {
         let number = second / Peaks::SECONDS;
         if number != self.number {
             *self = Period { number, count: 0 };
         }
-        self.count = self.count.saturating_add(1);
+        self.count = self.count.saturating_add(amount);
         self.count
     }
 }
@@ -229,7 +259,7 @@ impl Row {
     pub(super) fn count_peak(&mut self, info: &RequestInfo, second: u64) -> PeakCounts {
         let mut counts = PeakCounts::default();
         if info.is_watch() && info.send_initial_events() == Some(true) {
-            counts.streaming_lists = self.streaming_lists.add(second);
+            counts.streaming_lists = self.streaming_lists.add(second, 1);
         }
         let count = match (info.verb(), info.resource(), info.subresource()) {
             (Verb::List, ..) => &mut counts.lists,
@@ -238,7 +268,7 @@ impl Row {
             (Verb::Get | Verb::Watch, ..) => &mut counts.reads,
             _ => &mut counts.writes,
         };
-        *count = self.period.add(second);
+        *count = self.period.add(second, 1);
         counts
     }
 
@@ -258,6 +288,7 @@ impl Row {
             requests: totals.requests,
             cost: totals.cost,
             bytes: totals.bytes,
+            stored_bytes: totals.stored,
             errors: totals.errors,
             rejected: totals.rejected,
             would_reject: totals.would_reject,

@@ -12,6 +12,9 @@ use crate::audit::{Details, Event, EventStage};
 /// A streaming list that ends this soon was used as a list, so its cost counts as current load.
 const BRIEF: Duration = Duration::from_secs(60);
 
+/// The client under which requests count that fail authentication.
+pub const UNAUTHENTICATED_CLIENT: &str = "system:sluice:unauthenticated";
+
 /// Which part of a request a sample reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -34,6 +37,8 @@ pub struct Outcome {
     pub duration: Duration,
     /// The size of the response body, if known.
     pub bytes: Option<u64>,
+    /// The bytes that it stored in etcd; 0 if they are unknown.
+    pub stored_bytes: u64,
     /// The apiserver's work, in the units of `sluice_core::cost`.
     pub cost: u64,
     /// A 5xx or an interrupted response.
@@ -46,6 +51,8 @@ pub struct Outcome {
     pub(crate) code: u16,
     /// The gateway served it in an apiserver's place.
     pub(crate) is_cached: bool,
+    /// Its bytes were counted as they were sent.
+    pub(crate) is_metered: bool,
 }
 
 impl Outcome {
@@ -55,7 +62,9 @@ impl Outcome {
         self.cost = if self.is_rejected || self.is_cached {
             0
         } else {
-            counted.unwrap_or_else(|| cost::of_bytes(self.bytes.unwrap_or(0)))
+            let sent = counted.unwrap_or_else(|| cost::of_bytes(self.bytes.unwrap_or(0)));
+            // A compressed response can be far smaller than the object.
+            sent.max(cost::of_bytes(self.stored_bytes))
         };
         self
     }
@@ -81,10 +90,14 @@ pub struct Sample<'a> {
     pub at: Duration,
     /// How it went.
     pub outcome: Outcome,
+    /// Each of these is empty if it is unknown.
+    pub(crate) cluster: &'a str,
+    pub(crate) pod: &'a str,
+    pub(crate) node: &'a str,
 }
 
 impl<'a> Sample<'a> {
-    /// `None` without a user or a readable request.
+    /// `None` for a request that ended before authentication.
     pub(crate) fn of_event(event: &'a Event, details: &Details) -> Option<Self> {
         let phase = match (event.stage, details.is_open) {
             (EventStage::Started, true) => Phase::Start,
@@ -104,9 +117,23 @@ impl<'a> Sample<'a> {
             would_reject: !event.facts.would_refuse.is_empty(),
             code: event.code,
             is_cached: false,
+            is_metered: details.is_metered,
+            stored_bytes: details.stored_bytes.unwrap_or(0),
+        };
+        let caller = event.impersonator.as_ref().or(event.user.as_ref());
+        let extra = |wanted: &str| {
+            let (_, values) = caller?.extra.iter().find(|(key, _)| key == wanted)?;
+            values.first().map(String::as_str)
         };
         Some(Sample {
-            client: &event.impersonator.as_ref().or(event.user.as_ref())?.name,
+            client: match caller {
+                Some(user) => &user.name,
+                None if event.failed_authentication() => UNAUTHENTICATED_CLIENT,
+                None => return None,
+            },
+            cluster: event.facts.cluster.as_deref().unwrap_or_default(),
+            pod: extra("authentication.kubernetes.io/pod-name").unwrap_or_default(),
+            node: extra("authentication.kubernetes.io/node-name").unwrap_or_default(),
             agent: event.agent().unwrap_or_default(),
             source: Some(event.source.ip()),
             info: event.info.as_ref()?,
@@ -134,15 +161,33 @@ impl<'a> Sample<'a> {
         }
         start.errors = outcome.is_error.into();
         let extra = outcome.cost.saturating_sub(1);
+        let bytes = outcome.bytes.unwrap_or(0);
+        let metered = if outcome.is_metered { bytes } else { 0 };
         let all = Counts {
             cost: start.cost + extra,
             load: start.load + extra,
-            bytes: outcome.bytes.unwrap_or(0),
+            bytes: bytes - metered,
+            stored: outcome.stored_bytes,
             ..start
         };
         let is_current = !self.info.is_long_running()
             || (outcome.duration < BRIEF && self.info.list_shape().is_some());
-        (all, if is_current { all } else { start })
+        let counted = extra.min(metered / cost::BYTES_PER_UNIT);
+        let current = Counts {
+            cost: all.cost - counted,
+            load: all.load - counted,
+            ..all
+        };
+        (all, if is_current { current } else { start })
+    }
+
+    /// Whether it changed an object. Without sizes, every successful write is taken to.
+    pub(super) fn is_change(&self) -> bool {
+        match self.outcome.bytes {
+            _ if self.phase == Phase::Start => false,
+            Some(_) => self.outcome.stored_bytes > 0,
+            None => self.outcome.code < 300 && cost::may_store(self.info),
+        }
     }
 
     /// Updates a count of open watches.

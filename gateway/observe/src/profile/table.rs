@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::engine::{Counters, Engine, Settings};
 use super::history::Periods;
+use super::pending::Pending;
 use super::query::Query;
 use super::report::{ClientDetail, ClientList, Traffic};
 use super::sample::Sample;
@@ -18,6 +19,7 @@ use crate::audit::{AdminChange, Details, Event, Sink};
 #[derive(Clone, Default)]
 pub struct Profiles {
     engine: Arc<Mutex<Engine>>,
+    pending: Arc<Pending>,
 }
 
 /// Takes audit events into the profiles.
@@ -51,7 +53,13 @@ impl Profiles {
 
     /// Lets time pass without a request, so that series go on and flags end.
     pub fn tick(&self, now: Duration) {
-        self.engine.lock().tick(now.as_secs());
+        let mut engine = self.engine.lock();
+        engine.tick(now.as_secs());
+        self.pending.move_to(&mut engine);
+    }
+
+    pub(crate) fn pending(&self) -> Arc<Pending> {
+        Arc::clone(&self.pending)
     }
 
     fn query<T>(&self, now: Duration, ask: impl FnOnce(Query<'_>) -> T) -> T {

@@ -9,7 +9,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 
 use super::*;
-use crate::audit::{Details, Event, EventStage, Facts, Sink as _};
+use crate::audit::{AuditAnnotations, Details, Event, EventStage, Sink as _};
 
 fn event(user: &str, uri: &str, at: u64, millis: u64, code: u16) -> Event {
     let uri: Uri = uri.parse().unwrap();
@@ -33,7 +33,7 @@ fn event(user: &str, uri: &str, at: u64, millis: u64, code: u16) -> Event {
         sent: 1000,
         taken: 0,
         broken: false,
-        facts: Facts::default(),
+        facts: AuditAnnotations::default(),
     }
 }
 
@@ -323,7 +323,7 @@ fn the_forecast_follows_the_trend_and_ignores_one_flood() {
         capacity: Some(100.0),
         ..Settings::default()
     });
-    for (day, rate) in (0..).zip([10, 12, 14, 300, 18, 20, 22]) {
+    for (day, rate) in (0..).zip([10, 12, 14, 300, 18, 20, 22, 24, 26, 28, 30, 32, 34, 36]) {
         send(
             &profiles,
             "bot",
@@ -331,15 +331,15 @@ fn the_forecast_follows_the_trend_and_ignores_one_flood() {
             rate,
         );
     }
-    profiles.tick(at(WEEK));
-    let forecast = profiles.traffic(at(WEEK)).forecast;
+    profiles.tick(at(2 * WEEK));
+    let forecast = profiles.traffic(at(2 * WEEK)).forecast;
     assert_eq!(
         (forecast.peak_load, forecast.trend_per_day),
         (300.0, Some(2.0))
     );
     assert_eq!(
         (forecast.peak_in_30_days, forecast.days_until_capacity),
-        (Some(84.0), Some(38.0))
+        (Some(98.0), Some(31.0))
     );
 }
 
@@ -385,4 +385,169 @@ fn rates_go_on_after_the_clock_is_set_back() {
     profiles.tick(at(0));
     send(&profiles, "bot", 0..6, 7);
     assert_eq!(summary(&profiles, "bot", 6).rate_per_second, 7.0);
+}
+
+#[test]
+fn weekends_and_noise_are_no_trend() {
+    for (first, length) in (0..7).flat_map(|first| (1..30).map(move |length| (first, length))) {
+        let mut days = forecast::DailyPeaks::default();
+        for day in first..first + length {
+            let usual = if day % 7 < 5 { 100.0 } else { 40.0 };
+            days.add(
+                START + day * 24 * HOUR,
+                usual + (day * 13 % 5) as f32 * 2.0 * (day % 2) as f32,
+            );
+        }
+        let ahead = days
+            .forecast(START + (first + length) * 24 * HOUR, None)
+            .peak_in_30_days;
+        assert_eq!(ahead.is_some(), length >= 14);
+        assert!(
+            ahead.is_none_or(|peak| (100.0..110.0).contains(&peak)),
+            "{ahead:?}"
+        );
+    }
+}
+
+#[test]
+fn a_slow_rollout_is_flagged_and_raises_no_peak() {
+    // A new client, and one with a baseline.
+    for usual in [0, 3] {
+        let profiles = Profiles::new();
+        for second in 0..900_u64 {
+            send(&profiles, "other", [second], 2);
+            send(
+                &profiles,
+                "agent",
+                [second],
+                usual + second.saturating_sub(300) / 12,
+            );
+        }
+        assert!(
+            summary(&profiles, "agent", 900).anomaly.is_some(),
+            "{usual}"
+        );
+        assert!(unflagged_lists(&profiles, 900) <= 70, "{usual}");
+    }
+}
+
+#[test]
+fn a_rise_that_is_not_flagged_counts_in_the_peaks() {
+    let profiles = Profiles::new();
+    send(&profiles, "agent", 0..100, 3);
+    send(&profiles, "agent", 100..150, 12);
+    assert_eq!(unflagged_lists(&profiles, 150), 120);
+    send(&profiles, "agent", 150..200, 3);
+    send(&profiles, "agent", 200..210, 100);
+    assert_eq!(unflagged_lists(&profiles, 210), 120);
+}
+
+fn recorder(profiles: &Profiles) -> crate::audit::Recorder {
+    let recorder = crate::audit::spawn(vec![Box::new(profiles.sink())]).unwrap();
+    recorder.report_to(profiles);
+    recorder
+}
+
+#[test]
+fn the_bytes_of_a_watch_count_once_as_they_are_sent() {
+    let (profiles, mut details) = (Profiles::new(), Details::default());
+    let mut watch = event("bot", "/api/v1/pods?watch=1", START, 10_000, 200);
+    let meter = recorder(&profiles)
+        .meter_stream(&watch, &mut details)
+        .unwrap();
+    for second in 0..10 {
+        meter.add(1_000_000);
+        meter.add(3_000_000);
+        profiles.tick(at(second));
+    }
+    let bot = summary(&profiles, "bot", 10);
+    assert_eq!((bot.bytes_per_second, bot.load), (4e6, 40.0));
+    assert!(bot.anomaly.unwrap().reason.starts_with("watches pods"));
+    watch.sent = 40_000_000;
+    profiles.sink().detailed_event(&watch, &details);
+    let bot = summary(&profiles, "bot", 10);
+    assert_eq!((bot.bytes, bot.cost), (40_000_000, 401));
+}
+
+#[test]
+fn failed_authentications_count_even_if_their_events_are_dropped() {
+    let profiles = Profiles::new();
+    let (recorder, mut failed) = (
+        recorder(&profiles),
+        event("", "/api/v1/pods", START, 1, 401),
+    );
+    (failed.user, failed.facts.refused_by) = (None, Some("authn"));
+    (0..1000).for_each(|_| recorder.event(failed.clone()));
+    recorder.flush(Duration::from_secs(60));
+    let client = summary(&profiles, UNAUTHENTICATED_CLIENT, 0);
+    assert_eq!((client.requests, client.rejected), (1000, 1000));
+}
+
+#[test]
+fn two_writers_that_fight_stand_out_among_thousands_of_objects() {
+    let profiles = Profiles::new();
+    let write = |user: &str, name: &str, bytes| {
+        let uri = format!("/apis/apps/v1/namespaces/a/deployments/{name}");
+        let mut event = event(user, &uri, START, 1, 200);
+        event.info =
+            RequestInfo::parse(&Method::PATCH, &uri.parse().unwrap(), &HeaderMap::new()).ok();
+        let details = Details {
+            stored_bytes: Some(bytes),
+            ..Details::default()
+        };
+        profiles.sink().detailed_event(&event, &details);
+    };
+    for number in 0..6000 {
+        write("many", &(number % 3000).to_string(), 2000);
+        if number >= 3000 && number % 30 == 0 {
+            write("up", "web", 1001);
+            write("down", "web", 1000);
+            write("idle", "web", 0);
+        }
+    }
+    let object = profiles.clients(at(0), 1).objects.remove(0);
+    assert_eq!(
+        (&*object.resource, &*object.name),
+        ("deployments.apps", "web")
+    );
+    assert!(
+        object
+            .writers
+            .iter()
+            .map(|writer| &*writer.client)
+            .eq(["up", "down"])
+    );
+    let down = profiles.client(at(0), "down").unwrap();
+    assert_eq!(
+        (
+            down.rows[0].stored_bytes,
+            down.summary.peaks.stored_bytes,
+            down.objects.len()
+        ),
+        (100_000, 100_000, 1)
+    );
+    profiles.tick(at(600));
+    assert!(profiles.clients(at(600), 1).objects.is_empty());
+}
+
+#[test]
+fn the_busiest_pod_of_a_daemon_set_is_named() {
+    let profiles = Profiles::new();
+    for number in 0..500 {
+        let host = if number % 5 == 4 { 1000 } else { number };
+        let extra = |kind| {
+            (
+                format!("authentication.kubernetes.io/{kind}-name"),
+                vec![format!("{kind}-{host}")],
+            )
+        };
+        let mut list = event("agent", "/api/v1/pods", START, 1, 200);
+        Arc::make_mut(list.user.as_mut().unwrap()).extra = ["pod", "node"].map(extra).into();
+        profiles.sink().event(&list);
+    }
+    let pods = profiles.client(at(0), "agent").unwrap().pods;
+    assert_eq!(
+        (&*pods[0].pod, &*pods[0].node, pods[0].requests, pods.len()),
+        ("pod-1000", "node-1000", 100, 16)
+    );
 }

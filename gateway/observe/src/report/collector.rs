@@ -10,6 +10,7 @@ use super::counts::{Counter, Counts, HOUR, Hours, merge_hours, millis};
 use super::page::Share;
 use super::reads::{self, Source, UNCACHED};
 use super::usage::Usage;
+use super::writes;
 use crate::audit::{AdminChange, Details, Event, Sink};
 use crate::profile::{Phase, Sample};
 
@@ -30,6 +31,7 @@ struct State {
     watches: Share,
     last: Readings,
     last_at: Duration,
+    name_buffer: String,
 }
 
 /// What the parts of the gateway show at one moment.
@@ -158,6 +160,7 @@ impl Sink for Collector {
         }
         if sample.phase != Phase::Start {
             counts.add(Counter::OwnRequests, details.dry_runs.into());
+            writes::count(counts, &sample, &mut state.name_buffer);
             count_protection(counts, reads::client(&sample), event, details);
         }
     }
@@ -204,7 +207,8 @@ fn count_protection(counts: &mut Counts, client: &str, event: &Event, details: &
         counts.add(counter, 1);
         counts.stopped.add(client, 1, 0);
     }
-    let would_shed = details.would_queue && facts.would_refuse.iter().any(is_overload);
+    let would_shed = details.would_hold_back
+        || (details.would_queue && facts.would_refuse.iter().any(is_overload));
     counts.add(Counter::Queued, facts.waited.is_some().into());
     counts.add(Counter::WouldQueue, details.would_queue.into());
     counts.add(Counter::WouldShed, would_shed.into());

@@ -65,6 +65,8 @@ pub enum Counter {
     OwnRequests,
     /// Events that the audit thread lost.
     LostEvents,
+    /// The bytes that writes stored in etcd.
+    StoredBytes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -84,6 +86,10 @@ pub(super) struct Counts {
     /// Requests that were shed or limited, or would have been, by client.
     pub(super) stopped: Ranking,
     pub(super) would_stop: Ranking,
+    /// Stored bytes by client, by resource, and by object and client.
+    pub(super) writers: Ranking<0>,
+    pub(super) written_resources: Ranking<0>,
+    pub(super) written_objects: Ranking<0>,
 }
 
 impl Counts {
@@ -130,6 +136,9 @@ impl Counts {
         self.readers.merge(&other.readers);
         self.stopped.merge(&other.stopped);
         self.would_stop.merge(&other.would_stop);
+        self.writers.merge(&other.writers);
+        self.written_resources.merge(&other.written_resources);
+        self.written_objects.merge(&other.written_objects);
     }
 
     /// Keeps only the heaviest names.
@@ -139,6 +148,9 @@ impl Counts {
         self.readers.truncate(KEPT_MAX);
         self.stopped.truncate(KEPT_MAX);
         self.would_stop.truncate(KEPT_MAX);
+        self.writers.truncate(KEPT_MAX);
+        self.written_resources.truncate(KEPT_MAX);
+        self.written_objects.truncate(KEPT_MAX);
     }
 }
 

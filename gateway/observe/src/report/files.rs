@@ -1,4 +1,4 @@
-//! The saved counts: one JSON file for each day in UTC, such as `2026-03-02.v1.json`.
+//! The saved counts: one JSON file for each day in UTC, such as `2026-03-02.v2.json`.
 //!
 //! During an in-place upgrade two processes share the directory. Each adds its own counts to the
 //! file under a lock, and replaces it atomically, so readers need no lock. The version is also in
@@ -18,10 +18,11 @@ use sluice_core::atomic_file;
 
 use super::counts::{Counts, DAY, Hours, merge_hours};
 
-const VERSION: u32 = 1;
+/// Version 2 adds stored bytes. A file of version 1 is read, and never changed.
+const VERSION: u32 = 2;
 
 /// Twice what a day takes if every name has the greatest length and needs escapes throughout.
-const FILE_BYTES_MAX: u64 = 10 << 20;
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// In the name of a file that was set aside.
 const DAMAGED: &str = "damaged";
@@ -39,13 +40,13 @@ enum ReadError {
     Io(#[from] io::Error),
     #[error("is damaged: {0}")]
     Damaged(#[from] serde_json::Error),
-    #[error("has format version {0}, and this release reads version {VERSION}")]
+    #[error("has format version {0}, and this release reads up to version {VERSION}")]
     Version(u32),
 }
 
 /// What a file is, by its name.
 enum Kind {
-    Current,
+    Readable,
     Newer(u32),
     SetAside,
     /// Being written, or left by a crash.
@@ -99,7 +100,7 @@ impl Files {
     /// Removes the days before `oldest`, but no file that it cannot read. Needs the lock.
     pub(super) fn remove_before(&self, oldest: u64) -> io::Result<()> {
         for (day, kind, path) in self.list()? {
-            if day + DAY <= oldest && matches!(kind, Kind::Current | Kind::Temporary) {
+            if day + DAY <= oldest && matches!(kind, Kind::Readable | Kind::Temporary) {
                 fs::remove_file(path)?;
             }
         }
@@ -116,7 +117,7 @@ impl Files {
         let mut warnings = Vec::new();
         for (_, kind, path) in files.into_iter().filter(|it| it.0 + DAY > start) {
             let problem = match kind {
-                Kind::Current => match read(&path) {
+                Kind::Readable => match read(&path) {
                     Ok(hours) => {
                         hours.range(start..).for_each(|(_, it)| sum.merge(it));
                         continue;
@@ -155,7 +156,7 @@ fn parse_name(name: &str) -> Option<(u64, Kind)> {
     let kind = match (version.parse().ok()?, rest) {
         _ if rest.ends_with(".new") => Kind::Temporary,
         _ if rest.contains(DAMAGED) => Kind::SetAside,
-        (VERSION, "json") => Kind::Current,
+        (1..=VERSION, "json") => Kind::Readable,
         (version, _) if version > VERSION => Kind::Newer(version),
         _ => return None,
     };
@@ -171,7 +172,7 @@ fn read(path: &Path) -> Result<Hours, ReadError> {
     let mut file = File::open(path)?.take(FILE_BYTES_MAX);
     file.read_to_end(&mut bytes)?;
     match serde_json::from_slice::<Versioned>(&bytes)?.version {
-        VERSION => Ok(serde_json::from_slice::<Day>(&bytes)?.hours),
+        1..=VERSION => Ok(serde_json::from_slice::<Day>(&bytes)?.hours),
         other => Err(ReadError::Version(other)),
     }
 }

@@ -14,6 +14,7 @@ mod page;
 mod ranking;
 mod reads;
 mod usage;
+mod writes;
 
 pub use archive::{Archive, KEPT_DAYS};
 pub use collector::{Collector, Readings};
@@ -21,7 +22,7 @@ pub use counts::Counter;
 pub use log::{LogEstimate, LogOffload};
 pub use next::Next;
 pub use page::{
-    Comparisons, Cost, Feature, FeatureMode, Offload, Protection, Ranked, Report, Share,
+    Comparisons, Cost, Feature, FeatureMode, Offload, Protection, Ranked, Report, Share, Stored,
 };
 
 #[cfg(test)]

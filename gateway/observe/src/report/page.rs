@@ -22,6 +22,8 @@ pub struct Report {
     pub offload: Offload,
     /// What was stopped or saved.
     pub protection: Protection,
+    /// What writes stored in etcd.
+    pub stored: Stored,
     /// How the cache in observe mode compared with the apiservers.
     pub comparisons: Comparisons,
     /// What the gateway cost.
@@ -97,7 +99,7 @@ pub struct Ranked {
     pub name: String,
     /// Requests.
     pub count: u64,
-    /// Their response bytes.
+    /// Their response bytes, or for writes the bytes that they stored.
     pub bytes: u64,
     /// Both in cost units, by which a list is sorted.
     pub cost: u64,
@@ -155,6 +157,21 @@ pub struct Protection {
     pub bin_objects: u64,
 }
 
+/// What writes stored in etcd. Each list is sorted by bytes.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Stored {
+    /// Of all writes, including what has been compacted since.
+    pub bytes: u64,
+    /// By client.
+    pub clients: Vec<Ranked>,
+    /// By resource.
+    pub resources: Vec<Ranked>,
+    /// By object and writer, such as `configmaps default/a by jane`.
+    pub objects: Vec<Ranked>,
+}
+
 /// Comparisons of the cache's results and authorization decisions with an apiserver's.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
@@ -189,6 +206,12 @@ impl Report {
             from: counts.first.unwrap_or(now).min(now),
             to: now,
             offload: Offload::of(counts),
+            stored: Stored {
+                bytes: get(Counter::StoredBytes),
+                clients: counts.writers.heaviest(),
+                resources: counts.written_resources.heaviest(),
+                objects: counts.written_objects.heaviest(),
+            },
             protection: Protection {
                 shed: get(Counter::Shed),
                 would_shed: get(Counter::WouldShed),

@@ -1,8 +1,8 @@
 //! The heaviest names of a stream, in bounded memory.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 use sluice_core::cost::BYTES_PER_UNIT;
 
@@ -16,10 +16,11 @@ const COUNTED_MAX: usize = 1024;
 pub(super) const KEPT_MAX: usize = 32;
 
 /// Requests and bytes by name. A name that was dropped starts again, so counts are lower bounds.
+/// In their order, a request weighs as much as `REQUEST_BYTES`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-pub(super) struct Ranking(BTreeMap<String, [u64; 2]>);
+pub(super) struct Ranking<const REQUEST_BYTES: u64 = BYTES_PER_UNIT>(HashMap<String, [u64; 2]>);
 
-impl Ranking {
+impl<const REQUEST_BYTES: u64> Ranking<REQUEST_BYTES> {
     pub(super) fn add(&mut self, name: &str, count: u64, bytes: u64) {
         let name = cut(name);
         if let Some([all, all_bytes]) = self.0.get_mut(name) {
@@ -33,7 +34,7 @@ impl Ranking {
         self.0.insert(name.to_owned(), [count, bytes]);
     }
 
-    pub(super) fn merge(&mut self, other: &Ranking) {
+    pub(super) fn merge(&mut self, other: &Self) {
         for (name, [count, bytes]) in &other.0 {
             self.add(name, *count, *bytes);
         }
@@ -42,24 +43,30 @@ impl Ranking {
     pub(super) fn truncate(&mut self, length: usize) {
         if self.0.len() > length {
             let mut all = Vec::from_iter(std::mem::take(&mut self.0));
-            all.sort_by_key(|(_, it)| Reverse(weight(*it)));
+            all.select_nth_unstable_by(length, |a, b| {
+                Self::order(&a.0, a.1).cmp(&Self::order(&b.0, b.1))
+            });
             self.0 = all.into_iter().take(length).collect();
         }
     }
 
     pub(super) fn heaviest(&self) -> Vec<Ranked> {
         let mut all = Vec::from_iter(&self.0);
-        all.sort_by_key(|(_, it)| Reverse(weight(**it)));
+        all.sort_by_key(|&(name, counts)| Self::order(name, *counts));
         let ranked = |(name, &[count, bytes]): (&String, &[u64; 2])| Ranked {
             name: name.clone(),
             count,
             bytes,
-            cost: weight([count, bytes]) / BYTES_PER_UNIT,
+            cost: Self::weight([count, bytes]) / BYTES_PER_UNIT,
         };
         all.into_iter().take(KEPT_MAX).map(ranked).collect()
     }
-}
 
-fn weight([count, bytes]: [u64; 2]) -> u64 {
-    count.saturating_mul(BYTES_PER_UNIT).saturating_add(bytes)
+    fn order(name: &str, counts: [u64; 2]) -> (Reverse<u64>, &str) {
+        (Reverse(Self::weight(counts)), name)
+    }
+
+    fn weight([count, bytes]: [u64; 2]) -> u64 {
+        count.saturating_mul(REQUEST_BYTES).saturating_add(bytes)
+    }
 }

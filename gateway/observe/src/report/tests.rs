@@ -16,11 +16,11 @@ use sluice_core::request::RequestInfo;
 use super::counts::{DAY, HOUR};
 use super::files::Files;
 use super::*;
-use crate::audit::{Details, Event, EventStage, Facts, Sink as _};
+use crate::audit::{AuditAnnotations, Details, Event, EventStage, Sink as _};
 use crate::profile::Sample;
 
-const FIXTURE: &str = include_str!("day-v1.json");
-const FILE: &str = "2026-03-02.v1.json";
+const FIXTURE: &str = include_str!("day-v2.json");
+const FILE: &str = "2026-03-02.v2.json";
 
 /// 2026-03-02T10:30:00Z, in the hour of the fixture.
 const START: u64 = 1_772_447_400;
@@ -98,9 +98,9 @@ fn event(user: &str, uri: &str, at: u64) -> Event {
         sent: 100,
         taken: 0,
         broken: false,
-        facts: Facts {
+        facts: AuditAnnotations {
             endpoint: Some("https://a".into()),
-            ..Facts::default()
+            ..AuditAnnotations::default()
         },
     }
 }
@@ -213,15 +213,20 @@ fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
 }
 
 #[test]
-fn a_file_of_version_1_opens_whole_and_is_added_to() {
+fn a_file_of_each_version_opens_whole_and_is_added_to() {
+    opens_whole("2026-03-02.v1.json", include_str!("day-v1.json"));
+    opens_whole(FILE, FIXTURE);
+}
+
+fn opens_whole(file: &str, fixture: &str) {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join(FILE), FIXTURE).unwrap();
+    fs::write(dir.path().join(file), fixture).unwrap();
     let it = Gateway::start(Some(dir.path()));
     assert!(it.archive.save());
-    let saved = fs::read_to_string(dir.path().join(FILE)).unwrap();
+    let saved = fs::read_to_string(dir.path().join(file)).unwrap();
     assert_eq!(
         saved.parse::<Value>().unwrap(),
-        FIXTURE.parse::<Value>().unwrap()
+        fixture.parse::<Value>().unwrap()
     );
     it.read();
     let report = it.report(24);
@@ -253,14 +258,14 @@ fn two_processes_add_to_one_file_and_wait_for_each_other() {
 
 #[test]
 fn damaged_and_newer_files_are_named_and_never_overwritten() {
-    let newer = FIXTURE.replace("\"version\":1", "\"version\":2");
+    let newer = FIXTURE.replace("\"version\":2", "\"version\":3");
     let unknown = FIXTURE.replace("\"first\"", "\"future\"");
     for (name, text, message) in [
         (FILE, &FIXTURE[..100], "is damaged: EOF"),
         (FILE, "", "is damaged"),
         (FILE, &unknown, "is damaged: unknown field `future`"),
-        (FILE, &newer, "has format version 2"),
-        ("2026-03-02.v2.json", &newer, "has format version 2"),
+        (FILE, &newer, "has format version 3"),
+        ("2026-03-02.v3.json", &newer, "has format version 3"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(name), text).unwrap();

@@ -34,6 +34,8 @@ pub(super) const TOKEN_ISSUED: &str = "sluice_token_issued_timestamp_seconds";
 pub(super) const LOCKED_OUT: &str = "sluice_locked_out";
 /// The errors that the live checks find in a cluster.
 pub(super) const CHECK_ERRORS: &str = "sluice_check_errors";
+/// The new CAs that a cluster publishes and the gateway lacks.
+pub(super) const MISSING_CAS: &str = "sluice_missing_cas";
 /// Token reviews, by cluster and result.
 pub(super) const TOKEN_REVIEWS: &str = "sluice_token_reviews_total";
 /// Time spent in token reviews.
@@ -178,6 +180,18 @@ pub(super) const OVERLOAD_REJECTED: &str = "sluice_overload_rejected_total";
 pub(super) const OVERLOAD_WOULD_QUEUE: &str = "sluice_overload_would_queue_total";
 /// Requests that a policy in observe mode would have rejected.
 pub(super) const OVERLOAD_WOULD_REJECT: &str = "sluice_overload_would_reject_total";
+/// The size of etcd's database file.
+pub(super) const ETCD_SIZE: &str = "sluice_etcd_size_bytes";
+/// The configured quota of etcd.
+pub(super) const ETCD_QUOTA: &str = "sluice_etcd_quota_bytes";
+/// The time until etcd is full.
+pub(super) const ETCD_UNTIL_FULL: &str = "sluice_etcd_until_full_seconds";
+/// Clients whose writes are held back.
+pub(super) const ETCD_HELD: &str = "sluice_etcd_held_clients";
+/// Writes that were held back.
+pub(super) const ETCD_REJECTED: &str = "sluice_etcd_rejected_writes_total";
+/// Writes that would have been held back, in observe mode.
+pub(super) const ETCD_WOULD_REJECT: &str = "sluice_etcd_would_reject_writes_total";
 /// Objects that the recycle bin saved.
 pub(super) const BIN_SAVED_OBJECTS: &str = "sluice_bin_saved_objects_total";
 /// Deletions that the recycle bin did not save completely.

@@ -27,6 +27,18 @@ pub enum OverloadMetric {
     WouldQueue,
     /// Requests of a lane that would have been rejected, in observe mode.
     WouldReject,
+    /// The size of etcd's database file.
+    EtcdSize,
+    /// The configured quota of etcd.
+    EtcdQuota,
+    /// The time until etcd is full.
+    EtcdUntilFull,
+    /// Clients whose writes are held back.
+    EtcdHeld,
+    /// Writes that were held back.
+    EtcdRejected,
+    /// Writes that would have been held back, in observe mode.
+    EtcdWouldReject,
 }
 
 /// Returns the current values of a metric.
@@ -42,6 +54,12 @@ pub(super) fn register(meter: &Meter, source: &OverloadSource) {
         (OverloadMetric::Rejected, names::OVERLOAD_REJECTED),
         (OverloadMetric::WouldQueue, names::OVERLOAD_WOULD_QUEUE),
         (OverloadMetric::WouldReject, names::OVERLOAD_WOULD_REJECT),
+        (OverloadMetric::EtcdSize, names::ETCD_SIZE),
+        (OverloadMetric::EtcdQuota, names::ETCD_QUOTA),
+        (OverloadMetric::EtcdUntilFull, names::ETCD_UNTIL_FULL),
+        (OverloadMetric::EtcdHeld, names::ETCD_HELD),
+        (OverloadMetric::EtcdRejected, names::ETCD_REJECTED),
+        (OverloadMetric::EtcdWouldReject, names::ETCD_WOULD_REJECT),
     ] {
         let source = Arc::clone(source);
         register_one(meter, name, name.ends_with("_total"), move || {

@@ -4,13 +4,14 @@
 //! (`limit`) that follows the latency of the gateway's own trivial requests (`probes`) and the
 //! speed of large lists (`transfers`). A request that only waits at an apiserver gives its seats
 //! back (`activity`). Requests beyond the limits wait by lane and fairly between clients (`queue`),
-//! for a bounded time. `pool` holds that state under one lock.
+//! for a bounded time. `pool` holds that state under one lock. `etcd` protects the database's space.
 
 mod activity;
 mod aggregated;
 mod body;
 mod class;
 mod endpoints;
+mod etcd;
 mod limit;
 mod observe;
 mod permit;
@@ -44,6 +45,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::matching::terms::Terms;
 use aggregated::AggregatedApis;
+pub use etcd::{EtcdSettings, EtcdStatus, EtcdWrite, FinalizerCheck};
 pub use observe::WouldQueue;
 pub use permit::Permit;
 use pool::{Arrival, Joined, Pool, Ranks};
@@ -74,6 +76,8 @@ pub struct Settings {
     pub max_wait: Duration,
     /// When clients are stopped automatically.
     pub client_breakers: Option<ClientBreakers>,
+    /// Whether the size of etcd is followed, and its space protected.
+    pub etcd: Option<EtcdSettings>,
     system_users: Option<Terms>,
     system_groups: Option<Terms>,
 }
@@ -87,6 +91,7 @@ impl Settings {
             mode: Mode::Enforce,
             max_wait,
             client_breakers: None,
+            etcd: None,
             system_users: None,
             system_groups: None,
         }
@@ -213,6 +218,7 @@ pub struct Overload {
     subsets: Mutex<HashMap<Arc<str>, SharedPool>>,
     /// Notified by each request that keeps a pool from being idle.
     loaded: Notify,
+    space: Mutex<etcd::Space>,
 }
 
 /// The result of asking for seats.
@@ -244,6 +250,7 @@ impl Overload {
     pub fn new(cluster: &str, settings: Settings, costs: Arc<CostModel>, now: Instant) -> Self {
         Overload {
             cluster: cluster.into(),
+            space: Mutex::new(etcd::Space::new(settings.etcd)),
             main: Arc::new(Mutex::new(Pool::new(settings.max_wait, now))),
             settings: ArcSwap::from_pointee(settings),
             aggregated: ArcSwap::default(),
@@ -259,6 +266,7 @@ impl Overload {
         for (_, pool) in self.pools() {
             pool.lock().max_wait = settings.max_wait;
         }
+        self.space.lock().apply(settings.etcd);
         self.settings.store(Arc::new(settings));
     }
 

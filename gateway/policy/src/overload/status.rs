@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sluice_core::priority::Lane;
 
-use super::Overload;
+use super::{EtcdStatus, Overload};
 
 /// Enough to see who causes an overload.
 const CLIENTS_SHOWN: usize = 10;
@@ -34,6 +34,9 @@ pub struct Status {
     pub lanes: Vec<LaneStatus>,
     /// The clients that ask for the most seats now.
     pub clients: Vec<ClientStatus>,
+    /// etcd's space; null unless the policy has `etcd`.
+    #[serde(default)]
+    pub etcd: Option<EtcdStatus>,
 }
 
 /// The limit of one endpoint.
@@ -107,6 +110,7 @@ impl Overload {
             policy: self.settings.load().name.clone(),
             mode: self.settings.load().mode.as_str().to_owned(),
             lanes: Lane::ALL.map(lane).into(),
+            etcd: self.etcd_status(),
             ..Status::default()
         };
         let mut flows = Vec::new();

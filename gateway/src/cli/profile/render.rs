@@ -3,8 +3,8 @@
 use indicatif::BinaryBytes;
 use sluice_observe::audit_log::LogSummary;
 use sluice_observe::profile::{
-    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, RowDetail, SourceCount,
-    SourceCounts, Traffic,
+    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, PodCount, RowDetail, SourceCount,
+    SourceCounts, Traffic, WrittenObject,
 };
 
 use crate::cli::audit_files::{describe, plural, timestamp};
@@ -12,6 +12,8 @@ use crate::cli::output::{printable, table};
 
 const HOURS_SHOWN: usize = 12;
 const ANOMALIES_SHOWN: usize = 10;
+const OBJECTS_SHOWN: usize = 10;
+const PODS_SHOWN: usize = 10;
 
 /// A rate, with the decimals that its size needs.
 pub(in crate::cli) fn number(value: f64) -> String {
@@ -84,7 +86,7 @@ pub(super) fn client(detail: &ClientDetail, limit: usize) -> String {
     } else {
         let columns = [
             "VERB", "RESOURCE", "REQUESTS", "REQ/S", "PEAK/S", "COST", "ERRORS", "REJECTED", "P99",
-            "SIZE", "LISTS",
+            "SIZE", "STORED", "LISTS",
         ];
         let rows: Vec<_> = detail.rows.iter().take(limit).map(row).collect();
         text += &format!(
@@ -93,10 +95,66 @@ pub(super) fn client(detail: &ClientDetail, limit: usize) -> String {
             more(detail.rows.len() as u64, rows.len())
         );
     }
-    text + &history(&detail.history)
+    text + &objects(&detail.objects, OBJECTS_SHOWN)
+        + &history(&detail.history)
+        + &pods(&detail.pods)
 }
 
-fn row(row: &RowDetail) -> [String; 11] {
+fn bytes(count: u64) -> String {
+    or_dash(count > 0, BinaryBytes(count).to_string())
+}
+
+pub(in crate::cli) fn objects(objects: &[WrittenObject], limit: usize) -> String {
+    let Some(first) = objects.first() else {
+        return String::new();
+    };
+    let has_clusters = objects.iter().any(|object| object.cluster != first.cluster);
+    let cells = |object: &WrittenObject| {
+        let mut name = format!("{} ", object.resource);
+        if !object.namespace.is_empty() {
+            name.extend([&object.namespace, "/"]);
+        }
+        name += if object.name.is_empty() {
+            "(new)"
+        } else {
+            &object.name
+        };
+        if has_clusters {
+            name.extend([" in ", &object.cluster]);
+        }
+        let writers = object.writers.iter();
+        let writers = writers.map(|writer| format!("{} ({})", writer.client, writer.writes));
+        [
+            name,
+            object.writes.to_string(),
+            bytes(object.stored_bytes),
+            Vec::from_iter(writers).join(", "),
+        ]
+    };
+    let rows = Vec::from_iter(objects.iter().take(limit).map(cells));
+    let columns = ["OBJECT", "WRITES", "STORED", "WRITERS"];
+    format!("\nMost written objects:\n{}", table(columns, &rows))
+}
+
+fn pods(pods: &[PodCount]) -> String {
+    if pods.is_empty() {
+        return String::new();
+    }
+    let text = |text: &str| or_dash(!text.is_empty(), text.to_owned());
+    let cells = |pod: &PodCount| {
+        [
+            text(&pod.pod),
+            text(&pod.node),
+            text(pod.address.as_deref().unwrap_or_default()),
+            pod.requests.to_string(),
+        ]
+    };
+    let rows = Vec::from_iter(pods.iter().take(PODS_SHOWN).map(cells));
+    let columns = ["POD", "NODE", "ADDRESS", "REQUESTS"];
+    format!("\nHeaviest pods:\n{}", table(columns, &rows))
+}
+
+fn row(row: &RowDetail) -> [String; 12] {
     let resource = match (row.group.as_str(), row.resource.split_once('/')) {
         ("", _) => row.resource.clone(),
         (group, None) => format!("{}.{group}", row.resource),
@@ -126,6 +184,7 @@ fn row(row: &RowDetail) -> [String; 11] {
         row.rejected.to_string(),
         or_dash(p99 > 0.0, number(p99 * 1000.0) + " ms"),
         or_dash(size > 0, BinaryBytes(size).to_string()),
+        bytes(row.stored_bytes),
         shapes.collect::<Vec<_>>().join(","),
     ]
 }
@@ -190,7 +249,8 @@ pub(super) fn report(
             it.requests.to_string(),
             format!("{:.1}%", it.requests as f64 * 100.0 / log.requests as f64),
             number(it.rate_per_second),
-            or_dash(it.bytes > 0, BinaryBytes(it.bytes).to_string()),
+            bytes(it.bytes),
+            bytes(it.stored_bytes),
             it.errors.to_string(),
             it.rejected.to_string(),
             it.sources.to_string(),
@@ -203,6 +263,7 @@ pub(super) fn report(
         "SHARE",
         "REQ/S",
         "SENT",
+        "STORED",
         "ERRORS",
         "REJECTED",
         "SOURCES",
@@ -224,11 +285,12 @@ pub(super) fn report(
     }));
     notes.extend([String::new(), traffic.forecast.summary.clone()]);
     format!(
-        "{}, by {}\n{offload}\n{}{}{sources}{}",
+        "{}, by {}\n{offload}\n{}{}{}{sources}{}",
         describe(log),
         plural(clients.total, "client"),
         table(columns, &rows),
         more(clients.total, rows.len()),
+        objects(&clients.objects, OBJECTS_SHOWN),
         lines(&notes)
     )
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use sluice_observe::profile::SourceCounts;
+use sluice_observe::profile::{SourceCounts, UNAUTHENTICATED_CLIENT};
 
 use crate::admin::tap::TapLine;
 use crate::cli::admin_client::{AdminClientError, with_query};
@@ -15,7 +15,9 @@ use crate::cli::fleet::Fleet;
 pub(super) const SAMPLE_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn sample(admin: &Fleet, client: &str) -> Result<SourceCounts, AdminClientError> {
-    let path = with_query("/admin/v1/tap", [("user", client)]);
+    let user = Some(client).filter(|name| *name != UNAUTHENTICATED_CLIENT);
+    let filter = user.map_or(("code", "401"), |name| ("user", name));
+    let path = with_query("/admin/v1/tap", [filter]);
     let (mut lines, mut sources) = (admin.tap(&path).await?, SourceCounts::default());
     let collect = async {
         while let Ok(line) = lines.next().await {
@@ -24,7 +26,7 @@ pub(super) async fn sample(admin: &Fleet, client: &str) -> Result<SourceCounts, 
             }
             // The tap's filter is a pattern, and also matches those who impersonate the client.
             if let Ok(TapLine::Request(entry)) = serde_json::from_value(line)
-                && entry.impersonator.as_deref().or(entry.user.as_deref()) == Some(client)
+                && entry.impersonator.as_deref().or(entry.user.as_deref()) == user
                 && let Ok(address) = entry.source.parse()
             {
                 sources.add(address);

@@ -75,6 +75,12 @@ pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
     }
     rankings(&mut page, &report.offload);
     protection(&mut page, report);
+    let stored = &report.stored;
+    page.heading("Stored in etcd");
+    page.line("All writes", &BinaryBytes(stored.bytes).to_string());
+    page.list("By client", &stored.clients);
+    page.list("By resource", &stored.resources);
+    page.list("Most written objects", &stored.objects);
     cost(&mut page, &report.cost, seconds, replicas.is_some());
     if let Some(next) = &report.next {
         page.heading(&format!("Next: {}", next.advice));

@@ -1,8 +1,8 @@
 //! `sluice rules suggest`: rate rules from the peaks in profiles.
 //!
 //! The rules only observe, and none is exempt, so adding the file changes nothing for any request.
-//! An observing rule does not end the search, so the rules exclude each other instead of relying on
-//! their order.
+//! None ends the search, so that enforcing them lifts no later ban. Those of one class therefore
+//! exclude each other.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
@@ -52,9 +52,11 @@ struct Class {
     peak: fn(&Peaks) -> u32,
     /// The smallest burst. client-go's defaults and a starting informer stay below it.
     burst_min: u64,
+    /// Whether it limits stored bytes instead of requests.
+    is_stored: bool,
 }
 
-const CLASSES: [Class; 3] = [
+const CLASSES: [Class; 4] = [
     Class {
         name: "lists",
         verbs: "list",
@@ -62,6 +64,7 @@ const CLASSES: [Class; 3] = [
         key: "user, resource",
         peak: |it| it.lists,
         burst_min: 20,
+        is_stored: false,
     },
     Class {
         name: "writes",
@@ -70,6 +73,7 @@ const CLASSES: [Class; 3] = [
         key: "user, verb, resource",
         peak: |it| it.writes,
         burst_min: 200,
+        is_stored: false,
     },
     Class {
         name: "reads",
@@ -78,6 +82,17 @@ const CLASSES: [Class; 3] = [
         key: "user, verb, resource",
         peak: |it| it.reads,
         burst_min: 200,
+        is_stored: false,
+    },
+    Class {
+        name: "stored bytes",
+        verbs: "create, update, patch",
+        resources: r#""*", -leases.coordination.k8s.io, -nodes/status"#,
+        key: "user",
+        peak: |peaks| peaks.stored_bytes,
+        // A few objects of the largest size.
+        burst_min: 5 << 20,
+        is_stored: true,
     },
 ];
 
@@ -189,7 +204,8 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
     let seconds = Peaks::SECONDS;
     let mut out = format!(
         "# Suggested from {source}.\n\
-         # A peak is the most requests for one verb and resource in {seconds} s. Each limit allows {headroom} times the peak.\n\
+         # A peak is the most requests for one verb and resource, or the most stored bytes, in {seconds} s.\n\
+         # Each limit allows {headroom} times the peak.\n\
          # Heartbeats, leader election and the control plane are not matched.\n\
          # The rules only count. Check them with `sluice rules simulate`, or watch\n\
          # sluice_rule_would_refuse_total, and then change `mode` to `enforce`.\n\
@@ -201,7 +217,12 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
         quote(cluster),
     );
     let mut taken = BTreeSet::new();
-    for class in &CLASSES {
+    // The log of a kube-apiserver has no sizes.
+    let has_sizes = observed
+        .clients
+        .iter()
+        .any(|client| client.stored_bytes > 0);
+    for class in CLASSES.iter().filter(|class| has_sizes || !class.is_stored) {
         class.write_floods(&mut out, &clients, &observed.all_peaks, headroom);
         class.write(&mut out, (&clients, &unlimited), headroom, &mut taken);
     }
@@ -295,7 +316,7 @@ impl Class {
         self.rule(
             out,
             &notes,
-            self.name,
+            &slug(self.name),
             &users,
             self.burst_min.max(rest * headroom),
         );
@@ -317,16 +338,19 @@ impl Class {
             key,
             ..
         } = self;
-        let burst = burst.min(1_000_000);
+        let (limit, burst, unit) = match self.is_stored {
+            true => ("storedBytes", burst.div_ceil(1024), "KiB"),
+            false => ("rate", burst.min(1_000_000), ""),
+        };
         let per_second = burst.div_ceil(Peaks::SECONDS);
         let comments: String = comments.iter().map(|it| format!("  # {it}\n")).collect();
         let users: String = users.iter().map(|it| format!("      - {it}\n")).collect();
         // Writing into a String cannot fail.
         let _ = write!(
             out,
-            "\n{comments}  - name: {name}\n    mode: observe\n    match:\n      users:\n{users}      \
+            "\n{comments}  - name: {name}\n    mode: observe\n    continue: true\n    match:\n      users:\n{users}      \
              verbs: [{verbs}]\n      resources: [{resources}]\n    \
-             rate: {{ perSecond: {per_second}, burst: {burst}, key: [{key}] }}\n"
+             {limit}: {{ perSecond: {per_second}{unit}, burst: {burst}{unit}, key: [{key}] }}\n"
         );
     }
 

@@ -1,8 +1,8 @@
 //! Converts `kind: OverloadPolicy`.
 
 use sluice_config::{Mode, RuleSet};
-use sluice_policy::overload::{ClientBreakers, Settings};
-use sluice_policy::rules::SpecFault;
+use sluice_policy::overload::{ClientBreakers, EtcdSettings, Settings};
+use sluice_policy::rules::SpecError;
 
 use super::rate::{entries, lower_mode};
 
@@ -10,7 +10,7 @@ use super::rate::{entries, lower_mode};
 pub(in crate::control) fn lower_overload(
     rules: &RuleSet,
     cluster: &str,
-) -> Result<Option<Settings>, SpecFault> {
+) -> Result<Option<Settings>, SpecError> {
     let mut policies = (rules.overloads.iter()).filter(|it| it.spec.mode != Mode::Off);
     let Some(policy) = policies.find(|it| it.spec.cluster.as_str() == cluster) else {
         return Ok(None);
@@ -18,6 +18,14 @@ pub(in crate::control) fn lower_overload(
     let (name, spec) = (policy.metadata.name.as_str(), &policy.spec);
     let mut settings = Settings::new(name, spec.max_wait.get());
     settings.mode = lower_mode(spec.mode);
+    settings.etcd = spec.etcd.as_ref().map(|etcd| {
+        let mode = match etcd.mode {
+            Mode::Enforce => spec.mode,
+            mode => mode,
+        };
+        let quota = etcd.quota.as_ref().map(|quota| quota.bytes());
+        EtcdSettings::new(quota, lower_mode(mode))
+    });
     settings.client_breakers = spec.client_breakers.as_ref().map(|it| {
         let factor = it.factor.get().get().into();
         ClientBreakers::new(
@@ -29,7 +37,7 @@ pub(in crate::control) fn lower_overload(
     });
     let settings =
         settings.with_system(&entries(&spec.system_users), &entries(&spec.system_groups));
-    settings.map(Some).map_err(|fault| SpecFault {
+    settings.map(Some).map_err(|fault| SpecError {
         rule: format!("overload/{name}"),
         field: "systemUsers or systemGroups".to_owned(),
         fault,

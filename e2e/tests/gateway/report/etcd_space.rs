@@ -1,0 +1,145 @@
+//! Clients that would fill a real etcd, through two replicas.
+
+use super::*;
+
+pub(super) const QUOTA: u64 = 48 << 20;
+const OBJECT_BYTES: usize = 200_000;
+
+async fn send(client: &Client, method: &str, path: &str, body: &Value) -> FullResponse {
+    client.once(method, path, body.to_string()).await.unwrap()
+}
+
+/// Writes to both replicas in turn, until both reject it. Returns the writes that succeeded.
+async fn flood(clients: &[Client; 2], method: &str, path: &str, mut body: Value) -> u64 {
+    let mut written = 0;
+    loop {
+        let before = written;
+        for client in clients {
+            body["data"]["n"] = written.to_string().into();
+            let content_type = if method == "PATCH" {
+                "application/merge-patch+json"
+            } else {
+                JSON
+            };
+            // As client-go does. The response then has less than a hundredth of the object's size.
+            let request = client
+                .request(method, path)
+                .header("accept-encoding", "gzip");
+            let request = request.header("content-type", content_type);
+            let request = request.body(Full::from(body.to_string())).unwrap();
+            let response = client
+                .http2()
+                .await
+                .unwrap()
+                .exchange(request)
+                .await
+                .unwrap();
+            if response.status.is_success() {
+                written += 1;
+                continue;
+            }
+            let message = response.json()["message"].to_string();
+            assert!(message.contains("about to run out of space"), "{message}");
+            assert!(response.status == 429 && response.headers.contains_key("retry-after"));
+        }
+        if written == before {
+            return written;
+        }
+    }
+}
+
+async fn protect(replicas: &Replicas) {
+    let binding = json!({
+        "metadata": {"name": "everyone"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "system:authenticated"}],
+    });
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    send(
+        &replicas.stack.apiservers[0].direct,
+        "POST",
+        bindings,
+        &binding,
+    )
+    .await;
+    let policy = format!(
+        "apiVersion: sluice.io/v1alpha1\nkind: OverloadPolicy\nmetadata: {{name: default}}\n\
+         spec: {{cluster: main, etcd: {{quota: {QUOTA}}}}}\n"
+    );
+    fs::write(replicas.stack.rules.join("limits.yaml"), policy).unwrap();
+    for gateway in [&replicas.stack.gateway, &replicas.second] {
+        eventually("the size of etcd", LIMIT, || async {
+            let response = gateway.admin.once("GET", "/admin/v1/overload", "").await;
+            let status = response.unwrap().json();
+            status["items"][0]["etcd"]["sizeBytes"]
+                .as_u64()
+                .ok_or(status.to_string())
+        })
+        .await;
+    }
+}
+
+pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &Replicas) {
+    protect(replicas).await;
+    let stack = &replicas.stack;
+    let [patcher, creator, other] = ["patcher", "creator", "other"].map(|name| {
+        let leaf = stack.pki.authority.issue(name, &[], &[]);
+        [stack.front, replicas.second_front]
+            .map(|port| Client::new(port, &stack.front_ca, Some(&leaf)))
+    });
+    let (data, path) = (
+        json!({"a": "x".repeat(OBJECT_BYTES)}),
+        format!("{MAPS}/large"),
+    );
+    let object = |finalizers: &[&str]| json!({"metadata": {"name": "large", "finalizers": finalizers}, "data": data});
+    assert_eq!(
+        send(&other[0], "POST", MAPS, &object(&["a.io/a", "a.io/b"]))
+            .await
+            .status,
+        201
+    );
+
+    let patches = flood(&patcher, "PATCH", &path, json!({})).await;
+    let first = eventually("top to count every patch", LIMIT, || async {
+        let top: Value = replicas.text("top -o json").parse().unwrap();
+        let first = top["objects"][0].clone();
+        (first["writes"] == patches)
+            .then_some(first)
+            .ok_or(top.to_string())
+    })
+    .await;
+    assert_eq!(
+        first["storedBytes"].as_u64().unwrap() / OBJECT_BYTES as u64,
+        patches
+    );
+    let unnamed = json!({"metadata": {"generateName": "new-"}, "data": data});
+    flood(&creator, "POST", MAPS, unnamed).await;
+    for (command, expected) in [
+        ("top", "holding back creator, patcher"),
+        ("top", "configmaps default/large"),
+        ("profile creator", "configmaps default/(new)"),
+        ("report", "configmaps default/large by patcher"),
+        ("rules suggest", "storedBytes: {"),
+    ] {
+        let text = replicas.text(command);
+        assert!(text.contains(expected), "{expected} is not in {text}");
+    }
+
+    // An update that keeps its finalizers is held back, and one that drops any is not.
+    flood(&patcher, "PUT", &path, object(&["a.io/a", "a.io/b"])).await;
+    for (client, method, body) in [
+        (&patcher[0], "PUT", object(&["a.io/a"])),
+        (
+            &patcher[0],
+            "PATCH",
+            json!({"metadata": {"finalizers": null}}),
+        ),
+        (&other[0], "PATCH", json!({"data": {"b": "c"}})),
+        (&patcher[0], "DELETE", json!({})),
+    ] {
+        let response = send(client, method, &path, &body).await;
+        assert_eq!(response.status, 200, "{method}: {}", response.json());
+    }
+    let held = r#"sluice_etcd_held_clients{cluster="main"}"#;
+    assert_eq!(stack.gateway.metric(held).await, 2.0);
+}

@@ -1,0 +1,34 @@
+//! Counts what writes have stored in etcd.
+
+use super::counts::{Counter, Counts};
+use super::reads;
+use crate::profile::Sample;
+
+/// `name` is only a buffer, so that a write of a known object allocates nothing.
+pub(super) fn count(counts: &mut Counts, sample: &Sample<'_>, name: &mut String) {
+    let (info, bytes, client) = (
+        sample.info,
+        sample.outcome.stored_bytes,
+        reads::client(sample),
+    );
+    if bytes == 0 {
+        return;
+    }
+    counts.add(Counter::StoredBytes, bytes);
+    counts.writers.add(client, 1, bytes);
+    info.resource().clone_into(name);
+    if !info.group().is_empty() {
+        name.extend([".", info.group()]);
+    }
+    counts.written_resources.add(name, 1, bytes);
+    name.push(' ');
+    if !info.namespace().is_empty() {
+        name.extend([info.namespace(), "/"]);
+    }
+    let object = match info.name() {
+        "" => "(new)",
+        object => object,
+    };
+    name.extend([object, " by ", client]);
+    counts.written_objects.add(name, 1, bytes);
+}

@@ -1,0 +1,220 @@
+//! Keeps clients from filling etcd.
+//!
+//! The caller supplies readings of the database's size, and the bytes that each write has stored.
+//! `space` decides from both who is held back, and `finalizers` which of their writes pass anyway.
+
+mod finalizers;
+mod space;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sluice_core::cost::may_store;
+use sluice_core::identity::UserInfo;
+use sluice_core::mode::Mode;
+use sluice_core::priority::Lane;
+use sluice_core::request::RequestInfo;
+use sluice_core::status::{Refusal, Stage};
+
+use super::{Caller, Overload, RETRY_AFTER_MAX};
+pub use finalizers::FinalizerCheck;
+use space::Allowance;
+pub(super) use space::Space;
+
+/// The `etcd` of an `OverloadPolicy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtcdSettings {
+    quota: Option<u64>,
+    mode: Mode,
+}
+
+impl EtcdSettings {
+    /// Nobody is held back without a `quota`, which is in bytes.
+    #[must_use]
+    pub fn new(quota: Option<u64>, mode: Mode) -> Self {
+        let mode = quota.map_or(Mode::Off, |_| mode);
+        EtcdSettings { quota, mode }
+    }
+}
+
+/// The space of a cluster's etcd.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct EtcdStatus {
+    /// Whether writers are held back: `enforce`, `observe` or `off`.
+    pub mode: String,
+    /// The size of the database file; null without a recent reading.
+    pub size_bytes: Option<u64>,
+    /// The configured quota.
+    pub quota_bytes: Option<u64>,
+    /// The file's growth over about the last minute.
+    pub growth_bytes_per_second: u64,
+    /// At that growth; null without growth or a quota.
+    pub seconds_until_full: Option<u64>,
+    /// Whether it is full, or will be within half an hour.
+    pub filling: bool,
+    /// Why the last reading failed.
+    pub error: Option<String>,
+    /// The clients that are held back, or would be in observe mode.
+    pub held_clients: Vec<String>,
+    /// Writes rejected so far.
+    pub rejected: u64,
+    /// Writes that would have been rejected, in observe mode.
+    pub would_reject: u64,
+}
+
+impl EtcdStatus {
+    /// Whether etcd is filling up, a client is held back, or the size cannot be read.
+    #[must_use]
+    pub fn needs_attention(&self) -> bool {
+        self.filling
+            || !self.held_clients.is_empty()
+            || (self.error.is_some() && self.size_bytes.is_none())
+    }
+}
+
+/// A write on its way to etcd.
+#[derive(Debug)]
+pub struct EtcdWrite {
+    overload: Arc<Overload>,
+    /// `None` for a write that is never held back.
+    writer: Option<Arc<UserInfo>>,
+    allowance: Allowance,
+    is_observed: bool,
+}
+
+impl EtcdWrite {
+    /// Whether its client is held back, and has used up its allowance.
+    #[must_use]
+    pub fn is_over_allowance(&self) -> bool {
+        matches!(self.allowance, Allowance::Exceeded { .. })
+    }
+
+    /// Whether it must be forwarded in any case.
+    #[must_use]
+    pub fn is_observed(&self) -> bool {
+        self.is_observed
+    }
+
+    /// Counts it as rejected, and returns the response for that.
+    #[must_use]
+    pub fn reject(&self, now: Instant) -> Refusal {
+        let client = self.writer.as_ref().map_or("", |user| &user.name);
+        self.overload.space.lock().count_rejection(client, now);
+        let policy = &self.overload.settings().name;
+        let message = format!(
+            "etcd was about to run out of space, and OverloadPolicy {policy} holds back the creates and updates of {client:?}, which stored the most; every change stores the whole object, so write less often, or delete objects"
+        );
+        let code = StatusCode::TOO_MANY_REQUESTS;
+        let mut refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", message);
+        if let Allowance::Exceeded { seconds } = self.allowance {
+            refusal.retry_after = u32::try_from(seconds.clamp(1, RETRY_AFTER_MAX)).ok();
+        }
+        refusal.rule = Some(format!("overload/{policy}"));
+        refusal
+    }
+
+    /// Records what it has stored.
+    pub fn record(self, bytes: u64) {
+        let mut space = self.overload.space.lock();
+        let client = self.writer.as_ref().map(|user| user.name.as_str());
+        space.record(client, bytes, self.allowance);
+        let needs_reading = space.needs_early_reading();
+        drop(space);
+        if needs_reading {
+            self.overload.loaded.notify_waiters();
+        }
+    }
+}
+
+impl Overload {
+    /// `None` if the request stores nothing in etcd, or the policy has no quota.
+    #[must_use]
+    pub fn start_write(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        caller: Caller<'_>,
+        now: Instant,
+    ) -> Option<EtcdWrite> {
+        if !may_store(info) {
+            return None;
+        }
+        let settings = self.settings.load().etcd?;
+        if settings.quota.is_none() || self.aggregated.load().serves(info) {
+            return None;
+        }
+        let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
+        // A pod is bound only once, and cannot start without that.
+        let is_spared = caller.is_exempt || info.subresource() == "binding";
+        let writer = (lane == Lane::Workload && !is_spared)
+            .then(|| caller.impersonator.unwrap_or(caller.user));
+        let allowance = writer.map(|user| self.space.lock().reserve(&user.name, now));
+        Some(EtcdWrite {
+            overload: Arc::clone(self),
+            writer: writer.cloned(),
+            allowance: allowance.unwrap_or(Allowance::Unlimited),
+            is_observed: settings.mode == Mode::Observe,
+        })
+    }
+
+    /// Whether to read etcd's size now; to be called after each [`Overload::tick`]. If so, the caller
+    /// must pass the result to [`Overload::record_etcd_size`].
+    #[must_use]
+    pub fn start_etcd_reading(&self, now: Instant) -> bool {
+        self.space.lock().start_reading(now)
+    }
+
+    /// Takes the size of the database file, or why it cannot be read.
+    pub fn record_etcd_size(&self, size: Result<u64, impl std::error::Error>, now: Instant) {
+        let mut space = self.space.lock();
+        let before = space.status();
+        space.finish_reading(size.map_err(|error| error.to_string()), now);
+        let after = space.status();
+        drop(space);
+        if let Some((before, after)) = before.zip(after) {
+            log_changes(&self.cluster, &before, &after);
+        }
+    }
+
+    pub(super) fn etcd_status(&self) -> Option<EtcdStatus> {
+        self.space.lock().status()
+    }
+}
+
+fn log_changes(cluster: &str, before: &EtcdStatus, after: &EtcdStatus) {
+    if let (None, Some(error)) = (&before.error, &after.error) {
+        tracing::warn!(cluster, error, "cannot read the size of etcd");
+    }
+    if after.filling && !before.filling {
+        let (size_bytes, seconds_until_full) = (after.size_bytes, after.seconds_until_full);
+        tracing::warn!(
+            cluster,
+            size_bytes,
+            seconds_until_full,
+            "etcd is filling up"
+        );
+    }
+    for client in &after.held_clients {
+        if !before.held_clients.contains(client) {
+            let mode = &after.mode;
+            tracing::warn!(
+                cluster,
+                client,
+                mode,
+                "holding back a client that fills etcd"
+            );
+        }
+    }
+    for client in &before.held_clients {
+        if !after.held_clients.contains(client) {
+            tracing::info!(cluster, client, "client is no longer held back");
+        }
+    }
+}

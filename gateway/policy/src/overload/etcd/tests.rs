@@ -1,0 +1,265 @@
+//! Writers against a model of etcd's file, under a simulated clock.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use http::{HeaderMap, Method};
+use serde_json::json;
+use sluice_core::runtime::clock;
+
+use super::*;
+use crate::overload::Settings;
+use crate::test_request as request;
+
+const MB: u64 = 1_000_000;
+const QUOTA: u64 = 2000 * MB;
+const OBJECT: &str = "/api/v1/namespaces/a/configmaps/b";
+
+fn settings(quota: u64, mode: Mode) -> Settings {
+    let mut settings = Settings::new("default", Duration::from_secs(10));
+    settings.etcd = Some(EtcdSettings::new(Some(quota), mode));
+    settings
+}
+
+struct Cluster {
+    overload: Arc<Overload>,
+    now: Instant,
+    file: u64,
+    in_use: u64,
+    /// The bytes of each second that a compaction will free; `None` if all writes are creates.
+    history: Option<VecDeque<u64>>,
+    /// The bytes in etcd for each that this replica counts.
+    factor: u64,
+    has_metrics: bool,
+}
+
+impl Cluster {
+    fn new(mode: Mode) -> Self {
+        let now = clock::now();
+        let overload = Overload::new("prod", settings(QUOTA, mode), Arc::default(), now);
+        Cluster {
+            overload: Arc::new(overload),
+            now,
+            file: 100 * MB,
+            in_use: 100 * MB,
+            history: None,
+            factor: 1,
+            has_metrics: true,
+        }
+    }
+
+    fn start(&self, client: &str, method: Method, uri: &str) -> Option<EtcdWrite> {
+        let user = Arc::new(UserInfo {
+            name: client.to_owned(),
+            ..UserInfo::default()
+        });
+        let caller = Caller::new(&user, Ipv4Addr::LOCALHOST.into());
+        self.overload
+            .start_write(&request(method, uri), caller, self.now)
+    }
+
+    /// Each writer tries to store its bytes once a second.
+    fn run(&mut self, seconds: u64, writers: &[(&str, u64)]) -> EtcdStatus {
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            if self.overload.start_etcd_reading(self.now) {
+                let size = self.has_metrics.then_some(self.file);
+                self.overload
+                    .record_etcd_size(size.ok_or(io::Error::other("down")), self.now);
+            }
+            let mut added = 0;
+            for (client, bytes) in writers {
+                let write = self.start(client, Method::PATCH, OBJECT).unwrap();
+                let refusal = write.is_over_allowance().then(|| write.reject(self.now));
+                if refusal.is_none() || write.is_observed() {
+                    write.record(*bytes);
+                    added += bytes * self.factor;
+                }
+            }
+            self.in_use += added;
+            self.file = self.file.max(self.in_use);
+            if let Some(history) = &mut self.history {
+                history.push_back(added);
+                if history.len() == 600 {
+                    self.in_use -= history.drain(..300).sum::<u64>();
+                }
+            }
+        }
+        self.overload.etcd_status().unwrap()
+    }
+}
+
+const FLOOD: [(&str, u64); 2] = [("flood", 10 * MB), ("other", 1000)];
+
+#[test]
+fn a_flood_of_two_hours_never_fills_etcd_and_is_released_after_it() {
+    for (is_compacted, factor) in [(true, 1), (false, 1), (false, 4)] {
+        let mut cluster = Cluster::new(Mode::Enforce);
+        (cluster.history, cluster.factor) = (is_compacted.then(VecDeque::new), factor);
+        let status = cluster.run(7200, &FLOOD);
+        assert_eq!(status.held_clients, ["flood"]);
+        assert!(cluster.file < QUOTA / 100 * 95, "{status:?}");
+        assert!(!cluster.run(620, &FLOOD[1..]).needs_attention());
+    }
+}
+
+#[test]
+fn a_client_that_was_fixed_is_released_although_the_file_stays_large() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.run(7200, &FLOOD);
+    assert!(cluster.file > QUOTA / 10 * 9);
+    (cluster.in_use, cluster.history) = (100 * MB, Some(VecDeque::new()));
+    assert!(!cluster.run(1800, &[("flood", 20_000)]).needs_attention());
+}
+
+#[test]
+fn many_equal_writers_are_only_warned_of() {
+    let names = Vec::from_iter((0..100).map(|number| format!("node-{number}")));
+    let writers = Vec::from_iter(names.iter().map(|name| (name.as_str(), MB / 10)));
+    let status = Cluster::new(Mode::Enforce).run(120, &writers);
+    assert!(status.filling && status.held_clients.is_empty());
+}
+
+#[test]
+fn several_heavy_writers_are_held_in_turn() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    let status = cluster.run(
+        1800,
+        &[("a", 5 * MB), ("b", 5 * MB), ("c", 5 * MB), ("d", 1000)],
+    );
+    assert_eq!(status.held_clients, ["a", "b", "c"]);
+    assert!(cluster.file < QUOTA);
+}
+
+#[test]
+fn a_large_file_that_does_not_grow_holds_nobody_back() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    (cluster.file, cluster.history) = (QUOTA - 10 * MB, Some(VecDeque::new()));
+    let status = cluster.run(1800, &[("busy", 2 * MB)]);
+    assert_eq!((status.rejected, status.needs_attention()), (0, false));
+}
+
+#[test]
+fn nobody_is_held_for_a_burst_or_for_the_growth_that_others_cause() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.run(2, &[("installer", 100 * MB)]);
+    cluster.run(300, &[]);
+    let status = cluster.run(100, &[("system:kube-scheduler", 10 * MB), ("other", 1000)]);
+    assert!(
+        status.filling && status.held_clients.is_empty(),
+        "{status:?}"
+    );
+    let mut bypassed = Cluster::new(Mode::Enforce);
+    bypassed.factor = 10_000;
+    let status = bypassed.run(160, &[("other", 1000)]);
+    assert!(
+        status.filling && status.held_clients.is_empty(),
+        "{status:?}"
+    );
+}
+
+#[test]
+fn a_held_client_may_still_delete_renew_and_review() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.run(90, &FLOOD);
+    let is_held = |method, uri| {
+        cluster
+            .start("flood", method, uri)
+            .is_some_and(|write| write.is_over_allowance())
+    };
+    assert!(is_held(Method::PUT, OBJECT));
+    for (method, uri) in [
+        (Method::DELETE, OBJECT),
+        (Method::PUT, "/api/v1/namespaces/a/configmaps/b?dryRun=All"),
+        (Method::PUT, "/api/v1/namespaces/a/finalize"),
+        (Method::POST, "/api/v1/namespaces/a/pods/b/eviction"),
+        (Method::POST, "/api/v1/namespaces/a/pods/b/binding"),
+        (Method::POST, "/api/v1/namespaces/a/serviceaccounts/b/token"),
+        (Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews"),
+        (
+            Method::PUT,
+            "/apis/coordination.k8s.io/v1/namespaces/a/leases/b",
+        ),
+    ] {
+        assert!(!is_held(method, uri), "{uri}");
+    }
+}
+
+#[test]
+fn a_hold_ends_without_readings_or_with_a_larger_quota() {
+    let changes: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.has_metrics = false,
+        |cluster| cluster.overload.apply(settings(100 * QUOTA, Mode::Enforce)),
+        // etcd's quota was raised, and the policy's was not.
+        |cluster| cluster.file = 2 * QUOTA,
+    ];
+    for change in changes {
+        let mut cluster = Cluster::new(Mode::Enforce);
+        assert_eq!(cluster.run(90, &FLOOD).held_clients, ["flood"]);
+        change(&mut cluster);
+        assert!(cluster.run(320, &FLOOD).held_clients.is_empty());
+    }
+}
+
+#[test]
+fn observe_mode_names_the_client_among_many_and_rejects_nothing() {
+    let mut cluster = Cluster::new(Mode::Observe);
+    cluster.run(30, &FLOOD);
+    for number in 0..=space::WRITERS_MAX {
+        cluster
+            .overload
+            .space
+            .lock()
+            .record(Some(&number.to_string()), 1, Allowance::Unlimited);
+    }
+    let status = cluster.run(60, &FLOOD);
+    assert_eq!(status.held_clients, ["flood"]);
+    assert!(status.rejected == 0 && status.would_reject > 0);
+}
+
+#[test]
+fn every_way_to_remove_a_finalizer_is_recognized() {
+    let owner = json!({"manager": "owner", "fieldsV1": {"f:metadata": {"f:finalizers": {"v:\"a/b\"": {}}}}});
+    let live = json!({"metadata": {"finalizers": ["a/b"], "managedFields": [owner]}}).to_string();
+    let removes = |kind: &str, manager: &str, body: &str, live: &str| {
+        let method = if kind == "put" {
+            Method::PUT
+        } else {
+            Method::PATCH
+        };
+        let info = request(method, &format!("{OBJECT}?fieldManager={manager}"));
+        let content_type = format!("application/{kind}-patch+json").parse().unwrap();
+        let headers = HeaderMap::from_iter([(http::header::CONTENT_TYPE, content_type)]);
+        FinalizerCheck::of(&info, &headers, body.as_bytes())
+            .is_some_and(|check| check.may_remove_from(live.as_bytes()))
+    };
+    let (with, without) = (
+        r#"{"metadata":{"finalizers":["a/b"]}}"#,
+        r#"{"metadata":{}}"#,
+    );
+    let strategic = r#"{"metadata":{"$deleteFromPrimitiveList/finalizers":["a/b"]}}"#;
+    let operations = r#"[{"op":"remove","path":"/metadata/finalizers/0"}]"#;
+    for (kind, manager, body, expected) in [
+        ("put", "", without, true),
+        ("put", "", with, false),
+        ("put", "", "k8s\0\x12\x07\x0a\x05\x72\x03a/c", true),
+        ("put", "", "k8s\0\x12\x07\x0a\x05\x72\x03a/b", false),
+        ("merge", "", r#"{"metadata":{"finalizers":null}}"#, true),
+        ("merge", "", without, false),
+        ("merge", "", with, false),
+        ("strategic-merge", "", strategic, true),
+        ("json", "", operations, true),
+        ("apply", "owner", without, true),
+        ("apply", "owner", with, false),
+        ("apply", "other", without, false),
+    ] {
+        assert_eq!(
+            removes(kind, manager, body, &live),
+            expected,
+            "{kind} {body}"
+        );
+        assert!(!removes(kind, manager, body, without), "{kind} {body}");
+    }
+}

@@ -1,0 +1,49 @@
+// etcd's space, and the objects whose writes take it up.
+
+import { html } from '../html.js';
+import { Card, badge, bar, clientLink, twoLines } from '../components.js';
+import { bytes, count, duration } from '../format.js';
+import { table } from '../table.js';
+
+/** @import { Etcd, Overload, WrittenObject } from '../types.js' */
+
+/** @param {Etcd} etcd */
+function size({ sizeBytes, quotaBytes, filling }) {
+  if (sizeBytes === null || quotaBytes === null) return bytes(sizeBytes);
+  return bar(sizeBytes / quotaBytes, `${bytes(sizeBytes)} of ${bytes(quotaBytes)}`, filling ? 'bad' : 'info');
+}
+
+/** @param {Etcd} etcd */
+function heldBack({ heldClients, mode }) {
+  if (heldClients.length === 0) return 'nobody';
+  return heldClients.map((name) => twoLines([clientLink(name), mode === 'observe' && badge('info', 'only observed')], null));
+}
+
+/** Nothing unless a policy has `etcd`. @param {Overload[]} clusters */
+export function etcdCard(clusters) {
+  const rows = clusters.flatMap(({ cluster, etcd }) => (etcd ? [{ cluster, ...etcd }] : []));
+  return rows.length > 0 && html`<${Card} title="Space in etcd" note="growth over the last minute">
+    ${table(rows, (row) => row.cluster, [
+      { title: 'Cluster', cell: (row) => twoLines([row.cluster, row.filling && badge('bad', 'filling up')], row.error) },
+      { title: 'Size', cell: size },
+      { title: 'Growth/s', numeric: true, cell: (row) => bytes(row.growthBytesPerSecond) },
+      { title: 'Full in', numeric: true, cell: (row) => duration(row.secondsUntilFull) },
+      { title: 'Held back', cell: heldBack },
+    ])}
+  <//>`;
+}
+
+/** @param {WrittenObject[] | undefined} objects */
+export function objectsCard(objects) {
+  if (!objects?.length) return null;
+  const name = (/** @type {WrittenObject} */ object) => [object.namespace, object.name || '(new)'].filter(Boolean).join('/');
+  const kind = (/** @type {WrittenObject} */ object) => `${object.resource} · ${object.cluster}`;
+  return html`<${Card} title="Most written objects" note="last 5 to 10 minutes">
+    ${table(objects, (object) => `${kind(object)} ${name(object)}`, [
+      { title: 'Object', cell: (object) => twoLines(name(object), kind(object)), sort: name },
+      { title: 'Writers', cell: (object) => object.writers.map(({ client, writes }) => twoLines([clientLink(client), ` (${count(writes)})`], null)) },
+      { title: 'Writes', numeric: true, cell: (object) => count(object.writes), sort: (object) => object.writes },
+      { title: 'Stored', numeric: true, cell: (object) => bytes(object.storedBytes), sort: (object) => object.storedBytes },
+    ])}
+  <//>`;
+}
