@@ -5,12 +5,13 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 use sluice_core::mode::Mode;
+use sluice_core::runtime::clock;
 use sluice_guard::{
     Action, ClusterState, GuardSpec, Guards, Labelled, Operation, Resource, RuleSpec, ScopeSpec,
     Snapshot,
@@ -104,11 +105,11 @@ fn main() {
             is_dry_run: false,
         };
         feed.revision += 1;
-        let started = Instant::now();
+        let started = clock::now();
         let decision = guards
             .decide_delete(&op, &pods, &feed, Duration::ZERO)
             .now_or_never();
-        times.push(started.elapsed());
+        times.push(clock::since(started));
         let is_allowed = decision.expect("no read is pending").denial.is_none();
         assert_eq!(is_allowed, number % 2 == 1, "pod {number}");
     }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use sluice_cache::{Cache, Object, View};
 use sluice_core::body::Body;
@@ -15,12 +17,13 @@ use sluice_kube::{
     Client, Collection, Encoding, Error, Limits, Malformed, Pages, Path, ResponseFuture,
     SendOptions, Transport,
 };
+use sluice_objects::raw;
 use sluice_proxy::upstream::Cluster;
 
 use crate::rules::{Labelled, List, Page, ReadError, Reader, Resource, Snapshot};
 
 /// Not counting the wait in a [`ReadQueue`].
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A page of 500 large objects fits.
 const READ_BYTES_MAX: usize = 128 << 20;
@@ -64,6 +67,33 @@ impl LiveReader<'_> {
         read.finish(path, result.and_then(|it| Ok(it.success()?.body)))
     }
 
+    /// Whether the apiservers serve the resource themselves. Some aggregated servers store a dry run.
+    /// False if that cannot be read.
+    pub(crate) async fn honours_dry_runs(&self, resource: Resource<'_>) -> Result<bool, Refusal> {
+        #[derive(Deserialize)]
+        struct ApiService {
+            spec: Spec,
+        }
+        #[derive(Deserialize)]
+        struct Spec {
+            service: Option<IgnoredAny>,
+        }
+        if !sluice_kube::is_custom_group(resource.group) {
+            return Ok(true);
+        }
+        let services = sluice_kube::Resource::new("apiregistration.k8s.io", "v1", "apiservices");
+        let path = services.object("", &format!("{}.{}", resource.version, resource.group));
+        match self.fetch(path, Encoding::Json.media_type()).await {
+            Ok(Some(bytes)) => Ok(
+                raw::typed::<ApiService>(&bytes).is_ok_and(|found| found.spec.service.is_none())
+            ),
+            // A new CRD is served before it has an APIService.
+            Ok(None) => Ok(true),
+            Err(ReadError::Shed(refusal)) => Err(*refusal),
+            Err(_) => Ok(false),
+        }
+    }
+
     pub(crate) async fn decode(&self, path: Path, bytes: &[u8]) -> Result<Value, ReadError> {
         let value = self.share.read(bytes).await?;
         value.map_err(|it| ReadError::Failed(path, Box::new(Malformed::from(it).into())))
@@ -90,9 +120,12 @@ impl Reader for LiveReader<'_> {
     }
 
     async fn page(&self, list: &List, token: &str) -> Result<Page, ReadError> {
-        let collection = Collection::new(list.path.clone(), Encoding::Json)
+        let mut collection = Collection::new(list.path.clone(), Encoding::Json)
             .labels(&list.labels)
             .fields(&list.fields);
+        if !list.has_contents {
+            collection = collection.metadata();
+        }
         let mut pages = Pages::new(collection).starting_at(token);
         let (read, limit) = (
             Read::new(*self),

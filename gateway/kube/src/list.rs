@@ -29,6 +29,14 @@ impl Collection {
         self
     }
 
+    /// Only their metadata, as JSON. A server that cannot do that sends whole objects.
+    pub fn metadata(mut self) -> Self {
+        let accept =
+            "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+        (self.request, self.encoding) = (self.request.accept(accept), Encoding::Json);
+        self
+    }
+
     /// Only those that match a field selector, which may be empty.
     pub fn fields(mut self, selector: &str) -> Self {
         self.request = self.request.param("fieldSelector", selector);

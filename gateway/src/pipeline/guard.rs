@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Either};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
 use sluice_core::status::Refusal;
-use sluice_guard::inline::{self, Upstream};
+use sluice_guard::inline::{self, Caller, Upstream};
 use sluice_guard::{ClusterGuards, ReadQueue};
 
 use super::backend::Backend;
+use super::confirm::{confirm_caller, is_impersonating};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
 
@@ -22,7 +24,7 @@ impl<B: Backend> Backend for Guarded<B> {
         self,
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
-        let (info, user) = (exchange.info.get(), &exchange.caller.get().user);
+        let (info, user) = (exchange.info.get(), presumed_user(exchange));
         let guards = exchange.guards.as_ref();
         match guards
             .filter(|it| inline::needs_check(it, info, user))
@@ -34,6 +36,14 @@ impl<B: Backend> Backend for Guarded<B> {
     }
 }
 
+/// The user that selects the guards before the caller is confirmed.
+fn presumed_user(exchange: &Exchange) -> &UserInfo {
+    match exchange.is_unverified || is_impersonating(exchange) {
+        true => inline::unknown_user(),
+        false => &exchange.caller.get().user,
+    }
+}
+
 /// Boxed, so that other requests do not carry this future.
 fn check<B: Backend>(
     guards: Arc<ClusterGuards>,
@@ -41,10 +51,7 @@ fn check<B: Backend>(
     inner: B,
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
-        let (info, user) = (
-            exchange.info.get().clone(),
-            Arc::clone(&exchange.caller.get().user),
-        );
+        let (info, user) = (exchange.info.get().clone(), presumed_user(exchange).clone());
         let (request, reads) = (
             std::mem::take(&mut exchange.request),
             QueuedReads::of(exchange),
@@ -61,6 +68,14 @@ struct Inner<'a, B> {
 }
 
 impl<B: Backend> Upstream for Inner<'_, B> {
+    fn caller(&mut self, headers: &HeaderMap) -> BoxFuture<'_, Result<Caller, Refusal>> {
+        self.exchange.request.headers_mut().clone_from(headers);
+        Box::pin(async move {
+            let user = confirm_caller(self.exchange).await?;
+            Ok(user.map_or(Caller::Unknown, Caller::Authenticated))
+        })
+    }
+
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
         (self.exchange.request, self.exchange.is_probe) = (request, false);
         Box::pin(self.inner.call(self.exchange))

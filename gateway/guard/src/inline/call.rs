@@ -14,21 +14,10 @@ use sluice_core::status::{Refusal, Stage};
 
 use super::body::{self, ANY_TYPE, JSON};
 use super::query::Query;
-use super::{Upstream, options};
+use super::{Caller, Upstream, access};
 use crate::live::{LiveReader, ReadQueue};
-use crate::rules::{
-    Action, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid,
-};
+use crate::rules::{Case, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
-
-/// The most that is read of a response that is discarded.
-const DISCARDED_BYTES_MAX: usize = 3 << 20;
-
-/// No server decodes this, and kube-apiserver says so only after it has authorized the caller.
-const PROBE: &str = "application/vnd.sluice.authorization-probe";
-
-/// Set by Priority and Fairness, after which only authorization precedes the handler.
-const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
 
 /// What to send in place of the client's query and body.
 pub(super) struct Variant {
@@ -47,6 +36,8 @@ pub(super) struct Call<'a> {
     head: Parts,
     pub(super) query: Query,
     pub(super) body: Bytes,
+    /// Whether a review has shown that the caller may make the request.
+    pub(super) is_authorized: bool,
 }
 
 impl<'a> Call<'a> {
@@ -68,6 +59,7 @@ impl<'a> Call<'a> {
             head,
             query,
             body,
+            is_authorized: false,
         })
     }
 
@@ -122,45 +114,29 @@ impl<'a> Call<'a> {
         self.upstream.send(request).await
     }
 
-    /// `None` once an apiserver has authorized the caller; else the response for the client.
-    ///
-    /// The probe fails before admission, so no webhook sees it or has a say in the result. It is
-    /// also a dry run that cannot succeed, for a server that ignores the media type.
-    pub(super) async fn authorize(
-        &mut self,
-        op: &Operation<'_>,
-    ) -> Result<Option<Response<Body>>, Refusal> {
-        // An authorizer can depend on the selectors.
+    pub(super) async fn caller(&mut self) -> Result<Caller, Refusal> {
+        self.upstream.caller(&self.head.headers).await
+    }
+
+    /// Without an authorized caller nothing is revealed or recorded, so only a plain pass is decided.
+    pub(super) async fn decide(&mut self, case: Case<'_>) -> Result<Decision, Refusal> {
+        match self.is_authorized {
+            true => Ok(self.guards.decide(case).await),
+            false if case.can_be_denied() => Err(access::retry_later()),
+            false => Ok(Decision::default()),
+        }
+    }
+
+    /// Sends a dry run with only what an authorizer sees. A body could cancel the dry run.
+    pub(super) async fn empty_dry_run(&mut self) -> Result<Response<Body>, Refusal> {
         let mut query = (self.query).only(&["labelSelector", "fieldSelector", "timeout"]);
         query.set("dryRun", "All");
         let request = self.request(&Variant {
             query: Some(query),
-            body: match self.head.method {
-                Method::DELETE => options::harmless(),
-                _ => Bytes::new(),
-            },
-            media_type: Some(PROBE),
+            body: Bytes::new(),
+            media_type: None,
         })?;
-        let response = self.upstream.dry_run(request).await?;
-        // Only a handler returns these. Any other status may come from a filter before it.
-        let is_authorized = match response.status().as_u16() {
-            200..300 | 404 | 405 | 409 | 415 | 422 => true,
-            // An aggregated server that ignores the media type has missed the object.
-            400 => op.action == Action::Update && response.headers().contains_key(FLOW_SCHEMA),
-            _ => false,
-        };
-        if is_authorized {
-            // Reading it to the end keeps the connection usable.
-            let _ = response
-                .into_body()
-                .collect_up_to(DISCARDED_BYTES_MAX)
-                .await;
-            return Ok(None);
-        }
-        match self.guards.table.enforces(op) {
-            true => Ok(Some(response)),
-            false => self.send(&self.original()).await.map(Some),
-        }
+        self.upstream.dry_run(request).await
     }
 
     /// Sends the client's update as a dry run.
@@ -276,14 +252,14 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Handles a request that cannot be checked. The caller must be known to be authorized.
+    /// Handles a request that cannot be checked.
     pub(super) async fn unverified(
         &mut self,
         op: &Operation<'_>,
         why: &str,
     ) -> Result<Response<Body>, Refusal> {
         let case = self.guards.table.unverifiable(op, why);
-        let decision = self.guards.decide(case).await;
+        let decision = self.decide(case).await?;
         let original = self.original();
         self.execute(op, decision, &original).await
     }

@@ -16,13 +16,10 @@ use crate::ClusterGuards;
 use crate::live::LiveReader;
 use crate::rules::{Decision, Deletion, List, Operation, ReadError, Reader as _, text, uid};
 
-/// The objects of one collection that are held for a decision.
-const COLLECTION_MAX: usize = 20_000;
-
 /// Parameters of a collection delete that are certainly no `DeleteOptions`.
 const LIST_OPTIONS: &[&str] = &["labelSelector", "fieldSelector", "limit", "timeout"];
 
-/// What a deletion would remove.
+/// What a deletion would remove, as far as it matters to guards.
 struct Targets {
     objects: Vec<Value>,
     /// Of the object, or of the list.
@@ -68,36 +65,14 @@ async fn read(
     let limit = info
         .limit()
         .filter(|_| selector("shardSelector").is_empty());
-    let mut pages = List::new(op.resource, op.namespace, &labels, &fields)
+    let list = List::new(op.resource, op.namespace, &labels, &fields)
         .starting_at(info.continue_token(), limit.map(u64::from));
-    let mut objects = Vec::new();
-    while let Some(page) = pages.next(&reader).await? {
-        objects.extend(page.into_iter().map(|it| slim(guards, op, it)));
-        if objects.len() > COLLECTION_MAX {
-            return Err(ReadError::TooMany(COLLECTION_MAX));
-        }
-        if limit.is_some() {
-            break;
-        }
-    }
-    let resource_version = pages.resource_version;
+    let read = (guards.table).read_collection(op, &list, limit.is_some(), &reader, guards.now());
+    let (objects, resource_version) = read.await?;
     Ok(Targets {
         objects,
         resource_version,
     })
-}
-
-/// Drops what no decision reads, since a collection can be large.
-fn slim(guards: &ClusterGuards, op: &Operation<'_>, mut object: Value) -> Value {
-    if !guards.table.concerns(op, &object)
-        && let Some(fields) = object.as_object_mut()
-    {
-        fields.retain(|key, _| key == "metadata");
-        if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
-            metadata.remove("managedFields");
-        }
-    }
-    object
 }
 
 /// The request, restricted to what was read where that is possible, and whether that added a
@@ -163,16 +138,13 @@ async fn check(
         .orphaning(options.orphans)
         .by_manager(&manager);
     let case = table.examine_deletion(deletion, &reader, guards.now());
-    Ok(Some((pin, guards.decide(case.await?).await)))
+    Ok(Some((pin, call.decide(case.await?).await?)))
 }
 
 pub(super) async fn run(
     call: &mut Call<'_>,
     mut op: Operation<'_>,
 ) -> Result<Response<Body>, Refusal> {
-    if let Some(response) = call.authorize(&op).await? {
-        return Ok(response);
-    }
     let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
     op.is_dry_run = options.is_dry_run;
     let mut conflict: Option<(Pin, Response<Body>)> = None;

@@ -4,21 +4,23 @@
 //!   not a guarded write, or the cache shows an unprotected object ... no check
 //!   else: authorize -> read the object live -> preview an update -> decide -> send
 //! ```
-//! A caller without the right to the request gets the apiserver's own response, causes no read and
-//! learns nothing. What is sent is the client's own body; only a deletion gains preconditions.
+//! A caller without the right to the request causes no read of the object, and learns
+//! nothing. What is sent is the client's own body; only a deletion gains preconditions.
 
+mod access;
 mod body;
 mod call;
 mod delete;
 mod estimate;
 mod options;
+mod predict;
 mod query;
 mod update;
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use sluice_core::body::Body;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
@@ -27,6 +29,8 @@ use sluice_core::status::Refusal;
 use crate::ClusterGuards;
 use crate::live::{Cached, ReadQueue};
 use crate::rules::{Action, Operation, Resource};
+use access::Access;
+pub use access::{Caller, unknown_user};
 use call::Call;
 
 /// How often a request is checked if its object keeps changing. The last check stands.
@@ -34,6 +38,11 @@ const ATTEMPTS: usize = 5;
 
 /// The rest of the request path. A check sends one request at a time through it, as the caller.
 pub trait Upstream: Send {
+    /// Who sent the request with these headers. An error rejects the request.
+    fn caller(&mut self, _headers: &HeaderMap) -> BoxFuture<'_, Result<Caller, Refusal>> {
+        Box::pin(std::future::ready(Ok(Caller::Authorized)))
+    }
+
     /// Sends the client's request, or one derived from it.
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>>;
 
@@ -109,6 +118,22 @@ pub async fn check_and_send(
         return upstream.send(request).await;
     };
     let mut call = Call::new(guards, queue, info, request, upstream).await?;
+    if update::is_harmless(&call, &op) {
+        return call.send(&call.original()).await;
+    }
+    let caller = call.caller().await?;
+    let (user, access) = match &caller {
+        Caller::Authorized => (user, Access::Allowed),
+        Caller::Authenticated(user) => (&**user, access::review(guards, info, user).await),
+        Caller::Unknown => (unknown_user(), Access::Unreviewed),
+    };
+    let op = Operation { user, ..op };
+    match access {
+        Access::Allowed => call.is_authorized = true,
+        _ if !guards.table.enforces(&op) => return call.send(&call.original()).await,
+        Access::Forbidden => return access::forbid(&mut call, &op).await,
+        Access::Unreviewed => {}
+    }
     match op.action {
         Action::Delete => delete::run(&mut call, op).await,
         Action::Update => update::run(&mut call, op).await,

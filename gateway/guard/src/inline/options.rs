@@ -100,12 +100,6 @@ impl Options {
     }
 }
 
-/// DeleteOptions that cannot delete anything, even on a server that ignores dry runs.
-pub(super) fn harmless() -> Bytes {
-    let options = json!({"dryRun": ["All"], "preconditions": {"uid": NO_UID}});
-    options.to_string().into()
-}
-
 #[cfg(test)]
 mod tests {
     use sluice_core::identity::UserInfo;

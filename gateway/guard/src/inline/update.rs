@@ -8,8 +8,8 @@ use sluice_core::status::Refusal;
 
 use super::body::{self, ANY_TYPE, APPLY, JSON};
 use super::call::Call;
-use super::{ATTEMPTS, estimate};
-use crate::rules::{Decision, Operation, ReadError, text};
+use super::{ATTEMPTS, estimate, predict};
+use crate::rules::{Decision, Operation, ReadError, Reader as _, text};
 
 const VERSION: &str = "/metadata/resourceVersion";
 
@@ -33,13 +33,6 @@ pub(super) async fn run(
 ) -> Result<Response<Body>, Refusal> {
     op.is_dry_run = call.query.is_dry_run();
     let (op, guards, original) = (&op, call.guards, call.original());
-    // Kubelets patch the status of every pod and node. They need neither a read nor a feed.
-    if call.is_patch() && guards.table.checks_only_labels(op) && keeps_labels(call) {
-        return call.send(&original).await;
-    }
-    if let Some(response) = call.authorize(op).await? {
-        return Ok(response);
-    }
     match check(call, op).await {
         Ok(Outcome::Unprotected) => {
             let response = call.send(&original).await?;
@@ -57,6 +50,11 @@ pub(super) async fn run(
         Err(ReadError::Shed(refusal)) if guards.table.enforces(op) => Err(*refusal),
         Err(why) => call.unverified(op, &why.to_string()).await,
     }
+}
+
+/// Kubelets patch the status of every pod and node. They need no review, no read and no feed.
+pub(super) fn is_harmless(call: &Call<'_>, op: &Operation<'_>) -> bool {
+    call.is_patch() && call.guards.table.checks_only_labels(op) && keeps_labels(call)
 }
 
 fn keeps_labels(call: &Call<'_>) -> bool {
@@ -77,9 +75,13 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadE
         let Some(old) = read_protected(call, op, accept).await? else {
             return Ok(Outcome::Unprotected);
         };
-        // A dry run would wait for the admission webhooks, and some aggregated servers execute it.
+        // A dry run would wait for the admission webhooks.
         if only_labels && let Some(decision) = decide_by_body(call, op, &old).await? {
             return Ok(Outcome::Decided(decision));
+        }
+        let share = Share::default();
+        if !call.reader(&share).honours_dry_runs(op.resource).await? {
+            return decide_by_prediction(call, op).await;
         }
         let (head, result) = call.dry_run(accept).await?.into_parts();
         let Ok(result) = result.collect_up_to(RESULT_BYTES_MAX).await else {
@@ -94,14 +96,13 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadE
             }
             return Ok(Outcome::Rejected(Response::from_parts(head, result)));
         }
-        let share = Share::default();
         let old = call.reader(&share).decode(op.object(), &old).await?;
         let new = share.read(&result).await?.map_err(|_| ReadError::DryRun)?;
         let case = table.examine_update(op, Some(&manager), (&old, &new), guards.now());
         // Another writer's change between the read and the dry run is not the caller's.
         let is_stale = text(&new, VERSION) != text(&old, VERSION);
         if !is_stale || !case.has_findings() || attempts == ATTEMPTS {
-            return Ok(Outcome::Decided(guards.decide(case).await));
+            return Ok(Outcome::Decided(call.decide(case).await?));
         }
     }
 }
@@ -123,8 +124,26 @@ async fn decide_by_body(
     let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
     match case.has_findings() {
         true => Ok(None),
-        false => Ok(Some(guards.decide(case).await)),
+        false => Ok(Some(call.decide(case).await?)),
     }
+}
+
+/// For a server that may store a dry run. A patch can depend on any field, so this reads them all.
+async fn decide_by_prediction(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+) -> Result<Outcome, ReadError> {
+    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
+    let Some(old) = call.reader(&share).get(op.object()).await? else {
+        return Ok(Outcome::Unprotected);
+    };
+    let (media_type, bytes) = (call.media_type(), &call.body);
+    let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
+    let body = share.decode(bytes.len(), decode).await?;
+    let new = body.and_then(|body| predict::result(&media_type, body, &old, &manager));
+    let new = new.ok_or(ReadError::Unpredictable)?;
+    let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
+    Ok(Outcome::Decided(call.decide(case).await?))
 }
 
 /// The object if it is protected. It stays encoded, because a dry run may follow.

@@ -11,14 +11,14 @@ use sluice_core::status::Refusal;
 
 use super::contents::is_finished;
 use super::copies::copier;
-use super::ledger::{Book, millis};
+use super::ledger::{LedgerState, millis};
 use super::object::{is_terminating, owners, text, uid};
 use super::operation::{Action, Operation, Resource};
 use super::reader::{ReadError, Reader};
 use super::scope::is_derived;
 use super::table::{Decision, Guard, Guards, Rule};
 
-const COLLECTORS: &[&str] = &["generic-garbage-collector", "namespace-controller"];
+pub(super) const COLLECTORS: &[&str] = &["generic-garbage-collector", "namespace-controller"];
 
 /// Why an object is being deleted, weakest reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,7 +113,7 @@ impl Guards {
     /// Remembers an allowed deletion, so that the dependents of its objects can follow.
     pub(super) fn remember_owners(
         &self,
-        book: &mut Book,
+        book: &mut LedgerState,
         op: &Operation<'_>,
         causes: &[(&Value, Cause)],
         decision: &mut Decision,

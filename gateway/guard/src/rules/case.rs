@@ -11,7 +11,7 @@ use sluice_core::mode::Mode;
 
 use super::budget::{self, Claim};
 use super::cascade::Cause;
-use super::ledger::{Book, millis};
+use super::ledger::{LedgerState, millis};
 use super::limit::{Population, Verdict};
 use super::object::{condition, text};
 use super::operation::Operation;
@@ -59,6 +59,14 @@ impl<'a> Case<'a> {
         !self.findings.is_empty()
     }
 
+    /// Whether an enforcing guard objects, or has to count the request.
+    pub(crate) fn can_be_denied(&self) -> bool {
+        let limits = self.charges.iter().map(|charge| charge.guard);
+        let mut counting = limits.chain(self.claims.iter().map(|(guard, _)| *guard));
+        self.findings.iter().any(Finding::is_enforced)
+            || counting.any(|guard| guard.mode == Mode::Enforce)
+    }
+
     fn is_empty(&self) -> bool {
         self.findings.is_empty()
             && self.charges.is_empty()
@@ -68,7 +76,7 @@ impl<'a> Case<'a> {
     }
 
     /// Its findings, with those of budgets.
-    fn findings(&self, book: &mut Book) -> Vec<Finding<'a>> {
+    fn findings(&self, book: &mut LedgerState) -> Vec<Finding<'a>> {
         let mut findings = self.findings.clone();
         for (guard, claim) in &self.claims {
             let problem = book.reservations.check(claim);
@@ -78,7 +86,7 @@ impl<'a> Case<'a> {
     }
 
     /// Whether a limit counts it, or it may use an override.
-    fn needs_shared_state(&self, book: &mut Book, now: u64) -> bool {
+    fn needs_shared_state(&self, book: &mut LedgerState, now: u64) -> bool {
         !self.charges.is_empty()
             || self.findings(book).iter().any(Finding::is_enforced)
             || (!self.owners.is_empty() && book.has_override(self.op, now))
@@ -111,7 +119,7 @@ impl Guards {
         draft: &mut SharedState,
         now: Duration,
     ) -> Decision {
-        let settle = |book: &mut Book| self.settle(book, case, millis(now));
+        let settle = |book: &mut LedgerState| self.settle(book, case, millis(now));
         self.ledger.lock().with_draft(draft, settle)
     }
 
@@ -140,14 +148,14 @@ impl Guards {
         self.decide_alone(&case, now)
     }
 
-    fn decide_locked(&self, book: &mut Book, case: &Case<'_>, now: u64) -> Decision {
+    fn decide_locked(&self, book: &mut LedgerState, case: &Case<'_>, now: u64) -> Decision {
         let decision = self.settle(book, case, now);
         finish(book, case, &decision, now);
         decision
     }
 
     /// Checks limits and budgets, and charges them if the request is allowed.
-    fn settle(&self, book: &mut Book, case: &Case<'_>, now: u64) -> Decision {
+    fn settle(&self, book: &mut LedgerState, case: &Case<'_>, now: u64) -> Decision {
         let op = case.op;
         let mut findings = case.findings(book);
         let exceeded = self.check_limits(book, case, &mut findings, now);
@@ -178,7 +186,7 @@ impl Guards {
     /// Adds the findings of limits, and returns those that latch unless an override applies.
     fn check_limits<'a>(
         &self,
-        book: &mut Book,
+        book: &mut LedgerState,
         case: &Case<'a>,
         findings: &mut Vec<Finding<'a>>,
         now: u64,
@@ -214,7 +222,7 @@ impl Guards {
 }
 
 /// What happens once for a request, however often it was settled.
-fn finish(book: &mut Book, case: &Case<'_>, decision: &Decision, now: u64) {
+fn finish(book: &mut LedgerState, case: &Case<'_>, decision: &Decision, now: u64) {
     if case.op.is_dry_run {
         return;
     }

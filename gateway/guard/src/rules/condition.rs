@@ -89,6 +89,10 @@ impl Condition {
         old: &Value,
         new: Option<&Value>,
     ) -> Option<String> {
+        // The expression may depend on the caller.
+        if op.has_unknown_caller() {
+            return Some("the caller is unknown".to_owned());
+        }
         let mut size = 0;
         let mut context = Context::default();
         let new = new.unwrap_or(&Value::Null);

@@ -8,7 +8,7 @@ use sluice_kube::{ApiGroup, ApiResource, Malformed, Path};
 use super::object::{Labelled as _, condition, is_terminating, items, replicas, text, uid};
 use super::operation::Resource;
 use super::reader::{List, ReadError, Reader};
-use super::scope::{Kruise, Scope};
+use super::scope::{KRUISE, Kruise, Scope};
 
 /// Concurrent reads of one search: a namespace has dozens of resources to list.
 const READS_MAX: usize = 8;
@@ -33,6 +33,19 @@ impl Container {
             _ => None,
         }
     }
+}
+
+/// Namespaces, CRDs, claims and volumes, which the admission policy protects too.
+pub(super) fn holds_data(resource: Resource<'_>) -> bool {
+    Container::of(resource).is_some() || resource.is("", VOLUMES.plural)
+}
+
+/// Whether `cascadingDelete` reads more than the metadata of the objects that a selector finds.
+pub(super) fn needs_contents(resource: Resource<'_>, selector: &str) -> bool {
+    selector == KRUISE
+        || holds_data(resource)
+        || resource.is("", "pods")
+        || resource.is("batch", "jobs")
 }
 
 /// Whether `cascadingDelete` forbids the deletion of the object for its own sake.
@@ -127,7 +140,7 @@ async fn in_definition(
         version: text(version, "/name"),
         plural: text(object, "/spec/names/plural"),
     };
-    let all = List::new(custom, "", "", "");
+    let all = List::new(custom, "", "", "").with_contents(false);
     if must_be_empty && all.any(reader, |it| !is_terminating(it)).await? {
         return Ok(Some("objects".to_owned()));
     }
@@ -167,7 +180,8 @@ async fn any_protected(
     reader: &impl Reader,
 ) -> Result<bool, ReadError> {
     for selector in scope.selectors() {
-        let list = List::new(resource, namespace, &selector, "");
+        let list = List::new(resource, namespace, &selector, "")
+            .with_contents(needs_contents(resource, &selector));
         if list
             .any(reader, |it| {
                 is_wanted(it) && is_protected(scope, resource, it)

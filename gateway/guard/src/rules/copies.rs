@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-use super::contents::{Container, VOLUMES};
+use super::contents::holds_data;
 use super::object::{annotation, items, text};
 use super::operation::{Operation, Resource};
-use super::scope::Scope;
+use super::scope::{Scope, is_workload};
 
 /// How the field managers of clients begin that write manifests as they were given, and so copy
 /// nothing. Most tools are recognized without this, because they apply. `Mozilla` is a
@@ -53,8 +53,8 @@ pub(super) fn copier<'a>(
     resource: Resource<'_>,
     object: &'a Value,
 ) -> Option<&'a str> {
-    let holds_data = Container::of(resource).is_some() || resource.is("", VOLUMES.plural);
-    if holds_data || scope.lists_resources {
+    // Whoever has labelled and restarted a workload looks like its creator.
+    if holds_data(resource) || is_workload(resource) || scope.lists_resources {
         return None;
     }
     let keys = scope.protecting_keys(object);

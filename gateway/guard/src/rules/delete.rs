@@ -10,17 +10,19 @@ use sluice_core::mode::Mode;
 use sluice_core::status::Refusal;
 
 use super::budget;
-use super::cascade::Cause;
+use super::cascade::{COLLECTORS, Cause};
 use super::case::{Case, Charge};
 use super::contents;
 use super::copies::{copier, is_callers_copy};
 use super::ledger::millis;
 use super::limit;
-use super::object::{Labelled as _, annotation, is_terminating, replicas, scaling_deletes_claims};
+use super::object::{
+    Labelled as _, annotation, controller, is_terminating, replicas, scaling_deletes_claims, text,
+};
 use super::operation::{Action, Operation};
 use super::reader::{ReadError, Reader};
 use super::replicas::confirm_command;
-use super::scope::Kruise;
+use super::scope::{CRITICAL, Kruise};
 use super::table::{Finding, Guard, Guards, Rule, can_own};
 
 /// A request to delete objects.
@@ -54,10 +56,18 @@ impl<'a> Deletion<'a> {
         Deletion { manager, ..self }
     }
 
+    /// A Deployment's ReplicaSet only inherits its label, and would go on running without its owner.
+    fn collects_revision(&self, object: &Value) -> bool {
+        self.op.is_by_controller(COLLECTORS)
+            && self.op.resource.is("apps", "replicasets")
+            && controller(object).is_some_and(|owner| text(owner, "/kind") == "Deployment")
+    }
+
     /// Whether a guard of single objects lets a controller, or the collector after it, clean up.
     fn is_cleanup(&self, guard: &Guard, object: &Value, cause: Cause) -> bool {
         matches!(guard.rule, Rule::CascadingDelete | Rule::ScaleBeforeDelete)
             && match cause {
+                _ if self.collects_revision(object) => !guard.scope.lists_resources,
                 Cause::Copied => copier(&guard.scope, self.op.resource, object).is_some(),
                 _ => is_callers_copy(&guard.scope, self.op, self.manager, object),
             }
@@ -116,7 +126,9 @@ impl Guards {
             Rule::CascadingDelete => {
                 for object in objects {
                     if let Some(problem) = self.cascading_delete(guard, op, object, reader).await? {
-                        case.findings.push(Finding::new(guard, problem));
+                        let remedy = self.steps_to_delete(op, object);
+                        case.findings
+                            .push(Finding::new(guard, problem).remedy(remedy));
                         break;
                     }
                 }
@@ -145,6 +157,26 @@ impl Guards {
             }
         }
         Ok(())
+    }
+
+    /// Steps that work with and without the admission policy, which knows no overrides.
+    fn steps_to_delete(&self, op: &Operation<'_>, object: &Value) -> String {
+        let mut commands = self.override_command(op);
+        if contents::holds_data(op.resource) && object.label(CRITICAL) == Some("true") {
+            let (action, name) = (Action::Update, object.name());
+            let allow = self.override_command(&Operation {
+                action,
+                name,
+                ..*op
+            });
+            let arguments = op.arguments(name);
+            commands += &format!(" && {allow} && kubectl label {arguments} {CRITICAL}-");
+        }
+        let claims = match op.resource.is("", "namespaces") {
+            true => "Remove the label from any claim in it first. ",
+            false => "",
+        };
+        format!("{claims}To allow it once, run: {commands}")
     }
 
     async fn cascading_delete(

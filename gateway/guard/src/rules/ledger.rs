@@ -4,7 +4,7 @@
 //! milliseconds since the Unix epoch for that reason.
 //!
 //! If replicas share their state, the limits and overrides here are a copy of it. Decisions that
-//! depend on them run on a fresh draft instead, in [`Book::with_draft`]. Peaks are never shared.
+//! depend on them run on a fresh draft instead, in [`LedgerState::with_draft`]. Peaks are never shared.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub(super) struct Counts {
 
 /// The ledger while it is locked.
 #[derive(Default)]
-pub(super) struct Book {
+pub(super) struct LedgerState {
     saved: Saved,
     /// Grows whenever something worth saving changes.
     revision: u64,
@@ -141,15 +141,15 @@ pub(super) fn check_version(bytes: &[u8], known: u32) -> Result<(), LoadError> {
 
 /// The state of one cluster's guards.
 #[derive(Default)]
-pub struct Ledger(Mutex<Book>);
+pub struct Ledger(Mutex<LedgerState>);
 
 impl Ledger {
     /// Reads what [`Ledger::save`] returned.
     pub(crate) fn load(bytes: &[u8]) -> Result<Self, LoadError> {
         check_version(bytes, FORMAT_VERSION)?;
-        Ok(Ledger(Mutex::new(Book {
+        Ok(Ledger(Mutex::new(LedgerState {
             saved: serde_json::from_slice(bytes)?,
-            ..Book::default()
+            ..LedgerState::default()
         })))
     }
 
@@ -165,7 +165,7 @@ impl Ledger {
         Some((revision, bytes))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Book> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, LedgerState> {
         self.0.lock()
     }
 
@@ -301,12 +301,12 @@ impl Ledger {
     }
 }
 
-impl Book {
+impl LedgerState {
     /// Runs `work` with the limits and overrides of `draft` in place of the copy.
     pub(super) fn with_draft<T>(
         &mut self,
         draft: &mut SharedState,
-        work: impl FnOnce(&mut Book) -> T,
+        work: impl FnOnce(&mut LedgerState) -> T,
     ) -> T {
         self.swap(draft);
         let was_copy = std::mem::replace(&mut self.is_copy, false);

@@ -132,7 +132,7 @@ pub(super) async fn population(
         return Ok(population);
     }
     let mut uids = HashSet::new();
-    let mut pages = List::new(resource, "", "", "");
+    let mut pages = List::new(resource, "", "", "").with_contents(false);
     while let Some(page) = pages.next(reader).await? {
         let protected = page.iter().filter(|it| guard.scope.protects(resource, *it));
         uids.extend(protected.map(|it| uid(it).to_owned()));

@@ -9,6 +9,7 @@
 mod budget;
 mod cascade;
 mod case;
+mod collection;
 mod condition;
 mod contents;
 mod copies;
@@ -36,7 +37,8 @@ pub(crate) use case::Case;
 pub(crate) use delete::Deletion;
 pub(crate) use ledger::{LoadError, millis};
 pub(crate) use limit::Abandoned;
-pub(crate) use object::{is_terminating, uid};
+pub(crate) use object::{is_terminating, items, uid};
+pub(crate) use operation::UNKNOWN_USER;
 pub(crate) use reader::{List, Page, ReadError, Reader};
 pub(crate) use shared::{Reset, SharedState};
 

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
 
+/// The name of a caller whose credential or impersonation could not be reviewed.
+pub(crate) const UNKNOWN_USER: &str = "system:sluice:unverified";
+
 /// The two kinds of change that guards decide on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -127,6 +130,10 @@ impl Operation<'_> {
         let name = self.user.name.as_str();
         let account = name.strip_prefix("system:serviceaccount:kube-system:");
         name == "system:kube-controller-manager" || account.is_some_and(|it| accounts.contains(&it))
+    }
+
+    pub(super) fn has_unknown_caller(&self) -> bool {
+        self.user.name == UNKNOWN_USER
     }
 
     /// Whether the caller is a service account or the controller manager, and so not a person.

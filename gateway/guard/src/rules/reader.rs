@@ -51,13 +51,17 @@ pub(crate) enum ReadError {
     Status(Path, StatusCode),
     #[error("the gateway cannot read {0} ({1})")]
     Failed(Path, Box<sluice_kube::Error>),
-    #[error("the collection has more than {0} objects; narrow it with a selector")]
+    #[error("the collection has more than {0} objects to check; narrow it with a selector")]
     TooMany(usize),
     /// The error of a [`ClusterState`](super::ClusterState).
     #[error("{0}")]
     External(String),
     #[error("the response to its dry run is unreadable")]
     DryRun,
+    #[error(
+        "an API that may be aggregated gets no dry run, and the body does not show the result; send the object or a merge patch as JSON"
+    )]
+    Unpredictable,
 }
 
 impl From<Refusal> for ReadError {
@@ -82,11 +86,14 @@ pub(crate) struct Page {
 }
 
 /// A live list, read page by page.
+#[derive(Clone)]
 pub(crate) struct List {
     pub(crate) path: Path,
     pub(crate) labels: String,
     pub(crate) fields: String,
     pub(crate) limit: u64,
+    /// False if the metadata is enough.
+    pub(crate) has_contents: bool,
     /// `None` after the last page.
     token: Option<String>,
     /// Empty before the first page.
@@ -101,6 +108,7 @@ impl List {
             labels: labels.to_owned(),
             fields: fields.to_owned(),
             limit: PAGE,
+            has_contents: true,
             token: Some(String::new()),
             resource_version: String::new(),
         }
@@ -111,6 +119,26 @@ impl List {
         self.token = Some(token.to_owned());
         self.limit = limit.unwrap_or(PAGE);
         self
+    }
+
+    pub(super) fn with_contents(self, has_contents: bool) -> Self {
+        List {
+            has_contents,
+            ..self
+        }
+    }
+
+    /// The objects that also match this label selector, in pages of the usual size.
+    pub(super) fn narrowed(&self, selector: &str) -> Self {
+        let labels = match (selector, self.labels.trim_ascii()) {
+            ("", only) | (only, "") => only.to_owned(),
+            (added, own) => format!("{added},{own}"),
+        };
+        List {
+            labels,
+            limit: PAGE,
+            ..self.clone()
+        }
     }
 
     /// The objects of the next page; `None` after the last.

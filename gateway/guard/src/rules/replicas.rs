@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::ledger::Book;
+use super::ledger::LedgerState;
 use super::object::{
     Labelled as _, annotation, controller, items, replicas, scaling_deletes_claims, text, uid,
 };
@@ -85,7 +85,7 @@ fn is_restored(object: &Value) -> bool {
 }
 
 /// Notes whether an allowed update leaves a stale confirmation behind.
-pub(super) fn track(book: &mut Book, old: &Value, new: &Value, now: u64) {
+pub(super) fn track(book: &mut LedgerState, old: &Value, new: &Value, now: u64) {
     let is_stale = if confirmed(old) != confirmed(new) {
         // A rollback restores the annotations together with the pod template.
         old.pointer("/spec/template") != new.pointer("/spec/template")

@@ -19,6 +19,11 @@ pub(super) const WORKLOADS: &[&str] = &[
     "clonesets",
 ];
 
+/// Whether its objects keep pods running.
+pub(super) fn is_workload(resource: Resource<'_>) -> bool {
+    resource.plural == "daemonsets" || terms(WORKLOADS).iter().any(|term| term.matches(resource))
+}
+
 /// Kubernetes replaces these by itself, so anybody may delete them. They also change too often to
 /// check each update.
 pub(super) const DERIVED: &[&str] = &[
@@ -162,6 +167,9 @@ impl Scope {
     }
 
     fn has_caller(&self, op: &Operation<'_>) -> bool {
+        if op.has_unknown_caller() {
+            return true;
+        }
         (self.users.as_ref()).is_none_or(|it| it.admits(&op.user.name))
             && (self.groups.as_ref()).is_none_or(|it| it.admits_all(&op.user.groups))
     }

@@ -12,7 +12,7 @@ use super::budget::{self, BudgetIndex};
 use super::case::Case;
 use super::condition::Condition;
 use super::contents::Container;
-use super::ledger::{Book, Ledger, Receipt, millis};
+use super::ledger::{Ledger, LedgerState, Receipt, millis};
 use super::limit::{self, Latch, Periods};
 use super::object::Labelled;
 use super::operation::{Action, Operation, Resource};
@@ -378,7 +378,7 @@ impl Guards {
     /// Turns findings into a decision, and uses an override if one is needed and there.
     pub(super) fn conclude(
         &self,
-        book: &mut Book,
+        book: &mut LedgerState,
         op: &Operation<'_>,
         objects: &[&Value],
         findings: &[Finding<'_>],

@@ -55,14 +55,29 @@ fn a_controller_deletes_what_it_created_and_a_tool_does_not() {
         ("Mozilla", "Update", &["spec"], false),
     ] {
         let object = written(workload(2), manager, operation, parts);
-        for resource in [MAPS, DEPLOYMENTS] {
-            assert_eq!(
-                passes(&rig(), manager, resource, &object),
-                is_copy,
-                "{object}"
-            );
-        }
+        assert_eq!(passes(&rig(), manager, MAPS, &object), is_copy, "{object}");
     }
+}
+
+#[test]
+fn a_workload_is_never_a_copy() {
+    let mut rig = rig();
+    let apps = |plural| Resource {
+        plural,
+        ..DEPLOYMENTS
+    };
+    let copy = written(workload(2), "acme", "Update", &["owner", "spec"]);
+    for plural in ["deployments", "replicasets", "statefulsets", "daemonsets"] {
+        assert!(!passes(&rig, "acme", apps(plural), &copy), "{plural}");
+    }
+    let unlabelled = with(workload(2), "metadata/labels", json!({}));
+    denied(rig.update(&copy, &unlabelled), "removes the label");
+
+    // Its Deployment may have been deleted through another replica.
+    let revision = owned(workload(2), "Deployment", "gone");
+    denied(rig.delete(apps("replicasets"), &revision), "spec.replicas");
+    rig.user = user(COLLECTOR);
+    allowed(rig.delete(apps("replicasets"), &revision));
 }
 
 #[test]
@@ -92,20 +107,16 @@ fn without_a_field_manager_the_accounts_name_decides() {
         denied(rig.delete(MAPS, &copy(manager)), "is protected");
     }
     let unlabelled = with(workload(2), "metadata/labels", json!({}));
-    allowed(rig.update(&copy("acme-server"), &unlabelled));
-    denied(
-        rig.update(&copy("backup"), &unlabelled),
-        "removes the label",
-    );
+    let op = operation(Action::Update, MAPS, &unlabelled, &rig.user);
+    let unlabel = |old: Value| rig.guards.decide_update(&op, &old, &unlabelled, rig.now);
+    allowed(unlabel(copy("acme-server")));
+    denied(unlabel(copy("backup")), "removes the label");
 }
 
 #[test]
 fn the_deletion_of_a_copy_takes_only_copies_with_it() {
     let mut rig = rig();
-    allowed(rig.delete(
-        DEPLOYMENTS,
-        &written(workload(2), "acme", "Update", &["owner"]),
-    ));
+    allowed(rig.delete(MAPS, &written(workload(2), "acme", "Update", &["owner"])));
     rig.user = user(COLLECTOR);
     let dependent = |name, owner| owned(critical(object("shop", name)), "Any", owner);
     let copy = |name, owner| written(dependent(name, owner), "acme", "Update", &["owner"]);

@@ -2,6 +2,7 @@
 
 mod budgets;
 mod cascades;
+mod collections;
 mod containers;
 mod copies;
 mod limits;

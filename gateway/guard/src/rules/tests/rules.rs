@@ -336,3 +336,13 @@ fn a_job_is_protected_until_it_finishes() {
     );
     allowed(rig.delete(jobs, &running));
 }
+
+#[test]
+fn an_unknown_caller_meets_the_guards_of_every_user() {
+    let mut guard = spec(RuleSpec::CascadingDelete);
+    guard.scope.users = vec!["ci".to_owned()];
+    let mut rig = Rig::new(&[guard]);
+    allowed(rig.delete(MAPS, &workload(1)));
+    rig.user = user(UNKNOWN_USER);
+    denied(rig.delete(MAPS, &workload(1)), "is protected");
+}

@@ -1,0 +1,125 @@
+//! Whether the caller may make a request, by a `SubjectAccessReview`.
+
+use std::sync::{Arc, LazyLock};
+
+use http::{Response, StatusCode};
+use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::json::Share;
+use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::runtime::log_limit::may_warn;
+use sluice_core::status::{Refusal, Stage};
+use sluice_kube::{Attributes, Client, Limits};
+
+use super::call::Call;
+use crate::ClusterGuards;
+use crate::live::READ_TIMEOUT;
+use crate::rules::{Operation, UNKNOWN_USER};
+
+/// Who makes a request.
+#[non_exhaustive]
+pub enum Caller {
+    /// The user that the check was given, whom the program has authorized itself.
+    Authorized,
+    /// This user, after impersonation, with a credential that is still valid.
+    Authenticated(Arc<UserInfo>),
+    /// Only an apiserver can tell.
+    Unknown,
+}
+
+/// Stands for a caller who could be anybody, so every guard applies and no exemption does.
+#[must_use]
+pub fn unknown_user() -> &'static UserInfo {
+    static USER: LazyLock<UserInfo> = LazyLock::new(|| UserInfo {
+        name: UNKNOWN_USER.to_owned(),
+        ..UserInfo::default()
+    });
+    &USER
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Allowed,
+    Forbidden,
+    /// A review failed or timed out.
+    Unreviewed,
+}
+
+pub(super) async fn review(guards: &ClusterGuards, info: &RequestInfo, user: &UserInfo) -> Access {
+    // No authorizer is asked about this group.
+    if user.is_member("system:masters") {
+        return Access::Allowed;
+    }
+    let is_collection = info.verb() == Verb::DeleteCollection;
+    let [labels, fields] = ["labelSelector", "fieldSelector"].map(|key| {
+        info.query_value(key)
+            .filter(|_| is_collection)
+            .unwrap_or_default()
+    });
+    let action = Attributes {
+        verb: info.verb_name(),
+        path: None,
+        group: info.group(),
+        version: info.version(),
+        resource: info.resource(),
+        subresource: info.subresource(),
+        namespace: info.namespace(),
+        name: info.name(),
+        label_selector: &labels,
+        field_selector: &fields,
+    };
+    let limits = Limits {
+        timeout: READ_TIMEOUT,
+        ..Limits::SMALL
+    };
+    match Client::new(&*guards.cluster, limits)
+        .allows(user, &action)
+        .await
+    {
+        Ok(true) => Access::Allowed,
+        Ok(false) => Access::Forbidden,
+        Err(error) => {
+            if may_warn() {
+                tracing::warn!(%error, "guards cannot review a caller's access");
+            }
+            Access::Unreviewed
+        }
+    }
+}
+
+/// The response for a caller without the right. The request itself is never sent, because a right
+/// that was granted just now would let it pass unchecked.
+pub(super) async fn forbid(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+) -> Result<Response<Body>, Refusal> {
+    // An apiserver's own rejection has the authorizer's reason, and is in its audit log.
+    let share = Share::default();
+    if call.reader(&share).honours_dry_runs(op.resource).await? {
+        let response = call.empty_dry_run().await?;
+        if matches!(
+            response.status(),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+        ) {
+            return Ok(response);
+        }
+    }
+    let (user, verb, path) = (&op.user.name, call.info.verb_name(), call.info.path());
+    let message = format!("forbidden: User {user:?} cannot {verb} path {path:?}");
+    Err(Refusal::new(
+        Stage::Authz,
+        StatusCode::FORBIDDEN,
+        "Forbidden",
+        message,
+    ))
+}
+
+/// In place of a denial or a charge, which only an authorized caller may cause.
+pub(super) fn retry_later() -> Refusal {
+    let message = "guards need a review of this request's caller, which failed; retry later, and if \
+                   this persists, see the gateway's log and run sluice check --live";
+    let code = StatusCode::TOO_MANY_REQUESTS;
+    let mut refusal = Refusal::new(Stage::Authz, code, "TooManyRequests", message);
+    refusal.retry_after = Some(1);
+    refusal
+}
