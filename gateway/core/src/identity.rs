@@ -23,6 +23,8 @@ pub const ANONYMOUS: &str = "system:anonymous";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group of callers with valid credentials.
 pub const AUTHENTICATED: &str = "system:authenticated";
+/// Stands for the user of a token that is passed on without a review. It has no groups.
+pub const UNVERIFIED: &str = "system:sluice:unverified";
 /// The superuser group.
 pub const MASTERS: &str = "system:masters";
 

@@ -105,7 +105,12 @@ pub(super) fn build(
     {
         cas.require_probe();
     }
-    Ok(authenticator.with_reauthentication(!plan.skips_reauthentication))
+    // The apiserver checks again, so a mode that it lacks allows nothing.
+    let passed = cluster.filter(|_| !plan.authorizes_impersonation);
+    let passed = passed.map(|cluster| Impersonation::new(reviewer(cluster)).with_constrained(true));
+    Ok(authenticator
+        .with_passed_impersonation(passed)
+        .with_reauthentication(!plan.skips_reauthentication))
 }
 
 /// Builds the verifier for one token issuer. `None` if its keys come from a missing `cluster`.

@@ -1,31 +1,33 @@
-//! Sends `authn`'s TokenReviews and SubjectAccessReviews to an upstream cluster, so that neither
-//! module depends on the other.
+//! Sends `authn`'s reviews to an upstream cluster, so that neither module depends on the other.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
-use http::Method;
+use futures_util::future::BoxFuture;
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, Method, StatusCode};
 use serde_json::Value;
 use sluice_kube::{Client, Limits, Path, Request};
-use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage};
-use sluice_proxy::upstream::Cluster;
+use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
+use sluice_proxy::upstream::{Cluster, IdentityMode};
+
+use crate::live::identity::{FLOW_SCHEMA, self_review, tokens_in_audit_log};
 
 /// A `TokenReview` response repeats the token, of up to 1 MiB, and adds the groups in it.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
+const LIMITS: Limits = Limits {
+    bytes: 4 << 20,
+    ..Limits::SMALL
+};
 
-/// Sends reviews to a cluster with the gateway's own credential.
+/// Sends reviews to a cluster.
 pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);
 
 impl Reviewer for ClusterReviewer {
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async move {
-            let limits = Limits {
-                bytes: RESPONSE_BYTES_MAX,
-                ..Limits::SMALL
-            };
             let request = Request::new(Method::POST, Path::fixed(path));
             let request = request.body("application/json", review).repeatable();
-            let response = Client::new(&*self.0, limits).send(request).await;
+            let response = Client::new(&*self.0, LIMITS).send(request).await;
             match response.map(|it| (it.status, it.body)) {
                 Ok((status, response)) if status.is_success() => {
                     // A denial is cached and acted on, so do not trust one from an apiserver that
@@ -41,6 +43,53 @@ impl Reviewer for ClusterReviewer {
             }
         })
     }
+
+    fn review_self<'a>(
+        &'a self,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<SelfReview, ReviewerOutage>> {
+        Box::pin(async move {
+            let cluster = &*self.0;
+            // A review with the caller's token queues in the caller's priority level. Only a request
+            // that can go on without it can afford that.
+            let is_passed =
+                cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough;
+            let Some(bearer) = is_passed.then(|| bearer(token)).flatten() else {
+                return Ok(SelfReview::Unsupported);
+            };
+            let request = self_review().header(AUTHORIZATION, bearer);
+            let response = Client::new(cluster, LIMITS).send(request).await;
+            let response = response.map_err(|error| ReviewerOutage(error.to_string()))?;
+            let outage = |status| {
+                Err(ReviewerOutage(format!(
+                    "a SelfSubjectReview returned {status}"
+                )))
+            };
+            match response.status {
+                status if status.is_success() => Ok(SelfReview::Accepted(response.body)),
+                status if cluster.is_starting() => outage(status),
+                // With that header, it is the status of an admission webhook.
+                StatusCode::UNAUTHORIZED if !response.headers.contains_key(FLOW_SCHEMA) => {
+                    Ok(SelfReview::Unauthorized)
+                }
+                // The role `system:basic-user` is not bound, or Kubernetes is older than 1.28.
+                StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => {
+                    static WARNED: Once = Once::new();
+                    let fix = "let all users create selfsubjectreviews";
+                    WARNED.call_once(|| tokens_in_audit_log(&cluster.name(), fix).log());
+                    Ok(SelfReview::Unsupported)
+                }
+                status => outage(status),
+            }
+        })
+    }
+}
+
+/// `None` for the token of a WebSocket subprotocol that this header would not carry unchanged.
+fn bearer(token: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+    value.set_sensitive(true);
+    (!token.contains(char::is_whitespace)).then_some(value)
 }
 
 /// Whether a `TokenReview` authenticated the token, or a `SubjectAccessReview` allowed the request.

@@ -6,31 +6,27 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use http::{HeaderMap, StatusCode};
 use rustls_pki_types::CertificateDer;
-use sluice_core::identity::ANONYMOUS;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
-use sluice_kube::{Client, Limits, Path, Request};
-use sluice_policy::authn::{ClientAuthority, ClientCas};
-use sluice_proxy::upstream::Cluster;
+use sluice_policy::authn::{CaProofs, ClientAuthority, ClientCas};
+use sluice_proxy::upstream::{Cluster, Direct, ProbeState};
 
+use super::ca_probe::{Probe, Response, present};
+use super::status::Status;
 use super::{Finding, Logged, Needs, certificates};
 
-/// One TLS handshake and one small request for each apiserver and probe.
+/// One small request for each apiserver and probe. A proof outlasts two that fail.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// Clients with certificates wait for the first result.
-const FIRST_PROBE_EVERY: Duration = Duration::from_millis(500);
-
-/// A probe that expires within this time is not used, because an apiserver's clock may be ahead.
-const CLOCK_SKEW: Duration = Duration::from_secs(300);
-
-const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
+/// While a proof is missing or about to expire, since clients with certificates then wait.
+const RETRY_EVERY: Duration = Duration::from_millis(250);
 
 type Root = CertificateDer<'static>;
 
@@ -42,47 +38,14 @@ pub(crate) struct ClientCaFiles {
     pub(crate) probes: Vec<(FileOrInline, FileOrInline)>,
 }
 
-/// What an apiserver did with a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Response {
-    Accepted,
-    Rejected,
-    /// It did not respond, or not in a way that shows either.
-    Unknown,
-}
+/// The index of a probe, and an endpoint.
+type Pairing = (usize, Arc<str>);
 
-struct Probe {
-    certificate: FileOrInline,
-    key: FileOrInline,
-    /// The CAs that it tests; none if it is unusable.
-    roots: Vec<Root>,
-    /// The last result of each endpoint that is asked. `Unknown` replaces no other.
-    responses: HashMap<Arc<str>, Response>,
-}
-
-impl Probe {
-    fn find_roots(&mut self, authority: &ClientAuthority, wall: Duration) {
-        let chain = certificates::parse(&self.certificate.read().unwrap_or_default());
-        let at_first = authority.issuers_of(&chain, wall);
-        self.roots = authority.issuers_of(&chain, wall + CLOCK_SKEW);
-        self.roots.retain(|it| at_first.contains(it));
-        if !certificates::is_pair(&self.certificate, &self.key) {
-            self.roots.clear();
-        }
-    }
-
-    /// One acceptance is enough, but a rejection needs the result of every endpoint.
-    fn response(&self, endpoints: &[Arc<str>]) -> Response {
-        let has = |wanted| self.responses.values().any(|it| *it == wanted);
-        let is_complete = endpoints.iter().all(|it| self.responses.contains_key(it));
-        if has(Response::Accepted) {
-            Response::Accepted
-        } else if is_complete && has(Response::Rejected) {
-            Response::Rejected
-        } else {
-            Response::Unknown
-        }
-    }
+struct Attempt {
+    pairing: Pairing,
+    sent: Instant,
+    response: Response,
+    connection: Option<Arc<Direct>>,
 }
 
 struct Prober<'a> {
@@ -91,59 +54,121 @@ struct Prober<'a> {
     file: &'a FileOrInline,
     probes: Vec<Probe>,
     endpoints: Vec<Arc<str>>,
+    connections: HashMap<Pairing, Arc<Direct>>,
+    /// When the latest attempt was sent, while it is in progress.
+    busy: HashMap<Pairing, Instant>,
+    attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
 }
 
 impl<'a> Prober<'a> {
     fn new(cluster: &'a Cluster, authority: &'a ClientAuthority, files: &'a ClientCaFiles) -> Self {
-        let probes = files.probes.iter().map(|(certificate, key)| Probe {
-            certificate: certificate.clone(),
-            key: key.clone(),
-            roots: Vec::new(),
-            responses: HashMap::new(),
-        });
+        let probes = files
+            .probes
+            .iter()
+            .flat_map(|(file, key)| Probe::read_all(file, key));
         Prober {
             cluster,
             authority,
             file: &files.file,
             probes: probes.collect(),
             endpoints: Vec::new(),
+            connections: HashMap::new(),
+            busy: HashMap::new(),
+            attempts: FuturesUnordered::new(),
         }
     }
 
-    /// Presents each probe to each endpoint, and calls `changed` at the start and after each
-    /// result, so that a silent endpoint delays nothing that the others have shown.
-    async fn round(&mut self, mut changed: impl FnMut(&Self)) {
+    /// Presents each probe to each endpoint, without waiting for earlier rounds, so that a silent one
+    /// delays no other. If clients are waiting, it does not wait for health checks either.
+    fn start_round(&mut self, sent: Instant, is_urgent: bool) {
         let cluster = self.cluster;
-        self.endpoints = cluster.endpoints_to_check();
-        let mut pending = FuturesUnordered::new();
+        self.endpoints = match is_urgent {
+            true => {
+                let all = cluster.endpoints().into_iter().map(|endpoint| endpoint.id);
+                all.filter(|id| !cluster.excludes(id)).collect()
+            }
+            false => cluster.endpoints_to_check(),
+        };
+        self.connections
+            .retain(|(_, id), _| self.endpoints.contains(id));
         for (index, probe) in self.probes.iter_mut().enumerate() {
             probe.find_roots(self.authority, clock::wall());
-            probe.responses.retain(|it, _| self.endpoints.contains(it));
+            probe.responses.retain(|id, _| self.endpoints.contains(id));
             for endpoint in self.endpoints.iter().filter(|_| !probe.roots.is_empty()) {
+                let pairing = (index, Arc::clone(endpoint));
+                let open = self.connections.get(&pairing).cloned();
+                // Attempts overlap, so that the proof of a slow apiserver does not lapse.
+                let may_overlap = |last: &Instant| open.is_some() && *last + PROBE_EVERY <= sent;
+                if !self.busy.get(&pairing).is_none_or(may_overlap) {
+                    continue;
+                }
+                self.busy.insert(pairing.clone(), sent);
                 let (certificate, key) = (probe.certificate.clone(), probe.key.clone());
-                let endpoint = Arc::clone(endpoint);
-                pending.push(async move {
-                    let response = present(cluster, &endpoint, &certificate, &key).await;
-                    (index, endpoint, response)
-                });
+                self.attempts.push(Box::pin(async move {
+                    let (response, connection) =
+                        present(cluster, &pairing.1, (&certificate, &key), open).await;
+                    Attempt {
+                        pairing,
+                        sent,
+                        response,
+                        connection,
+                    }
+                }));
             }
         }
-        changed(self);
-        while let Some((index, endpoint, response)) = pending.next().await {
-            if let Some(probe) = self.probes.get_mut(index)
-                && (response != Response::Unknown || !probe.responses.contains_key(&endpoint))
-            {
-                probe.responses.insert(endpoint, response);
-                changed(self);
+    }
+
+    /// Records the next result. `None` if no attempt is in progress.
+    async fn next_result(&mut self) -> Option<()> {
+        let Attempt {
+            pairing,
+            sent,
+            response,
+            connection,
+        } = self.attempts.next().await?;
+        if self.busy.get(&pairing) == Some(&sent) {
+            self.busy.remove(&pairing);
+        }
+        self.probes
+            .get_mut(pairing.0)?
+            .record(Arc::clone(&pairing.1), response, sent);
+        match connection {
+            Some(open) => self.connections.insert(pairing, open),
+            None => self.connections.remove(&pairing),
+        };
+        Some(())
+    }
+
+    /// Whether a health check has just succeeded, so that a failed probe is no outage.
+    fn is_cluster_up(&self) -> bool {
+        let mut endpoints = self.cluster.endpoints().into_iter();
+        endpoints
+            .any(|endpoint| endpoint.probe == ProbeState::Ready && endpoint.probe_fault.is_none())
+    }
+
+    fn proofs(&self, before: &CaProofs) -> CaProofs {
+        let mut proofs = CaProofs::new();
+        for probe in &self.probes {
+            for root in &probe.roots {
+                let last = before.get(root).copied().flatten();
+                let sent = proofs.entry(root.clone()).or_insert(last);
+                *sent = probe.accepted_at().max(*sent);
             }
         }
+        // An expired proof allows stale reads, so keep it only if an outage has made it expire.
+        if self.attempts.is_empty() && self.is_cluster_up() {
+            for sent in proofs.values_mut() {
+                sent.take_if(|sent| clock::since(*sent) >= ClientCas::PROOF_LIFETIME);
+            }
+        }
+        proofs
     }
 
     /// `None` if the CA has no usable probe.
     fn response(&self, root: &Root) -> Option<Response> {
         let probes = self.probes.iter().filter(|it| it.roots.contains(root));
         let responses = probes.map(|it| it.response(&self.endpoints));
-        responses.min_by_key(|it| *it as u8)
+        responses.min()
     }
 
     /// Where there is no result, the last one stays.
@@ -159,15 +184,19 @@ impl<'a> Prober<'a> {
         roots.filter(is_retired).cloned().collect()
     }
 
-    fn is_conclusive(&self) -> bool {
-        let mut roots = self.authority.roots().iter();
-        roots.all(|it| self.response(it) != Some(Response::Unknown))
-    }
-
     fn findings(&self, retired: &[Root]) -> Vec<Finding> {
         let subject = format!("cluster {}: spec.clients", self.cluster.name());
         let (file, mut findings) = (self.file.location().display(), Vec::new());
         for probe in self.probes.iter().filter(|it| it.roots.is_empty()) {
+            if probe.has_expired(clock::wall()) {
+                let problem = format!(
+                    "a probe in {} has expired",
+                    probe.certificate.location().display()
+                );
+                let fix = "issue it again, for example with `sluice init --renew`";
+                findings.push(Finding::error(&subject, problem, fix));
+                continue;
+            }
             let (probe, key) = (probe.certificate.location(), probe.key.location());
             let problem = format!(
                 "the probe {} is not used: it is no valid client certificate from a CA in {file} with the key {}",
@@ -183,7 +212,15 @@ impl<'a> Prober<'a> {
                 let problem = format!(
                     "the apiservers reject the client CA {name}, so the gateway does not trust it"
                 );
-                let fix = format!("make {file} equal to the apiservers' --client-ca-file");
+                let fix = format!(
+                    "make {file} equal to the apiservers' --client-ca-file, for example with `sluice init --renew --prune-cas`"
+                );
+                findings.push(Finding::error(&subject, problem, fix));
+            } else if self.response(root) == Some(Response::Unknown) && self.is_cluster_up() {
+                let problem = format!(
+                    "no apiserver responds to the probe of the client CA {name}, so its certificates get 503"
+                );
+                let fix = "check that spec.tls.caFile has the CA of the apiservers' current serving certificates";
                 findings.push(Finding::error(&subject, problem, fix));
             } else if self.response(root).is_none() {
                 let problem = format!(
@@ -199,37 +236,6 @@ impl<'a> Prober<'a> {
     }
 }
 
-async fn present(
-    cluster: &Cluster,
-    endpoint: &str,
-    certificate: &FileOrInline,
-    key: &FileOrInline,
-) -> Response {
-    let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await else {
-        return Response::Unknown;
-    };
-    // A read, because admission webhooks can fail or answer any create, also a review.
-    let request = Request::get(Path::fixed("/api"));
-    match Client::new(&connection, Limits::SMALL).send(request).await {
-        Ok(it) => interpret(it.status, &it.headers, &it.body),
-        Err(_) => Response::Unknown,
-    }
-}
-
-fn interpret(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Response {
-    match status {
-        StatusCode::UNAUTHORIZED => Response::Rejected,
-        // An apiserver without any CA asks for no certificate. A 403 names its user only in the message.
-        StatusCode::FORBIDDEN if String::from_utf8_lossy(body).contains(ANONYMOUS) => {
-            Response::Rejected
-        }
-        StatusCode::OK | StatusCode::FORBIDDEN => Response::Accepted,
-        // API Priority and Fairness comes after authentication, but the 429 of a shutdown before it.
-        StatusCode::TOO_MANY_REQUESTS if headers.contains_key(FLOW_SCHEMA) => Response::Accepted,
-        _ => Response::Unknown,
-    }
-}
-
 /// Probes once.
 pub(super) async fn check(cluster: &Cluster, needs: &Needs) -> Vec<Finding> {
     let Some(files) = &needs.client_cas else {
@@ -240,83 +246,41 @@ pub(super) async fn check(cluster: &Cluster, needs: &Needs) -> Vec<Finding> {
         return Vec::new();
     };
     let mut prober = Prober::new(cluster, &authority, files);
-    prober.round(|_| ()).await;
+    prober.start_round(clock::now(), false);
+    while prober.next_result().await.is_some() {}
     prober.findings(&prober.retired(&[]))
 }
 
 /// Keeps `cas` current until it is dropped.
-pub(super) async fn monitor(cluster: Arc<Cluster>, cas: Arc<ClientCas>, files: ClientCaFiles) {
+pub(super) async fn monitor(
+    cluster: Arc<Cluster>,
+    cas: Arc<ClientCas>,
+    files: ClientCaFiles,
+    status: Arc<Status>,
+) {
     let mut prober = Prober::new(&cluster, cas.configured(), &files);
-    let (mut logged, mut has_concluded) = (Logged::default(), false);
+    let (mut logged, mut started) = (Logged::default(), clock::now());
+    prober.start_round(started, false);
     loop {
-        let apply = |it: &Prober<'_>| {
-            has_concluded |= it.is_conclusive();
-            if has_concluded {
-                cas.set_retired(it.retired(&cas.retired()));
-            }
-        };
-        prober.round(apply).await;
-        logged.update(prober.findings(&cas.retired()));
+        cas.update(prober.retired(&cas.retired()), prober.proofs(&cas.proofs()));
+        if prober.attempts.is_empty() {
+            cas.finish_round();
+            logged.update(prober.findings(&cas.retired()));
+            let errors = logged.0.iter().filter(|finding| finding.is_error);
+            status.probe_errors.store(errors.count(), Ordering::Relaxed);
+        }
         if files.probes.is_empty() {
             return;
         }
-        let pause = match has_concluded {
-            true => PROBE_EVERY,
-            false => FIRST_PROBE_EVERY,
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Response::{Accepted, Rejected, Unknown};
-    use super::*;
-
-    #[test]
-    fn only_a_response_from_behind_authentication_proves_a_ca() {
-        let none = HeaderMap::new();
-        let queued = HeaderMap::from_iter([(FLOW_SCHEMA.parse().unwrap(), 1.into())]);
-        for (status, headers, body, expected) in [
-            (200, &none, "", Accepted),
-            (403, &none, r#"User \"probe\" cannot get"#, Accepted),
-            (
-                403,
-                &none,
-                r#"User \"system:anonymous\" cannot get"#,
-                Rejected,
-            ),
-            (401, &none, "", Rejected),
-            (429, &queued, "", Accepted),
-            (429, &none, "", Unknown),
-            (503, &none, "", Unknown),
-        ] {
-            let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(interpret(status, headers, body.as_bytes()), expected);
-        }
-    }
-
-    #[test]
-    fn a_ca_is_retired_only_if_no_apiserver_accepts_it() {
-        let endpoints = ["a", "b"].map(Arc::<str>::from);
-        for (responses, expected) in [
-            (&[Rejected, Rejected][..], Rejected),
-            (&[Rejected, Unknown], Rejected),
-            (&[Rejected, Accepted], Accepted),
-            (&[Accepted], Accepted),
-            (&[Rejected], Unknown),
-            (&[Unknown, Unknown], Unknown),
-        ] {
-            let empty = FileOrInline::inline("probe".into(), [].into());
-            let probe = Probe {
-                certificate: empty.clone(),
-                key: empty,
-                roots: Vec::new(),
-                responses: (endpoints.iter().cloned())
-                    .zip(responses.iter().copied())
-                    .collect(),
-            };
-            assert_eq!(probe.response(&endpoints), expected, "{responses:?}");
+        let lasts = |sent: Instant| sent + ClientCas::PROOF_LIFETIME > started + PROBE_EVERY;
+        let is_urgent = !cas.proofs().values().all(|sent| sent.is_some_and(lasts));
+        let due = started + if is_urgent { RETRY_EVERY } else { PROBE_EVERY };
+        tokio::select! {
+            Some(()) = prober.next_result() => {}
+            () = tokio::time::sleep_until(due.into()) => {
+                started = clock::now();
+                prober.start_round(started, is_urgent);
+            }
         }
     }
 }

@@ -16,6 +16,9 @@ const RULES_REVIEW: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreview
 pub(crate) const AUTHENTICATION_CONFIG: &str =
     "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
 
+/// Set by API Priority and Fairness, which runs after authentication.
+pub(crate) const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
+
 /// The gateway's own user in `frontProxy` mode.
 pub(crate) const FRONT_PROXY_USER: &str = "system:sluice";
 
@@ -37,11 +40,27 @@ pub(crate) fn expected_user(spec: &ClusterSpec) -> Option<String> {
     }
 }
 
+/// A request for the user of its own credential.
+pub(crate) fn self_review() -> Request {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    Request::review(Path::fixed(SELF_REVIEW), &review)
+}
+
+/// The warning for a cluster that gets TokenReviews. `alternative` says how to avoid them.
+pub(crate) fn tokens_in_audit_log(cluster: &str, alternative: &str) -> Finding {
+    Finding::warning(
+        &format!("cluster {cluster}"),
+        "the gateway sends TokenReviews, so an audit policy that records request bodies logs the clients' tokens",
+        format!(
+            "limit tokenreviews to the level Metadata in the apiservers' audit policy, or {alternative}"
+        ),
+    )
+}
+
 /// The apiserver's `UserInfo` for the gateway; `None` if it does not authenticate the gateway.
 /// Before Kubernetes 1.28 there is no way to ask, and the result is null.
 pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Value>, Error> {
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let mut request = Request::review(Path::fixed(SELF_REVIEW), &review);
+    let mut request = self_review();
     if spec.identity == IdentityMode::FrontProxy {
         let names = &spec.request_headers;
         let extra = names.extra_prefixes.first();

@@ -16,7 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::status::Status;
 use super::{
-    Logged, Needs, certificates, client_cas, identity, rights, settings, unusable, visit_all,
+    Logged, Needs, certificates, client_cas, identity, published_cas, rights, settings, unusable,
+    visit_all,
 };
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
@@ -47,6 +48,8 @@ struct Monitor {
     of_certificates: Logged,
     of_endpoints: Logged,
     of_settings: Logged,
+    of_published_cas: Logged,
+    cas_checked: Instant,
 }
 
 /// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
@@ -59,7 +62,7 @@ pub(crate) async fn monitor(
 ) {
     // A task of its own, so that a slow check cannot delay a revocation.
     let _probing = cas.zip(needs.client_cas.clone()).map(|(cas, files)| {
-        let probing = client_cas::monitor(Arc::clone(&cluster), cas, files);
+        let probing = client_cas::monitor(Arc::clone(&cluster), cas, files, Arc::clone(&status));
         AbortOnDropHandle::new(tokio::spawn(probing))
     });
     let mut monitor = Monitor {
@@ -73,6 +76,8 @@ pub(crate) async fn monitor(
         of_certificates: Logged::default(),
         of_endpoints: Logged::default(),
         of_settings: Logged::default(),
+        of_published_cas: Logged::default(),
+        cas_checked: clock::now(),
     };
     let (mut due, mut known) = (clock::now(), Vec::new());
     loop {
@@ -115,6 +120,20 @@ impl Monitor {
         };
         let was_denied = &self.status.cannot_review_tokens;
         was_denied.swap(!is_allowed, Ordering::Relaxed) == is_allowed
+    }
+
+    /// A gateway that probes its CAs looks for new ones in each round, and others only rarely.
+    async fn check_published_cas(&mut self, api: &Api) {
+        let cas = self.needs.client_cas.as_ref();
+        let is_due = cas.is_some_and(|files| !files.probes.is_empty())
+            || clock::since(self.cas_checked) >= SETTINGS_EVERY;
+        if is_due && let Some(findings) = Box::pin(published_cas::check(api, &self.needs)).await {
+            self.cas_checked = clock::now();
+            self.status
+                .missing_cas
+                .store(findings.len(), Ordering::Relaxed);
+            self.of_published_cas.update(findings);
+        }
     }
 
     async fn round(&mut self) {
@@ -176,6 +195,7 @@ impl Monitor {
             self.settings_due = clock::now() + pause;
             self.of_settings.update(findings);
         }
+        self.check_published_cas(api).await;
     }
 }
 

@@ -8,6 +8,8 @@
 //! Authorization is rechecked by the embedded API server, and by an upstream if that is configured.
 //! Those reviews are queued, and the credential check does not wait for them.
 //!
+//! The same task closes a watch when a breaker trips with `closeWatches`.
+//!
 //! Bound: one sleeping task and one copy of the headers per long-running request.
 
 use std::net::IpAddr;
@@ -21,6 +23,7 @@ use sluice_core::context::{Cancellation, Connection, Names};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
+use sluice_policy::rules::ClientRequest;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -41,6 +44,8 @@ pub(super) struct Caller {
     pub(super) is_verified: AtomicBool,
     pub(super) route: Arc<str>,
     pub(super) names: Names,
+    /// Both users of a request with `--as`, since the breaker of either closes a watch.
+    pub(super) impersonation: Option<sluice_policy::authn::Caller>,
 }
 
 /// Re-authenticates a caller until dropped.
@@ -70,6 +75,7 @@ impl Reauthentication {
             };
             tokio::select! {
                 () = drained => {}
+                () = caller.until_tripped(&snapshot) => {}
                 () = caller.until_unauthenticated(&snapshot, interval) => {}
                 () = caller.until_forbidden(&snapshot, interval) => {}
             }
@@ -108,12 +114,50 @@ impl Caller {
         }
     }
 
+    async fn until_tripped(&self, snapshot: &ArcSwap<RoutingSnapshot>) {
+        let subscribe = |route: Arc<Route>| route.flows.closing_trips();
+        let Some(mut trips) = self.route(snapshot).map(subscribe) else {
+            return std::future::pending().await;
+        };
+        // The first check finds a trip that came after the request was admitted.
+        while !(self.route(snapshot)).is_some_and(|route| self.is_tripped(&route)) {
+            if trips.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    fn is_tripped(&self, route: &Route) -> bool {
+        let user = self.user.load();
+        let mut watch = ClientRequest::new(&self.info, &user);
+        if let Some(both) = &self.impersonation {
+            (watch.user, watch.impersonator) = (&*both.user, both.impersonator.as_deref());
+        }
+        let agent = self.headers.get(http::header::USER_AGENT);
+        watch.user_agent = agent.and_then(|agent| agent.to_str().ok());
+        watch.source = Some(self.source);
+        let (flows, now) = (&route.flows, clock::now());
+        // The trip may be for this caller. When it resumes the watch, it has to wait for its review.
+        let is_unknown = self.info.is_watch() && !self.is_verified.load(Ordering::Relaxed);
+        flows.closes_watch(&watch, now)
+            || (is_unknown && flows.could_refuse(watch.source, &self.info, watch.user_agent, now))
+    }
+
     async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
             pause(interval).await;
             let route = self.route(snapshot);
-            if let Some(rights) = route.and_then(|route| route.authenticator.rights())
-                && self.is_verified.load(Ordering::Relaxed)
+            let rights = route
+                .as_ref()
+                .and_then(|route| route.authenticator.rights());
+            let Some((route, rights)) = route.zip(rights) else {
+                continue;
+            };
+            if !self.is_verified.load(Ordering::Relaxed) {
+                // Only to learn who the caller is, also where re-authentication is off.
+                Box::pin(self.is_still_valid(&route)).await;
+            }
+            if self.is_verified.load(Ordering::Relaxed)
                 && Box::pin(rights.is_denied(&self.user.load_full(), &self.headers, &self.info))
                     .await
             {

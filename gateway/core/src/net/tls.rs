@@ -2,7 +2,8 @@
 //! names its file.
 //!
 //! Two things that Go accepts and webpki does not are accepted here: a server certificate that is
-//! itself in the CA file, and a client certificate of X.509 version 1.
+//! itself in the CA file, and a client certificate of X.509 version 1. As in Go, only a CA in that
+//! file may sign.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -81,10 +82,15 @@ pub fn client_config(
     identity: Option<(Pem<'_>, Pem<'_>)>,
 ) -> Result<ClientConfig, PemError> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
+    // Reports a malformed certificate, which would be skipped below.
+    ca.roots()?;
+    let (certificates, mut roots) = (ca.certificates()?, RootCertStore::empty());
+    let signers = certificates.iter().filter(|der| certificate::may_sign(der));
+    roots.add_parsable_certificates(signers.cloned());
     let verifier = Verifier {
         file: ca.file.to_owned(),
-        roots: ca.roots()?,
-        certificates: ca.certificates()?,
+        roots,
+        certificates,
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = builder()
@@ -116,7 +122,7 @@ fn certified_key(
     let signer = signer.map_err(|error| key.error(error))?;
     let certified = CertifiedKey::new(chain.certificates()?, signer);
     let leaf = certified.cert.first();
-    let matches = match leaf.and_then(|leaf| certificate::parse_v1(leaf)) {
+    let matches = match leaf.and_then(|leaf| certificate::parse_shallow(leaf)) {
         Some(leaf) => {
             let public = certified.key.public_key();
             public.is_none_or(|public| public.as_ref() == leaf.public_key().raw)

@@ -16,15 +16,15 @@ const CACHE_BYTES_MAX: u64 = 64 << 20;
 pub(super) const USER_BYTES_MIN: usize = 2048;
 
 /// Creates a cache keyed by token digest. `user` returns an entry's user, which determines its
-/// weight.
+/// weight. An entry stays while it is used, so it must record its own expiry.
 pub(super) fn user_cache<V: Clone + Send + Sync + 'static>(
-    lifetime: Duration,
+    idle: Duration,
     user: fn(&V) -> &Arc<UserInfo>,
 ) -> Cache<TokenDigest, V> {
     Cache::builder()
         .weigher(move |_, entry| u32::try_from(weight(user(entry))).unwrap_or(u32::MAX))
         .max_capacity(CACHE_BYTES_MAX)
-        .time_to_live(lifetime)
+        .time_to_idle(idle)
         .build()
 }
 

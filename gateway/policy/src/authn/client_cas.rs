@@ -1,40 +1,81 @@
 //! The client CAs that are currently trusted: the configured ones, except those that the apiservers
-//! no longer accept ("retired").
+//! no longer accept ("retired"), or have not accepted lately.
 //!
 //! Removing a CA is the only way to revoke a client certificate in Kubernetes. The gateway probes
-//! the apiservers to detect that. This module stores the result, and sends no requests.
+//! the apiservers to detect that. This module stores the results, and sends no requests.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwapOption;
-use parking_lot::Mutex;
+use arc_swap::ArcSwap;
 use rustls_pki_types::CertificateDer;
+use sluice_core::context::Connection;
+use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use super::x509::ClientAuthority;
 
-/// Longer than the pause between two probes while no apiserver has responded.
-const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
+type Root = CertificateDer<'static>;
 
-/// One cluster's configured client CAs, and which of them are retired.
+/// For each CA that has a probe, when the last one that an apiserver accepted was sent.
+pub type CaProofs = HashMap<CertificateDer<'static>, Option<Instant>>;
+
+/// One cluster's configured client CAs, and what the probes have shown about them.
 pub struct ClientCas {
     configured: Arc<ClientAuthority>,
-    /// `None` if all are retired. Connections are verified again when it is replaced.
-    trusted: ArcSwapOption<ClientAuthority>,
-    retired: Mutex<Vec<CertificateDer<'static>>>,
-    /// Whether certificates must wait for the first probe.
-    is_pending: watch::Sender<bool>,
+    state: ArcSwap<State>,
+    updated: Notify,
+    round_finished: Notify,
 }
 
+struct State {
+    /// `None` if all are retired. Connections are verified again when it is replaced.
+    trusted: Option<Arc<ClientAuthority>>,
+    retired: Vec<Root>,
+    /// Without the retired CAs.
+    proofs: CaProofs,
+}
+
+/// What the probes have shown about the CA of a valid certificate, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Proof {
+    Missing,
+    Expired,
+    /// Also for a CA that has no probe.
+    Current,
+}
+
+impl Proof {
+    fn of(sent: Option<Instant>) -> Self {
+        match sent {
+            None => Proof::Missing,
+            Some(sent) if clock::since(sent) < ClientCas::PROOF_LIFETIME => Proof::Current,
+            Some(_) => Proof::Expired,
+        }
+    }
+}
+
+/// A certificate's user and proof, or why it is rejected.
+type Verified = Result<(Arc<UserInfo>, Proof), Arc<str>>;
+
 impl ClientCas {
+    /// How long an accepted probe vouches for its CA, and so the longest that a retired one works.
+    pub const PROOF_LIFETIME: Duration = Duration::from_secs(15);
+
     pub(super) fn new(configured: Arc<ClientAuthority>) -> Self {
+        let state = State {
+            trusted: Some(Arc::clone(&configured)),
+            retired: Vec::new(),
+            proofs: CaProofs::new(),
+        };
         ClientCas {
-            trusted: ArcSwapOption::new(Some(Arc::clone(&configured))),
             configured,
-            retired: Mutex::default(),
-            is_pending: watch::Sender::new(false),
+            state: ArcSwap::from_pointee(state),
+            updated: Notify::new(),
+            round_finished: Notify::new(),
         }
     }
 
@@ -44,52 +85,126 @@ impl ClientCas {
         &self.configured
     }
 
-    /// Makes certificates wait for the first [`ClientCas::set_retired`]. Otherwise each start of
-    /// the gateway would trust a retired CA for a moment.
+    /// Makes certificates wait for the first [`ClientCas::update`]. Otherwise each start of the
+    /// gateway would trust a retired CA for a moment.
     pub fn require_probe(&self) {
-        self.is_pending.send_replace(true);
+        let roots = self.configured.roots().iter();
+        self.update(
+            self.retired(),
+            roots.map(|root| (root.clone(), None)).collect(),
+        );
     }
 
-    /// Copies the last probe result from before a reload, if there is one.
+    /// Copies the probe results from before a reload.
     pub fn continue_from(&self, previous: &ClientCas) {
-        if !*previous.is_pending.borrow() {
-            self.set_retired(previous.retired());
+        let (previous, mut proofs) = (previous.state.load(), self.proofs());
+        for (root, sent) in &mut proofs {
+            *sent = previous.proofs.get(root).copied().flatten();
         }
+        self.update(previous.retired.clone(), proofs);
     }
 
     /// The CAs that are not trusted.
     #[must_use]
     pub fn retired(&self) -> Vec<CertificateDer<'static>> {
-        self.retired.lock().clone()
+        self.state.load().retired.clone()
     }
 
-    /// Trusts all configured CAs but these.
+    /// The proofs of the CAs that are not retired.
+    #[must_use]
+    pub fn proofs(&self) -> CaProofs {
+        self.state.load().proofs.clone()
+    }
+
+    /// Trusts all configured CAs but these, for an unlimited time.
     pub fn set_retired(&self, roots: Vec<CertificateDer<'static>>) {
-        let mut retired = self.retired.lock();
+        self.update(roots, CaProofs::new());
+    }
+
+    /// Trusts the configured CAs that are not `retired`: those in `proofs` while their proof lasts.
+    pub fn update(&self, retired: Vec<CertificateDer<'static>>, mut proofs: CaProofs) {
+        let old = self.state.load();
         // A new bundle invalidates every connection's cached result, so build one only on a change.
-        if *retired != roots {
-            let trusted = self.configured.filtered(|it| !roots.contains(it));
-            self.trusted.store(trusted.map(Arc::new));
-            *retired = roots;
+        let trusted = match old.retired == retired {
+            true => old.trusted.clone(),
+            false => self
+                .configured
+                .filtered(|root| !retired.contains(root))
+                .map(Arc::new),
+        };
+        proofs.retain(|root, _| !retired.contains(root));
+        if old.retired != retired || old.proofs != proofs {
+            self.state.store(Arc::new(State {
+                trusted,
+                retired,
+                proofs,
+            }));
+            self.updated.notify_waiters();
         }
-        self.is_pending.send_replace(false);
     }
 
-    /// The trusted CAs, or `None` if all are retired. Waits for the first probe if one is required.
-    pub(super) async fn trusted(&self) -> Result<Option<Arc<ClientAuthority>>, Refusal> {
-        if *self.is_pending.borrow() {
-            Box::pin(self.first_probe()).await?;
-        }
-        Ok(self.trusted.load_full())
+    /// Reports that every apiserver has been tried, so that requests stop waiting for a proof.
+    pub fn finish_round(&self) {
+        self.round_finished.notify_waiters();
     }
 
-    async fn first_probe(&self) -> Result<(), Refusal> {
-        let mut changes = self.is_pending.subscribe();
-        let waiting = tokio::time::timeout(FIRST_PROBE_WAIT, changes.wait_for(|it| !it));
-        waiting.await.map(drop).map_err(|_| {
-            let message = "the client certificate could not be verified: no apiserver has \
-                           confirmed the client CAs since the gateway started";
-            Refusal::unavailable(Stage::Authn, message)
-        })
+    /// Verifies a connection's certificate against the CAs that are not retired.
+    pub(super) fn verify(&self, connection: &Connection, unix_now: Duration) -> Verified {
+        let (state, chain) = (self.state.load(), &connection.client_chain);
+        let trusted = state.trusted.as_ref();
+        let trusted = trusted.ok_or("the apiservers accept none of the gateway's client CAs")?;
+        let user = trusted.verify_cached(&connection.known, chain, unix_now)?;
+        let oldest = state.proofs.values().min();
+        let worst = oldest.map_or(Proof::Current, |sent| Proof::of(*sent));
+        let of_root = |root: &Root| {
+            state
+                .proofs
+                .get(root)
+                .map_or(Proof::Current, |sent| Proof::of(*sent))
+        };
+        // Finding the issuer costs signature checks, and matters only if the proofs differ.
+        if worst == Proof::Current || trusted.roots().iter().all(|root| of_root(root) == worst) {
+            return Ok((user, worst));
+        }
+        let best = trusted
+            .issuers_of(chain, unix_now)
+            .iter()
+            .map(of_root)
+            .max();
+        Ok((user, best.unwrap_or(worst)))
+    }
+
+    /// Waits until the certificate is proven or rejected. Unless it `outwaits_failures`, it fails
+    /// as soon as no apiserver has responded, as a direct request would.
+    pub(super) async fn until_decided(
+        &self,
+        connection: &Connection,
+        unix_now: Duration,
+        outwaits_failures: bool,
+    ) -> Result<Verified, Refusal> {
+        let decided = async {
+            loop {
+                let updated = self.updated.notified();
+                match self.verify(connection, unix_now) {
+                    Ok((_, Proof::Missing | Proof::Expired)) => updated.await,
+                    verified => return verified,
+                }
+            }
+        };
+        tokio::select! {
+            biased; // a round also finishes after a success
+            verified = decided => return Ok(verified),
+            () = self.round_finished.notified(), if !outwaits_failures => {}
+            () = tokio::time::sleep(Self::PROOF_LIFETIME) => {}
+        }
+        let message = "the client certificate could not be verified: no apiserver has recently \
+                       confirmed its CA";
+        // Another thread may have stored a proof after `decided` was polled.
+        match self.verify(connection, unix_now) {
+            Ok((_, Proof::Missing | Proof::Expired)) => {
+                Err(Refusal::unavailable(Stage::Authn, message))
+            }
+            verified => Ok(verified),
+        }
     }
 }

@@ -1,16 +1,36 @@
 //! Loads certificate revocation lists (CRLs), and validates them against the client CAs.
 //!
-//! rustls finds a CRL by its issuer's name and uses only the first. It rejects every certificate of
-//! an issuer whose CRL has a bad signature, and never checks whether a root is revoked. These cases
-//! are handled at load time, where the operator can get a clear error.
+//! A list applies to the CA whose key signed it, since successive CAs often have the same name. That
+//! signature is checked at load time, where the operator can get a clear error.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::file_or_inline::FileOrInline;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::error::X509Error;
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use x509_parser::parse_x509_crl;
+
+/// The revoked serial numbers, by their issuer.
+#[derive(Debug, Default)]
+pub(super) struct Revoked(HashMap<Vec<u8>, HashSet<Vec<u8>>>);
+
+fn name_and_key(ca: &X509Certificate<'_>) -> Vec<u8> {
+    [ca.subject().as_raw(), ca.public_key().raw].concat()
+}
+
+impl Revoked {
+    pub(super) fn contains(
+        &self,
+        issuer: &X509Certificate<'_>,
+        certificate: &X509Certificate<'_>,
+    ) -> bool {
+        let serials = self.0.get(&name_and_key(issuer));
+        serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
+    }
+}
 
 /// Why a CRL file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -36,34 +56,35 @@ pub(super) enum CrlError {
 pub(super) fn read(
     from: &FileOrInline,
     roots: &mut Vec<CertificateDer<'static>>,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, CrlError> {
-    let pem = from.read()?;
-    let authorities = roots.clone();
-    let (mut lists, mut issuers) = (Vec::new(), HashSet::new());
+) -> Result<(Vec<CertificateRevocationListDer<'static>>, Revoked), CrlError> {
+    let (pem, all) = (from.read()?, roots.clone());
+    let authorities: Vec<_> = all.iter().filter_map(|der| parse_shallow(der)).collect();
+    let (mut lists, mut revoked) = (Vec::new(), Revoked::default());
     for der in CertificateRevocationListDer::pem_slice_iter(&pem) {
         let der = der?;
         let (_, list) = parse_x509_crl(&der)?;
-        let issuer = list.issuer();
-        if !issuers.insert(issuer.to_string()) {
-            return Err(CrlError::DuplicateIssuer(issuer.to_string()));
+        let name = list.issuer();
+        let mut named = authorities
+            .iter()
+            .filter(|ca| ca.subject() == name)
+            .peekable();
+        if named.peek().is_none() {
+            return Err(CrlError::UnknownIssuer(name.to_string()));
         }
-        let mut is_signed = false;
-        for root in &authorities {
-            let (_, ca) = parse_x509_certificate(root)?;
-            if ca.subject() == issuer {
-                let verified = list.verify_signature(ca.public_key());
-                verified.map_err(|_| CrlError::BadSignature(issuer.to_string()))?;
-                is_signed = true;
-                continue;
-            }
-            // An intermediate in the CA bundle is a root to rustls, so it must be removed here.
-            let mut revoked = list.iter_revoked_certificates();
-            if ca.issuer() == issuer && revoked.any(|it| it.raw_serial() == ca.raw_serial()) {
-                roots.retain(|it| it != root);
-            }
+        let issuer = named.find(|ca| list.verify_signature(ca.public_key()).is_ok());
+        let issuer = issuer.ok_or_else(|| CrlError::BadSignature(name.to_string()))?;
+        let serials = list
+            .iter_revoked_certificates()
+            .map(|entry| entry.serial().to_bytes_be())
+            .collect();
+        if revoked.0.insert(name_and_key(issuer), serials).is_some() {
+            return Err(CrlError::DuplicateIssuer(name.to_string()));
         }
-        if !is_signed {
-            return Err(CrlError::UnknownIssuer(issuer.to_string()));
+        // An intermediate in the CA bundle is a root, at which a path would end unchecked.
+        for ca in &authorities {
+            if ca.issuer() == name && ca.subject() != name && revoked.contains(issuer, ca) {
+                roots.retain(|root| root.as_ref() != ca.as_raw());
+            }
         }
         lists.push(der);
     }
@@ -71,5 +92,5 @@ pub(super) fn read(
     if lists.is_empty() {
         return Err(CrlError::Empty);
     }
-    Ok(lists)
+    Ok((lists, revoked))
 }

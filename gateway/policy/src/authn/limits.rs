@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
+use sluice_core::runtime::clock::now;
 use sluice_ratelimit::{Bucket, Debt, Epoch, Key, Keyed, Quota, Rejection, RuleId};
 
 use super::review::ReviewError;
@@ -20,9 +21,6 @@ const SOURCES_MAX: usize = 16_384;
 /// A source's burst, in seconds of its rate. It allows for a deployment whose tokens all expire
 /// together.
 const BURST_SECONDS: u64 = 5;
-
-/// The longest `Retry-After`, in seconds. An abusive client would ignore a longer one anyway.
-const RETRY_AFTER_MAX: u64 = 5;
 
 /// Who is charged for a review.
 #[derive(Clone, Copy)]
@@ -110,17 +108,9 @@ impl GlobalLimit {
     }
 }
 
-fn now() -> std::time::Instant {
-    tokio::time::Instant::now().into_std()
-}
-
 fn throttled(rejection: Rejection) -> ReviewError {
     // Round up, so that the client does not retry too early.
-    let seconds = rejection
-        .retry_after
-        .as_secs()
-        .saturating_add(1)
-        .min(RETRY_AFTER_MAX);
+    let seconds = rejection.retry_after.as_secs().saturating_add(1);
     ReviewError::Throttled(u32::try_from(seconds).unwrap_or(1))
 }
 

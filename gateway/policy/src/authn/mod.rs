@@ -3,7 +3,7 @@
 //! Credentials are tried in kube-apiserver's order: front proxy headers, the client certificate,
 //! then the bearer token. The first valid one wins. A request with only invalid credentials gets
 //! 401, and is never treated as anonymous. A token is verified with its issuer's keys if they are
-//! configured ([`jwt`]), and otherwise by a `TokenReview`.
+//! configured ([`jwt`]), and otherwise by a review.
 //!
 //! Each upstream cluster, and the embedded API server, has its own [`Authenticator`]. If a
 //! credential cannot be verified, the result is 503 rather than an acceptance or a 401.
@@ -11,6 +11,7 @@
 mod attributes;
 mod bearer;
 mod cache;
+mod chain;
 mod client_cas;
 mod crl;
 mod front_proxy;
@@ -22,7 +23,6 @@ mod review;
 mod single_flight;
 mod token;
 mod x509;
-mod x509_v1;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -30,22 +30,23 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use sluice_core::context::Connection;
-use sluice_core::identity::UserInfo;
+use sluice_core::identity::{UNVERIFIED, UserInfo};
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
 use self::bearer::TOKEN_BYTES_MAX;
+use self::client_cas::Proof;
 use self::jwt::{LocalResult, LocalTokens};
 use self::review::ReviewError;
 use self::token::{PresentedToken, TokenRejection};
 
 pub use crate::compat::{Acting, Rights, RightsOptions, Verdict};
 pub use bearer::TokenDigest;
-pub use client_cas::ClientCas;
+pub use client_cas::{CaProofs, ClientCas};
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use reauthorize::{ImpersonationHandling, Reauthorizer, ReauthorizerOptions};
-pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
+pub use review::{REVIEW_WAIT, ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
 pub use token::{Confirmation, ReviewWait, TokenReviewCounts, TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
@@ -68,11 +69,26 @@ pub enum Credential {
     Certificate,
     /// A bearer token that the configuration accepts by its signature alone.
     SignedToken,
-    /// A bearer token accepted by a `TokenReview`, which may be minutes old. See
+    /// A bearer token accepted by a review, which may be minutes old. See
     /// [`Authenticator::confirm_token`].
     ReviewedToken(TokenDigest),
     /// A bearer token that could not be verified, and that only an apiserver may act on.
     UnverifiedToken,
+    /// A client certificate whose CA no apiserver has accepted lately. It is good only for stale reads.
+    UnprovenCertificate,
+}
+
+/// What [`Authenticator::identify_with`] may leave unchecked. By default, nothing.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct IdentifyOptions {
+    /// Set if a token is passed on, to the wait for an unknown one. After a short wait without a
+    /// result, it is a [`Credential::UnverifiedToken`].
+    pub passed_token: Option<ReviewWait>,
+    /// Returns [`Credential::UnprovenCertificate`] instead of waiting for a proof to be renewed.
+    pub allows_expired_proof: bool,
+    /// Keeps waiting for a CA's first proof while no apiserver responds.
+    pub outwaits_start: bool,
 }
 
 /// Authenticates the requests for one cluster.
@@ -82,6 +98,8 @@ pub struct Authenticator {
     local: Option<Arc<LocalTokens>>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Arc<Impersonation>>,
+    /// Set in its place where impersonation is left to the apiserver.
+    passed_impersonation: Option<Arc<Impersonation>>,
     rights: Option<Arc<Reauthorizer>>,
     anonymous: Option<Arc<UserInfo>>,
     reauthenticates: bool,
@@ -130,6 +148,7 @@ impl Authenticator {
             rights,
             anonymous,
             reauthenticates: true,
+            passed_impersonation: None,
         }
     }
 
@@ -138,6 +157,35 @@ impl Authenticator {
     pub fn with_reauthentication(mut self, is_on: bool) -> Self {
         self.reauthenticates = is_on;
         self
+    }
+
+    /// Lets [`Authenticator::effective_user`] review an impersonation that is left to the apiserver.
+    #[must_use]
+    pub fn with_passed_impersonation(mut self, impersonation: Option<Impersonation>) -> Self {
+        self.passed_impersonation = impersonation.map(Arc::new);
+        self
+    }
+
+    /// Whom the apiserver will see, for a result of [`Authenticator::impersonate`].
+    ///
+    /// # Errors
+    /// As [`Authenticator::impersonate`].
+    pub async fn effective_user(
+        &self,
+        caller: Caller,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Refusal> {
+        if let Some(impersonation) = &self.passed_impersonation
+            && let Some(target) = impersonate::read(headers)?
+        {
+            let (user, _) = Box::pin(impersonation.authorize(&caller.user, target, info)).await?;
+            return Ok(Caller {
+                user: Arc::new(user),
+                impersonator: Some(caller.user),
+            });
+        }
+        Ok(caller)
     }
 
     /// See [`Authenticator::with_reauthentication`].
@@ -222,6 +270,18 @@ impl Authenticator {
         Ok((caller, is_constrained))
     }
 
+    /// Whether [`Authenticator::impersonate`] could need more reviews than it sends at once.
+    #[must_use]
+    pub fn is_impersonation_costly(&self, headers: &HeaderMap) -> bool {
+        let target = self
+            .impersonation
+            .as_ref()
+            .and_then(|_| impersonate::read(headers).ok()?);
+        target.is_some_and(|target| {
+            target.header_count() > impersonate::CONCURRENT_REVIEWS_PER_REQUEST
+        })
+    }
+
     /// [`Authenticator::identify`], without the kind of credential.
     #[doc(hidden)]
     pub async fn caller(
@@ -249,6 +309,28 @@ impl Authenticator {
         headers: &HeaderMap,
         unix_now: Duration,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
+        self.identify_with(
+            source,
+            connection,
+            headers,
+            unix_now,
+            IdentifyOptions::default(),
+        )
+        .await
+    }
+
+    /// [`Authenticator::identify`], for a request that is checked further elsewhere.
+    ///
+    /// # Errors
+    /// As [`Authenticator::identify`].
+    pub async fn identify_with(
+        &self,
+        source: IpAddr,
+        connection: &Connection,
+        headers: &HeaderMap,
+        unix_now: Duration,
+        options: IdentifyOptions,
+    ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if let Some(proxies) = &self.front_proxies
             && let Some(user) = proxies
                 .user(connection, headers, unix_now)
@@ -260,19 +342,37 @@ impl Authenticator {
         if let Some(cas) = &self.client_cas
             && !connection.client_chain.is_empty()
         {
-            let verified = match cas.trusted().await? {
-                Some(it) => it.verify_cached(&connection.known, &connection.client_chain, unix_now),
-                None => Err("the apiservers accept none of the gateway's client CAs".into()),
+            let verified = match cas.verify(connection, unix_now) {
+                Ok((user, Proof::Expired)) if options.allows_expired_proof => {
+                    return Ok((user, Credential::UnprovenCertificate));
+                }
+                Ok((_, proof)) if proof != Proof::Current => {
+                    let outwaits = options.outwaits_start && proof == Proof::Missing;
+                    Box::pin(cas.until_decided(connection, unix_now, outwaits)).await?
+                }
+                verified => verified,
             };
             match verified {
-                Ok(user) => return Ok((user, Credential::Certificate)),
+                Ok((user, _)) => return Ok((user, Credential::Certificate)),
                 // A valid token can still authenticate the request, as in kube-apiserver.
                 Err(reason) => certificate_error = Some(reason),
             }
         }
         if let Some(token) = bearer::find(headers).map_err(unauthorized)? {
             // Boxed to keep the future small for requests with a certificate.
-            return Box::pin(self.authenticate_token(source, &token, unix_now)).await;
+            let passed = options.passed_token;
+            return match Box::pin(self.authenticate_token(source, &token, unix_now, passed)).await {
+                Err(refusal)
+                    if refusal.code.is_server_error() && passed == Some(ReviewWait::Short) =>
+                {
+                    let user = UserInfo {
+                        name: UNVERIFIED.to_owned(),
+                        ..UserInfo::default()
+                    };
+                    Ok((Arc::new(user), Credential::UnverifiedToken))
+                }
+                result => result,
+            };
         }
         match (certificate_error, &self.anonymous) {
             (None, Some(anonymous)) => Ok((Arc::clone(anonymous), Credential::None)),
@@ -302,13 +402,21 @@ impl Authenticator {
         let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
             return Ok(Confirmation::Unavailable);
         };
-        match tokens.review_known(&token, digest, unix_now, wait).await {
+        match tokens.confirm(&token, digest, unix_now, wait).await {
             Some(Ok(_)) => Ok(Confirmation::Renewed),
             Some(Err(rejection)) => Err(token_refusal(
                 rejection,
                 "the bearer token is not valid any more",
             )),
             None => Ok(Confirmation::Unavailable),
+        }
+    }
+
+    /// Whether a token's last review still counts while no apiserver is reachable.
+    pub async fn is_valid_in_outage(&self, digest: TokenDigest, unix_now: Duration) -> bool {
+        match &self.tokens {
+            Some(tokens) => tokens.is_valid_in_outage(digest, unix_now).await,
+            None => false,
         }
     }
 
@@ -334,7 +442,7 @@ impl Authenticator {
             return Ok(None);
         };
         let (user, credential) =
-            Box::pin(self.authenticate_token(source, &token, unix_now)).await?;
+            Box::pin(self.authenticate_token(source, &token, unix_now, None)).await?;
         if let Credential::ReviewedToken(digest) = credential {
             Box::pin(self.confirm_token(digest, headers, unix_now, ReviewWait::Short)).await?;
         }
@@ -353,6 +461,7 @@ impl Authenticator {
         source: IpAddr,
         token: &str,
         unix_now: Duration,
+        passed: Option<ReviewWait>,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(unauthorized("the bearer token is longer than 1 MiB"));
@@ -364,19 +473,14 @@ impl Authenticator {
             unix_now,
         };
         let reviewed = Credential::ReviewedToken(presented.digest);
+        let mut signed = None;
         if let Some(local) = &self.local {
-            match local.verify(token, presented.digest, unix_now).await {
+            match verify_signature(local, presented, passed).await? {
                 LocalResult::NotOurs => {}
-                LocalResult::Accepted { user, confirm } => {
-                    let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) else {
-                        return Ok((user, Credential::SignedToken));
-                    };
-                    let confirmed = tokens.confirm_signed(presented).await;
-                    confirmed.map_err(|rejection| {
-                        token_refusal(rejection, "the bearer token is not valid any more")
-                    })?;
-                    return Ok((user, reviewed));
+                LocalResult::Accepted { user, confirm } if confirm && self.tokens.is_some() => {
+                    signed = Some(user)
                 }
+                LocalResult::Accepted { user, .. } => return Ok((user, Credential::SignedToken)),
                 LocalResult::Refused(reason) => return Err(unauthorized(reason)),
                 LocalResult::Outage(reason) => {
                     // Without the issuer's keys, some tokens can fall back to a `TokenReview`.
@@ -393,15 +497,39 @@ impl Authenticator {
         let Some(tokens) = &self.tokens else {
             return Err(unauthorized("the bearer token's issuer is unknown"));
         };
-        match tokens.authenticate(presented).await {
+        let reason = match signed {
+            Some(_) => "the bearer token is not valid any more",
+            None => "the bearer token is not valid",
+        };
+        let result = match (passed, signed) {
+            (Some(wait), signed) => tokens.name_caller(presented, signed, wait).await,
+            (None, Some(user)) => Ok(tokens.confirm_signed(presented).await.map(|()| user)),
+            (None, None) => tokens.authenticate(presented).await,
+        };
+        match result {
             Ok(Ok(user)) => Ok((user, reviewed)),
-            Ok(Err(rejection)) => Err(token_refusal(rejection, "the bearer token is not valid")),
+            Ok(Err(rejection)) => Err(token_refusal(rejection, reason)),
             Err(ReviewError::Unavailable(reason)) => Err(unverifiable(reason)),
             Err(ReviewError::Throttled(seconds)) => {
                 Err(throttled("invalid or pending bearer tokens", seconds))
             }
         }
     }
+}
+
+/// This may have to fetch the issuer's keys, for which a token that is passed on waits only briefly.
+async fn verify_signature(
+    local: &LocalTokens,
+    presented: PresentedToken<'_>,
+    passed: Option<ReviewWait>,
+) -> Result<LocalResult, Refusal> {
+    let verifying = local.verify(presented.token, presented.digest, presented.unix_now);
+    if passed != Some(ReviewWait::Short) {
+        return Ok(verifying.await);
+    }
+    tokio::time::timeout(REVIEW_WAIT, verifying)
+        .await
+        .map_err(unverifiable)
 }
 
 fn token_refusal(rejection: TokenRejection, reason: &str) -> Refusal {

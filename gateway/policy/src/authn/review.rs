@@ -1,13 +1,31 @@
-//! Sends `TokenReview` and `SubjectAccessReview` requests, with the gateway's own credential.
+//! Sends `TokenReview` and `SubjectAccessReview` requests with the gateway's own credential, and
+//! `SelfSubjectReview` requests with the caller's.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use sluice_core::identity::UserInfo;
 use sluice_kube::{SUBJECT_ACCESS_REVIEWS, subject_access_review};
 
 use super::attributes::Attributes;
+
+/// How long a request waits for a review that it can do without. A healthy one takes milliseconds.
+pub const REVIEW_WAIT: Duration = Duration::from_millis(250);
+
+/// The result of a `SelfSubjectReview`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum SelfReview {
+    /// The body of the successful response.
+    Accepted(Bytes),
+    /// The apiserver did not authenticate the token. It does not say why.
+    Unauthorized,
+    /// The token needs a `TokenReview`.
+    Unsupported,
+}
 
 /// A review could not be completed. This says nothing about the token or the permission.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -35,6 +53,15 @@ pub trait Reviewer: Send + Sync {
     /// Posts a review and returns the body of a successful response. Any other HTTP status is an
     /// outage, because even a denial arrives in a successful response.
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_>;
+
+    /// Creates a `SelfSubjectReview` with `token` as the only credential. Unlike a `TokenReview`,
+    /// that cannot put the token into the apiserver's audit log.
+    fn review_self<'a>(
+        &'a self,
+        _token: &'a str,
+    ) -> BoxFuture<'a, Result<SelfReview, ReviewerOutage>> {
+        Box::pin(async { Ok(SelfReview::Unsupported) })
+    }
 }
 
 /// Posts a review and returns its `status`.

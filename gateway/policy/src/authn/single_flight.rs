@@ -8,19 +8,24 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use sluice_core::runtime::clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::review::{ReviewError, ReviewerOutage};
+use super::review::{REVIEW_WAIT, ReviewError, ReviewerOutage};
 
 /// The longest wait for a permit, which equals the timeout of a review.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-type Flight<V> = Shared<BoxFuture<'static, Result<V, ReviewError>>>;
+#[derive(Clone)]
+struct Flight<V> {
+    started: Instant,
+    result: Shared<BoxFuture<'static, Result<V, ReviewError>>>,
+}
 
 /// The reviews in progress, by key.
 pub(super) struct SingleFlight<K, V> {
@@ -51,7 +56,7 @@ where
     ) -> Result<V, ReviewError> {
         let found = self.running.lock().get(&key).cloned();
         if let Some(flight) = found {
-            return flight.await;
+            return flight.result.await;
         }
         // Wait before spawning, so that a caller who disconnects leaves no task behind.
         let permit =
@@ -60,7 +65,31 @@ where
             return Err(ReviewerOutage("too many reviews are in progress".to_owned()).into());
         };
         // `start` looks up the key again: another caller may have started it during the wait.
-        self.start(key, review, permit).await
+        self.start(key, review, permit).result.await
+    }
+
+    /// As [`SingleFlight::run`], but fails once the review has taken [`REVIEW_WAIT`]. It goes on,
+    /// and delays no further request.
+    pub(super) async fn run_briefly(
+        &self,
+        key: K,
+        review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
+    ) -> Result<V, ReviewError> {
+        let started = self.running.lock().get(&key).map(|flight| flight.started);
+        let deadline = started.unwrap_or_else(clock::now) + REVIEW_WAIT;
+        let result = tokio::time::timeout_at(deadline.into(), self.run(key, review)).await;
+        result.map_err(|_| ReviewerOutage(format!("no response within {REVIEW_WAIT:?}")))?
+    }
+
+    /// Starts `review`, unless one is in progress for `key` or no permit is free.
+    pub(super) fn run_in_background(
+        &self,
+        key: K,
+        review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
+    ) {
+        if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+            self.start(key, review, permit);
+        }
     }
 
     fn start(
@@ -77,9 +106,14 @@ where
                 drop(permit);
                 result
             });
-            task.map(|joined| joined.map_err(|error| ReviewerOutage(error.to_string()))?)
+            let result = task
+                .map(|joined| joined.map_err(|error| ReviewerOutage(error.to_string()))?)
                 .boxed()
-                .shared()
+                .shared();
+            Flight {
+                started: clock::now(),
+                result,
+            }
         };
         self.running
             .lock()

@@ -11,18 +11,19 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use rustls::RootCertStore;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use sha2::{Digest as _, Sha256};
 use sluice_core::context::KnownCaller;
 use sluice_core::identity::{UserInfo, add_authenticated_group};
-use sluice_core::net::certificate;
+use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::file_or_inline::FileOrInline;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::der_parser::asn1_rs::{BmpString, Tag};
+use x509_parser::prelude::{AttributeTypeAndValue, X509Certificate};
 
-use super::{crl, x509_v1};
+use super::chain;
+use super::crl::{self, Revoked};
 
 /// How long the rejection of a certificate is cached.
 const REJECTION_LIFETIME: Duration = Duration::from_secs(60);
@@ -73,11 +74,8 @@ pub(super) enum CertificateRejection {
 /// The CAs whose client certificates one cluster accepts, with their revocation lists.
 #[derive(Debug)]
 pub struct ClientAuthority {
-    verifier: Arc<dyn ClientCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
-    /// When each root expires, as time since the Unix epoch.
-    expiries: Vec<Duration>,
-    crls: Vec<CertificateRevocationListDer<'static>>,
+    revoked: Arc<Revoked>,
     generation: u64,
 }
 
@@ -114,7 +112,7 @@ impl ClientAuthority {
             roots.push(cert.map_err(|e| ca_error(e.to_string()))?);
         }
         let crls = lists.map(|lists| crl::read(lists, &mut roots));
-        let crls = crls
+        let (crls, revoked) = crls
             .transpose()
             .map_err(|e| crl_error(e.to_string()))?
             .unwrap_or_default();
@@ -124,30 +122,26 @@ impl ClientAuthority {
                 .add(root.clone())
                 .map_err(|e| ca_error(e.to_string()))?;
         }
-        Self::build(store, roots, crls).map_err(|error| match error {
-            VerifierBuilderError::InvalidCrl(_) => crl_error(error.to_string()),
-            _ => ca_error(error.to_string()),
-        })
+        // rustls rejects an empty bundle, and lists that need more than a lookup, such as deltas.
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider);
+        builder
+            .with_crls(crls)
+            .build()
+            .map_err(|error| match error {
+                VerifierBuilderError::InvalidCrl(_) => crl_error(error.to_string()),
+                _ => ca_error(error.to_string()),
+            })?;
+        Ok(Self::new(roots, Arc::new(revoked)))
     }
 
-    fn build(
-        store: RootCertStore,
-        roots: Vec<CertificateDer<'static>>,
-        crls: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Self, VerifierBuilderError> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
-            .with_crls(crls.clone())
-            .allow_unknown_revocation_status()
-            .build()?;
+    fn new(roots: Vec<CertificateDer<'static>>, revoked: Arc<Revoked>) -> Self {
         let generation = NEXT_GENERATION.fetch_add(1, Ordering::Relaxed);
-        Ok(ClientAuthority {
-            verifier,
-            expiries: roots.iter().map(expiry).collect(),
+        ClientAuthority {
             roots,
-            crls,
+            revoked,
             generation,
-        })
+        }
     }
 
     /// A copy with only the roots that `keeps` accepts, or `None` if none is left.
@@ -156,9 +150,7 @@ impl ClientAuthority {
         keeps: impl Fn(&CertificateDer<'static>) -> bool,
     ) -> Option<Self> {
         let roots: Vec<_> = self.roots.iter().filter(|it| keeps(it)).cloned().collect();
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(roots.iter().cloned());
-        Self::build(store, roots, self.crls.clone()).ok()
+        (!roots.is_empty()).then(|| Self::new(roots, Arc::clone(&self.revoked)))
     }
 
     /// The roots under which a client's chain is valid at `unix_now`, the time since the Unix
@@ -198,13 +190,22 @@ impl ClientAuthority {
         {
             return known.verdict.clone();
         }
+        // The result can change when any of these certificates begins or ends.
+        let dates = chain
+            .iter()
+            .chain(&self.roots)
+            .filter_map(validity)
+            .flatten();
+        let until = dates
+            .filter(|date| *date > unix_now)
+            .min()
+            .unwrap_or(Duration::MAX);
         let (result, until) = match self.verify(chain, unix_now) {
-            Ok((user, until)) => (Ok(Arc::new(user)), until),
-            // Cache a rejection only briefly: the certificate may not be valid yet, or the clock
-            // may be wrong.
+            Ok(user) => (Ok(Arc::new(user)), until),
+            // Cache a rejection only briefly, because the clock may be wrong.
             Err(reason) => (
                 Err(Arc::from(format!("{:.REASON_MAX$}", reason.to_string()))),
-                unix_now.saturating_add(REJECTION_LIFETIME),
+                until.min(unix_now.saturating_add(REJECTION_LIFETIME)),
             ),
         };
         let known = KnownCaller {
@@ -216,86 +217,46 @@ impl ClientAuthority {
         result
     }
 
-    /// Verifies a chain, leaf first. Returns its user, and when to verify it again.
+    /// Verifies a chain, leaf first, and returns its user.
     fn verify(
         &self,
         chain: &[CertificateDer<'static>],
         unix_now: Duration,
-    ) -> Result<(UserInfo, Duration), CertificateRejection> {
-        // webpki ignores a root's expiry and kube-apiserver does not, so exclude expired roots.
-        let (user, until) = match self.expiries.iter().any(|it| *it < unix_now) {
-            true => {
-                let expired =
-                    CertificateRejection::Untrusted(rustls::CertificateError::Expired.into());
-                let current = self.filtered(|it| expiry(it) >= unix_now).ok_or(expired)?;
-                current.verify_with_all_roots(chain, unix_now)?
-            }
-            false => self.verify_with_all_roots(chain, unix_now)?,
-        };
-        // The verifier does not return the chain that it built, so verify again when any possible
-        // issuer expires.
-        let issuers = chain.iter().skip(1).map(expiry);
-        let later = issuers
-            .chain(self.expiries.iter().copied())
-            .filter(|it| *it >= unix_now);
-        Ok((user, later.fold(until, Duration::min)))
-    }
-
-    fn verify_with_all_roots(
-        &self,
-        chain: &[CertificateDer<'static>],
-        unix_now: Duration,
-    ) -> Result<(UserInfo, Duration), CertificateRejection> {
-        let Some((leaf, intermediates)) = chain.split_first() else {
-            return Err(CertificateRejection::Unreadable(
-                "the chain is empty".to_owned(),
-            ));
-        };
-        let verified = self.verifier.verify_client_cert(
-            leaf,
-            intermediates,
-            UnixTime::since_unix_epoch(unix_now),
-        );
-        let parsed = match verified {
-            Ok(_) => {
-                X509Certificate::from_der(leaf)
-                    .map_err(|e| CertificateRejection::Unreadable(e.to_string()))?
-                    .1
-            }
-            Err(error) => {
-                // webpki rejects every version 1 certificate, so those are verified separately.
-                let v1 =
-                    certificate::parse_v1(leaf).ok_or(CertificateRejection::Untrusted(error))?;
-                x509_v1::verify(&v1, &self.roots, &self.crls, unix_now)
-                    .map_err(|error| CertificateRejection::Untrusted(error.into()))?;
-                v1
-            }
-        };
-        let until = parsed.validity().not_after.timestamp();
-        let until = Duration::from_secs(u64::try_from(until).unwrap_or(0));
-        Ok((read_subject(&parsed, leaf)?, until))
+    ) -> Result<UserInfo, CertificateRejection> {
+        let untrusted =
+            |error: rustls::CertificateError| CertificateRejection::Untrusted(error.into());
+        chain::verify(chain, &self.roots, &self.revoked, unix_now).map_err(untrusted)?;
+        let leaf = chain.first().and_then(|leaf| parse_shallow(leaf));
+        read_subject(&leaf.ok_or(untrusted(rustls::CertificateError::BadEncoding))?)
     }
 }
 
-/// When a certificate expires, as time since the Unix epoch. `Duration::MAX` if it is unparsable.
-fn expiry(der: &CertificateDer<'_>) -> Duration {
-    X509Certificate::from_der(der).map_or(Duration::MAX, |(_, parsed)| {
-        let seconds = parsed.validity().not_after.timestamp();
-        Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
-    })
+/// When a certificate becomes valid, and invalid, as time since the Unix epoch.
+fn validity(der: &CertificateDer<'_>) -> Option<[Duration; 2]> {
+    let parsed = parse_shallow(der)?;
+    let period = parsed.validity();
+    let dates = [
+        period.not_before.timestamp(),
+        period.not_after.timestamp() + 1,
+    ];
+    Some(dates.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0))))
+}
+
+/// Decodes the string types that Go does.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, CertificateRejection> {
+    let value = attribute.attr_value();
+    let decoded = match value.tag() {
+        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::BmpString => BmpString::try_from(value.clone())
+            .ok()
+            .map(|text| text.string()),
+        _ => attribute.as_str().ok().map(str::to_owned),
+    };
+    decoded.ok_or_else(|| CertificateRejection::Unreadable("its subject is not text".to_owned()))
 }
 
 /// Builds the user from a certificate's subject.
-fn read_subject(
-    parsed: &X509Certificate<'_>,
-    leaf: &CertificateDer<'_>,
-) -> Result<UserInfo, CertificateRejection> {
-    let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
-        attribute
-            .as_str()
-            .map(str::to_owned)
-            .map_err(|e| CertificateRejection::Unreadable(e.to_string()))
-    };
+fn read_subject(parsed: &X509Certificate<'_>) -> Result<UserInfo, CertificateRejection> {
     let subject = parsed.subject();
     // The last common name wins where there are several, as in Go.
     let name = match subject.iter_common_name().last() {
@@ -315,6 +276,11 @@ fn read_subject(
         .filter(|a| a.attr_type().to_id_string() == UID_ATTRIBUTE);
     let uid = match (uids.next(), uids.next()) {
         (None, _) => String::new(),
+        (Some(attribute), None) if attribute.as_slice().is_empty() => {
+            return Err(CertificateRejection::Unreadable(
+                "its UID is empty".to_owned(),
+            ));
+        }
         (Some(attribute), None) => text(attribute)?,
         (Some(_), Some(_)) => {
             return Err(CertificateRejection::Unreadable(
@@ -323,7 +289,7 @@ fn read_subject(
         }
     };
     // kube-apiserver adds the same fingerprint, which identifies the certificate in audit logs.
-    let digest: String = Sha256::digest(leaf)
+    let digest: String = Sha256::digest(parsed.as_raw())
         .iter()
         .map(|b| format!("{b:02x}"))
         .collect();

@@ -1,21 +1,24 @@
-//! Chooses the client CAs that the gateway trusts, and issues a probe for them.
+//! Chooses the client CAs that the gateway trusts, and issues a probe for each.
 //!
 //! The cluster's ConfigMap keeps every CA that an apiserver ever had, so being listed there proves
 //! nothing, unless there is only one.
 
+use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
+use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_policy::authn::ClientAuthority;
 
 use super::InitArgs;
-use super::pki::{Authorities, Authority};
+use super::pki::{Authorities, Authority, Pair, is_key_of, parse_key};
 use super::site::File;
 use super::survey::Survey;
+use crate::live::ca_probe::chains;
 use crate::live::certificates::{describe, parse, to_pem};
 
 /// The stem of the probe's files.
-pub(super) const PROBE: &str = "client-ca-probe";
+const PROBE: &str = "client-ca-probe";
 
 type Root = CertificateDer<'static>;
 
@@ -47,7 +50,7 @@ fn read(file: Option<&std::path::PathBuf>) -> Result<Vec<Root>, ClientCaError> {
 }
 
 /// The roots under which a client's chain is valid now.
-pub(super) fn issuers_among(roots: &[Root], chain: &[CertificateDer<'static>]) -> Vec<Root> {
+fn issuers_among(roots: &[Root], chain: &[CertificateDer<'static>]) -> Vec<Root> {
     let bundle = FileOrInline::inline("client CAs".into(), to_pem(roots).as_bytes().into());
     let authority = ClientAuthority::load(&bundle);
     authority.map_or(Vec::new(), |it| it.issuers_of(chain, clock::wall()))
@@ -94,16 +97,69 @@ fn choose(args: &InitArgs, survey: &mut Survey) -> Result<Vec<Root>, ClientCaErr
     Ok(trusted)
 }
 
-/// The one of the given CAs whose probe would test a trusted CA.
-pub(super) fn probe_issuer<'a>(
-    authorities: impl IntoIterator<Item = &'a Authority>,
-    trusted: &[Root],
-) -> Option<&'a Authority> {
-    let mut all = authorities.into_iter();
-    all.find(|it| trusted.contains(&it.certificate))
+/// The probes of a site.
+pub(super) struct Probes {
+    /// Empty if there is no probe.
+    pub(super) files: Vec<File>,
+    /// The CAs that have one.
+    covered: Vec<Root>,
+    /// Those among them whose probe is new.
+    pub(super) issued: Vec<Root>,
 }
 
-/// `tls/client-ca.crt`, and the probe if a CA's key was given.
+impl Probes {
+    /// Keeps the valid probes in `--out`, since the key of an old CA may be gone, and issues one for
+    /// each other trusted CA among `authorities`.
+    pub(super) fn update<'a>(
+        args: &InitArgs,
+        authorities: impl IntoIterator<Item = &'a Authority>,
+        trusted: &[Root],
+    ) -> Result<Self, rcgen::Error> {
+        let [old, key] = ["crt", "key"].map(|suffix| {
+            std::fs::read(args.out.join(format!("tls/{PROBE}.{suffix}"))).unwrap_or_default()
+        });
+        let (key, key_pem) = match parse_key(&key) {
+            Some(parsed) => (parsed, key),
+            None => {
+                let new = KeyPair::generate()?;
+                let pem = new.serialize_pem();
+                (new, pem.into())
+            }
+        };
+        let (mut pem, mut covered, mut issued) = (String::new(), Vec::new(), Vec::new());
+        for chain in chains(&old) {
+            let leaf = chain.first().and_then(|leaf| parse_shallow(leaf));
+            let issuers = issuers_among(trusted, &chain);
+            if leaf.is_some_and(|leaf| is_key_of(&key, &leaf)) && !issuers.is_empty() {
+                pem += &to_pem(&chain);
+                covered.extend(issuers);
+            }
+        }
+        for authority in authorities {
+            let root = &authority.certificate;
+            if trusted.contains(root) && !covered.contains(root) {
+                pem += &authority.issue_probe(&key)?;
+                covered.push(root.clone());
+                issued.push(root.clone());
+            }
+        }
+        let pair = Pair {
+            certificate: pem.into(),
+            key: key_pem,
+        };
+        let files = match covered.is_empty() {
+            true => Vec::new(),
+            false => pair.files(PROBE).into(),
+        };
+        Ok(Probes {
+            files,
+            covered,
+            issued,
+        })
+    }
+}
+
+/// `tls/client-ca.crt`, and the probes.
 pub(super) fn files(
     args: &InitArgs,
     authorities: &Authorities,
@@ -112,13 +168,10 @@ pub(super) fn files(
     let trusted = choose(args, survey)?;
     let mut files = vec![File::public("tls/client-ca.crt", to_pem(&trusted))];
     let given = authorities.client.iter().chain(&authorities.server);
-    let issuer = probe_issuer(given, &trusted);
-    if let Some(issuer) = issuer {
-        files.extend(issuer.issue_probe()?.files(PROBE));
-    }
-    survey.has_ca_probe = issuer.is_some();
-    let is_probed = |root: &&Root| issuer.is_some_and(|it| it.certificate == **root);
-    for root in trusted.iter().filter(|it| !is_probed(it)) {
+    let probes = Probes::update(args, given, &trusted)?;
+    survey.has_ca_probe = !probes.files.is_empty();
+    files.extend(probes.files);
+    for root in trusted.iter().filter(|root| !probes.covered.contains(root)) {
         survey.notes.push(format!(
             "without the key of the client CA {}, the gateway cannot notice its retirement; see clientCAProbes in the manual",
             describe(root)

@@ -23,6 +23,7 @@ use x509_parser::parse_x509_certificate;
 use super::InitArgs;
 use super::site::File;
 use super::survey::Survey;
+use crate::live::ca_probe::PROBE_USER;
 use crate::live::certificates;
 
 /// The group that may use the admin API.
@@ -37,14 +38,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(super) const SERVER: &str = "sluice";
 pub(super) const GATEWAY: &str = "sluice-gateway";
 
-const PROBE_USER: &str = "sluice-client-ca-probe";
-
 pub(super) const BIN_KEY: &str = "tls/bin.key";
 
 /// A CA that can sign.
 pub(super) struct Authority {
     pub(super) file: PathBuf,
     pub(super) certificate: CertificateDer<'static>,
+    /// All certificates of its file. During a rotation, they include the CA that it replaces.
+    pub(super) bundle: Vec<CertificateDer<'static>>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -122,6 +123,12 @@ pub(super) fn is_key_of(key: &KeyPair, certificate: &X509Certificate<'_>) -> boo
     public == key.public_key_raw()
 }
 
+/// By signature, because the CAs of all kubeadm clusters have the same name.
+pub(super) fn has_signed(ca: &CertificateDer<'_>, certificate: &X509Certificate<'_>) -> bool {
+    parse_x509_certificate(ca)
+        .is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
+}
+
 /// The host names and addresses in a certificate.
 pub(super) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
@@ -180,6 +187,7 @@ impl Authority {
                 Ok(issuer) => Ok(Authority {
                     file: cert_file.path,
                     certificate: der.clone(),
+                    bundle: all.clone(),
                     issuer,
                 }),
                 Err(error) => Err(PkiError::UnusableCa(cert_file, error)),
@@ -201,15 +209,10 @@ impl Authority {
         let authority = Authority {
             file: format!("tls/{stem}.crt").into(),
             certificate: certificate.der().clone(),
+            bundle: vec![certificate.der().clone()],
             issuer: Issuer::new(ca, key),
         };
         Ok((authority, pair.files(stem)))
-    }
-
-    /// By signature, because the CAs of all kubeadm clusters have the same name.
-    pub(super) fn has_signed(&self, certificate: &X509Certificate<'_>) -> bool {
-        parse_x509_certificate(&self.certificate)
-            .is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
     }
 
     pub(super) fn sign(
@@ -234,13 +237,13 @@ impl Authority {
 
     /// A client certificate that nobody has granted anything. It is valid as long as the CA, so it
     /// needs no renewal.
-    pub(super) fn issue_probe(&self) -> Result<Pair, rcgen::Error> {
+    pub(super) fn issue_probe(&self, key: &KeyPair) -> Result<String, rcgen::Error> {
         let mut params = leaf(PROBE_USER, ClientAuth, 1, Vec::new())?;
         let parsed = parse_x509_certificate(&self.certificate);
         let (_, ca) = parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
         params.not_before = ca.validity().not_before.to_datetime();
         params.not_after = ca.validity().not_after.to_datetime();
-        self.issue(&params)
+        self.sign(&params, key)
     }
 }
 

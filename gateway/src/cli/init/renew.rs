@@ -1,4 +1,4 @@
-//! `init --renew`: issues a site's certificates again, each from the CA that signed it.
+//! `init --renew`: issues a site's certificates again, and follows a rotation of the cluster's CAs.
 //!
 //! Keys stay, so a running gateway never reads a certificate and a key that do not match.
 
@@ -10,7 +10,8 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::client_cas::{PROBE, issuers_among, probe_issuer};
+use super::bundles::{self, Bundle};
+use super::client_cas::Probes;
 use super::error::InitError;
 use super::pki::{self, Authority, GATEWAY, PkiError, SERVER};
 use super::render::PROBE_SETTING;
@@ -32,10 +33,12 @@ pub(super) enum RenewError {
     #[error("{} does not contain the key of its certificate", .0.display())]
     WrongKey(PathBuf),
     #[error(
-        "{} was not signed by any of the given CAs; give the --ca-* and --client-ca-* options of the first init",
+        "{} was not signed by any of the given CAs; give the --ca-* and --client-ca-* options of the first init, or during a rotation a file with the old and the new CA",
         .0.display()
     )]
     NoIssuer(PathBuf),
+    #[error("--client-ca-cert {} contains none of the site's client CAs; during a rotation, give a file with the old and the new CA", .0.display())]
+    UnrelatedClientCas(PathBuf),
     #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
 }
@@ -43,20 +46,26 @@ pub(super) enum RenewError {
 pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     let tls = args.out.join("tls");
     let given = pki::Authorities::read(args)?;
+    let [servers, clients] = bundles::update(args, &given)?;
     let mut authorities: Vec<_> = given.server.into_iter().chain(given.client).collect();
     authorities.extend(identity::authorities(args));
     authorities.extend(["admin-ca", "server-ca"].iter().filter_map(|stem| {
         let [cert, key] = ["crt", "key"].map(|it| tls.join(format!("{stem}.{it}")));
         Authority::read("--ca", &cert, &key).ok()
     }));
-    let (mut files, mut report) = (Vec::new(), String::new());
+    let (mut files, mut report) = (Vec::new(), servers.report() + &clients.report());
     for (stem, usage) in CERTIFICATES {
         let file = tls.join(format!("{stem}.crt"));
         // A gateway may have a token, and its host needs no operator certificate.
         if stem != "server" && !file.exists() {
             continue;
         }
-        let renewed = reissue(args, &file, usage, &authorities)?;
+        let trusted = if usage == ServerAuth {
+            &servers
+        } else {
+            &clients
+        };
+        let renewed = reissue(args, &file, usage, &authorities, trusted)?;
         let (file, days) = (file.display(), args.days);
         report += &match renewed {
             Some(_) => format!("Renewed {file} for {days} days.\n"),
@@ -64,30 +73,37 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         };
         files.extend(renewed.map(|pem| File::public(&format!("tls/{stem}.crt"), pem)));
     }
-    if files.is_empty() {
+    let changed_cas: Vec<_> = servers.file().into_iter().chain(clients.file()).collect();
+    if files.is_empty() && changed_cas.is_empty() {
         return Err(InitError::NothingRenewed { report });
     }
-    let trusted = read_chain(&tls.join("client-ca.crt"));
-    if let Some(issuer) = probe_issuer(&authorities, &trusted)
-        && issuers_among(&trusted, &read_chain(&tls.join(format!("{PROBE}.crt")))).is_empty()
-    {
-        let probe = issuer.issue_probe().map_err(PkiError::Issue)?;
-        files.extend(probe.files(PROBE));
+    let probes = Probes::update(args, &authorities, &clients.new).map_err(PkiError::Issue)?;
+    for root in &probes.issued {
         report += &format!(
-            "Issued a probe for the client CA. spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n"
+            "Issued a probe for the client CA {}.\n",
+            certificates::describe(root)
         );
+    }
+    let rules = std::fs::read_to_string(args.out.join("rules/cluster.yaml")).unwrap_or_default();
+    if !probes.issued.is_empty() && !rules.contains(PROBE_SETTING) {
+        report += &format!("spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n");
     }
     if tls.join("gateway.token").exists() {
         report += "note: the token in tls/gateway.token is not renewed by this command\n";
     }
     let mut staged = Staged::new(&args.out, true)?;
-    staged.write(files)?;
+    // A running gateway may reload after any file, and must not see a CA without its probe.
+    let in_order = match args.prune_cas {
+        true => [changed_cas, probes.files, files],
+        false => [probes.files, changed_cas, files],
+    };
+    staged.write(in_order.into_iter().flatten().collect())?;
     staged.commit()?;
     Ok(report + "A running gateway loads the new files by itself. Copy them to each replica.\n")
 }
 
 /// Empty if the file is missing.
-fn read_chain(file: &Path) -> Vec<CertificateDer<'static>> {
+pub(super) fn read_chain(file: &Path) -> Vec<CertificateDer<'static>> {
     certificates::parse(&std::fs::read(file).unwrap_or_default())
 }
 
@@ -97,6 +113,7 @@ fn reissue(
     file: &Path,
     usage: ExtendedKeyUsagePurpose,
     authorities: &[Authority],
+    trusted: &Bundle,
 ) -> Result<Option<String>, RenewError> {
     let chain = read_chain(file);
     let old = chain.first().and_then(|it| parse_x509_certificate(it).ok());
@@ -104,7 +121,7 @@ fn reissue(
     let Some((name, group)) = subject(&old) else {
         return Ok(None);
     };
-    let Some(authority) = authorities.iter().find(|it| it.has_signed(&old)) else {
+    let Some(authority) = issuer(&old, authorities, trusted) else {
         return match [SERVER, GATEWAY].contains(&name) {
             true => Err(RenewError::NoIssuer(file.to_owned())),
             false => Ok(None),
@@ -126,6 +143,21 @@ fn reissue(
         subject.push(DnType::OrganizationName, group);
     }
     Ok(Some(authority.sign(&params, &key)?))
+}
+
+/// The CA that signed a certificate, or else its successor: another one from the same file.
+fn issuer<'a>(
+    old: &X509Certificate<'_>,
+    authorities: &'a [Authority],
+    trusted: &Bundle,
+) -> Option<&'a Authority> {
+    let has_signed = |ca: &CertificateDer<'_>| pki::has_signed(ca, old);
+    // One file can also hold the CAs of servers and clients, which do not replace each other.
+    let was_trusted = trusted.old.iter().any(has_signed);
+    let mut usable =
+        (authorities.iter()).filter(|ca| !was_trusted || trusted.new.contains(&ca.certificate));
+    let same = usable.clone().find(|ca| has_signed(&ca.certificate));
+    same.or_else(|| usable.find(|ca| ca.bundle.iter().any(has_signed)))
 }
 
 /// The common name and organization; `None` if there is more, which a renewal would lose.

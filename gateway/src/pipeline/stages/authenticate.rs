@@ -1,30 +1,31 @@
 //! Finds out who makes a request, and authorizes impersonation.
 //!
-//! The gateway acts for a token's user only on a recent review. Without one, the token goes to an
-//! apiserver, which decides. Anonymous requests always do, and so does whatever cannot be reviewed,
-//! if the apiserver will check it itself.
+//! What the apiserver checks itself waits for reviews no longer than [`REVIEW_WAIT`], and then goes
+//! on unverified, unless that could evade a ban or a breaker. Before the gateway acts for such a
+//! caller, later layers [confirm](crate::pipeline::confirm) it.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use http::StatusCode;
 use http::header::EXPECT;
-use http::{Method, Request, Version};
+use http::{Request, StatusCode, Version};
 use sluice_core::body::{Body, Overdue};
 use sluice_core::identity::UserInfo;
-use sluice_core::request::Verb;
+use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
-use sluice_policy::authn::{Caller, Confirmation, Credential, ReviewWait, TokenDigest};
-use sluice_proxy::upstream::{Cluster, IdentityMode};
+use sluice_policy::authn::{
+    Caller, Confirmation, Credential, IdentifyOptions, REVIEW_WAIT, ReviewWait,
+};
+use sluice_proxy::upstream::IdentityMode;
 
+use super::limit::could_refuse_some_caller;
+use crate::pipeline::confirm::{
+    Unconfirmed, authenticate, cluster, confirm_token, impersonate, is_impersonating,
+};
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
 use crate::pipeline::span;
 use crate::snapshot::Target;
-
-const NODE_LEASES: &str = "kube-node-lease";
-
-/// Stands for the user of a token that is passed on without a review. It has no groups.
-const UNVERIFIED: &str = "system:sluice:unverified";
 
 pub(in crate::pipeline) struct Authenticate;
 
@@ -51,80 +52,124 @@ impl RequestStage for Authenticate {
 
 /// Records the caller before impersonation is authorized, so that the audit log says who tried.
 async fn identify(exchange: &mut Exchange) -> Result<Caller, Refusal> {
-    let (mut caller, credential) = match authenticate(exchange).await {
-        Err(refusal) if is_outage(&refusal) && can_pass_token(exchange) => {
-            let unverified = Arc::new(UserInfo {
-                name: UNVERIFIED.to_owned(),
-                ..UserInfo::default()
-            });
-            exchange.passed_credential = Some(Credential::UnverifiedToken);
-            exchange.trace.set_user(&unverified);
-            return Ok(leave_to_apiserver(exchange, unverified));
-        }
-        result => result?,
-    };
-    if let Target::Upstream(cluster) = &exchange.route.get().target {
-        let is_passed = match credential {
-            Credential::None => true,
-            Credential::SignedToken | Credential::ReviewedToken(_) => passes_tokens(cluster),
-            _ => false,
-        };
-        exchange.passed_credential = is_passed.then_some(credential);
-        if let Credential::ReviewedToken(digest) = credential
-            && (!is_passed || may_be_served_locally(exchange))
-        {
-            // Boxed, so that other requests do not carry this future.
-            let confirming = confirm(exchange, Arc::clone(cluster), digest);
-            caller = Box::pin(confirming).await?.unwrap_or(caller);
-        }
+    let deadline = exchange.trace.received() + REVIEW_WAIT;
+    let (user, credential) = real_caller(exchange).await?;
+    exchange.trace.set_user(&user);
+    if credential == Credential::UnverifiedToken {
+        return Ok(leave_to_apiserver(exchange, user));
     }
-    exchange.trace.set_user(&caller);
-    let authenticator = &exchange.route.get().authenticator;
-    let (info, headers) = (exchange.info.get(), exchange.request.headers());
-    let impersonating = authenticator.impersonate(Arc::clone(&caller), info, headers);
-    let (verdict, is_constrained) = match impersonating.await {
-        Err(refusal) if is_outage(&refusal) && sends_real_caller(exchange) => {
-            return Ok(leave_to_apiserver(exchange, caller));
-        }
-        result => result?,
+    let (caller, is_constrained) = match is_impersonating(exchange) && sends_real_caller(exchange) {
+        // Boxed, here and below, so that other requests do not carry these futures.
+        true => match Box::pin(try_impersonate(exchange, &user, deadline)).await? {
+            Some(allowed) => allowed,
+            None => {
+                exchange.unconfirmed = unconfirmed(exchange, credential, deadline);
+                return Ok(leave_to_apiserver(exchange, user));
+            }
+        },
+        false => impersonate(exchange, user).await?,
     };
-    exchange.trace.set_impersonation(&verdict);
+    exchange.unconfirmed = unconfirmed(exchange, credential, deadline);
+    exchange.trace.set_impersonation(&caller);
     // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
-    if verdict.impersonator.is_some() && (credential == Credential::None || is_constrained) {
+    if caller.impersonator.is_some() && (credential == Credential::None || is_constrained) {
         (exchange.cache, exchange.observing_cache) = (None, None);
     }
-    Ok(verdict)
+    Ok(caller)
 }
 
-async fn authenticate(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credential), Refusal> {
-    let (source, wall) = (exchange.client.ip(), exchange.trace.wall());
-    let (connection, headers) = (&exchange.connection, exchange.request.headers());
-    let authenticator = &exchange.route.get().authenticator;
-    authenticator
-        .identify(source, connection, headers, wall)
-        .await
+/// Authenticates the request, and decides whether the apiserver gets its credential.
+async fn real_caller(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credential), Refusal> {
+    let passes_tokens = cluster(exchange).is_some_and(|cluster| {
+        cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
+    });
+    let mut options = IdentifyOptions::default();
+    options.passed_token = passes_tokens.then_some(ReviewWait::Short);
+    options.allows_expired_proof = true;
+    // Each error doubles an informer's pause, which would outlast the start of the apiservers.
+    options.outwaits_start = exchange.info.get().is_watch();
+    let (mut user, mut credential) = authenticate(exchange, options).await?;
+    let must_wait = match credential {
+        Credential::UnverifiedToken => could_refuse_some_caller(exchange),
+        Credential::UnprovenCertificate => !may_be_stale_read(exchange),
+        _ => false,
+    };
+    if must_wait {
+        options.passed_token = passes_tokens.then_some(ReviewWait::Long);
+        options.allows_expired_proof = false;
+        (user, credential) = authenticate(exchange, options).await?;
+    }
+    let is_passed = match credential {
+        _ if cluster(exchange).is_none() => false,
+        Credential::None | Credential::UnverifiedToken => true,
+        // The gateway acts for a token's user only on a recent review.
+        Credential::ReviewedToken(digest) if !passes_tokens => {
+            let confirmation = Box::pin(confirm_token(exchange, digest, ReviewWait::Short)).await?;
+            if confirmation == Confirmation::Renewed {
+                user = authenticate(exchange, options).await?.0;
+            }
+            confirmation == Confirmation::Unavailable
+        }
+        Credential::SignedToken | Credential::ReviewedToken(_) => passes_tokens,
+        _ => false,
+    };
+    exchange.passed_credential = is_passed.then_some(credential);
+    Ok((user, credential))
 }
 
-fn is_outage(refusal: &Refusal) -> bool {
-    refusal.code == StatusCode::SERVICE_UNAVAILABLE
+/// What later layers must confirm before they act for the caller.
+fn unconfirmed(
+    exchange: &Exchange,
+    credential: Credential,
+    deadline: Instant,
+) -> Option<Unconfirmed> {
+    match credential {
+        Credential::UnprovenCertificate => Some(Unconfirmed::Certificate),
+        Credential::ReviewedToken(digest) if exchange.passed_credential.is_some() => {
+            let wait = deadline.saturating_duration_since(clock::now());
+            Some(Unconfirmed::Token { digest, wait })
+        }
+        _ => None,
+    }
 }
 
-fn passes_tokens(cluster: &Cluster) -> bool {
-    cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
-}
-
-/// Not beside a certificate, which would have taken precedence at the apiserver.
-fn can_pass_token(exchange: &Exchange) -> bool {
-    exchange.connection.client_chain.is_empty()
-        && matches!(&exchange.route.get().target, Target::Upstream(it) if passes_tokens(it))
+fn may_be_stale_read(exchange: &Exchange) -> bool {
+    let cache = exchange.cache.as_ref();
+    cache.is_some_and(|cache| cache.covers(exchange.info.get()) && cache.can_serve_stale())
 }
 
 /// Whether the apiserver authorizes the request's impersonation itself.
 fn sends_real_caller(exchange: &Exchange) -> bool {
-    let Target::Upstream(cluster) = &exchange.route.get().target else {
-        return false;
-    };
-    exchange.passed_credential.is_some() || cluster.identity_mode() == IdentityMode::FrontProxy
+    exchange.passed_credential.is_some()
+        || cluster(exchange)
+            .is_some_and(|cluster| cluster.identity_mode() == IdentityMode::FrontProxy)
+}
+
+/// Reviews an impersonation that the apiserver checks too. `None` leaves it to the apiserver.
+async fn try_impersonate(
+    exchange: &mut Exchange,
+    user: &Arc<UserInfo>,
+    deadline: Instant,
+) -> Result<Option<(Caller, bool)>, Refusal> {
+    if could_refuse_some_caller(exchange) {
+        return impersonate(exchange, Arc::clone(user)).await.map(Some);
+    }
+    let authenticator = &exchange.route.get().authenticator;
+    if authenticator.is_impersonation_costly(exchange.request.headers()) {
+        return Ok(None);
+    }
+    let has_token = !matches!(exchange.passed_credential, None | Some(Credential::None));
+    let reviewing = impersonate(exchange, Arc::clone(user));
+    match tokio::time::timeout_at(deadline.into(), reviewing).await {
+        Ok(Ok(allowed)) => Ok(Some(allowed)),
+        Ok(Err(refusal)) => match refusal.code {
+            // A cached denial may be outdated.
+            StatusCode::FORBIDDEN if has_token => Ok(None),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Ok(None),
+            _ => Err(refusal),
+        },
+        Err(_elapsed) => Ok(None),
+    }
 }
 
 /// For a request that could not be reviewed. Its `Impersonate-*` headers are forwarded, but within
@@ -132,51 +177,9 @@ fn sends_real_caller(exchange: &Exchange) -> bool {
 fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Caller {
     (exchange.cache, exchange.observing_cache) = (None, None);
     exchange.is_unverified = true;
-    let target = exchange.request.headers().get("impersonate-user");
-    let is_impersonating = target.is_some_and(|it| !it.is_empty());
     Caller {
-        impersonator: is_impersonating.then(|| Arc::clone(&caller)),
+        impersonator: is_impersonating(exchange).then(|| Arc::clone(&caller)),
         user: caller,
-    }
-}
-
-/// Whether the cache may respond to the request without an apiserver.
-fn may_be_served_locally(exchange: &Exchange) -> bool {
-    let info = exchange.info.get();
-    let is_renewal = info.verb() == Verb::Update && info.namespace() == NODE_LEASES;
-    (exchange.cache.as_ref()).is_some_and(|it| is_renewal || it.covers(info))
-}
-
-/// Gets a recent review, or leaves the request to an apiserver. Returns the user if it may have
-/// changed.
-async fn confirm(
-    exchange: &mut Exchange,
-    cluster: Arc<Cluster>,
-    digest: TokenDigest,
-) -> Result<Option<Arc<UserInfo>>, Refusal> {
-    let is_up = || !cluster.usable_endpoints().is_empty();
-    // Forwarding a cached read would cost a slow apiserver far more than the review does.
-    let wait = match may_be_served_locally(exchange) && is_up() {
-        true => ReviewWait::Long,
-        false => ReviewWait::Short,
-    };
-    let (headers, wall) = (exchange.request.headers(), exchange.trace.wall());
-    let authenticator = &exchange.route.get().authenticator;
-    match authenticator
-        .confirm_token(digest, headers, wall, wait)
-        .await?
-    {
-        Confirmation::Recent => Ok(None),
-        Confirmation::Renewed => Ok(Some(authenticate(exchange).await?.0)),
-        _ => {
-            exchange.passed_credential = Some(Credential::ReviewedToken(digest));
-            // An apiserver that is not ready may still revoke tokens, and feed the cache.
-            exchange.may_only_read_stale = true;
-            if is_up() || exchange.request.method() != Method::GET {
-                exchange.cache = None;
-            }
-            Ok(None)
-        }
     }
 }
 

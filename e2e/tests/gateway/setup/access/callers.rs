@@ -2,6 +2,7 @@
 //! gateway or directly, so that the responses can be compared.
 
 use http_body_util::Full;
+use rcgen::{BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, IsCa};
 use serde_json::{Value, json};
 use sluice_e2e::client::{Client, FullResponse, Http2};
 use sluice_e2e::pki::{Authority, Leaf};
@@ -114,6 +115,18 @@ fn objects() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": items})
 }
 
+/// A certificate that webpki would reject for three reasons.
+fn unusual(ca: &Authority) -> Leaf {
+    ca.issue_with("ursula", &["workers"], &[], |params| {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+        let policy = vec![48, 7, 48, 5, 6, 3, 42, 3, 4];
+        let mut policies = CustomExtension::from_oid_content(&[2, 5, 29, 32], policy);
+        policies.set_criticality(true);
+        params.custom_extensions.push(policies);
+    })
+}
+
 pub(super) async fn create(
     plane: &K3sLikeCluster,
     site: &RunningGateway,
@@ -133,7 +146,9 @@ pub(super) async fn create(
         "stays --bound-object-kind=Pod --bound-object-name=goes",
     ]
     .map(|it| plane.kubectl(&format!("create token {it}")));
-    let rows: [(_, Option<&Leaf>, Option<&String>, _); 18] = [
+    let unusual = unusual(&plane.client_ca);
+    let rows: [(_, Option<&Leaf>, Option<&String>, _); 19] = [
+        ("unusual certificate", Some(&unusual), None, None),
         ("certificate", Some(&alice), None, None),
         ("denied by the webhook", Some(&carol), None, None),
         ("loses its binding", Some(&temporary), None, None),
@@ -147,18 +162,8 @@ pub(super) async fn create(
         ("old CA", Some(&old), None, None),
         ("old CA and token", Some(&old), Some(&stays), None),
         ("foreign CA", Some(&foreign), None, None),
-        (
-            "foreign CA and deleted account",
-            Some(&foreign),
-            Some(&goes),
-            None,
-        ),
-        (
-            "certificate and deleted account",
-            Some(&alice),
-            Some(&goes),
-            None,
-        ),
+        ("foreign CA, token", Some(&foreign), Some(&goes), None),
+        ("certificate, token", Some(&alice), Some(&goes), None),
         ("token", None, Some(&stays), None),
         ("deleted account", None, Some(&goes), None),
         ("deleted account, --as", None, Some(&goes), Some("dave")),

@@ -1,26 +1,73 @@
-//! While an admission webhook fails all reviews, callers that the gateway has never seen get what
-//! they get directly.
+//! While an admission webhook fails all reviews or lets them hang, callers get what they get
+//! directly, and bans still apply.
 
+use futures_util::future::join_all;
 use http_body_util::Full;
 use serde_json::json;
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
+use tokio::net::TcpListener;
 
 use super::super::nodes::LIMIT;
 use super::super::plane::{K3sLikeCluster, RunningGateway};
-use super::callers::CACHED;
+use super::callers::{CACHED, Caller, REQUESTS, named};
 
-pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway) {
-    // Nothing listens at the webhook's address.
+const BANNED: &str = "/apis/batch";
+pub(super) const BAN: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: {name: ban}
+spec:
+  cluster: '*'
+  rules:
+  - name: accounts
+    match: {groups: ['system:serviceaccounts'], nonResourcePaths: [/apis/batch]}
+    refuse: forbidden
+";
+
+pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers: &[Caller]) {
+    // Nothing listens at the webhook's address at first.
+    let address = format!("127.0.0.1:{}", sluice_e2e::ports::free());
     let webhook = json!({"apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "gone"},
-        "webhooks": [{"name": "gone.example.com", "admissionReviewVersions": ["v1"],
-            "sideEffects": "None", "clientConfig": {"url": "https://127.0.0.1:1/"},
+        "webhooks": [{"name": "gone.example.com", "admissionReviewVersions": ["v1"], "timeoutSeconds": 2,
+            "sideEffects": "None", "clientConfig": {"url": format!("https://{address}/")},
             "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
-                "resources": ["tokenreviews", "subjectaccessreviews"]}]}]});
+                "resources": ["tokenreviews", "selfsubjectreviews", "subjectaccessreviews"]}]}]});
     (plane.kubectl).ok_with(&["create", "-f", "-"], &webhook.to_string());
     until_reviews_get(plane, 500).await;
+    new_callers(plane, site).await;
 
+    let silent = TcpListener::bind(&address).await.unwrap();
+    tokio::join!(new_callers(plane, site), known_callers(callers));
+    drop(silent);
+
+    plane.kubectl("delete validatingwebhookconfiguration gone");
+    until_reviews_get(plane, 201).await;
+}
+
+/// All at once, because a guard waits for its review.
+async fn known_callers(callers: &[Caller]) {
+    let requests = callers
+        .iter()
+        .flat_map(|caller| REQUESTS.map(|spec| (caller, spec)));
+    join_all(requests.map(|(caller, spec)| async move {
+        let (through, direct) = (
+            caller.through_gateway(spec).await,
+            caller.directly(spec).await,
+        );
+        let name = caller.name;
+        assert_eq!(
+            through.status, direct.status,
+            "{name} {spec:?}: {through:?}"
+        );
+    }))
+    .await;
+    let banned = named(callers, "token").through_gateway(("GET", BANNED, ""));
+    assert_eq!(banned.await.status, 403);
+}
+
+async fn new_callers(plane: &K3sLikeCluster, site: &RunningGateway) {
     let token = plane.kubectl("create token stays");
     let [portal, alice] = ["portal", "alice"].map(|it| plane.client_ca.issue(it, &["new"], &[]));
     for (certificate, token, target, expected) in [
@@ -39,9 +86,11 @@ pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway) {
             assert_eq!(status, expected, "{port}: {token:?} as {target:?}");
         }
     }
-
-    plane.kubectl("delete validatingwebhookconfiguration gone");
-    until_reviews_get(plane, 201).await;
+    let unknown = plane.client(site.port, None).with_token(&token);
+    assert_eq!(unknown.once("GET", BANNED, "").await.unwrap().status, 503);
+    let groups: String = (0..70).map(|n| format!("--as-group=team-{n} ")).collect();
+    let server = format!("--server=https://127.0.0.1:{}", site.port);
+    plane.kubectl(&format!("{server} --as=dave {groups}get --raw /api"));
 }
 
 async fn read_as(client: &Client, target: Option<&str>) -> u16 {
@@ -52,8 +101,9 @@ async fn read_as(client: &Client, target: Option<&str>) -> u16 {
     let connection = client.http2().await.unwrap();
     let request = request.body(Full::default()).unwrap();
     let response = connection.exchange(request).await.unwrap();
+    // The review of an invalid token ends before admission.
     assert!(
-        !response.headers.contains_key("x-sluice-origin"),
+        response.status == 401 || !response.headers.contains_key("x-sluice-origin"),
         "{response:?}"
     );
     response.status.as_u16()

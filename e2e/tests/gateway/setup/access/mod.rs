@@ -3,6 +3,7 @@
 mod callers;
 mod changes;
 mod failing_reviews;
+mod rotation;
 mod trail;
 
 use std::fs;
@@ -34,7 +35,8 @@ async fn the_gateway_grants_what_the_apiserver_grants() {
     until_cached(&plane, &site, &callers).await;
     let before = compare_all(&callers, &mut rng).await;
     trail::check(&plane, &site, &callers).await;
-    failing_reviews::check(&plane, &site).await;
+    failing_reviews::check(&plane, &site, &callers).await;
+    trail::has_no_tokens(&plane);
 
     let mut changes = Change::ALL.to_vec();
     changes.sort_by_cached_key(|_| rng.draw());
@@ -60,6 +62,8 @@ async fn the_gateway_grants_what_the_apiserver_grants() {
         assert!(count(&after) < count(&before), "{change:?}");
     }
     the_changes_are_reported(&plane, &site).await;
+    drop(site);
+    Box::pin(rotation::check(&plane)).await;
 }
 
 /// In the middle of a CA rotation, with anonymous access and an audit log.
@@ -71,6 +75,7 @@ async fn start() -> (K3sLikeCluster, Authority) {
         let both = [&old.ca, &dir.join("client-ca.crt")].map(|it| fs::read(it).unwrap());
         fs::write(dir.join("both.crt"), both.concat()).unwrap();
         let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [
+            {"level": "Request", "resources": [{"group": "authentication.k8s.io"}]},
             {"level": "Metadata", "resources": [{"resources": ["serviceaccounts"]}]}]});
         fs::write(dir.join("audit-policy.json"), policy.to_string()).unwrap();
         for (flag, file) in [
@@ -97,6 +102,7 @@ async fn set_up(plane: &K3sLikeCluster) -> RunningGateway {
     let (site, _) = plane.set_up("site", &options).await;
     let cache = plane.read("site/rules/cache.yaml") + "  staleFor: 10m\n";
     fs::write(plane.path("site/rules/cache.yaml"), cache).unwrap();
+    fs::write(plane.path("site/rules/ban.yaml"), failing_reviews::BAN).unwrap();
     site
 }
 

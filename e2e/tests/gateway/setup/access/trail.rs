@@ -30,6 +30,12 @@ pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers
     }
 }
 
+/// The apiserver logs the bodies of reviews.
+pub(super) fn has_no_tokens(plane: &K3sLikeCluster) {
+    let log = plane.read("apiserver.audit");
+    assert!(log.contains("SelfSubjectReview") && !log.contains(r#""token":"eyJ"#));
+}
+
 async fn find(plane: &K3sLikeCluster, log: &str, response: &http::HeaderMap, stage: &str) -> Value {
     let id = response["audit-id"].to_str().unwrap();
     eventually(&format!("{stage} in {log}"), LIMIT, || async {

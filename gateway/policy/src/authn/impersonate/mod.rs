@@ -40,10 +40,8 @@ const CONCURRENT_REVIEWS: usize = 64;
 const DENIALS_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
 /// Reviews per second for one caller, if the constrained modes are enabled.
 const REVIEWS_PER_SECOND: NonZeroU32 = NonZeroU32::new(500).expect("not zero");
-/// The most impersonation header fields in a request. Each needs a review.
-const HEADERS_MAX: usize = 64;
-/// The most concurrent reviews for one request, so the largest takes about eight round trips.
-const CONCURRENT_REVIEWS_PER_REQUEST: usize = 8;
+/// The most concurrent reviews for one request. Each of its headers needs one.
+pub(super) const CONCURRENT_REVIEWS_PER_REQUEST: usize = 8;
 /// The most callers whose last mode is remembered, as in kube-apiserver.
 const LAST_MODES_MAX: u64 = 10_000;
 
@@ -125,14 +123,6 @@ impl Impersonation {
         target: Target,
         info: &RequestInfo,
     ) -> Result<(UserInfo, bool), Refusal> {
-        if target.header_count() > HEADERS_MAX {
-            return Err(Refusal::new(
-                Stage::Authn,
-                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "RequestHeaderFieldsTooLarge",
-                format!("more than {HEADERS_MAX} impersonation headers"),
-            ));
-        }
         let Some(Constrained { last_modes, .. }) = &self.constrained else {
             let attempt = Attempt {
                 mode: Mode::Classic,

@@ -20,7 +20,7 @@ pub(in crate::authn) struct Target {
 
 impl Target {
     /// The number of header fields that describe it.
-    pub(super) fn header_count(&self) -> usize {
+    pub(in crate::authn) fn header_count(&self) -> usize {
         let extra: usize = self.extra.iter().map(|(_, values)| values.len()).sum();
         1 + usize::from(!self.uid.is_empty()) + self.groups.len() + extra
     }

@@ -78,3 +78,67 @@ async fn certificate_expires_with_its_ca_on_an_open_connection() {
         assert_eq!(result.is_ok(), is_valid_later);
     }
 }
+
+fn prove(authn: &Authenticator, ca: &Ca) {
+    let proofs = [(ca.issuer.der().clone(), Some(clock::now()))];
+    authn
+        .client_cas()
+        .unwrap()
+        .update(Vec::new(), proofs.into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn proof_expires_for_its_own_ca_only_and_a_reload_does_not_renew_it() {
+    let (probed, other) = (Ca::new(), Ca::new());
+    let [paula, otto] = [&probed, &other].map(|ca| connection(vec![ca.leaf("user", "")]));
+    let authn = trusting(&[&probed, &other]);
+    prove(&authn, &probed);
+    tokio::time::advance(ClientCas::PROOF_LIFETIME / 2).await;
+    let reloaded = trusting(&[&probed]);
+    let cas = reloaded.client_cas().unwrap();
+    cas.require_probe();
+    cas.continue_from(authn.client_cas().unwrap());
+    assert_eq!(code(&reloaded, &paula).await, 200);
+    tokio::time::advance(ClientCas::PROOF_LIFETIME / 2).await;
+    assert_eq!(code(&reloaded, &paula).await, 503);
+    assert_eq!(
+        (code(&authn, &paula).await, code(&authn, &otto).await),
+        (503, 200)
+    );
+
+    let options = IdentifyOptions {
+        allows_expired_proof: true,
+        ..IdentifyOptions::default()
+    };
+    let headers = HeaderMap::new();
+    let stale = authn.identify_with(paula.peer.ip(), &paula, &headers, IN_2026, options);
+    assert_eq!(stale.await.unwrap().1, Credential::UnprovenCertificate);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_is_served_as_soon_as_a_starting_apiserver_responds() {
+    let ca = Ca::new();
+    let (authn, node) = (trusting(&[&ca]), connection(vec![ca.leaf("node", "")]));
+    let (cas, started, headers) = (authn.client_cas().unwrap(), clock::now(), HeaderMap::new());
+    cas.require_probe();
+    let request = async |outwaits_start| {
+        let options = IdentifyOptions {
+            outwaits_start,
+            allows_expired_proof: true,
+            passed_token: None,
+        };
+        let result = authn
+            .identify_with(node.peer.ip(), &node, &headers, IN_2026, options)
+            .await;
+        (result.is_ok(), clock::since(started).as_secs())
+    };
+    let probes = async {
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            cas.finish_round();
+        }
+        prove(&authn, &ca);
+    };
+    let (watch, get, ()) = tokio::join!(request(true), request(false), probes);
+    assert_eq!((watch, get), ((true, 10), (false, 1)));
+}

@@ -170,7 +170,7 @@ async fn special_characters_in_names_and_keys_are_preserved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn headers_are_reviewed_concurrently_and_limited_in_number() {
+async fn headers_are_reviewed_concurrently_in_any_number() {
     struct Slow;
     impl Reviewer for Slow {
         fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
@@ -198,11 +198,11 @@ async fn headers_are_reviewed_concurrently_and_limited_in_number() {
         "{:?}",
         started.elapsed()
     );
-    for n in 50..64 {
+    for n in 50..200 {
         fields.append("impersonate-group", format!("g{n}").parse().unwrap());
     }
-    let refusal = authn.authenticate(&jane, &fields, IN_2026).await;
-    assert_eq!(refusal.unwrap_err().code, 431);
+    assert!(authn.is_impersonation_costly(&fields));
+    authn.authenticate(&jane, &fields, IN_2026).await.unwrap();
 }
 
 #[tokio::test]

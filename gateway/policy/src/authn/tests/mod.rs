@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -14,9 +14,11 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
+use sluice_core::runtime::clock;
 
 use super::*;
 
+mod chains;
 mod client_cas;
 mod front_proxy;
 mod impersonate;
@@ -124,7 +126,7 @@ const IN_2031: Duration = Duration::from_secs(1_930_000_000);
 
 fn connection(chain: Vec<CertificateDer<'static>>) -> Connection {
     let any = "127.0.0.1:1".parse().unwrap();
-    let mut connection = Connection::new(any, any, Instant::now());
+    let mut connection = Connection::new(any, any, clock::now());
     connection.client_chain = chain;
     connection
 }

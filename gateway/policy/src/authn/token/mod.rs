@@ -1,4 +1,5 @@
-//! Authenticates bearer tokens with a `TokenReview`, and caches the results.
+//! Authenticates bearer tokens with a review, and caches the results. For a request whose token
+//! is passed on, see [`passed`]. Otherwise:
 //!
 //! | Token | Result |
 //! | --- | --- |
@@ -14,6 +15,8 @@
 //! of unknown ones cannot delay them.
 
 mod counts;
+mod passed;
+mod send;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -21,21 +24,19 @@ mod tests;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
-use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
-use tokio::time::Instant;
+use sluice_core::runtime::clock;
 
 use self::counts::increment;
 use super::bearer::TokenDigest;
 use super::cache;
 use super::jwt;
 use super::limits::{GlobalLimit, Source, SourceLimit};
-use super::review::{self, ReviewError, Reviewer};
+use super::review::{ReviewError, Reviewer};
 use super::single_flight::SingleFlight;
 
 pub use self::counts::TokenReviewCounts;
@@ -50,21 +51,9 @@ const CONCURRENT_UNKNOWN: usize = 64;
 /// The most concurrent reviews of known tokens.
 const CONCURRENT_KNOWN: usize = 32;
 
-/// The timeout for [`ReviewWait::Short`].
-const SHORT_WAIT: Duration = Duration::from_secs(1);
-
-/// The timeout for [`ReviewWait::Long`].
-const LONG_WAIT: Duration = Duration::from_secs(5);
-
-/// After a review of a known token fails or times out, [`ReviewWait::Short`] sends none for this
-/// long, so that an outage does not delay every request.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-
 /// How long an acceptance is cached near or after the token's expiry. kube-apiserver accepts a
 /// token for another minute, and caches its own result this long.
 const EXPIRING_ACCEPTED_FOR: Duration = Duration::from_secs(10);
-
-const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 
 /// Which tokens are reviewed, and how long the results are cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,15 +88,28 @@ impl Default for TokenReviewsOptions {
     }
 }
 
-/// How long to wait for another review of a token that was accepted before.
+/// How long to wait for a review.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReviewWait {
-    /// One second, and not at all while reviews are failing.
+    /// Until it has taken [`REVIEW_WAIT`](super::REVIEW_WAIT).
     Short,
-    /// As long as a review may take, for requests that would otherwise cost the apiserver much
-    /// more. After such a wait has timed out, it acts like `Short` until a review finishes.
+    /// Until it ends.
     Long,
+}
+
+impl ReviewWait {
+    async fn run(
+        self,
+        flights: &Flights,
+        key: (TokenDigest, Purpose),
+        review: impl Future<Output = Result<ReviewResult, ReviewError>> + Send + 'static,
+    ) -> Result<ReviewResult, ReviewError> {
+        match self {
+            ReviewWait::Short => flights.run_briefly(key, review).await,
+            ReviewWait::Long => flights.run(key, review).await,
+        }
+    }
 }
 
 /// Whether the cluster still accepts a token.
@@ -133,18 +135,12 @@ pub struct TokenReviews {
     /// Known tokens whose last review rejected them, or that got a 401. These entries do not
     /// expire, so a valid signature cannot restore such a token during an outage.
     known_rejected: Cache<TokenDigest, TokenRejection>,
-    unknown: SingleFlight<TokenDigest, ReviewResult>,
-    known: SingleFlight<TokenDigest, ReviewResult>,
+    unknown: Flights,
+    known: Flights,
     /// Limits the rejected tokens of each client address.
     failure_limit: SourceLimit,
     /// Limits the reviews of unknown tokens.
     review_limit: GlobalLimit,
-    created: Instant,
-    /// When the [`OUTAGE_PAUSE`] ends, in milliseconds after `created`.
-    paused_until: AtomicU64,
-    /// Whether a [`ReviewWait::Long`] review has failed slowly or timed out, and no known token has
-    /// been reviewed since.
-    is_long_wait_disabled: AtomicBool,
     counts: TokenReviewCounts,
 }
 
@@ -163,16 +159,29 @@ struct Accepted {
 
 impl Accepted {
     fn is_fresh(&self) -> bool {
-        !self.got_401 && self.reviewed_at.elapsed() < self.fresh_for
+        !self.got_401 && clock::since(self.reviewed_at) < self.fresh_for
     }
 
     fn is_fresh_within(&self, age: Duration) -> bool {
-        self.is_fresh() && self.reviewed_at.elapsed() < age
+        self.is_fresh() && clock::since(self.reviewed_at) < age
     }
 }
 
 /// The result of a completed review.
 type ReviewResult = Result<Arc<UserInfo>, TokenRejection>;
+
+type Flights = SingleFlight<(TokenDigest, Purpose), ReviewResult>;
+
+/// What a review is needed for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Purpose {
+    /// One request, which an apiserver could also decide. An earlier rejection says nothing about
+    /// it, because a token webhook may have recovered since.
+    Request,
+    /// A decision that only the gateway makes, such as closing a stream. It must tell an invalid
+    /// token from a failed authenticator.
+    Decision,
+}
 
 /// Why a completed review did not accept a token.
 #[derive(Clone, Copy, Debug)]
@@ -202,7 +211,6 @@ impl TokenReviews {
     /// Sends its reviews to `reviewer`.
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>, options: TokenReviewsOptions) -> Self {
-        let created = Instant::now();
         let lifetime = options.accepted_for.saturating_add(options.stale_for);
         let rejected = Cache::builder()
             .max_capacity(REJECTED_MAX)
@@ -221,9 +229,6 @@ impl TokenReviews {
             failure_limit: SourceLimit::new(options.failures_per_second),
             review_limit: GlobalLimit::new(options.per_second),
             options,
-            created,
-            paused_until: AtomicU64::new(0),
-            is_long_wait_disabled: AtomicBool::new(false),
             counts: TokenReviewCounts::default(),
         }
     }
@@ -268,14 +273,11 @@ impl TokenReviews {
         match self.accepted.get(&presented.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_usable_when_stale(&accepted, presented.unix_now) => {
-                let fallback = match accepted.got_401 {
-                    true => Err(UNAUTHORIZED_UPSTREAM),
-                    false => Ok(accepted.user),
+                let (wait, fallback) = match accepted.got_401 {
+                    true => (ReviewWait::Long, Err(UNAUTHORIZED_UPSTREAM)),
+                    false => (ReviewWait::Short, Ok(accepted.user)),
                 };
-                Ok(self
-                    .review_with_short_wait(presented)
-                    .await
-                    .unwrap_or(fallback))
+                Ok(self.review_known(presented, wait).await.unwrap_or(fallback))
             }
             _ => self.review_unknown(presented).await.inspect_err(|error| {
                 if matches!(error, ReviewError::Throttled(_)) {
@@ -296,7 +298,7 @@ impl TokenReviews {
         {
             return Ok(());
         }
-        match self.review_with_short_wait(presented).await {
+        match self.review_known(presented, ReviewWait::Short).await {
             Some(result) => result.map(drop),
             None => self
                 .known_rejected
@@ -306,20 +308,27 @@ impl TokenReviews {
         }
     }
 
+    /// Whether the token's last acceptance still counts while no apiserver is reachable.
+    pub(super) async fn is_valid_in_outage(&self, digest: TokenDigest, unix_now: Duration) -> bool {
+        let accepted = self.accepted.get(&digest).await;
+        accepted.is_some_and(|last| !last.got_401 && self.is_usable_when_stale(&last, unix_now))
+    }
+
     /// Whether a stale acceptance may still be used if the next review fails.
     fn is_usable_when_stale(&self, accepted: &Accepted, unix_now: Duration) -> bool {
         let age_max = self
             .options
             .accepted_for
             .saturating_add(self.options.stale_for);
-        accepted.reviewed_at.elapsed() < age_max
+        clock::since(accepted.reviewed_at) < age_max
             && accepted.expiry.is_none_or(|expiry| unix_now < expiry)
     }
 
     /// A cached result that is recent enough to replace a review.
-    async fn cached(&self, digest: TokenDigest) -> Option<ReviewResult> {
+    async fn cached(&self, digest: TokenDigest, purpose: Purpose) -> Option<ReviewResult> {
         match self.accepted.get(&digest).await {
             Some(accepted) if accepted.is_fresh_within(self.recent_for) => Some(Ok(accepted.user)),
+            _ if purpose == Purpose::Request => None,
             _ => self.rejected.get(&digest).await.map(Err),
         }
     }
@@ -343,16 +352,23 @@ impl TokenReviews {
         );
         let reviewing = async move {
             // Another review may have finished during the wait for a permit.
-            if let Some(result) = this.cached(digest).await {
+            if let Some(result) = this.cached(digest, Purpose::Decision).await {
                 return Ok(result);
             }
             // The source may have reached its limit during that wait.
             this.failure_limit.check(source)?;
             this.review_limit.take()?;
-            this.send_review(&token, digest, unix_now, Some(source))
-                .await
+            let result = this
+                .send_review(&token, digest, unix_now, Purpose::Decision)
+                .await?;
+            if result.is_err() {
+                this.failure_limit.charge(source);
+            }
+            Ok(result)
         };
-        self.unknown.run(digest, reviewing).await
+        self.unknown
+            .run((digest, Purpose::Decision), Box::pin(reviewing))
+            .await
     }
 
     /// Whether the options allow a review of this token. Others are rejected without one.
@@ -369,118 +385,52 @@ impl TokenReviews {
         }
     }
 
-    /// Reviews a known token. Returns `None` if there is no result within [`SHORT_WAIT`].
-    async fn review_with_short_wait(
+    /// Reviews a known token. Returns `None` if there is no result within `wait`.
+    async fn review_known(
         self: &Arc<Self>,
         presented: PresentedToken<'_>,
+        wait: ReviewWait,
     ) -> Option<ReviewResult> {
-        let reviewing = self.review_known(
-            presented.token,
-            presented.digest,
-            presented.unix_now,
-            ReviewWait::Short,
-        );
-        reviewing.await
+        if let Some(rejection) = self.rejected.get(&presented.digest).await {
+            return Some(Err(rejection));
+        }
+        let key = (presented.digest, Purpose::Decision);
+        let review = self.renewal(presented.token, key, presented.unix_now);
+        wait.run(&self.known, key, review).await.ok()
     }
 
-    /// Reviews a known token. Returns `None` if there is no result within `wait`.
-    pub(super) async fn review_known(
+    /// Reviews a known token before the gateway acts for one of its requests.
+    pub(super) async fn confirm(
         self: &Arc<Self>,
         token: &str,
         digest: TokenDigest,
         unix_now: Duration,
         wait: ReviewWait,
     ) -> Option<ReviewResult> {
-        if let Some(rejection) = self.rejected.get(&digest).await {
-            return Some(Err(rejection));
-        }
-        let wait = match wait {
-            ReviewWait::Long if !self.is_long_wait_disabled.load(Ordering::Relaxed) => LONG_WAIT,
-            _ if self.elapsed_millis() < self.paused_until.load(Ordering::Relaxed) => return None,
-            _ => SHORT_WAIT,
-        };
+        let key = (digest, Purpose::Request);
+        wait.run(&self.known, key, self.renewal(token, key, unix_now))
+            .await
+            .ok()
+    }
+
+    /// The review of a known token, for a task of its own.
+    fn renewal(
+        self: &Arc<Self>,
+        token: &str,
+        (digest, purpose): (TokenDigest, Purpose),
+        unix_now: Duration,
+    ) -> impl Future<Output = Result<ReviewResult, ReviewError>> + Send + use<> {
         let (this, token) = (Arc::clone(self), token.to_owned());
-        let reviewing = self.known.run(digest, async move {
-            if let Some(result) = this.cached(digest).await {
+        Box::pin(async move {
+            if let Some(result) = this.cached(digest, purpose).await {
                 return Ok(result);
             }
-            let result = this.send_review(&token, digest, unix_now, None).await?;
-            // Even a late response shows that reviews work again.
-            this.paused_until.store(0, Ordering::Relaxed);
-            this.is_long_wait_disabled.store(false, Ordering::Relaxed);
-            match result {
-                Ok(_) => this.known_rejected.invalidate(&digest).await,
-                Err(rejection) => this.known_rejected.insert(digest, rejection).await,
+            let result = this.send_review(&token, digest, unix_now, purpose).await?;
+            if let Err(rejection) = result {
+                this.known_rejected.insert(digest, rejection).await;
             }
             Ok(result)
-        });
-        let started = Instant::now();
-        // The review continues after this timeout, and its result is still cached.
-        let reason = match tokio::time::timeout(wait, reviewing).await {
-            Ok(Ok(result)) => return Some(result),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {wait:?}"),
-        };
-        // A quick failure delays nobody, so only a slow one disables long waits.
-        if wait == LONG_WAIT && started.elapsed() > SHORT_WAIT {
-            self.is_long_wait_disabled.store(true, Ordering::Relaxed);
-        }
-        let until = self.elapsed_millis() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
-        // Log only at the start of a pause.
-        if self.paused_until.fetch_max(until, Ordering::Relaxed) < self.elapsed_millis() {
-            tracing::warn!(
-                "TokenReview is unavailable; known tokens are passed on to the apiservers: {reason}"
-            );
-        }
-        None
-    }
-
-    fn elapsed_millis(&self) -> u64 {
-        u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Sends a review and caches its result. A rejection is charged to `source`.
-    async fn send_review(
-        &self,
-        token: &str,
-        digest: TokenDigest,
-        unix_now: Duration,
-        source: Option<Source<'_>>,
-    ) -> Result<ReviewResult, ReviewError> {
-        let review = json!({
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenReview",
-            "spec": { "token": token },
-        });
-        let reviewed_at = Instant::now();
-        let status = review::send(self.reviewer.as_ref(), REVIEW_PATH, &review).await;
-        self.counts.add_duration(reviewed_at.elapsed());
-        let status = status.inspect_err(|_| increment(&self.counts.failed))?;
-        let user = if status.get("authenticated") == Some(&Value::Bool(true)) {
-            status::user(status.get("user").unwrap_or(&Value::Null))
-        } else {
-            UserInfo::default()
-        };
-        // Reject an empty name: the request would be forwarded with the gateway's own identity.
-        if user.name.is_empty() {
-            if let Some(source) = source {
-                self.failure_limit.charge(source);
-            }
-            let rejection = status::outage_symptom(&status)
-                .map_or(TokenRejection::Invalid, TokenRejection::AuthenticatorFailed);
-            increment(match rejection {
-                TokenRejection::Invalid => &self.counts.rejected,
-                TokenRejection::AuthenticatorFailed(_) => &self.counts.failed,
-            });
-            self.rejected.insert(digest, rejection).await;
-            self.accepted.invalidate(&digest).await;
-            return Ok(Err(rejection));
-        }
-        increment(&self.counts.authenticated);
-        let user = self
-            .cache_acceptance(token, digest, user, (reviewed_at, unix_now))
-            .await;
-        Ok(Ok(user))
+        })
     }
 
     /// Caches an acceptance.

@@ -1,17 +1,20 @@
-//! Parses the `status` of a `TokenReview`.
+//! Parses the `status` of a `TokenReview` or a `SelfSubjectReview`.
 
 use serde_json::Value;
 use sluice_core::identity::{UserInfo, add_authenticated_group};
 
-/// What Go and etcd report when a webhook or the store is unreachable. Text is matched because
+/// What Go and etcd report when a webhook or the store has failed. Text is matched because
 /// `status.error` has no code, and is also set for ordinary invalid tokens.
-const OUTAGE_SYMPTOMS: [&str; 6] = [
+const OUTAGE_SYMPTOMS: [&str; 9] = [
     "connection refused",
     "context deadline exceeded",
     "etcdserver: ",
     "i/o timeout",
     "no route to host",
     "no such host",
+    "an error on the server",
+    "the server has received too many requests",
+    "the server is currently unable to handle the request",
 ];
 
 /// The phrase in `status.error` that indicates an outage, if any. The rest is not returned, because
@@ -23,7 +26,7 @@ pub(super) fn outage_symptom(status: &Value) -> Option<&'static str> {
         .find(|symptom| error.contains(symptom))
 }
 
-/// Parses `status.user`. Missing fields are left empty.
+/// Parses `status.user` or `status.userInfo`. Missing fields are left empty.
 pub(super) fn user(user: &Value) -> UserInfo {
     let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
     let texts = |value: Option<&Value>| -> Vec<String> {

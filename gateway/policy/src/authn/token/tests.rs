@@ -1,16 +1,21 @@
 //! Tests token reviews during floods and outages, with a fake reviewer and a paused clock.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+mod passed;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
 use http::HeaderMap;
+use serde_json::{Value, json};
 use sluice_core::context::Connection;
-use tokio::time::advance;
+use tokio::time::{Instant, advance};
 
 use super::super::jwt::{Issuer, KeyRing, KeySet, LocalTokens, Tokens};
 use super::super::tests::Scripted;
-use super::super::{Authenticator, AuthenticatorOptions, ReviewFuture, ReviewerOutage};
+use super::super::{
+    Authenticator, AuthenticatorOptions, REVIEW_WAIT, ReviewFuture, ReviewerOutage,
+};
 use super::*;
 
 const UNIX_NOW: Duration = Duration::from_secs(1_790_000_000);
@@ -67,7 +72,7 @@ fn authenticator(cluster: &Arc<FakeCluster>, options: TokenReviewsOptions) -> Au
 
 fn connection_from(address: &str) -> Connection {
     let peer = std::net::SocketAddr::new(address.parse().unwrap(), 1);
-    Connection::new(peer, peer, std::time::Instant::now())
+    Connection::new(peer, peer, clock::now())
 }
 
 /// Authenticates a token, and returns the status code and `Retry-After`.
@@ -116,7 +121,6 @@ async fn accepted_token_stays_valid_during_an_outage_until_stale() {
     for _ in 0..100 {
         assert_eq!(status_of(&authn, &client, "good").await, OK);
     }
-    assert_eq!(cluster.reviews(), 2, "reviews pause after a failure");
     assert_eq!(
         status_of(&authn, &client, "good-unknown").await,
         UNAVAILABLE
@@ -141,7 +145,7 @@ async fn hanging_reviewer_delays_only_the_first_request() {
     for _ in 0..100 {
         assert_eq!(status_of(&authn, &client, "good").await, OK);
     }
-    assert_eq!(before.elapsed(), SHORT_WAIT);
+    assert_eq!(before.elapsed(), REVIEW_WAIT);
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,9 +340,8 @@ async fn signed_token_is_rejected_once_a_review_rejects_it() {
     FakeCluster::set(&cluster.is_down, true);
     assert_eq!(status_of(&authn, &client, &token).await, OK);
     assert_eq!(status_of(&authn, &client, &token).await, OK);
-    assert_eq!(cluster.reviews(), 1);
+    assert_eq!(cluster.reviews(), 2);
     FakeCluster::set(&cluster.is_down, false);
-    advance(OUTAGE_PAUSE + Duration::from_millis(1)).await;
     // The cluster rejects it, as if its pod were deleted. A later outage does not restore it.
     assert_eq!(status_of(&authn, &client, &token).await, UNAUTHORIZED);
     FakeCluster::set(&cluster.is_down, true);
@@ -349,7 +352,7 @@ async fn signed_token_is_rejected_once_a_review_rejects_it() {
         let forged = format!("{message}.{n:08}");
         assert_eq!(status_of(&authn, &client, &forged).await, UNAUTHORIZED);
     }
-    assert_eq!(cluster.reviews(), 3);
+    assert_eq!(cluster.reviews(), 4);
 }
 
 /// One address sends 10,000 invalid tokens within a second.
@@ -451,10 +454,10 @@ async fn cancelled_requests_count_against_their_source() {
 
 #[tokio::test(start_paused = true)]
 async fn late_review_result_still_revokes_a_token() {
-    let (authn, token) = with_signed_token(&with_latency(SHORT_WAIT * 2));
+    let (authn, token) = with_signed_token(&with_latency(REVIEW_WAIT * 2));
     let client = connection_from("192.0.2.1");
     assert_eq!(status_of(&authn, &client, &token).await, OK);
-    tokio::time::sleep(SHORT_WAIT * 2).await;
+    tokio::time::sleep(REVIEW_WAIT * 2).await;
     assert_eq!(status_of(&authn, &client, &token).await, UNAUTHORIZED);
 }
 
@@ -467,6 +470,10 @@ async fn authenticator_outage_in_the_apiserver_returns_503() {
         ),
         (
             "[invalid bearer token, Post \"https://hook\": dial tcp: connection refused]",
+            UNAVAILABLE,
+        ),
+        (
+            "[invalid bearer token, the server is currently unable to handle the request]",
             UNAVAILABLE,
         ),
         (
@@ -532,7 +539,7 @@ async fn confirmation_needs_a_newer_review_than_authentication() {
     FakeCluster::set(&cluster.revokes, true);
     let (source, headers) = (client.peer.ip(), bearer("good"));
     let for_the_admin_api = authn.bearer_user(source, &headers, UNIX_NOW).await;
-    assert!(for_the_admin_api.is_ok(), "reviews are paused");
+    assert_eq!(for_the_admin_api.unwrap_err().code, 401);
     assert_eq!(confirm(&authn).await, Err(401));
     assert_eq!(status_of(&authn, &client, "good").await, UNAUTHORIZED);
 }
@@ -551,21 +558,4 @@ async fn upstream_401_forces_a_new_review() {
     authn.expire_token(TokenDigest::of("good")).await;
     FakeCluster::set(&cluster.is_down, true);
     assert_eq!(status_of(&authn, &client, "good").await, UNAVAILABLE);
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_the_first_request_waits_long_for_reviews_that_hang() {
-    let cluster = Arc::new(FakeCluster::default());
-    let authn = with_recent_reviews(&cluster);
-    assert_eq!(
-        status_of(&authn, &connection_from("192.0.2.1"), "good").await,
-        OK
-    );
-    advance(Duration::from_secs(5)).await;
-    FakeCluster::set(&cluster.hangs, true);
-    for seconds in [5, 0] {
-        let started = Instant::now();
-        assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
-        assert_eq!(started.elapsed().as_secs(), seconds);
-    }
 }

@@ -1,0 +1,72 @@
+//! Names the caller of a request whose token the apiserver checks itself.
+//!
+//! A known token keeps its last name, and is reviewed in the background. No rate limit or cached
+//! rejection applies, since either could reject a valid caller. An invalid token costs the apiserver
+//! one review in place of the request itself.
+
+use std::sync::Arc;
+
+use sluice_core::identity::UserInfo;
+
+use super::{PresentedToken, Purpose, ReviewResult, ReviewWait, TokenRejection, TokenReviews};
+use crate::authn::review::ReviewError;
+
+impl TokenReviews {
+    /// `signed` is the user that the token's signature proves. `wait` applies to an unknown token.
+    pub(in crate::authn) async fn name_caller(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+        signed: Option<Arc<UserInfo>>,
+        wait: ReviewWait,
+    ) -> Result<ReviewResult, ReviewError> {
+        let PresentedToken {
+            token,
+            digest,
+            unix_now,
+            ..
+        } = presented;
+        let (key, last) = ((digest, Purpose::Request), self.accepted.get(&digest).await);
+        let is_fresh = last.as_ref().is_some_and(|last| last.is_fresh());
+        let expiry = last.as_ref().and_then(|last| last.expiry);
+        let Some(user) = signed.or(last.map(|last| last.user)) else {
+            return self.name_unknown(presented, wait).await;
+        };
+        if is_fresh {
+            return Ok(Ok(user));
+        }
+        let review = self.renewal(token, key, unix_now);
+        // An apiserver closes the shared connection on which it gets an invalid token.
+        if self.known_rejected.contains_key(&digest) || expiry.is_some_and(|end| end <= unix_now) {
+            return Ok(match self.known.run_briefly(key, review).await {
+                Ok(Err(TokenRejection::Invalid)) => Err(TokenRejection::Invalid),
+                _ => Ok(user),
+            });
+        }
+        self.known.run_in_background(key, review);
+        Ok(Ok(user))
+    }
+
+    async fn name_unknown(
+        self: &Arc<Self>,
+        presented: PresentedToken<'_>,
+        wait: ReviewWait,
+    ) -> Result<ReviewResult, ReviewError> {
+        let PresentedToken {
+            token,
+            digest,
+            unix_now,
+            ..
+        } = presented;
+        if !self.is_reviewable(token) {
+            return Ok(Err(TokenRejection::Invalid));
+        }
+        let (this, token, purpose) = (Arc::clone(self), token.to_owned(), Purpose::Request);
+        let review = Box::pin(async move {
+            match this.cached(digest, purpose).await {
+                Some(result) => Ok(result),
+                None => Ok(this.send_review(&token, digest, unix_now, purpose).await?),
+            }
+        });
+        wait.run(&self.unknown, (digest, purpose), review).await
+    }
+}

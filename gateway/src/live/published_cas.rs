@@ -1,0 +1,67 @@
+//! Notices the start of a CA rotation: the cluster publishes a CA that the gateway's files lack.
+
+use rustls_pki_types::CertificateDer;
+use sluice_core::net::certificate::parse_shallow;
+use sluice_core::net::file_or_inline::FileOrInline;
+use sluice_kube::Path;
+
+use super::certificates::{describe, parse};
+use super::identity::AUTHENTICATION_CONFIG;
+use super::{Finding, Needs, subject};
+use crate::direct_api::{Api, text};
+
+/// The CAs with which pods verify the apiservers.
+const ROOT_CA: &str = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt";
+
+type Root = CertificateDer<'static>;
+
+/// One warning for each missing CA. `None` if an apiserver has failed.
+pub(super) async fn check(api: &Api, needs: &Needs) -> Option<Vec<Finding>> {
+    let read = |file: &FileOrInline| parse(&file.read().unwrap_or_default());
+    let finding = |root: &Root, file: &FileOrInline, effect: &str| {
+        let (name, file) = (describe(root), file.location().display());
+        let problem = format!("the cluster publishes the CA {name}, which {file} lacks; {effect}");
+        let fix =
+            "add it with `sluice init --renew`; see \"Rotate the cluster's CA\" in the manual";
+        Finding::warning(&subject(needs), problem, fix)
+    };
+    let mut findings = Vec::new();
+    if let Some(file) = &needs.spec.tls.ca_file {
+        let published = published(api, ROOT_CA, "/data/ca.crt").await?;
+        for root in newer(&published, &read(file)) {
+            findings.push(finding(
+                root,
+                file,
+                "apiservers that switch to it will be unreachable",
+            ));
+        }
+    }
+    if let Some(files) = &needs.client_cas {
+        let published = published(api, AUTHENTICATION_CONFIG, "/data/client-ca-file").await?;
+        let known = read(&files.file);
+        // The apiservers append to this list, and never remove a retired CA.
+        let added = published.rsplit(|root| known.contains(root)).next();
+        for root in newer(added.unwrap_or_default(), &known) {
+            findings.push(finding(root, &files.file, "its clients get 401"));
+        }
+    }
+    Some(findings)
+}
+
+async fn published(api: &Api, path: &'static str, pointer: &str) -> Option<Vec<Root>> {
+    match api.client().get(Path::fixed(path)).await {
+        Ok(object) => Some(parse(text(&object, pointer).as_bytes())),
+        // A missing permission is a finding of its own.
+        Err(error) => matches!(error.status()?.as_u16(), 403 | 404).then(Vec::new),
+    }
+}
+
+/// The unknown CAs that are no older than the known ones. The others were left out or removed.
+fn newer<'a>(published: &'a [Root], known: &[Root]) -> Vec<&'a Root> {
+    let start = |root: &Root| Some(parse_shallow(root)?.validity().not_before.timestamp());
+    let newest = known.iter().filter_map(start).max();
+    published
+        .iter()
+        .filter(|root| !known.contains(root) && start(root) >= newest)
+        .collect()
+}
