@@ -52,13 +52,13 @@ pub(crate) struct Shared {
 }
 
 /// The memory for one upstream page.
-pub(crate) struct PageRoom<'a> {
+pub(crate) struct PagePermit<'a> {
     pub(crate) bytes: usize,
     _held: (Option<SemaphorePermit<'a>>, Charge),
 }
 
 impl Shared {
-    pub(crate) async fn reserve_page(&self, group: &str) -> PageRoom<'_> {
+    pub(crate) async fn reserve_page(&self, group: &str) -> PagePermit<'_> {
         let (bytes, share) = self.budget.page_limits();
         let (pages, share) = match is_built_in(group) {
             true => (&self.built_in_pages, share / 2),
@@ -69,7 +69,7 @@ impl Shared {
         let permit = pages.acquire_many(permits).await.ok();
         let mut charge = self.budget.charge(Use::Pages);
         charge.add(bytes.min(share));
-        PageRoom {
+        PagePermit {
             bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
             _held: (permit, charge),
         }

@@ -74,7 +74,7 @@ impl Authorizers {
 
 /// Why an endpoint rules out local decisions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum IneligibleReason {
     #[error("{0} runs with {1}; remove authorization.local from the CachePolicy")]
     OtherAuthorizers(Arc<str>, String),
     #[error(
@@ -87,7 +87,7 @@ pub(super) enum Obstacle {
 #[derive(Default)]
 pub(super) struct FlagMonitor {
     permits: AtomicBool,
-    obstacle: Mutex<Option<Obstacle>>,
+    ineligible_reason: Mutex<Option<IneligibleReason>>,
 }
 
 impl FlagMonitor {
@@ -96,13 +96,13 @@ impl FlagMonitor {
         self.permits.load(Ordering::Relaxed)
     }
 
-    pub(super) fn obstacle(&self) -> Option<Obstacle> {
-        self.obstacle.lock().clone()
+    pub(super) fn ineligible_reason(&self) -> Option<IneligibleReason> {
+        self.ineligible_reason.lock().clone()
     }
 
     /// Runs until it is dropped. An endpoint that does not respond keeps its last result.
     pub(super) async fn run(&self, cluster: &dyn Upstream) {
-        let mut results: HashMap<Arc<str>, Option<Obstacle>> = HashMap::default();
+        let mut results: HashMap<Arc<str>, Option<IneligibleReason>> = HashMap::default();
         loop {
             let known = cluster.all_endpoints();
             results.retain(|id, _| known.contains(id));
@@ -116,9 +116,9 @@ impl FlagMonitor {
                 });
             let mut reads: FuturesUnordered<_> = reads.collect();
             while let Some((id, read)) = reads.next().await {
-                let obstacle = match read {
+                let ineligible_reason = match read {
                     Ok(Authorizers::Other(flag)) => {
-                        Some(Obstacle::OtherAuthorizers(Arc::clone(&id), flag))
+                        Some(IneligibleReason::OtherAuthorizers(Arc::clone(&id), flag))
                     }
                     // Without the flags, `authorization.local` is the operator's word.
                     Ok(Authorizers::NodeAndRbac | Authorizers::NotShown) => None,
@@ -127,13 +127,13 @@ impl FlagMonitor {
                         if error.status() == Some(StatusCode::FORBIDDEN)
                             && cluster.usable_endpoints().contains(&id) =>
                     {
-                        Some(Obstacle::Forbidden(Arc::clone(&id)))
+                        Some(IneligibleReason::Forbidden(Arc::clone(&id)))
                     }
                     Err(_) => continue,
                 };
-                results.insert(id, obstacle);
-                let obstacles = results.iter().filter(|(_, it)| it.is_some());
-                let first = obstacles.min_by_key(|(id, _)| *id);
+                results.insert(id, ineligible_reason);
+                let ineligible_reasons = results.iter().filter(|(_, it)| it.is_some());
+                let first = ineligible_reasons.min_by_key(|(id, _)| *id);
                 self.update(cluster, first.and_then(|(_, it)| it.clone()));
             }
             let pause = match self.permits_local_decisions() {
@@ -144,13 +144,18 @@ impl FlagMonitor {
         }
     }
 
-    fn update(&self, cluster: &dyn Upstream, obstacle: Option<Obstacle>) {
-        self.permits.store(obstacle.is_none(), Ordering::Relaxed);
-        if std::mem::replace(&mut *self.obstacle.lock(), obstacle.clone()) == obstacle {
+    fn update(&self, cluster: &dyn Upstream, ineligible_reason: Option<IneligibleReason>) {
+        self.permits
+            .store(ineligible_reason.is_none(), Ordering::Relaxed);
+        if std::mem::replace(
+            &mut *self.ineligible_reason.lock(),
+            ineligible_reason.clone(),
+        ) == ineligible_reason
+        {
             return;
         }
         let cluster = cluster.name();
-        match obstacle {
+        match ineligible_reason {
             Some(why) => tracing::error!(cluster, "every cached read now needs a review: {why}"),
             None => tracing::info!(cluster, "the apiservers' flags permit local authorization"),
         }

@@ -12,7 +12,7 @@ use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Verdict};
 use tokio::time::sleep;
 
-use super::{Access, Decision, Question};
+use super::{Access, AccessRequest, Decision};
 use crate::upstream::Upstream;
 
 /// A revoked right stops cached reads within this time.
@@ -33,20 +33,20 @@ pub(crate) enum Agreement {
 
 /// Reads on which a review and the response have disagreed once, and when that was found.
 #[derive(Default)]
-pub(crate) struct Suspects(Mutex<VecDeque<(Arc<Question>, Instant)>>);
+pub(crate) struct Suspects(Mutex<VecDeque<(Arc<AccessRequest>, Instant)>>);
 
 impl Suspects {
-    fn clear(&self, question: &Arc<Question>) {
-        self.0.lock().retain(|(it, _)| it != question);
+    fn clear(&self, request: &Arc<AccessRequest>) {
+        self.0.lock().retain(|(it, _)| it != request);
     }
 
     /// Returns whether the read was a suspect already when it got this response.
-    fn add(&self, question: &Arc<Question>, responded: Instant, now: Instant) -> bool {
+    fn add(&self, request: &Arc<AccessRequest>, responded: Instant, now: Instant) -> bool {
         let mut all = self.0.lock();
-        if let Some((_, since)) = all.iter().find(|(it, _)| it == question) {
+        if let Some((_, since)) = all.iter().find(|(it, _)| it == request) {
             return *since <= responded;
         }
-        all.push_front((Arc::clone(question), now));
+        all.push_front((Arc::clone(request), now));
         all.truncate(SUSPECTS_MAX);
         false
     }
@@ -57,33 +57,33 @@ impl Access {
     pub(crate) async fn compare(
         &self,
         cluster: &dyn Upstream,
-        question: &Arc<Question>,
+        request: &Arc<AccessRequest>,
         is_allowed: bool,
         suspects: &Suspects,
     ) -> Agreement {
         let responded = clock::now();
-        let decision = self.decide(cluster, question, false).await;
+        let decision = self.decide(cluster, request, false).await;
         if decision == Decision::Failed {
             return Agreement::ReviewFailed;
         }
         if (decision == Decision::Allowed) == is_allowed {
-            suspects.clear(question);
+            suspects.clear(request);
             return Agreement::Same;
         }
         sleep(SETTLED_AFTER).await;
-        let (client, action) = (Client::new(cluster, Limits::SMALL), question.action());
-        let review = Box::pin(client.review(&question.user, &action)).await;
+        let (client, action) = (Client::new(cluster, Limits::SMALL), request.action());
+        let review = Box::pin(client.review(&request.user, &action)).await;
         // An apiserver that is starting may not have loaded its roles.
         let Some(verdict) = review.ok().filter(|_| !cluster.is_starting()) else {
             return Agreement::Unknown;
         };
         let differs = if (verdict == Verdict::Allowed) == is_allowed {
             let local = self.local.load();
-            !is_allowed && local.as_ref().is_some_and(|it| it.grants(question))
+            !is_allowed && local.as_ref().is_some_and(|it| it.grants(request))
         } else {
             // Either the rights changed just after the response, or reviews do not tell what
             // requests get. Only the latter happens twice.
-            suspects.add(question, responded, clock::now())
+            suspects.add(request, responded, clock::now())
         };
         match differs {
             true => Agreement::Differs,
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn only_a_later_response_confirms_a_suspect() {
-        let question = Arc::new(Question {
+        let request = Arc::new(AccessRequest {
             user: Arc::default(),
             verb: Verb::List,
             attributes: Default::default(),
@@ -108,10 +108,10 @@ mod tests {
         let (suspects, start) = (Suspects::default(), clock::now());
         let add = |seconds| {
             let responded = start + Duration::from_secs(seconds);
-            suspects.add(&question, responded, responded + SETTLED_AFTER)
+            suspects.add(&request, responded, responded + SETTLED_AFTER)
         };
         assert_eq!([0, 1, 10].map(add), [false, false, true]);
-        suspects.clear(&question);
+        suspects.clear(&request);
         assert!(!add(30));
     }
 }

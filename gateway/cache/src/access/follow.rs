@@ -395,7 +395,7 @@ impl<'a> Follower<'a> {
             .fields("metadata.name=sluice-cache-probe");
         let page = Client::new(transport, WATCH).list(&absent).await?;
         let current = revision_of(&page.list.resource_version)?;
-        *self.rbac.last_answered.lock() = Some(began);
+        *self.rbac.last_response.lock() = Some(began);
         // The cluster was restored from a backup.
         if current < known {
             return Err(Stop::Invalid);

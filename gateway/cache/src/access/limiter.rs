@@ -4,40 +4,99 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// Prompt apiservers answer thousands a second with so many at once.
+/// Prompt apiservers complete thousands a second with so many at once.
 const REVIEWS_MAX: usize = 32;
 
+/// Still enough to keep a busy apiserver at work.
+const REVIEWS_MIN: usize = 8;
+
+/// A review that takes this much longer than the fastest has queued, and so have the heartbeats
+/// beside it. A distant apiserver makes all reviews equally slow.
+const QUEUED_AFTER: Duration = Duration::from_millis(50);
+
 pub(super) enum Admission<'a> {
-    /// The permit is held during the review.
-    Review(SemaphorePermit<'a>),
+    Review(ReviewPermit<'a>),
     AllowedLocally,
     TimedOut,
 }
 
+struct Limit {
+    permits: usize,
+    fastest: Duration,
+}
+
 pub(super) struct ReviewLimiter {
     permits: Semaphore,
+    /// `None` if the limit is fixed.
+    limit: Option<Mutex<Limit>>,
     wait_max: Duration,
+}
+
+/// Held during a review.
+pub(super) struct ReviewPermit<'a> {
+    limiter: &'a ReviewLimiter,
+    permit: SemaphorePermit<'a>,
+}
+
+impl ReviewPermit<'_> {
+    /// Lowers the limit by one if the review has queued, and raises it otherwise.
+    pub(super) fn finish(self, took: Duration) {
+        let Some(mut limit) = self.limiter.limit.as_ref().map(Mutex::lock) else {
+            return;
+        };
+        limit.fastest = limit.fastest.min(took);
+        let has_queued = took > limit.fastest + QUEUED_AFTER;
+        if has_queued && limit.permits > REVIEWS_MIN {
+            limit.permits -= 1;
+            self.permit.forget();
+        } else if !has_queued && limit.permits < REVIEWS_MAX {
+            limit.permits += 1;
+            self.limiter.permits.add_permits(1);
+        }
+    }
 }
 
 impl ReviewLimiter {
     pub(super) fn new(wait_max: Duration) -> Self {
-        let permits = Semaphore::new(REVIEWS_MAX);
-        ReviewLimiter { permits, wait_max }
+        ReviewLimiter {
+            permits: Semaphore::new(REVIEWS_MAX),
+            limit: None,
+            wait_max,
+        }
+    }
+
+    /// One that admits fewer reviews while they queue at the apiservers.
+    pub(super) fn adaptive(wait_max: Duration) -> Self {
+        let limit = Limit {
+            permits: REVIEWS_MAX,
+            fastest: Duration::MAX,
+        };
+        ReviewLimiter {
+            limit: Some(Mutex::new(limit)),
+            ..ReviewLimiter::new(wait_max)
+        }
     }
 
     /// `allowed` is polled only if the read has to wait.
     pub(super) async fn admit(&self, allowed: impl Future<Output = ()>) -> Admission<'_> {
+        let review = |permit| {
+            Admission::Review(ReviewPermit {
+                limiter: self,
+                permit,
+            })
+        };
         if let Ok(permit) = self.permits.try_acquire() {
-            return Admission::Review(permit);
+            return review(permit);
         }
         tokio::select! {
             biased; // a local decision saves the review
             () = allowed => Admission::AllowedLocally,
             permit = timeout(self.wait_max, self.permits.acquire()) => {
-                permit.ok().and_then(Result::ok).map_or(Admission::TimedOut, Admission::Review)
+                permit.ok().and_then(Result::ok).map_or(Admission::TimedOut, review)
             }
         }
     }

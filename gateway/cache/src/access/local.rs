@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::authorizers::{FlagMonitor, Obstacle};
+use super::authorizers::{FlagMonitor, IneligibleReason};
 use super::follow::Follower;
 use super::rbac::{Permission, Rbac};
 use super::trust::{Class, Fallback, Trust};
-use super::{Question, node};
+use super::{AccessRequest, node};
 use crate::cache::Shared;
 use crate::settings::qualified;
 use crate::upstream::Upstream;
@@ -152,9 +152,9 @@ impl Local {
         let is_loaded = kinds
             .iter()
             .all(|it| it.progress.lock().proven_at.is_some());
-        match (fallback, self.flags.obstacle(), error) {
+        match (fallback, self.flags.ineligible_reason(), error) {
             (Some(why), ..) => (AuthorizationStatus::FALLBACK, Some(why)),
-            (_, Some(why @ Obstacle::OtherAuthorizers(..)), _) => {
+            (_, Some(why @ IneligibleReason::OtherAuthorizers(..)), _) => {
                 (AuthorizationStatus::FALLBACK, Some(why.to_string()))
             }
             (.., Some(error)) => ("unavailable", Some(error)),
@@ -168,46 +168,46 @@ impl Local {
         !self.flags.permits_local_decisions() || self.trust.lock().fallback().is_some()
     }
 
-    fn basis(&self, question: &Question, now: Instant) -> Option<Basis<'_>> {
+    fn basis(&self, request: &AccessRequest, now: Instant) -> Option<Basis<'_>> {
         #[cfg(feature = "injected-faults")]
-        if crate::faults::is_promoted(&question.user.name) {
+        if crate::faults::is_promoted(&request.user.name) {
             return Some(Basis::Masters);
         }
         if !self.flags.permits_local_decisions() {
             None
-        } else if question.user.is_member(MASTERS) {
+        } else if request.user.is_member(MASTERS) {
             Some(Basis::Masters)
-        } else if node::allows(&question.user, &question.action()) {
+        } else if node::allows(&request.user, &request.action()) {
             Some(Basis::Node)
         } else {
-            self.rbac.permission(question, now).map(Basis::Rbac)
+            self.rbac.permission(request, now).map(Basis::Rbac)
         }
     }
 
-    fn class(&self, basis: &Basis<'_>, question: &Question) -> Class {
-        let action = question.action();
+    fn class(&self, basis: &Basis<'_>, request: &AccessRequest) -> Class {
+        let action = request.action();
         let key = (std::mem::discriminant(basis), action.group, action.resource);
         Class(self.hasher.hash_one(key))
     }
 
     /// Decides a read. False means that it needs a review.
-    pub(super) fn allows(&self, question: &Arc<Question>) -> bool {
+    pub(super) fn allows(&self, request: &Arc<AccessRequest>) -> bool {
         let now = clock::now();
-        let Some(basis) = self.basis(question, now) else {
+        let Some(basis) = self.basis(request, now) else {
             return false;
         };
-        let class = self.class(&basis, question);
+        let class = self.class(&basis, request);
         let mut trust = self.trust.lock();
         if !trust.is_confirmed(class) {
             // The caller may forward the read instead of having it reviewed.
-            if trust.propose(class, question) {
+            if trust.propose(class, request) {
                 self.proposed.notify_one();
             }
             return false;
         }
         let is_valid = basis.is_valid(|until| now < until);
         if is_valid {
-            trust.note_decision(question);
+            trust.note_decision(request);
         }
         drop(trust);
         if let Some(permission) = basis.permission() {
@@ -217,18 +217,18 @@ impl Local {
     }
 
     /// Whether the read needs nothing but a current proof of its binding and role.
-    pub(super) fn depends_on_proof(&self, question: &Question) -> bool {
-        self.basis(question, clock::now()).is_some_and(|basis| {
+    pub(super) fn depends_on_proof(&self, request: &AccessRequest) -> bool {
+        self.basis(request, clock::now()).is_some_and(|basis| {
             basis.permission().is_some()
-                && self.trust.lock().is_confirmed(self.class(&basis, question))
+                && self.trust.lock().is_confirmed(self.class(&basis, request))
         })
     }
 
     /// Returns when [`Local::allows`] says yes, which may be never.
-    pub(super) async fn await_allowed(&self, question: &Arc<Question>) {
+    pub(super) async fn await_allowed(&self, request: &Arc<AccessRequest>) {
         loop {
             let proven = self.rbac.proven.notified();
-            if self.allows(question) {
+            if self.allows(request) {
                 return;
             }
             proven.await;
@@ -236,41 +236,41 @@ impl Local {
     }
 
     /// Whether the copies allow the read, whatever reviews have said of its class.
-    pub(super) fn grants(&self, question: &Question) -> bool {
+    pub(super) fn grants(&self, request: &AccessRequest) -> bool {
         let now = clock::now();
-        let basis = self.basis(question, now);
+        let basis = self.basis(request, now);
         basis.is_some_and(|it| it.is_valid(|until| now < until))
     }
 
     /// Whether the read is allowed until a time that `accepts`. It causes no proof and no sample.
     pub(super) fn allowed_while(
         &self,
-        question: &Question,
+        request: &AccessRequest,
         accepts: impl FnOnce(Instant) -> bool,
     ) -> bool {
         // A permission that expired while probes were still answered is not usable in an outage.
-        let accepts = |until| Some(until) >= *self.rbac.last_answered.lock() && accepts(until);
-        self.basis(question, clock::now()).is_some_and(|basis| {
-            basis.is_valid(accepts) && self.trust.lock().is_confirmed(self.class(&basis, question))
+        let accepts = |until| Some(until) >= *self.rbac.last_response.lock() && accepts(until);
+        self.basis(request, clock::now()).is_some_and(|basis| {
+            basis.is_valid(accepts) && self.trust.lock().is_confirmed(self.class(&basis, request))
         })
     }
 
     /// Compares the result of any review with the local decision.
-    pub(super) fn compare(&self, question: &Arc<Question>, verdict: Verdict) {
+    pub(super) fn compare(&self, request: &Arc<AccessRequest>, verdict: Verdict) {
         // No lag explains this, because Node and RBAC never deny.
         if verdict == Verdict::Denied {
-            self.fall_back(Fallback::Denied(describe(question)));
+            self.fall_back(Fallback::Denied(describe(request)));
             return self.stop();
         }
         let now = clock::now();
-        let Some(basis) = self.basis(question, now) else {
+        let Some(basis) = self.basis(request, now) else {
             return;
         };
-        let class = self.class(&basis, question);
+        let class = self.class(&basis, request);
         if verdict == Verdict::Allowed {
             self.trust.lock().confirm(class);
         } else if basis.is_valid(|until| now < until) && !self.cluster.is_starting() {
-            self.trust.lock().contradict(class, question);
+            self.trust.lock().contradict(class, request);
         }
     }
 
@@ -282,15 +282,10 @@ impl Local {
     }
 
     /// `None` if there is no result, or it may be from an apiserver that has not loaded its roles.
-    async fn review(&self, question: &Arc<Question>) -> Option<Verdict> {
-        let (client, action) = (
-            Client::new(&*self.cluster, Limits::SMALL),
-            question.action(),
-        );
-        let verdict = Box::pin(client.review(&question.user, &action))
-            .await
-            .ok()?;
-        self.compare(question, verdict);
+    async fn review(&self, request: &Arc<AccessRequest>) -> Option<Verdict> {
+        let (client, action) = (Client::new(&*self.cluster, Limits::SMALL), request.action());
+        let verdict = Box::pin(client.review(&request.user, &action)).await.ok()?;
+        self.compare(request, verdict);
         (!self.cluster.is_starting()).then_some(verdict)
     }
 
@@ -299,8 +294,8 @@ impl Local {
             loop {
                 self.proposed.notified().await;
                 let (candidates, mut has_failed) = (self.trust.lock().take_candidates(), false);
-                for question in candidates {
-                    has_failed |= self.review(&question).await != Some(Verdict::Allowed);
+                for request in candidates {
+                    has_failed |= self.review(&request).await != Some(Verdict::Allowed);
                 }
                 if has_failed {
                     sleep(REPEAT_EVERY).await;
@@ -311,8 +306,8 @@ impl Local {
             loop {
                 sleep(SAMPLE_EVERY).await;
                 let sample = self.trust.lock().take_sample();
-                if let Some(question) = sample {
-                    self.review(&question).await;
+                if let Some(request) = sample {
+                    self.review(&request).await;
                 }
             }
         };
@@ -320,10 +315,10 @@ impl Local {
             loop {
                 sleep(REPEAT_EVERY).await;
                 let suspect = self.trust.lock().suspect();
-                let Some(question) = suspect else { continue };
-                if self.is_real_difference(&question).await {
-                    self.fall_back(Fallback::Differs(describe(&question)));
-                    self.await_agreement(&question).await;
+                let Some(request) = suspect else { continue };
+                if self.is_real_difference(&request).await {
+                    self.fall_back(Fallback::Differs(describe(&request)));
+                    self.await_agreement(&request).await;
                 }
                 self.trust.lock().dismiss();
             }
@@ -332,21 +327,21 @@ impl Local {
     }
 
     /// Whether the apiservers keep refusing a read while the same binding and role allow it.
-    async fn is_real_difference(&self, question: &Arc<Question>) -> bool {
+    async fn is_real_difference(&self, request: &Arc<AccessRequest>) -> bool {
         let versions = |basis: &Basis<'_>| basis.permission().map(|it| it.versions);
-        let Some(before) = self.basis(question, clock::now()).as_ref().map(versions) else {
+        let Some(before) = self.basis(request, clock::now()).as_ref().map(versions) else {
             return false;
         };
         for _ in 0..REPEATS {
             sleep(REPEAT_EVERY).await;
-            if self.review(question).await != Some(Verdict::NoOpinion) {
+            if self.review(request).await != Some(Verdict::NoOpinion) {
                 return false;
             }
         }
         // Only a later proof rules out a revocation that the copy has not seen yet.
         let refused = clock::now();
         while clock::since(refused) < PROOF_WAIT {
-            let basis = self.basis(question, clock::now());
+            let basis = self.basis(request, clock::now());
             let Some(basis) = basis.filter(|it| versions(it) == before) else {
                 return false;
             };
@@ -360,7 +355,7 @@ impl Local {
     }
 
     /// Returns when the difference has gone, as when a stuck apiserver has caught up.
-    async fn await_agreement(&self, question: &Arc<Question>) {
+    async fn await_agreement(&self, request: &Arc<AccessRequest>) {
         // The copy may have missed an event.
         for kind in &self.rbac.kinds {
             kind.list_wanted.notify_one();
@@ -370,8 +365,8 @@ impl Local {
             sleep(RECOVERY_CHECK_EVERY).await;
             let is_loaded =
                 (self.rbac.kinds.iter()).all(|it| it.progress.lock().proven_at.is_some());
-            let agrees = (is_loaded && self.basis(question, clock::now()).is_none())
-                || self.review(question).await == Some(Verdict::Allowed);
+            let agrees = (is_loaded && self.basis(request, clock::now()).is_none())
+                || self.review(request).await == Some(Verdict::Allowed);
             agreements = if agrees { agreements + 1 } else { 0 };
         }
         tracing::info!(cluster = self.cluster.name(), "local authorization resumes");
@@ -379,8 +374,8 @@ impl Local {
 }
 
 /// `list of pods in "shop" by "jane"`.
-fn describe(question: &Question) -> String {
-    let action = question.action();
+fn describe(request: &AccessRequest) -> String {
+    let action = request.action();
     let resource = qualified(action.resource, action.group);
     let scope = match action.namespace {
         "" => String::new(),
@@ -388,6 +383,6 @@ fn describe(question: &Question) -> String {
     };
     format!(
         "{} of {resource}{scope} by {:?}",
-        action.verb, question.user.name
+        action.verb, request.user.name
     )
 }

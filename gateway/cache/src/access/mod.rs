@@ -29,11 +29,10 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
-use tokio::sync::SemaphorePermit;
 
 use crate::cache::Shared;
 use crate::upstream::Upstream;
-use limiter::{Admission, ReviewLimiter};
+use limiter::{Admission, ReviewLimiter, ReviewPermit};
 use local::Local;
 
 pub use authorizers::Authorizers;
@@ -86,14 +85,14 @@ pub(crate) fn is_decided_upstream(headers: &HeaderMap, mode: IdentityMode) -> bo
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Question {
+pub(crate) struct AccessRequest {
     user: Arc<UserInfo>,
     verb: Verb,
     /// Group, version, resource, namespace, name, field selector and label selector.
     attributes: [Box<str>; 7],
 }
 
-impl Question {
+impl AccessRequest {
     /// `None` if the apiserver might see another user than the gateway does.
     pub(crate) fn new(
         user: &Arc<UserInfo>,
@@ -110,7 +109,7 @@ impl Question {
             info.field_selector(),
             info.label_selector(),
         ];
-        (!is_anonymous(user) && !is_decided_upstream(headers, mode)).then(|| Question {
+        (!is_anonymous(user) && !is_decided_upstream(headers, mode)).then(|| AccessRequest {
             user: Arc::clone(user),
             verb: info.verb(),
             attributes: attributes.map(Box::from),
@@ -122,7 +121,7 @@ impl Question {
     }
 
     /// Whether a node reads a Secret or a ConfigMap.
-    fn is_of_volume(&self) -> bool {
+    pub(crate) fn is_of_volume(&self) -> bool {
         let action = self.action();
         matches!(
             (action.group, action.resource),
@@ -183,9 +182,9 @@ impl Entry {
 }
 
 pub(crate) struct Access {
-    entries: moka::future::Cache<Arc<Question>, Arc<Entry>, foldhash::quality::RandomState>,
+    entries: moka::future::Cache<Arc<AccessRequest>, Arc<Entry>, foldhash::quality::RandomState>,
     /// When the newest review began that an apiserver answered.
-    last_answered: Mutex<Option<Instant>>,
+    last_response: Mutex<Option<Instant>>,
     local: ArcSwapOption<Local>,
     /// For watches that resume, and for reads whose proof of the roles is late.
     burst_reviews: ReviewLimiter,
@@ -199,16 +198,16 @@ impl Access {
     pub(crate) fn new() -> Self {
         let entries = moka::future::Cache::builder()
             .max_capacity(BYTES_MAX)
-            .weigher(|question: &Arc<Question>, _: &Arc<Entry>| question.weight())
+            .weigher(|request: &Arc<AccessRequest>, _: &Arc<Entry>| request.weight())
             .eviction_policy(EvictionPolicy::lru())
             .time_to_idle(KEEP_UNUSED_FOR)
             .build_with_hasher(foldhash::quality::RandomState::default());
         Access {
             entries,
-            last_answered: Mutex::default(),
+            last_response: Mutex::default(),
             local: ArcSwapOption::empty(),
             burst_reviews: ReviewLimiter::new(BURST_WAIT_MAX),
-            volume_reviews: ReviewLimiter::new(VOLUME_WAIT_MAX),
+            volume_reviews: ReviewLimiter::adaptive(VOLUME_WAIT_MAX),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
         }
@@ -249,17 +248,17 @@ impl Access {
         local.as_ref().is_some_and(|it| !it.has_fallen_back())
     }
 
-    fn allows_locally(&self, question: &Arc<Question>) -> bool {
+    fn allows_locally(&self, request: &Arc<AccessRequest>) -> bool {
         let local = self.local.load();
-        local.as_ref().is_some_and(|it| it.allows(question))
+        local.as_ref().is_some_and(|it| it.allows(request))
     }
 
     /// Whether [`Access::decide`] would say yes without a review. It never waits.
-    pub(crate) fn is_allowed_now(&self, question: &Arc<Question>) -> bool {
-        if self.allows_locally(question) {
+    pub(crate) fn is_allowed_now(&self, request: &Arc<AccessRequest>) -> bool {
+        if self.allows_locally(request) {
             return true;
         }
-        let entry = self.entries.get(question).now_or_never().flatten();
+        let entry = self.entries.get(request).now_or_never().flatten();
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }
 
@@ -268,19 +267,19 @@ impl Access {
     pub(crate) async fn decide(
         &self,
         cluster: &dyn Upstream,
-        question: &Arc<Question>,
+        request: &Arc<AccessRequest>,
         is_resumed: bool,
     ) -> Decision {
-        if self.allows_locally(question) {
+        if self.allows_locally(request) {
             self.allowed_locally.fetch_add(1, Ordering::Relaxed);
             return Decision::Allowed;
         }
-        let entry = match self.entries.get(question).await {
+        let entry = match self.entries.get(request).await {
             Some(entry) => entry,
             None => {
                 Box::pin(
                     self.entries
-                        .get_with_by_ref(question, async { Arc::default() }),
+                        .get_with_by_ref(request, async { Arc::default() }),
                 )
                 .await
             }
@@ -292,35 +291,37 @@ impl Access {
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
-        let _permit = match Box::pin(self.pace(question, is_resumed)).await {
+        let permit = match Box::pin(self.pace(request, is_resumed)).await {
             ControlFlow::Continue(permit) => permit,
             ControlFlow::Break(decision) => return decision,
         };
-        Box::pin(self.review(cluster, question, &entry)).await;
-        entry.current(clock::now()).unwrap_or(Decision::Failed)
+        let began = clock::now();
+        Box::pin(self.review(cluster, request, &entry)).await;
+        let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
+        // A refused connection is quick, and shows nothing about the load.
+        if let Some(permit) = permit.filter(|_| decision != Decision::Failed) {
+            permit.finish(clock::since(began));
+        }
+        decision
     }
 
     /// Waits until a review may be sent, or until the read is decided without one.
     async fn pace(
         &self,
-        question: &Arc<Question>,
+        request: &Arc<AccessRequest>,
         is_resumed: bool,
-    ) -> ControlFlow<Decision, Option<SemaphorePermit<'_>>> {
-        let is_volume = is_resumed && question.is_of_volume();
+    ) -> ControlFlow<Decision, Option<ReviewPermit<'_>>> {
+        let is_volume = is_resumed && request.is_of_volume();
         let local = self.local.load_full();
-        let admission = match local.filter(|local| local.depends_on_proof(question)) {
-            Some(local) => {
-                self.burst_reviews
-                    .admit(local.await_allowed(question))
-                    .await
-            }
+        let admission = match local.filter(|local| local.depends_on_proof(request)) {
+            Some(local) => self.burst_reviews.admit(local.await_allowed(request)).await,
             None if is_volume => self.volume_reviews.admit(pending()).await,
             None if is_resumed => self.burst_reviews.admit(pending()).await,
             None => return ControlFlow::Continue(None),
         };
         match admission {
             // The reviews ahead of it may have confirmed local decisions of its kind.
-            Admission::Review(permit) if !self.allows_locally(question) => {
+            Admission::Review(permit) if !self.allows_locally(request) => {
                 ControlFlow::Continue(Some(permit))
             }
             Admission::Review(_) | Admission::AllowedLocally => {
@@ -335,18 +336,18 @@ impl Access {
     /// Whether a yes was valid when the apiservers stopped answering.
     pub(crate) async fn allowed_before_outage(
         &self,
-        question: &Arc<Question>,
+        request: &Arc<AccessRequest>,
         noticed: Instant,
     ) -> bool {
         let was_valid = |until: Instant| {
-            Some(until) >= *self.last_answered.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
+            Some(until) >= *self.last_response.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
         };
         let local = self.local.load_full();
-        if local.is_some_and(|it| it.allowed_while(question, was_valid)) {
+        if local.is_some_and(|it| it.allowed_while(request, was_valid)) {
             self.allowed_locally.fetch_add(1, Ordering::Relaxed);
             return true;
         }
-        let Some(entry) = self.entries.get(question).await else {
+        let Some(entry) = self.entries.get(request).await else {
             return false;
         };
         let allowed = entry.results.lock().allowed;
@@ -357,34 +358,34 @@ impl Access {
     /// Called once a second.
     pub(crate) async fn renew(&self, cluster: &dyn Upstream) {
         let (now, local) = (clock::now(), self.local.load_full());
-        let is_local = |question: &Question| {
-            (local.as_ref()).is_some_and(|it| it.allowed_while(question, |until| now < until))
+        let is_local = |request: &AccessRequest| {
+            (local.as_ref()).is_some_and(|it| it.allowed_while(request, |until| now < until))
         };
-        let due = self.entries.iter().filter_map(|(question, entry)| {
+        let due = self.entries.iter().filter_map(|(request, entry)| {
             let age = now.saturating_duration_since(entry.results.lock().allowed?);
-            (age >= RENEW_AFTER && !is_local(&question)).then_some((age, question, entry))
+            (age >= RENEW_AFTER && !is_local(&request)).then_some((age, request, entry))
         });
         let mut due: Vec<_> = due.collect();
         // Beyond the budget, the same ones stay current instead of none.
         due.sort_unstable_by_key(|(age, ..)| *age);
         due.truncate(RENEWALS_PER_SECOND);
         let renewals = futures_util::stream::iter(due);
-        let renewals = renewals.for_each_concurrent(8, |(_, question, entry)| async move {
+        let renewals = renewals.for_each_concurrent(8, |(_, request, entry)| async move {
             if let Ok(_reviewing) = entry.reviewing.try_lock() {
-                self.review(cluster, &question, &entry).await;
+                self.review(cluster, &request, &entry).await;
             }
         });
         renewals.await;
     }
 
-    async fn review(&self, cluster: &dyn Upstream, question: &Arc<Question>, entry: &Entry) {
+    async fn review(&self, cluster: &dyn Upstream, request: &Arc<AccessRequest>, entry: &Entry) {
         let began = clock::now();
         let client = Client::new(cluster, Limits::SMALL);
         self.reviews.fetch_add(1, Ordering::Relaxed);
-        let allowed = match client.review(&question.user, &question.action()).await {
+        let allowed = match client.review(&request.user, &request.action()).await {
             Ok(verdict) => {
                 if let Some(local) = &*self.local.load() {
-                    local.compare(question, verdict);
+                    local.compare(request, verdict);
                 }
                 Some(verdict == Verdict::Allowed)
             }
@@ -403,8 +404,8 @@ impl Access {
         let mut results = entry.results.lock();
         if let Some(is_allowed) = allowed {
             results.allowed = is_allowed.then_some(began);
-            let mut last_answered = self.last_answered.lock();
-            *last_answered = last_answered.max(Some(began));
+            let mut last_response = self.last_response.lock();
+            *last_response = last_response.max(Some(began));
         }
         results.refused = match allowed {
             Some(true) => None,

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, RwLock};
 use sluice_objects::rbac::{Attributes, Grant, Policy};
 use tokio::sync::Notify;
 
-use super::Question;
+use super::AccessRequest;
 use crate::object::parse_revision;
 
 /// From the start of a proof, so that a revoked right stops new reads within ten seconds.
@@ -81,7 +81,7 @@ pub(super) struct Rbac {
     /// Notified after each proof of any kind.
     pub(super) proven: Notify,
     /// When the probe began that an apiserver answered last.
-    pub(super) last_answered: Mutex<Option<Instant>>,
+    pub(super) last_response: Mutex<Option<Instant>>,
 }
 
 impl Rbac {
@@ -100,13 +100,17 @@ impl Rbac {
             }),
             is_kept_current: AtomicBool::new(false),
             proven: Notify::new(),
-            last_answered: Mutex::default(),
+            last_response: Mutex::default(),
         }
     }
 
     /// A permission for the read that is valid at `now`, or else the one proven most recently.
-    pub(super) fn permission(&self, question: &Question, now: Instant) -> Option<Permission<'_>> {
-        let action = question.action();
+    pub(super) fn permission(
+        &self,
+        request: &AccessRequest,
+        now: Instant,
+    ) -> Option<Permission<'_>> {
+        let action = request.action();
         let asked = Attributes {
             verb: action.verb,
             group: action.group,
@@ -116,7 +120,7 @@ impl Rbac {
             ..Attributes::default()
         };
         let (policy, mut best) = (self.policy.read(), None::<Permission<'_>>);
-        for grant in policy.allowing(&question.user, &asked) {
+        for grant in policy.allowing(&request.user, &asked) {
             let permission = self.permission_of(&grant);
             if permission.valid_until() > Some(now) {
                 return Some(permission);

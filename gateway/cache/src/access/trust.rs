@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 
-use super::Question;
+use super::AccessRequest;
 
 /// Three authorizers for each resource of a large cluster.
 const CLASSES_MAX: usize = 4096;
@@ -32,11 +32,11 @@ pub(super) struct Trust {
     /// The classes in which a review has agreed, and none has disagreed since.
     confirmed: HashSet<Class>,
     /// For each other class that is in use, a read to review.
-    candidates: HashMap<Class, Arc<Question>>,
+    candidates: HashMap<Class, Arc<AccessRequest>>,
     /// A decision that a review contradicted, while it is being examined.
-    suspect: Option<(Class, Arc<Question>)>,
+    suspect: Option<(Class, Arc<AccessRequest>)>,
     fallback: Option<Fallback>,
-    sample: Option<Arc<Question>>,
+    sample: Option<Arc<AccessRequest>>,
     /// The decisions since the last sample was taken.
     decisions: u64,
     random: foldhash::quality::RandomState,
@@ -53,15 +53,15 @@ impl Trust {
     }
 
     /// Every decision between two samples is equally likely to be the next one.
-    pub(super) fn note_decision(&mut self, question: &Arc<Question>) {
+    pub(super) fn note_decision(&mut self, request: &Arc<AccessRequest>) {
         self.decisions += 1;
         let draw = self.random.hash_one((self.samples, self.decisions));
         if draw.is_multiple_of(self.decisions) {
-            self.sample = Some(Arc::clone(question));
+            self.sample = Some(Arc::clone(request));
         }
     }
 
-    pub(super) fn take_sample(&mut self) -> Option<Arc<Question>> {
+    pub(super) fn take_sample(&mut self) -> Option<Arc<AccessRequest>> {
         (self.decisions, self.samples) = (0, self.samples + 1);
         self.sample.take()
     }
@@ -72,15 +72,15 @@ impl Trust {
     }
 
     /// Offers a read whose review could confirm its class. Returns whether it was taken.
-    pub(super) fn propose(&mut self, class: Class, question: &Arc<Question>) -> bool {
+    pub(super) fn propose(&mut self, class: Class, request: &Arc<AccessRequest>) -> bool {
         let is_taken = self.may_confirm(class) && self.candidates.len() < CLASSES_MAX;
         if is_taken {
-            self.candidates.insert(class, Arc::clone(question));
+            self.candidates.insert(class, Arc::clone(request));
         }
         is_taken
     }
 
-    pub(super) fn take_candidates(&mut self) -> Vec<Arc<Question>> {
+    pub(super) fn take_candidates(&mut self) -> Vec<Arc<AccessRequest>> {
         self.candidates.drain().map(|(_, it)| it).collect()
     }
 
@@ -92,13 +92,13 @@ impl Trust {
     }
 
     /// The class needs reviews from now on. One contradiction is examined at a time.
-    pub(super) fn contradict(&mut self, class: Class, question: &Arc<Question>) {
+    pub(super) fn contradict(&mut self, class: Class, request: &Arc<AccessRequest>) {
         self.confirmed.remove(&class);
         self.suspect
-            .get_or_insert_with(|| (class, Arc::clone(question)));
+            .get_or_insert_with(|| (class, Arc::clone(request)));
     }
 
-    pub(super) fn suspect(&self) -> Option<Arc<Question>> {
+    pub(super) fn suspect(&self) -> Option<Arc<AccessRequest>> {
         self.suspect.as_ref().map(|(_, it)| Arc::clone(it))
     }
 

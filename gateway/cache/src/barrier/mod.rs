@@ -14,7 +14,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep_until, timeout};
 
 use crate::cache::Shared;
 use crate::codec::Malformed;
@@ -132,8 +132,8 @@ impl Barrier {
     }
 
     /// Whether the contents now include every write that was acknowledged before this call.
-    /// With `patience`, more reads share one probe, and they outwait a busy apiserver.
-    pub(crate) async fn pass(&self, contents: &Contents, patience: Duration) -> bool {
+    /// With `probe_delay`, more reads share one probe, and they outwait a busy apiserver.
+    pub(crate) async fn pass(&self, contents: &Contents, probe_delay: Duration) -> bool {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
         }
@@ -141,17 +141,17 @@ impl Barrier {
             return false;
         }
         let began = clock::now();
-        let Some(revision) = self.prober.current_revision_within(patience).await else {
+        let Some(revision) = self.prober.current_revision_within(probe_delay).await else {
             return false;
         };
-        let is_apiserver_busy = clock::since(began) >= patience + SLOW_PROBE;
+        let is_apiserver_busy = clock::since(began) >= probe_delay + SLOW_PROBE;
         let reached_within = |wait| timeout(wait, contents.reached(revision));
         if reached_within(PROOF_TIMEOUT).await.is_ok() {
             return true;
         }
         self.check_soon();
-        // Forwarding a crowd would slow a busy apiserver further, so it waits as long as the check.
-        !patience.is_zero() && is_apiserver_busy && reached_within(CHECK_TIMEOUT).await.is_ok()
+        // Forwarding a burst would slow a busy apiserver further, so it waits as long as the check.
+        !probe_delay.is_zero() && is_apiserver_busy && reached_within(CHECK_TIMEOUT).await.is_ok()
     }
 
     /// Whether a probe alone will probably prove that the contents are current.
@@ -194,9 +194,13 @@ impl Barrier {
         let (mut due, mut seen, mut warned) = (clock::now() + CHECK_EVERY, None, false);
         let (mut failures, mut is_requested) = (0, false);
         loop {
-            let requested =
-                timeout_at(clock::next_second().into(), self.check_requested.notified());
-            is_requested |= requested.await.is_ok() && failures < PROMPT_CHECKS_MAX;
+            tokio::select! {
+                biased;
+                () = self.check_requested.notified() => is_requested |= failures < PROMPT_CHECKS_MAX,
+                // In a rolling restart, the feed's apiserver stops soon after another has returned.
+                () = self.shared.cluster.endpoints_changed() => {}
+                () = sleep_until(clock::next_second().into()) => {}
+            }
             if !feed.usage.is_in_use(clock::now()) {
                 continue;
             }
@@ -210,9 +214,15 @@ impl Barrier {
             }
             let is_routine = !is_requested && now == seen;
             (seen, is_requested) = (now, false);
-            let passed = self
-                .check(feed, contents, may_move(failures), &mut warned)
-                .await;
+            let passed = tokio::select! {
+                biased;
+                // Its probe may have gone to an apiserver that lacks the feed's history.
+                () = feed.reconnected() => {
+                    is_requested = true;
+                    continue;
+                }
+                passed = self.check(feed, contents, may_move(failures), &mut warned) => passed,
+            };
             // Only a probe that follows a proof can show that the cluster is quiet.
             let forwards_small = self.shared.settings.load().forward_below > 0;
             let is_wanted = self.is_quiet_wanted.swap(false, Ordering::Relaxed) || !is_routine;
@@ -257,7 +267,7 @@ impl Barrier {
             return true;
         };
         // A watch that broke meanwhile explains the failure, and the next one is checked again.
-        let Some(own) = own.filter(|_| feed.is_ready() && !feed.was_connected_since(began)) else {
+        let Some(own) = own.filter(|_| feed.is_ready()) else {
             return false;
         };
         if cause == LagCause::Behind && may_move {

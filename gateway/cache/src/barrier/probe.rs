@@ -39,7 +39,7 @@ const QUIET_FOR: Duration = Duration::from_secs(5);
 
 /// The newest revision that somebody waits for.
 #[derive(Clone)]
-struct Target {
+struct AwaitedRevision {
     revision: u64,
     endpoint: Arc<str>,
     until: Instant,
@@ -50,7 +50,7 @@ pub(super) struct Prober {
     /// For the waiters of the next probe. One that is already in flight is too early for them.
     next: Mutex<Option<watch::Sender<Option<u64>>>>,
     requested: Notify,
-    target: Mutex<Option<Target>>,
+    target: Mutex<Option<AwaitedRevision>>,
     target_set: Notify,
     /// The last probe was answered with 403 or 404.
     is_refused: AtomicBool,
@@ -66,13 +66,13 @@ impl Prober {
         *result.wait_for(Option::is_some).await.ok()?
     }
 
-    /// As [`Prober::current_revision`], but it lets others gather for the probe for up to `patience`.
-    pub(super) async fn current_revision_within(&self, patience: Duration) -> Option<u64> {
-        if patience.is_zero() {
+    /// As [`Prober::current_revision`], but it lets others gather for the probe for up to `probe_delay`.
+    pub(super) async fn current_revision_within(&self, probe_delay: Duration) -> Option<u64> {
+        if probe_delay.is_zero() {
             return self.current_revision().await;
         }
         let mut result = self.next.lock().get_or_insert_default().subscribe();
-        if timeout(patience, result.changed()).await.is_err() {
+        if timeout(probe_delay, result.changed()).await.is_err() {
             let next = self.next.lock().as_ref().map(watch::Sender::subscribe);
             if next.is_some_and(|it| it.same_channel(&result)) {
                 self.requested.notify_one();
@@ -115,7 +115,7 @@ impl Prober {
                         "the resource version went back from {cached} to {revision}"
                     ));
                 }
-                *self.target.lock() = Some(Target {
+                *self.target.lock() = Some(AwaitedRevision {
                     revision,
                     endpoint,
                     until: clock::now() + CHECK_TIMEOUT,
@@ -127,7 +127,7 @@ impl Prober {
         }
     }
 
-    fn unmet_target(&self, contents: &Contents) -> Option<Target> {
+    fn unmet_target(&self, contents: &Contents) -> Option<AwaitedRevision> {
         let target = self.target.lock().clone();
         target.filter(|it| it.revision > contents.revision() && clock::now() < it.until)
     }

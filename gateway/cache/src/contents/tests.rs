@@ -21,7 +21,10 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn new(limit: u64, seed: u64) -> Self {
-        let (budget, now) = (Arc::new(Budget::default()), Instant::now());
+        let (budget, now) = (
+            Arc::new(Budget::default()),
+            sluice_core::runtime::clock::now(),
+        );
         budget.set_limit(limit);
         let (codec, store) = (pod_codec(Encoding::Json), Store::new(&budget));
         let contents = Contents::new(codec, Vec::new(), (store, 1), &budget, now);

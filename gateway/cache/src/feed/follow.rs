@@ -7,7 +7,7 @@ use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::{interval_at, sleep, timeout};
 
-use super::answers::{EndpointState, Meaning};
+use super::resume::{EndpointState, ResumeAction};
 use super::source::SourceError;
 use super::{Feed, Stop, WATCH_SECONDS};
 use crate::barrier::Barrier;
@@ -36,14 +36,16 @@ pub(super) async fn follow(
     let (mut pause, mut keep) = (PAUSE_MIN, Some(listed_at));
     'rounds: loop {
         barrier.skip_unchanged(contents);
-        let (mut verdict, mut cause) = (Meaning::Outage, None);
+        let (mut verdict, mut cause) = (ResumeAction::Outage, None);
+        let revision = contents.resume_revision();
         for endpoint in keep.take().into_iter().chain(feed.ranked_endpoints()) {
             // A new list from a healthy apiserver is better than the history of a stuck one.
-            if verdict >= Meaning::Refused && feed.avoided_since(&endpoint).is_some() {
+            if verdict >= ResumeAction::Refused && feed.avoided_since(&endpoint).is_some() {
                 break;
             }
             let began = clock::now();
-            let result = watch(feed, contents, barrier, &endpoint, on_start).await;
+            let expired = (verdict == ResumeAction::Relist).then_some(revision);
+            let result = watch(feed, contents, barrier, &endpoint, expired, on_start).await;
             on_start = Some(resumed);
             let lasted = clock::since(began);
             let error = match result {
@@ -63,20 +65,22 @@ pub(super) async fn follow(
                 continue 'rounds;
             }
             let state = EndpointState::of(&*feed.shared.cluster, &endpoint).await;
-            let meaning = Meaning::of(error.as_ref(), state);
-            if meaning < Meaning::Refused
+            let action = ResumeAction::of(error.as_ref(), state);
+            if action < ResumeAction::Refused
                 && matches!(error, Some(SourceError::Forbidden | SourceError::NotFound))
             {
                 feed.disconnected(Some(&SourceError::NotReady));
             }
-            if meaning >= verdict {
-                (verdict, cause) = (meaning, error);
+            if action >= verdict {
+                (verdict, cause) = (action, error);
             }
         }
-        feed.set_unreachable(verdict == Meaning::Outage);
+        feed.set_unreachable(verdict == ResumeAction::Outage);
         match (verdict, cause) {
-            (Meaning::Relist, _) if barrier.skip_unchanged(contents) => {}
-            (Meaning::Relist | Meaning::Refused, Some(error)) => return error.into(),
+            // The 410 was for an older revision.
+            (ResumeAction::Relist, _) if contents.resume_revision() > revision => {}
+            (ResumeAction::Relist, _) if barrier.skip_unchanged(contents) => {}
+            (ResumeAction::Relist | ResumeAction::Refused, Some(error)) => return error.into(),
             _ => {}
         }
         sleep(pause).await;
@@ -84,12 +88,13 @@ pub(super) async fn follow(
     }
 }
 
-/// One watch, until it ends or should move.
+/// One watch, until it ends or should move. A better apiserver has just sent a 410 for `expired`.
 async fn watch(
     feed: &Feed,
     contents: &Contents,
     barrier: &Barrier,
     endpoint: &Arc<str>,
+    expired: Option<u64>,
     on_start: Option<&Notify>,
 ) -> Result<(), Stop> {
     let source = feed.source(endpoint);
@@ -129,7 +134,11 @@ async fn watch(
             _ = ticks.tick() => {
                 let usable = feed.shared.cluster.usable_endpoints();
                 let has_better = !usable.is_empty() && !usable.contains(endpoint);
-                if has_better || barrier.take_stall() {
+                // In a rolling restart, only the apiserver that is stopping can prove a revision
+                // that the new one knows. The barrier's check either does that or reports a lag.
+                let awaits_proof =
+                    expired == Some(contents.resume_revision()) && barrier.lag().is_none();
+                if barrier.take_stall() || (has_better && !awaits_proof) {
                     return Ok(());
                 }
             }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sluice_core::runtime::clock;
 
-use super::answers::{EndpointState, Meaning};
+use super::resume::{EndpointState, ResumeAction};
 use super::source::{Pages, Source, SourceError, blocking};
 use super::{Feed, Stop, WATCH_SECONDS};
 use crate::budget::{Budget, Use};
-use crate::cache::PageRoom;
+use crate::cache::PagePermit;
 use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
 
@@ -29,8 +29,8 @@ pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
     match load_from(feed, endpoint).await {
         Err(Stop::Source(error @ (SourceError::Forbidden | SourceError::NotFound))) => {
             let state = EndpointState::of(&*feed.shared.cluster, endpoint).await;
-            match Meaning::of(Some(&error), state) {
-                Meaning::Refused => Err(error.into()),
+            match ResumeAction::of(Some(&error), state) {
+                ResumeAction::Refused => Err(error.into()),
                 _ => Err(SourceError::NotReady.into()),
             }
         }
@@ -43,8 +43,8 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let found = source.discover().await?;
     let version = source.version().await?;
     let mut pages = source.pages(None);
-    let room = feed.reserve_page().await;
-    let first = pages.next(&room).await?.ok_or(SourceError::NotFound)?;
+    let permit = feed.reserve_page().await;
+    let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
     let names = (&*feed.key.api_version(), &*found.kind);
     let codec = Arc::new(Codec::new(
         feed.key.encoding,
@@ -63,7 +63,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         std::future::pending().await
     };
     let store = tokio::select! {
-        store = fill(feed, &codec, (first, room), &mut pages) => store?,
+        store = fill(feed, &codec, (first, permit), &mut pages) => store?,
         never = collecting => never,
     };
     let contents = Contents::new(
@@ -88,7 +88,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
 async fn fill<'a>(
     feed: &'a Feed,
     codec: &Arc<Codec>,
-    (mut page, mut room): (List, PageRoom<'a>),
+    (mut page, mut permit): (List, PagePermit<'a>),
     pages: &mut Pages<'_>,
 ) -> Result<Store, Stop> {
     let (shared, mut store) = (&feed.shared, Store::new(&feed.shared.budget));
@@ -105,11 +105,11 @@ async fn fill<'a>(
             Ok(store)
         });
         store = adding.await.map_err(SourceError::from)?;
-        drop(room);
+        drop(permit);
         feed.note_size(store.held_bytes(), count, pages.remaining);
         shared.make_room(feed, Some(0))?;
-        room = feed.reserve_page().await;
-        match pages.next(&room).await? {
+        permit = feed.reserve_page().await;
+        match pages.next(&permit).await? {
             Some(next) => page = next,
             None => return Ok(store),
         }

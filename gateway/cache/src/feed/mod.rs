@@ -4,12 +4,12 @@
 //! watches then end with a 410: events between the two lists are unknown, or their clients hold the
 //! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
-mod answers;
 mod backfill;
-mod crowd;
+mod concurrent;
 mod follow;
 mod gap;
 mod load;
+mod resume;
 mod source;
 mod usage;
 mod verify;
@@ -25,7 +25,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::barrier::Barrier;
-use crate::cache::{PageRoom, Shared};
+use crate::cache::{PagePermit, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::eviction::NoRoom;
@@ -38,7 +38,7 @@ use load::Loaded;
 use usage::Usage;
 
 pub(crate) use backfill::History;
-pub(crate) use crowd::{CROWD_SIZE, Crowd, Member};
+pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
 pub(crate) use source::{FeedKey, Source, SourceError};
 
 /// The timeout of the upstream watch.
@@ -105,7 +105,7 @@ pub(crate) struct Link {
     /// The last attempts found no apiserver that works.
     pub(crate) is_unreachable: bool,
     /// When the phase began, or when it last found no apiserver.
-    pub(crate) hopeful_since: Instant,
+    pub(crate) reconnecting_since: Instant,
     /// Several lists in a row have failed although an apiserver is ready.
     keeps_failing: bool,
     pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
@@ -117,7 +117,7 @@ impl Link {
     fn enter(&mut self, phase: Phase) {
         if self.phase != phase {
             (self.phase, self.since) = (phase, clock::now());
-            self.hopeful_since = self.since;
+            self.reconnecting_since = self.since;
         }
     }
 
@@ -152,7 +152,7 @@ pub(crate) struct Feed {
     pub(crate) link: watch::Sender<Link>,
     pub(crate) counts: Counts,
     pub(crate) usage: Usage,
-    pub(crate) crowd: Arc<Crowd>,
+    pub(crate) concurrent_reads: Arc<ConcurrentReads>,
     pub(crate) backfill: Backfill,
     /// Stops the feed, and is cancelled when it has stopped by itself.
     pub(crate) stop: CancellationToken,
@@ -178,7 +178,7 @@ impl Feed {
                 phase: Phase::Loading,
                 since: clock::now(),
                 is_unreachable: false,
-                hopeful_since: clock::now(),
+                reconnecting_since: clock::now(),
                 keeps_failing: false,
                 data: None,
                 connection: None,
@@ -186,7 +186,7 @@ impl Feed {
             counts: Counts::default(),
             usage: Usage::new(clock::now()),
             stop: shared.stop.child_token(),
-            crowd: Arc::default(),
+            concurrent_reads: Arc::default(),
             backfill: Backfill::default(),
             error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
@@ -226,7 +226,7 @@ impl Feed {
         self.gap.lock().clone().filter(|it| revision <= it.start())
     }
 
-    async fn reserve_page(&self) -> PageRoom<'_> {
+    async fn reserve_page(&self) -> PagePermit<'_> {
         self.shared.reserve_page(&self.key.group).await
     }
 
@@ -380,7 +380,7 @@ impl Feed {
         let has_recovered = back_off(cluster, pause).await;
         if has_recovered {
             self.link
-                .send_modify(|link| link.hopeful_since = clock::now());
+                .send_modify(|link| link.reconnecting_since = clock::now());
         }
         has_recovered
     }
@@ -487,6 +487,13 @@ impl Feed {
         link.connection.as_ref().is_some_and(|(_, at)| *at >= time)
     }
 
+    /// Returns when its next watch has begun.
+    pub(crate) async fn reconnected(&self) {
+        let mut link = self.link.subscribe();
+        let current = link.borrow().connection.clone();
+        drop(link.wait_for(|link| link.connection != current).await);
+    }
+
     fn disconnected(&self, error: Option<&SourceError>) {
         *self.error.lock() = error.map(ToString::to_string);
         self.link
@@ -497,7 +504,7 @@ impl Feed {
         self.link.send_modify(|link| {
             link.is_unreachable = is_unreachable;
             if is_unreachable {
-                link.hopeful_since = clock::now();
+                link.reconnecting_since = clock::now();
             }
         });
     }

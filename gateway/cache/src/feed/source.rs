@@ -9,7 +9,7 @@ use http::HeaderValue;
 use http::header::WARNING;
 use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, Watch};
 
-use crate::cache::PageRoom;
+use crate::cache::PagePermit;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
 use crate::object::Object;
 use crate::settings::qualified;
@@ -228,11 +228,14 @@ pub(super) struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    /// The next page. One that exceeds `room` is requested again with fewer items.
-    pub(super) async fn next(&mut self, room: &PageRoom<'_>) -> Result<Option<List>, SourceError> {
+    /// The next page. One that exceeds `permit` is requested again with fewer items.
+    pub(super) async fn next(
+        &mut self,
+        permit: &PagePermit<'_>,
+    ) -> Result<Option<List>, SourceError> {
         let limits = Limits {
             timeout: PAGE_TIMEOUT,
-            bytes: room.bytes,
+            bytes: permit.bytes,
         };
         let transport = self.source.cluster.at(self.source.endpoint);
         let client = Client::new(&*transport, limits);
@@ -253,7 +256,7 @@ impl Pages<'_> {
             (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
         let count = page.list.items.len();
         let fitting = |bytes: usize| bytes * count / page.bytes.max(1);
-        let items = fitting(page_bytes).max(10).min(fitting(room.bytes / 2));
+        let items = fitting(page_bytes).max(10).min(fitting(permit.bytes / 2));
         self.limit = items.clamp(1, PAGE_ITEMS_MAX.min(self.limit * PAGE_GROWTH_MAX));
         Ok(Some(page.list.try_into()?))
     }

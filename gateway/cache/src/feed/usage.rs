@@ -119,11 +119,13 @@ impl Usage {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     #[test]
     fn past_reads_fade_and_open_watches_do_not() {
-        let began = Instant::now();
+        let began = clock::now();
         let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
         usage.note_use(true);
         (0..20).for_each(|_| usage.note_use(false));
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_feed_goes_idle_after_a_minute_and_stops_after_ten() {
-        let began = Instant::now();
+        let began = clock::now();
         let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
         let state = |it| (usage.is_in_use(at(it)), usage.is_requested(at(it)));
         assert_eq!(state(59), (true, true));

@@ -56,7 +56,7 @@ pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Sto
             continue;
         }
         // One at a time: feeds that started together must not all list together.
-        let _turn = feed.shared.verifying.lock().await;
+        let _verifying = feed.shared.verifying.lock().await;
         match Box::pin(verify(feed, contents)).await {
             Ok(difference) => {
                 feed.counts.verifications.fetch_add(1, Ordering::Relaxed);
@@ -105,8 +105,8 @@ async fn arbitrate(
     let (mut pages, mut disputed, mut start) =
         (source.pages(Some(revision)), Vec::new(), Bound::Unbounded);
     while disputed.len() < DISPUTED_MAX {
-        let room = feed.reserve_page().await;
-        let Some(page) = pages.next(&room).await? else {
+        let permit = feed.reserve_page().await;
+        let Some(page) = pages.next(&permit).await? else {
             break;
         };
         let (codec, is_last) = (Arc::clone(&contents.codec), page.continue_token.is_empty());
@@ -229,8 +229,8 @@ async fn compare(
         Digest::default(),
     );
     loop {
-        let room = feed.reserve_page().await;
-        match pages.next(&room).await? {
+        let permit = feed.reserve_page().await;
+        match pages.next(&permit).await? {
             Some(page) => theirs = theirs.with(page.items.iter().map(|it| &**it)),
             None => break,
         }

@@ -3,57 +3,63 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, VARY, WARNING};
+use http::header::WARNING;
 use http::{HeaderValue, Response};
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use sluice_core::status::ORIGIN_HEADER;
 use tokio::time::{timeout, timeout_at};
 
-use super::list::ListBody;
+use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
 use super::wait::Wait;
-use super::watch::{EXPIRED, REBUILT, WatchBody};
-use crate::access::{Decision, Question};
+use crate::access::{AccessRequest, Decision};
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::contents::{Contents, WatchStart};
+use crate::contents::Contents;
 use crate::feed::{Feed, FeedKey, History, Link, Phase, RECONNECT_GRACE};
-use crate::object;
-use crate::read::{Operation, Read, Version, WatchOptions};
+use crate::read::{Operation, Read, Version};
 use crate::selector::Selector;
 use crate::status::Miss;
 
 /// The kubelet gives the watch of a secret one second to sync, and forwarding it costs little.
 const NARROW_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a watch in a crowd lets others gather for a probe.
-const CROWD_PATIENCE: Duration = Duration::from_millis(500);
+/// How long a watch in a burst lets others gather for a probe.
+const BURST_PROBE_DELAY: Duration = Duration::from_millis(500);
 
 /// The same for the watch of one name, and its whole wait, which leaves time to forward it.
-const NAMED_PATIENCE: Duration = Duration::from_millis(150);
+const NAMED_PROBE_DELAY: Duration = Duration::from_millis(150);
 pub(super) const NAMED_WAIT: Duration = Duration::from_millis(400);
 
 /// How long any other read waits for a feed that is reconnecting or loading.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a watch in a crowd waits for the events that it has missed. They take a second or two.
+/// How long a watch in a burst waits for the events that it has missed. They take a second or two.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
 
 /// A response, and whether it is stale.
 pub(super) type Served = (Response<Body>, bool);
 
-/// What a read is served from, and whether it must pass the barrier first.
-type Prepared<'a> = (&'a Arc<Contents>, &'a Arc<Barrier>, Selector, bool);
+enum Unserved {
+    Miss(Miss),
+    /// The feed has given up its contents meanwhile, and may have new ones.
+    Retired,
+}
+
+impl From<Miss> for Unserved {
+    fn from(miss: Miss) -> Self {
+        Unserved::Miss(miss)
+    }
+}
 
 pub(super) struct Attempt<'a> {
     pub(super) cache: &'a Cache,
     pub(super) context: &'a RequestContext,
     pub(super) info: &'a RequestInfo,
     pub(super) read: Read<'a>,
-    pub(super) question: Arc<Question>,
+    pub(super) access_request: Arc<AccessRequest>,
     /// It reads one name or one node.
     pub(super) is_narrow: bool,
     pub(super) wait: Wait,
@@ -119,7 +125,7 @@ impl Attempt<'_> {
     }
 
     /// Serves a lone consistent read if nothing at all has been written, which one probe shows.
-    pub(super) async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
+    async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
         let (contents, barrier) = feed.link.borrow().data.clone()?;
         if !feed.is_ready() || !barrier.is_quiet() {
             return None;
@@ -139,43 +145,106 @@ impl Attempt<'_> {
     }
 
     pub(super) async fn serve(&self, feed: &Arc<Feed>) -> Result<Served, Miss> {
-        feed.usage.note_read(clock::now());
-        let mut result = self.serve_from(feed).await;
-        let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
-        // The feed has relisted meanwhile, or the barrier has lost its apiserver.
-        if matches!(result, Err(None))
-            || (matches!(result, Err(Some(Miss::Barrier))) && !self.is_narrow && has_moved())
-        {
-            result = Box::pin(self.serve_from(feed)).await;
+        // Lone consistent lists are mostly forwarded, so they do not keep the feed's checks running.
+        match self.wait == Wait::Never && !self.is_narrow {
+            true => feed.usage.note_request(clock::now()),
+            false => feed.usage.note_read(clock::now()),
         }
-        result.map_err(|miss| miss.unwrap_or(Miss::Lagging))
+        let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
+        match self.serve_once(feed).await {
+            Ok(served) => return Ok(served),
+            Err(Unserved::Retired) => {}
+            // The barrier has lost its apiserver.
+            Err(Unserved::Miss(Miss::Barrier)) if !self.is_narrow && has_moved() => {}
+            Err(Unserved::Miss(miss)) => return Err(miss),
+        }
+        match Box::pin(self.serve_once(feed)).await {
+            Ok(served) => Ok(served),
+            Err(Unserved::Retired) => Err(Miss::Lagging),
+            Err(Unserved::Miss(miss)) => Err(miss),
+        }
     }
 
-    /// The error is `None` if the contents were retired.
-    async fn serve_from(&self, feed: &Arc<Feed>) -> Result<Served, Option<Miss>> {
-        let mut link = feed.link.borrow().clone();
-        if self.waits_for(&link) {
-            Box::pin(self.in_time(self.wait_for_feed(feed, link.hopeful_since))).await;
-            link = feed.link.borrow().clone();
-        }
-        let is_stale = link.serves_stale(self.cache.shared.settings.load().stale_for);
-        let (contents, barrier, selector, needs_barrier) = self.prepare(feed, &link, is_stale)?;
-        self.authorize(is_stale.then_some(link.since)).await?;
-        if let Some(seen) = self.resumes_from().filter(|_| self.wait == Wait::InCrowd) {
-            let filling = timeout(HISTORY_WAIT, feed.fill_back(contents, seen));
-            Box::pin(self.in_time(filling)).await;
-        }
-        if needs_barrier {
-            let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
-            let passed = contents.retired.run_until_cancelled(passing).await;
-            if passed.ok_or(None)? != Some(true) {
-                return Err(Some(Miss::Barrier));
+    async fn serve_once(&self, feed: &Arc<Feed>) -> Result<Served, Unserved> {
+        let mut may_wait_for_feed = true;
+        loop {
+            let link = feed.link.borrow().clone();
+            let (plan, selector) = self.plan(feed, &link, may_wait_for_feed);
+            match plan {
+                Plan::Forward(miss) => return Err(miss.into()),
+                Plan::WaitForFeed => {
+                    Box::pin(self.in_time(self.wait_for_feed(feed, link.reconnecting_since))).await;
+                    may_wait_for_feed = false;
+                }
+                Plan::ServeIfQuiet => {
+                    return Ok(self.serve_if_quiet(feed).await.ok_or(Miss::Small)?);
+                }
+                Plan::Serve(serving) => {
+                    let selector = selector.ok_or(Miss::Parameters)?;
+                    return self.serve_from(feed, &link, serving, selector).await;
+                }
             }
         }
-        let response = self.respond(feed, contents, selector).await;
-        let mut response =
-            response.map_err(|miss| (!contents.retired.is_cancelled()).then_some(miss))?;
-        if !is_stale {
+    }
+
+    /// The plan for a feed in this state, and the selector that a [`Plan::Serve`] needs.
+    pub(super) fn plan(
+        &self,
+        feed: &Feed,
+        link: &Link,
+        may_wait_for_feed: bool,
+    ) -> (Plan, Option<Selector>) {
+        // The plan of a read that never waits does not depend on the contents.
+        let data = link.data.as_ref().filter(|_| self.wait != Wait::Never);
+        let contents = data.map(|(contents, _)| &**contents);
+        let selector = contents.and_then(|contents| self.selector(contents));
+        let input = PlanInput {
+            feed: feed_state(feed, link),
+            wait: self.wait,
+            may_wait_for_feed,
+            is_narrow: self.is_narrow,
+            has_valid_selector: selector.is_some(),
+            proof: match data.filter(|(contents, _)| self.needs_barrier(contents)) {
+                Some((_, barrier)) if barrier.uses_metastore() => Proof::Metastore,
+                Some(_) => Proof::Probe,
+                None => Proof::NotNeeded,
+            },
+            resume: self.resumes_from().map(|seen| resume(feed, contents, seen)),
+        };
+        (plan::choose(input), selector)
+    }
+
+    async fn serve_from(
+        &self,
+        feed: &Arc<Feed>,
+        link: &Link,
+        serving: Serving,
+        selector: Selector,
+    ) -> Result<Served, Unserved> {
+        let (contents, barrier) = link.data.as_ref().ok_or(Unserved::Retired)?;
+        match serving {
+            Serving::Now => self.authorize(None).await?,
+            Serving::Stale => self.authorize(Some(link.since)).await?,
+            Serving::AfterProof => {
+                self.authorize(None).await?;
+                let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
+                let passed = contents.retired.run_until_cancelled(passing).await;
+                if passed.ok_or(Unserved::Retired)? != Some(true) {
+                    return Err(Miss::Barrier.into());
+                }
+            }
+            Serving::AfterBackfill => {
+                if Box::pin(self.authorize_and_fill_back(feed, contents)).await? == History::Expired
+                {
+                    return Ok((self.respond_expired(contents), false));
+                }
+            }
+        }
+        let mut response = match self.respond(feed, contents, selector).await {
+            Err(_) if contents.retired.is_cancelled() => return Err(Unserved::Retired),
+            response => response?,
+        };
+        if serving != Serving::Stale {
             return Ok((response, false));
         }
         let seconds = clock::since(link.since).as_secs();
@@ -187,45 +256,35 @@ impl Attempt<'_> {
         Ok((response, true))
     }
 
-    /// The checks that need no apiserver.
-    pub(super) fn prepare<'l>(
+    /// With [`History::Expired`] the watch may be unreviewed, and must get nothing but the 410.
+    async fn authorize_and_fill_back(
         &self,
         feed: &Feed,
-        link: &'l Link,
-        is_stale: bool,
-    ) -> Result<Prepared<'l>, Miss> {
-        let (contents, barrier) = match (link.phase, &link.data) {
-            (Phase::Ready, Some(data)) if !data.1.is_behind() => data,
-            (Phase::Reconnecting, Some(data)) if is_stale => data,
-            (Phase::Ready | Phase::Reconnecting, _) => return Err(Miss::Lagging),
-            (Phase::Loading, _) => return Err(Miss::Cold),
-            (Phase::TooLarge, _) => return Err(Miss::TooLarge),
-            (Phase::Unavailable, _) => return Err(Miss::Unavailable),
-        };
-        let selector = self.selector(contents).ok_or(Miss::Parameters)?;
-        let needs_barrier = self.needs_barrier(contents);
-        if needs_barrier && is_stale {
-            return Err(Miss::Lagging);
+        contents: &Contents,
+    ) -> Result<History, Miss> {
+        let seen = self.resumes_from().ok_or(Miss::History)?;
+        let mut sent_expiry = None;
+        if self.access_request.is_of_volume() {
+            let locking = feed.backfill.sent_expiries.lock(&self.context.user.name);
+            let locked = self.in_time(timeout(HISTORY_WAIT, locking)).await;
+            sent_expiry = locked.and_then(Result::ok);
         }
-        if needs_barrier
-            && self.is_narrow
-            && self.wait != Wait::InCrowd
-            && !barrier.uses_metastore()
-        {
-            return Err(Miss::Narrow);
+        match feed.history_above(contents, seen) {
+            History::Expired if sent_expiry.as_deref() >= Some(&seen) => {
+                return Ok(History::Expired);
+            }
+            History::Expired | History::Missing => {}
+            // Each of the node's watches needs its own review, so they need not wait for this one.
+            History::Complete | History::Unavailable => sent_expiry = None,
         }
-        // Before the review, which would be in vain.
-        if let Some(seen) = self.resumes_from() {
-            let can_respond = match feed.history_above(contents, seen) {
-                History::Complete => true,
-                History::Missing | History::Expired => self.wait == Wait::InCrowd && !is_stale,
-                History::Unavailable => {
-                    feed.gap_after(seen).is_some() || feed.is_wrong_at(contents, seen)
-                }
-            };
-            can_respond.then_some(()).ok_or(Miss::History)?;
+        self.authorize(None).await?;
+        let filling = timeout(HISTORY_WAIT, feed.fill_back(contents, seen));
+        self.in_time(filling).await;
+        let history = feed.history_above(contents, seen);
+        if let Some(mut newest) = sent_expiry.filter(|_| history == History::Expired) {
+            *newest = seen.max(*newest);
         }
-        Ok((contents, barrier, selector, needs_barrier))
+        Ok(history)
     }
 
     pub(super) fn resumes_from(&self) -> Option<u64> {
@@ -238,28 +297,17 @@ impl Attempt<'_> {
     async fn authorize(&self, outage_since: Option<Instant>) -> Result<(), Miss> {
         let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
         if let Some(since) = outage_since {
-            let allowed = Box::pin(access.allowed_before_outage(&self.question, since));
+            let allowed = Box::pin(access.allowed_before_outage(&self.access_request, since));
             return allowed.await.then_some(()).ok_or(Miss::Access);
         }
         // An informer that lists again names its last version too.
         let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
         let is_resumed = is_relist || self.resumes_from().is_some();
-        let deciding = access.decide(cluster, &self.question, is_resumed);
+        let deciding = access.decide(cluster, &self.access_request, is_resumed);
         match self.in_time(deciding).await {
             Some(Decision::Allowed) => Ok(()),
             Some(Decision::Denied) => Err(Miss::Access),
             Some(Decision::Failed) | None => Err(Miss::Unreviewed),
-        }
-    }
-
-    /// Whether it waits for a feed that is in this state.
-    fn waits_for(&self, link: &Link) -> bool {
-        match link.phase {
-            Phase::Reconnecting => true,
-            Phase::Loading => {
-                link.is_loading() && self.wait == Wait::InCrowd && self.resumes_from().is_some()
-            }
-            Phase::Ready | Phase::TooLarge | Phase::Unavailable => false,
         }
     }
 
@@ -278,7 +326,8 @@ impl Attempt<'_> {
             self.read.version != Version::Latest && shared.settings.load().stale_for.is_some();
         let is_outage =
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
-        let settled = changes.wait_for(|link| !self.waits_for(link) || is_outage(link));
+        let is_pending = |link: &Link| link.phase == Phase::Reconnecting || link.is_loading();
+        let settled = changes.wait_for(|link| !is_pending(link) || is_outage(link));
         drop(timeout(wait, settled).await);
     }
 
@@ -300,11 +349,11 @@ impl Attempt<'_> {
 
     async fn pass(&self, contents: &Contents, barrier: &Barrier) -> bool {
         let passing = async {
-            match (self.wait == Wait::InCrowd, self.is_narrow) {
+            match (self.wait == Wait::InBurst, self.is_narrow) {
                 (true, _) if self.is_urgent() => {
-                    timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PATIENCE)).await == Ok(true)
+                    timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PROBE_DELAY)).await == Ok(true)
                 }
-                (true, _) => barrier.pass(contents, CROWD_PATIENCE).await,
+                (true, _) => barrier.pass(contents, BURST_PROBE_DELAY).await,
                 (false, true) => barrier.pass_locally(contents, NARROW_WAIT).await == Some(true),
                 (false, false) => barrier.pass(contents, Duration::ZERO).await,
             }
@@ -318,92 +367,31 @@ impl Attempt<'_> {
             Version::Any | Version::Latest => passing.await,
         }
     }
+}
 
-    async fn respond(
-        &self,
-        feed: &Arc<Feed>,
-        contents: &Arc<Contents>,
-        selector: Selector,
-    ) -> Result<Response<Body>, Miss> {
-        let (codec, mut is_compressed) = (contents.codec_for(&selector), false);
-        let body = match &self.read.operation {
-            Operation::Get => {
-                let object = contents.get(&object::key(self.read.namespace, self.info.name()));
-                Body::from(codec.whole_object(&*object.ok_or(Miss::NotFound)?))
-            }
-            Operation::List(paging) => {
-                let exact = match self.read.version {
-                    Version::Exact(revision) => Some(revision),
-                    _ => None,
-                };
-                let snapshot = contents
-                    .snapshot(&selector, &paging.start, exact)
-                    .ok_or(Miss::History)?;
-                let (selector, gzip) = (Arc::new(selector), self.read.accepts_gzip);
-                let body = Box::pin(ListBody::new(
-                    (&self.cache.shared.responses, contents),
-                    snapshot,
-                    &selector,
-                    paging.limit,
-                    gzip,
-                    self.timeout.map(|it| self.context.received + it),
-                ))
-                .await;
-                is_compressed = body.is_compressed();
-                Body::boxed(body)
-            }
-            Operation::Watch(options) => match watch_start(feed, contents, &selector, options) {
-                Ok(start) => {
-                    let selector = Arc::new(selector);
-                    let body = Box::pin(WatchBody::new(
-                        (feed, contents),
-                        &selector,
-                        (*options, start),
-                        self.context,
-                    ));
-                    Body::boxed(body.await.ok_or(Miss::History)?)
-                }
-                Err(why) => Body::from(codec.expired_event(why)),
-            },
-        };
-        let mut response = Response::new(body);
-        let headers = response.headers_mut();
-        headers.insert(
-            CONTENT_TYPE,
-            codec.encoding.content_type(self.info.is_watch()),
-        );
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
-        headers.insert(ORIGIN_HEADER, HeaderValue::from_static("cache"));
-        for warning in &contents.warnings {
-            headers.append(WARNING, warning.clone());
-        }
-        if is_compressed {
-            headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
-        }
-        Ok(response)
+fn feed_state(feed: &Feed, link: &Link) -> FeedState {
+    let is_stale = || link.serves_stale(feed.shared.settings.load().stale_for);
+    match (link.phase, &link.data) {
+        (Phase::Ready, Some((_, barrier))) if !barrier.is_behind() => FeedState::Current,
+        (Phase::Ready, _) => FeedState::Behind,
+        (Phase::Reconnecting, _) if is_stale() => FeedState::Stale,
+        (Phase::Reconnecting, _) => FeedState::Reconnecting,
+        (Phase::Loading, _) if link.is_loading() => FeedState::Loading,
+        (Phase::Loading, _) => FeedState::Failing,
+        (Phase::TooLarge, _) => FeedState::TooLarge,
+        (Phase::Unavailable, _) => FeedState::Unavailable,
     }
 }
 
-/// The error is the message of the 410 that the watch gets instead.
-fn watch_start(
-    feed: &Feed,
-    contents: &Contents,
-    selector: &Selector,
-    options: &WatchOptions,
-) -> Result<WatchStart, &'static str> {
-    let after = match options.after {
-        Some(after) if feed.is_wrong_at(contents, after) => return Err(REBUILT),
-        Some(after) => after,
-        None if options.sends_initial_events => return Ok(WatchStart::WithSnapshot),
-        None => return Ok(WatchStart::Now),
+fn resume(feed: &Feed, contents: Option<&Contents>, seen: u64) -> Resume {
+    let Some(contents) = contents else {
+        return Resume::Backfill;
     };
-    match feed.gap_after(after) {
-        Some(gap) if after < contents.oldest_revision() => {
-            let revision = gap.cross(contents, selector, after);
-            revision.map(WatchStart::Above).ok_or(EXPIRED)
-        }
-        _ if feed.history_above(contents, after) == History::Expired => Err(EXPIRED),
-        _ => Ok(WatchStart::After(after)),
+    let knows_result = || feed.gap_after(seen).is_some() || feed.is_wrong_at(contents, seen);
+    match feed.history_above(contents, seen) {
+        History::Complete => Resume::Cached,
+        History::Missing | History::Expired => Resume::Backfill,
+        History::Unavailable if knows_result() => Resume::Cached,
+        History::Unavailable => Resume::OnlyUpstream,
     }
 }

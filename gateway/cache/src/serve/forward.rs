@@ -14,10 +14,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::relay::Relay;
-use super::wait::stay_in_crowd;
+use super::wait::count_until_sent;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
-use crate::feed::{Feed, FeedKey, Member};
+use crate::feed::{CountedRead, Feed, FeedKey};
 use crate::status::Miss;
 
 /// Once its response has started, a list holds its permit no longer than this. Otherwise a few
@@ -28,7 +28,7 @@ const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
 pub struct Forwarding {
     pub(super) miss: Miss,
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    pub(super) member: Option<Member>,
+    pub(super) counted: Option<CountedRead>,
     /// The feed that would have saved this read.
     pub(super) missed: Option<Arc<Feed>>,
     pub(super) is_watch: bool,
@@ -42,7 +42,7 @@ impl Forwarding {
         Forwarding {
             miss,
             permit: None,
-            member: None,
+            counted: None,
             missed: None,
             is_watch,
             start: None,
@@ -71,7 +71,7 @@ impl Forwarding {
         if let Some(feed) = started.or(self.missed) {
             feed.usage.note_use(self.is_watch);
         }
-        let response = stay_in_crowd(self.member, self.is_watch, response);
+        let response = count_until_sent(self.counted, self.is_watch, response);
         let Some(permit) = self.permit else {
             return response;
         };

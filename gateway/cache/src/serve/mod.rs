@@ -4,7 +4,9 @@ mod attempt;
 mod forward;
 mod list;
 mod observe;
+mod plan;
 mod relay;
+mod respond;
 mod wait;
 mod watch;
 
@@ -23,16 +25,16 @@ use sluice_core::status::{Refusal, Stage};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use crate::access::{Question, is_anonymous};
+use crate::access::{AccessRequest, is_anonymous};
 use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::feed::{Feed, FeedKey, Member};
+use crate::feed::{CountedRead, Feed, FeedKey};
 use crate::read::{Read, Version, client_timeout};
 use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
 use attempt::{Attempt, Served};
-use wait::{Wait, stay_in_crowd};
+use wait::{Wait, count_until_sent};
 
 pub use forward::Forwarding;
 pub use observe::Observation;
@@ -166,9 +168,9 @@ impl Cache {
         }
         let mut attempt = self.attempt(context, info, headers);
         let feed = attempt.as_ref().ok().and_then(Attempt::feed);
-        let mut member = None;
+        let mut counted = None;
         if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed) {
-            (attempt.wait, member) = attempt.choose_wait(feed, is_short_of_capacity);
+            (attempt.wait, counted) = attempt.choose_wait(feed, is_short_of_capacity);
         }
         let mut outcome = match (&attempt, &feed) {
             (Ok(attempt), _) if !attempt.could_be_served() => {
@@ -178,7 +180,7 @@ impl Cache {
             (Ok(_), None) => Outcome::Forward(Forwarding::new(Miss::Cold, info.is_watch())),
             (Err(miss), _) => Outcome::Forward(Forwarding::new(*miss, info.is_watch())),
         };
-        let attempt = attempt.ok();
+        let attempt = attempt.ok().map(Attempt::for_queue);
         // A caller without rights must not occupy the queue.
         if let Outcome::Forward(forwarding) = &mut outcome
             && !matches!(forwarding.miss, Miss::Access | Miss::Small)
@@ -206,7 +208,7 @@ impl Cache {
             forwarding.relay = Relay::new(self, attempt);
         }
         match (feed, attempt) {
-            (Some(feed), Some(attempt)) => account(feed, &attempt, member, outcome),
+            (Some(feed), Some(attempt)) => account(feed, &attempt, counted, outcome),
             (None, Some(attempt)) if attempt.could_be_served() => {
                 if let Outcome::Forward(forwarding) = &mut outcome {
                     forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
@@ -227,7 +229,8 @@ impl Cache {
         if is_anonymous(&context.user) {
             return Err(Miss::Access);
         }
-        let question = Question::new(&context.user, info, headers, mode).ok_or(Miss::Unreviewed)?;
+        let access_request =
+            AccessRequest::new(&context.user, info, headers, mode).ok_or(Miss::Unreviewed)?;
         if !FeedKey::is_supported(info.group(), info.resource()) {
             return Err(Miss::Unsupported);
         }
@@ -236,7 +239,7 @@ impl Cache {
             context,
             info,
             read: Read::parse(info, headers)?,
-            question: Arc::new(question),
+            access_request: Arc::new(access_request),
             is_narrow: info.verb() == Verb::Get || is_narrow(info.field_selector()),
             wait: Wait::Allowed,
             timeout: client_timeout(info),
@@ -298,44 +301,28 @@ impl Cache {
 }
 
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
-    let served = match attempt.wait {
-        Wait::Allowed | Wait::InCrowd => attempt.serve(feed).await,
-        Wait::Never if attempt.is_narrow => {
-            feed.usage.note_read(clock::now());
-            Err(Miss::Narrow)
-        }
-        Wait::Never => {
-            feed.usage.note_request(clock::now());
-            let miss = if feed.is_ready() {
-                Miss::Small
-            } else {
-                Miss::Lagging
-            };
-            attempt.serve_if_quiet(feed).await.ok_or(miss)
-        }
-    };
-    match served {
+    match attempt.serve(feed).await {
         Ok((response, is_stale)) => Outcome::Served(response, is_stale),
         Err(miss) => Outcome::Forward(Forwarding::new(miss, attempt.info.is_watch())),
     }
 }
 
-/// Counts a read for its feed, and keeps it in the crowd for as long as it lasts.
+/// Counts a read for its feed, and keeps it among the concurrent reads for as long as it lasts.
 fn account(
     feed: Arc<Feed>,
     attempt: &Attempt<'_>,
-    member: Option<Member>,
+    counted: Option<CountedRead>,
     mut outcome: Outcome,
 ) -> Outcome {
     let is_watch = attempt.info.is_watch();
     if let Outcome::Served(response, is_stale) = outcome {
         feed.counts.hits.fetch_add(1, Ordering::Relaxed);
         feed.usage.note_use(is_watch);
-        return Outcome::Served(stay_in_crowd(member, is_watch, response), is_stale);
+        return Outcome::Served(count_until_sent(counted, is_watch, response), is_stale);
     }
     feed.counts.misses.fetch_add(1, Ordering::Relaxed);
     if let Outcome::Forward(forwarding) = &mut outcome {
-        forwarding.member = member;
+        forwarding.counted = counted;
         // A loaded feed takes watches over, but would forward most consistent lists too.
         let is_missing = matches!(forwarding.miss, Miss::Cold | Miss::TooLarge);
         let would_be_saved = is_watch || (is_missing && attempt.read.version != Version::Latest);

@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use super::PAGE_ITEMS;
 use super::attempt::{Attempt, NAMED_WAIT};
 use crate::contents::Contents;
-use crate::feed::{CROWD_SIZE, Feed, History, Member, Phase};
+use crate::feed::{BURST_SIZE, CountedRead, Feed, History, Phase};
 use crate::read::{Operation, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,14 +20,14 @@ pub(super) enum Wait {
     /// It needs no proof, or requests one at once.
     Allowed,
     /// A watch that lets others gather for the proof, or that waits for the history to resume from.
-    InCrowd,
+    InBurst,
 }
 
 impl Wait {
     /// `pays_alone` tells whether the read is slow to forward, or the apiservers short of capacity.
     fn of(readers: usize, is_watch: bool, is_narrow: bool, pays_alone: impl Fn() -> bool) -> Self {
-        match (readers >= CROWD_SIZE, is_watch) {
-            (true, true) => Wait::InCrowd,
+        match (readers >= BURST_SIZE, is_watch) {
+            (true, true) => Wait::InBurst,
             (true, false) => Wait::Allowed,
             // A proof would cost an apiserver more than a narrow read does.
             (false, _) if !is_narrow && pays_alone() => Wait::Allowed,
@@ -45,14 +45,22 @@ impl Attempt<'_> {
             || self.cache.shared.settings.load().metastore_prefix.is_some()
     }
 
-    /// The read counts as one of the feed's concurrent reads until the member is dropped.
+    /// A list in the queue waits anyway, so it may as well wait for a proof.
+    pub(super) fn for_queue(mut self) -> Self {
+        if self.wait == Wait::Never {
+            self.wait = Wait::Allowed;
+        }
+        self
+    }
+
+    /// The read counts as one of the feed's concurrent reads until the guard is dropped.
     pub(super) fn choose_wait(
         &self,
         feed: &Feed,
         is_short_of_capacity: impl Fn() -> bool,
-    ) -> (Wait, Option<Member>) {
+    ) -> (Wait, Option<CountedRead>) {
         if self.resumes_before_history(feed) && feed.backfill.note_miss(clock::now()) {
-            return (Wait::InCrowd, None);
+            return (Wait::InBurst, None);
         }
         if self.read.version == Version::Any || !self.could_be_served() {
             return (Wait::Allowed, None);
@@ -76,19 +84,19 @@ impl Attempt<'_> {
         if self.is_narrow && !contents.is_some_and(|it| self.may_share_proof(it)) {
             return (Wait::Never, None);
         }
-        // A read of a future version stays for seconds, so one client could keep up a crowd.
+        // A read of a future version stays for seconds, so one client could keep up a burst.
         let is_counted = self.read.version == Version::Latest;
         let (caller, now) = (&self.context.user, clock::now());
         let may_join_wave = is_counted && link.phase == Phase::Ready && self.gains_from_wave();
-        if may_join_wave && feed.crowd.join_wave(caller, now) {
-            // It is no member, or the wave's wait would make other reads a crowd.
-            return (Wait::InCrowd, None);
+        if may_join_wave && feed.concurrent_reads.join_wave(caller, now) {
+            // It is not counted, or the wave's wait would make other reads a burst.
+            return (Wait::InBurst, None);
         }
-        let member = is_counted.then(|| feed.crowd.join(caller, now));
-        let readers = feed.crowd.size(caller, now).max(1);
+        let counted = is_counted.then(|| feed.concurrent_reads.join(caller, now));
+        let readers = feed.concurrent_reads.size(caller, now).max(1);
         let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
         let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
-        (wait, member)
+        (wait, counted)
     }
 
     /// Whether it resumes a watch from before the feed's history, which the feed may yet answer.
@@ -111,17 +119,17 @@ impl Attempt<'_> {
     fn gains_from_wave(&self) -> bool {
         self.info.is_watch()
             && !self.is_urgent()
-            && self.cache.access.is_allowed_now(&self.question)
+            && self.cache.access.is_allowed_now(&self.access_request)
     }
 
-    /// Whether a read of one name or node gains anything from a crowd.
+    /// Whether a read of one name or node gains anything from a burst.
     fn may_share_proof(&self, contents: &Contents) -> bool {
         // Only a resource that changes often gives proof in time; a bookmark takes a second.
         let recently = clock::now().checked_sub(NAMED_WAIT);
         let is_in_time =
             !self.is_urgent() || recently.is_some_and(|it| contents.has_changed_since(it));
         // Nobody shares its review, which costs as much as relaying it.
-        self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.question)
+        self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.access_request)
     }
 
     /// Whether its result, once for each concurrent reader, reaches `forwardBelow`.
@@ -144,32 +152,32 @@ impl Attempt<'_> {
     }
 }
 
-/// A list leaves the crowd when it has been sent, and a watch when it has begun.
-pub(super) fn stay_in_crowd(
-    member: Option<Member>,
+/// A list stops counting when it has been sent, and a watch when it has begun.
+pub(super) fn count_until_sent(
+    counted: Option<CountedRead>,
     is_watch: bool,
     response: Response<Body>,
 ) -> Response<Body> {
-    match member {
-        Some(member) if !is_watch => response.map(|body| body.watched(member)),
+    match counted {
+        Some(counted) if !is_watch => response.map(|body| body.watched(counted)),
         _ => response,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Wait::{Allowed, InCrowd, Never};
+    use super::Wait::{Allowed, InBurst, Never};
     use super::*;
 
     #[test]
-    fn a_read_waits_in_a_crowd_or_if_forwarding_costs_more() {
+    fn a_read_waits_in_a_burst_or_if_forwarding_costs_more() {
         // A list, a watch, and a watch of one node.
         let waits = |readers, pays_alone| {
             [(false, false), (true, false), (true, true)]
                 .map(|(is_watch, is_narrow)| Wait::of(readers, is_watch, is_narrow, || pays_alone))
         };
-        assert_eq!(waits(CROWD_SIZE - 1, false), [Never; 3]);
+        assert_eq!(waits(BURST_SIZE - 1, false), [Never; 3]);
         assert_eq!(waits(1, true), [Allowed, Allowed, Never]);
-        assert_eq!(waits(CROWD_SIZE, false), [Allowed, InCrowd, InCrowd]);
+        assert_eq!(waits(BURST_SIZE, false), [Allowed, InBurst, InBurst]);
     }
 }

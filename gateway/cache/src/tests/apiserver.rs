@@ -1,7 +1,6 @@
-//! A scripted apiserver with ConfigMaps in one namespace, in JSON. It ignores `limit`, as the API
-//! allows, and knows the selectors `color=...` and `metadata.name=...`.
+//! Scripted apiservers that share one store, in JSON. They ignore `limit`, as the API allows, and
+//! know the selectors `color=...` and `metadata.name=...`. `contract` compares them with a real one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,90 +8,20 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
-use http_body_util::StreamBody;
+use http_body_util::{BodyExt as _, StreamBody};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::request::RequestInfo;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use sluice_proxy::upstream::IdentityMode;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::state::{Endpoint, ReviewFault, State, Write, event};
 use crate::upstream::Upstream;
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-
-struct Write {
-    revision: u64,
-    name: String,
-    /// The color before and after; `None` while the object does not exist.
-    colors: [Option<&'static str>; 2],
-}
-
-#[derive(Default)]
-pub(super) struct State {
-    pub(super) revision: u64,
-    writes: Vec<Write>,
-    /// The oldest revision that a watch can start from.
-    pub(super) history_from: u64,
-    /// The oldest revision that etcd has.
-    pub(super) compacted: u64,
-    pub(super) is_down: bool,
-    /// A change ends all open watches.
-    pub(super) epoch: u64,
-    pub(super) fails_lists: bool,
-    /// Of lists and reviews.
-    pub(super) delay: Duration,
-}
-
-impl State {
-    fn objects_at(&self, revision: u64) -> BTreeMap<&str, (&'static str, u64)> {
-        let mut objects = BTreeMap::new();
-        for write in self
-            .writes
-            .iter()
-            .filter(|write| write.revision <= revision)
-        {
-            match write.colors[1] {
-                Some(color) => objects.insert(&*write.name, (color, write.revision)),
-                None => objects.remove(&*write.name),
-            };
-        }
-        objects
-    }
-
-    /// The lines that a watch gets above `after`, each with its revision.
-    pub(super) fn events(&self, info: &RequestInfo, after: u64) -> Vec<(u64, String)> {
-        let newer = self.writes.iter().filter(|write| write.revision > after);
-        let events = newer.filter_map(|write| {
-            let selected = |color: &&str| selects(info, &write.name, color);
-            let (event_type, color) = match write.colors.map(|color| color.filter(selected)) {
-                [None, None] => return None,
-                [None, Some(new)] => ("ADDED", new),
-                [Some(_), Some(new)] => ("MODIFIED", new),
-                [Some(old), None] => ("DELETED", old),
-            };
-            let metadata = metadata(&write.name, color, write.revision);
-            Some((write.revision, event(event_type, &metadata)))
-        });
-        events.collect()
-    }
-}
-
-fn selects(info: &RequestInfo, name: &str, color: &str) -> bool {
-    let wanted = info.label_selector().strip_prefix("color=");
-    wanted.is_none_or(|wanted| wanted == color) && ["", name].contains(&info.name())
-}
-
-fn metadata(name: &str, color: &str, revision: u64) -> Value {
-    json!({"name": name, "namespace": "default", "resourceVersion": revision.to_string(), "labels": {"color": color}})
-}
-
-fn event(event_type: &str, metadata: &Value) -> String {
-    let object = format!(r#"{{"kind":"ConfigMap","apiVersion":"v1","metadata":{metadata}}}"#);
-    format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n")
-}
 
 fn respond(status: StatusCode, body: Body) -> Response<Body> {
     let response = Response::builder().header("content-type", "application/json");
@@ -103,16 +32,62 @@ fn ok(text: impl ToString) -> Response<Body> {
     respond(StatusCode::OK, text.to_string().into_bytes().into())
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct ApiServer {
     pub(super) state: watch::Sender<State>,
+    /// `None` stands for all of them, of which a request goes to the first that works.
+    index: Option<usize>,
+    health_changed: Arc<Notify>,
+    core: Arc<tokio::sync::Mutex<()>>,
     /// Each open watch and each running review holds a reference.
     watches: Arc<()>,
     reviews: Arc<()>,
     pub(super) requests: Arc<Mutex<Vec<String>>>,
+    /// The user of each review so far.
+    pub(super) reviewed: Arc<Mutex<Vec<String>>>,
 }
 
 impl ApiServer {
+    pub(super) fn new(endpoints: usize) -> Self {
+        let state = State {
+            revision: 1,
+            endpoints: vec![Endpoint::default(); endpoints],
+            ..State::default()
+        };
+        ApiServer {
+            state: watch::Sender::new(state),
+            index: None,
+            health_changed: Arc::default(),
+            core: Arc::default(),
+            watches: Arc::default(),
+            reviews: Arc::default(),
+            requests: Arc::default(),
+            reviewed: Arc::default(),
+        }
+    }
+
+    pub(super) fn only(&self, index: usize) -> Self {
+        ApiServer {
+            index: Some(index),
+            ..self.clone()
+        }
+    }
+
+    /// Changes the endpoints that it stands for.
+    pub(super) fn set(&self, change: impl Fn(&mut Endpoint)) {
+        self.change(|state| match self.index {
+            Some(index) => change(&mut state.endpoints[index]),
+            None => state.endpoints.iter_mut().for_each(change),
+        });
+        self.health_changed.notify_waiters();
+    }
+
+    /// Writes a resource that nobody watches. Returns the new revision.
+    pub(super) fn write_other(&self) -> u64 {
+        self.change(|state| state.revision += 1);
+        self.revision()
+    }
+
     pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(change);
     }
@@ -137,7 +112,14 @@ impl ApiServer {
 
     /// Ends its watches, and loses the history for new ones.
     pub(super) fn restart(&self) {
-        self.change(|state| (state.epoch, state.history_from) = (state.epoch + 1, state.revision));
+        let history_from = self.revision();
+        self.set(|endpoint| {
+            *endpoint = Endpoint {
+                history_from,
+                epoch: endpoint.epoch + 1,
+                ..Endpoint::default()
+            }
+        });
     }
 
     /// Restores a backup without `--mark-compacted`. Other writes then pass the old revision.
@@ -157,23 +139,31 @@ impl ApiServer {
         Arc::weak_count(&self.reviews)
     }
 
-    pub(super) async fn handle(&self, info: RequestInfo) -> Result<Response<Body>, Error> {
-        if self.state.borrow().is_down {
+    pub(super) async fn handle(
+        &self,
+        info: RequestInfo,
+        body: Bytes,
+    ) -> Result<Response<Body>, Error> {
+        let preferred = || self.endpoints_by_preference()[0].parse().unwrap();
+        let index = self.index.unwrap_or_else(preferred);
+        if self.state.borrow().endpoints[index].is_down {
             return Err(Error::Unreachable("connection refused".to_owned()));
         }
         self.requests.lock().push(info.uri().to_string());
         let delay = self.state.borrow().delay;
+        let is_stored = info.resource() == "configmaps" || info.group().starts_with("rbac.");
         Ok(match (info.resource(), info.path()) {
-            ("configmaps", _) if info.is_watch() => self.watch(info),
-            ("configmaps", _) => {
+            _ if is_stored && info.is_watch() => self.watch(index, info),
+            _ if is_stored => {
                 sleep(delay).await;
-                self.list(&info)
+                self.list(index, &info)
             }
             ("subjectaccessreviews", _) => {
                 let _running = Arc::downgrade(&self.reviews);
                 sleep(delay).await;
-                ok(json!({"status": {"allowed": true}}))
+                self.review(&serde_json::from_slice(&body).unwrap()).await
             }
+            (_, "/flagz") => respond(StatusCode::NOT_FOUND, Body::default()),
             (_, "/api/v1") => ok(
                 json!({"resources": [{"name": "configmaps", "kind": "ConfigMap", "namespaced": true}]}),
             ),
@@ -182,40 +172,76 @@ impl ApiServer {
         })
     }
 
-    fn list(&self, info: &RequestInfo) -> Response<Body> {
+    /// Waits for the core that reviews use, as a heartbeat would.
+    pub(super) async fn use_core(&self) {
+        let cpu = self.state.borrow().review_cpu;
+        if !cpu.is_zero() {
+            let _core = self.core.lock().await;
+            sleep(cpu).await;
+        }
+    }
+
+    async fn review(&self, review: &Value) -> Response<Body> {
+        self.use_core().await;
+        let user = review["spec"]["user"].as_str().unwrap();
+        self.reviewed.lock().push(user.to_owned());
+        match self.state.borrow().review_faults.get(user) {
+            Some(ReviewFault::Fails) => respond(StatusCode::BAD_REQUEST, Body::default()),
+            fault => ok(json!({"status": {"allowed": fault.is_none()}})),
+        }
+    }
+
+    fn list(&self, index: usize, info: &RequestInfo) -> Response<Body> {
+        if info.resource_version().is_empty() {
+            self.change(|state| {
+                let listed_at = &mut state.endpoints[index].listed_at;
+                listed_at.insert(info.resource().to_owned(), state.revision);
+            });
+        }
         let state = self.state.borrow();
-        let revision = info.resource_version().parse().unwrap_or(state.revision);
+        let revision = match info.resource_version().parse() {
+            Ok(future) if future > state.revision => {
+                return respond(StatusCode::GATEWAY_TIMEOUT, Body::default());
+            }
+            Ok(exact @ 1..)
+                if info.limit().is_some() || info.resource_version_match() == "Exact" =>
+            {
+                exact
+            }
+            _ => state.revision,
+        };
         if state.fails_lists {
             return respond(StatusCode::INTERNAL_SERVER_ERROR, Body::default());
         }
         if revision < state.compacted {
             return respond(StatusCode::GONE, Body::default());
         }
-        let items: Value = (state.objects_at(revision).into_iter())
-            .filter(|(name, (color, _))| selects(info, name, color))
-            .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
-            .collect();
+        let items = state.items(info, revision);
         ok(format!(
             r#"{{"kind":"ConfigMapList","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}"}},"items":{items}}}"#
         ))
     }
 
-    fn watch(&self, info: RequestInfo) -> Response<Body> {
+    /// One without a version gets no initial events.
+    fn watch(&self, index: usize, info: RequestInfo) -> Response<Body> {
         let (state, now) = (self.state.borrow(), Instant::now());
-        let start: u64 = info.resource_version().parse().unwrap();
-        if start < state.history_from {
+        let start = info.resource_version().parse().unwrap_or(state.revision);
+        if start < state.endpoints[index].history_from {
             let status = json!({"kind": "Status", "code": 410, "reason": "Expired"});
             return ok(format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n"));
         }
         let deadline = now + Duration::from_secs(info.timeout_seconds().unwrap_or(1800));
+        let replayed_to = start.max(state.changed_at(info.resource()).unwrap_or(0));
         let watch = OpenWatch {
             changes: self.state.subscribe(),
             info,
-            epoch: state.epoch,
-            start,
+            index,
+            epoch: state.endpoints[index].epoch,
+            replayed_to,
             sent: start,
             deadline,
-            next_bookmark: (now + BOOKMARK_EVERY).min(deadline - Duration::from_secs(2)),
+            next_bookmark: (now + BOOKMARK_EVERY).min(deadline - Duration::from_secs(2))
+                + state.bookmark_delay,
             _counted: Arc::downgrade(&self.watches),
         };
         let frames = futures_util::stream::unfold(watch, |mut watch| async move {
@@ -232,8 +258,10 @@ impl ApiServer {
 struct OpenWatch {
     changes: watch::Receiver<State>,
     info: RequestInfo,
+    index: usize,
     epoch: u64,
-    start: u64,
+    /// Bookmarks up to its start, or up to the last event from the history, are not sent.
+    replayed_to: u64,
     sent: u64,
     deadline: Instant,
     next_bookmark: Instant,
@@ -245,19 +273,25 @@ impl OpenWatch {
         loop {
             {
                 let (state, now) = (self.changes.borrow_and_update(), Instant::now());
-                if state.epoch != self.epoch || state.is_down || now >= self.deadline {
+                let (endpoint, resource) = (&state.endpoints[self.index], self.info.resource());
+                if endpoint.epoch != self.epoch || endpoint.is_down || now >= self.deadline {
                     return None;
                 }
-                if let Some((revision, line)) =
-                    state.events(&self.info, self.sent).into_iter().next()
+                let is_stuck = match resource {
+                    "configmaps" => endpoint.is_stuck,
+                    _ => state.are_roles_stuck,
+                };
+                if !is_stuck && let Some((revision, line)) = state.next_event(&self.info, self.sent)
                 {
                     self.sent = revision;
                     return Some(line);
                 }
                 if now >= self.next_bookmark {
                     self.next_bookmark = now + BOOKMARK_EVERY;
-                    if state.revision > self.start {
-                        let metadata = json!({"resourceVersion": state.revision.to_string()});
+                    let listed_at = endpoint.listed_at.get(resource).copied();
+                    let known = listed_at.max(state.changed_at(resource)).unwrap_or(0);
+                    if !is_stuck && known > self.replayed_to && self.info.allow_watch_bookmarks() {
+                        let metadata = json!({"resourceVersion": known.to_string()});
                         return Some(event("BOOKMARK", &metadata));
                     }
                 }
@@ -273,7 +307,7 @@ impl OpenWatch {
 impl Transport for ApiServer {
     fn request(&self, request: Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
         let info = RequestInfo::parse(request.method(), request.uri(), request.headers());
-        Box::pin(self.handle(info.unwrap()))
+        Box::pin(self.handle(info.unwrap(), request.into_body()))
     }
 }
 
@@ -286,8 +320,8 @@ impl Upstream for ApiServer {
         IdentityMode::Impersonate
     }
 
-    fn at<'a>(&'a self, _: &'a str) -> Box<dyn Transport + Send + 'a> {
-        Box::new(self.clone())
+    fn at<'a>(&'a self, endpoint: &'a str) -> Box<dyn Transport + Send + 'a> {
+        Box::new(self.only(endpoint.parse().unwrap()))
     }
 
     fn is_probed(&self) -> bool {
@@ -295,7 +329,7 @@ impl Upstream for ApiServer {
     }
 
     fn is_ready(&self) -> bool {
-        !self.state.borrow().is_down
+        !self.usable_endpoints().is_empty()
     }
 
     fn is_starting(&self) -> bool {
@@ -307,12 +341,16 @@ impl Upstream for ApiServer {
     }
 
     fn all_endpoints(&self) -> Vec<Arc<str>> {
-        vec!["https://apiserver.test".into()]
+        let indexes = 0..self.state.borrow().endpoints.len();
+        indexes.map(|index| index.to_string().into()).collect()
     }
 
     fn usable_endpoints(&self) -> Vec<Arc<str>> {
         let all = self.all_endpoints().into_iter();
-        all.filter(|_| self.is_ready()).collect()
+        all.zip(&self.state.borrow().endpoints)
+            .filter(|(_, endpoint)| !endpoint.is_down && !endpoint.is_unready)
+            .map(|(name, _)| name)
+            .collect()
     }
 
     fn serving_endpoints(&self) -> Vec<Arc<str>> {
@@ -324,11 +362,43 @@ impl Upstream for ApiServer {
     }
 
     fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
-        self.all_endpoints()
+        let (mut all, usable) = (self.all_endpoints(), self.usable_endpoints());
+        all.sort_by_key(|name| !usable.contains(name));
+        all
     }
 
     fn endpoints_changed(&self) -> BoxFuture<'_, ()> {
-        let mut changes = self.state.subscribe();
-        Box::pin(async move { changes.changed().await.unwrap() })
+        Box::pin(self.health_changed.notified())
     }
+}
+
+impl super::contract::Server for ApiServer {
+    async fn write(&self, name: &str, color: Option<&'static str>) {
+        ApiServer::write(self, name, color);
+    }
+
+    async fn write_other(&self) {
+        ApiServer::write_other(self);
+    }
+
+    async fn compact(&self, revision: u64) {
+        self.change(|state| state.compacted = revision);
+    }
+
+    async fn get(&self, query: &str) -> (u16, Vec<u8>) {
+        let response = self
+            .handle(super::request(query), Bytes::new())
+            .await
+            .unwrap();
+        let status = response.status().as_u16();
+        (status, response.collect().await.unwrap().to_bytes().into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_scripted_apiserver_responds_like_a_real_one() {
+    let apiserver = ApiServer::new(1);
+    apiserver.write_other();
+    apiserver.restart();
+    super::contract::check(&apiserver).await;
 }

@@ -1,13 +1,20 @@
 //! A whole cache on paused time, in front of a scripted apiserver.
 
+mod access;
 mod apiserver;
+mod contract;
+mod failover;
 mod model;
+mod reads;
 mod restart;
+mod state;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{HeaderMap, Method};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -16,12 +23,13 @@ use sluice_core::context::{Connection, RequestContext, RequestId};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{Cache, CachedResource, FeedName, Outcome, Settings};
 use apiserver::ApiServer;
 
 const SECOND: Duration = Duration::from_secs(1);
+const ANY_VERSION: &str = "resourceVersion=0";
 const ALL: &str = "";
 const RED: &str = "labelSelector=color%3Dred";
 const NAMED_A: &str = "fieldSelector=metadata.name%3Da";
@@ -32,9 +40,13 @@ fn feed_name(resource: &str) -> FeedName {
 }
 
 fn watch_request(selector: &str, after: u64) -> RequestInfo {
-    let uri = format!(
-        "/api/v1/namespaces/default/configmaps?watch=1&allowWatchBookmarks=true&resourceVersion={after}&{selector}"
-    );
+    request(&format!(
+        "watch=1&allowWatchBookmarks=true&resourceVersion={after}&{selector}"
+    ))
+}
+
+fn request(query: &str) -> RequestInfo {
+    let uri = format!("/api/v1/namespaces/default/configmaps?{query}");
     RequestInfo::parse(&Method::GET, &uri.parse().unwrap(), &HeaderMap::new()).unwrap()
 }
 
@@ -68,29 +80,68 @@ impl Gateway {
         gateway
     }
 
-    /// Resumes a node's watch as the request pipeline does. `None` if no apiserver responds.
-    async fn watch(&self, node: usize, selector: &str, after: u64) -> Option<Watch> {
-        let context = RequestContext {
+    /// In front of so many apiservers, which store the red ConfigMap `a`.
+    async fn start(endpoints: usize) -> (Self, ApiServer) {
+        let apiserver = ApiServer::new(endpoints);
+        apiserver.write("a", Some("red"));
+        (Gateway::warm(&apiserver).await, apiserver)
+    }
+
+    fn configure(&self, change: impl FnOnce(&mut Settings)) {
+        let mut settings = Settings::clone(&self.cache.shared.settings.load());
+        change(&mut settings);
+        self.cache.apply(settings);
+    }
+
+    fn context(&self, user: &str) -> RequestContext {
+        // `staff/ann` is in the group `staff`.
+        let group = match user.split_once('/') {
+            Some((group, _)) => group,
+            None if user.starts_with("system:node:") => "system:nodes",
+            None => "system:authenticated",
+        };
+        RequestContext {
             connection: Arc::clone(&self.connection),
             client: self.connection.peer,
             id: RequestId(0),
             trace: None,
             received: clock::now(),
             user: Arc::new(UserInfo {
-                name: format!("system:node:{node}"),
-                groups: vec!["system:nodes".to_owned()],
+                name: user.to_owned(),
+                groups: vec![group.to_owned()],
                 ..UserInfo::default()
             }),
             impersonator: None,
             tether: None,
-        };
-        let info = watch_request(selector, after);
+        }
+    }
+
+    /// `hit`, `stale`, or why the read would be forwarded.
+    async fn result(&self, user: &str, query: &str) -> &'static str {
+        let (context, info) = (self.context(user), request(query));
+        Box::pin(self.cache.read(&context, &info, &HeaderMap::new()))
+            .await
+            .name()
+    }
+
+    /// Resumes a node's watch.
+    async fn watch(&self, node: usize, selector: &str, after: u64) -> Option<Reply> {
+        self.send(
+            &format!("system:node:{node}"),
+            watch_request(selector, after),
+        )
+        .await
+    }
+
+    /// Reads as the request pipeline does. `None` if no apiserver responds.
+    async fn send(&self, user: &str, info: RequestInfo) -> Option<Reply> {
+        let context = self.context(user);
         let outcome = Box::pin(self.cache.read(&context, &info, &HeaderMap::new())).await;
         let result = outcome.name();
         let response = match outcome {
             Outcome::Served(response, _) => response,
             Outcome::Forward(mut forwarding) => {
-                let mut response = self.apiserver.handle(info).await.ok()?;
+                let mut response = self.apiserver.handle(info, Bytes::new()).await.ok()?;
                 if let Some(relay) = forwarding.take_relay() {
                     response = relay.attach(response);
                 }
@@ -98,7 +149,7 @@ impl Gateway {
             }
             Outcome::Rejected(refusal) => panic!("{refusal:?}"),
         };
-        Some(Watch {
+        Some(Reply {
             result,
             body: response.into_body(),
             lines: VecDeque::new(),
@@ -106,13 +157,13 @@ impl Gateway {
     }
 }
 
-struct Watch {
+struct Reply {
     result: &'static str,
     body: Body,
     lines: VecDeque<String>,
 }
 
-impl Watch {
+impl Reply {
     async fn next(&mut self) -> Option<String> {
         while self.lines.is_empty() {
             let data = self.body.frame().await?.unwrap().into_data().unwrap();

@@ -3,10 +3,8 @@
 use std::cell::Cell;
 
 use fastrand::Rng;
-use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::*;
 
@@ -47,8 +45,7 @@ impl Informer {
             let event: Value = serde_json::from_str(&line).unwrap();
             if event["type"] == "ERROR" {
                 assert_eq!(event["object"]["code"], 410);
-                self.seen.set(gateway.apiserver.revision());
-                return None;
+                return self.list(gateway).await;
             }
             let version = event["object"]["metadata"]["resourceVersion"].as_str();
             let revision: u64 = version.unwrap().parse().unwrap();
@@ -67,31 +64,51 @@ impl Informer {
 
     fn next_expected(&self, apiserver: &ApiServer) -> Option<(u64, String)> {
         let (state, seen) = (apiserver.state.borrow(), self.seen.get());
-        let events = state.events(&watch_request(self.selector, seen), seen);
-        events.into_iter().next()
+        state.next_event(&watch_request(self.selector, seen), seen)
+    }
+
+    async fn list(&self, gateway: &Gateway) -> Option<()> {
+        let (info, written) = (request(self.selector), gateway.apiserver.revision());
+        let mut reply = gateway.send("informer", info.clone()).await?;
+        let list: Value = serde_json::from_str(&reply.next().await?).unwrap();
+        let version = list["metadata"]["resourceVersion"].as_str();
+        let revision: u64 = version.unwrap().parse().unwrap();
+        assert!(revision >= written, "{list}");
+        assert_eq!(
+            list["items"],
+            gateway.apiserver.state.borrow().items(&info, revision)
+        );
+        self.seen.set(revision);
+        Some(())
     }
 }
 
 async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<Gateway>) {
     for _ in 0..STEPS {
-        match rng.u8(0..40) {
-            0 => apiserver.restart(),
-            1 => apiserver.change(|state| state.epoch += 1),
+        let endpoints = apiserver.state.borrow().endpoints.len();
+        let one = apiserver.only(rng.usize(..endpoints));
+        match rng.u8(0..44) {
+            0 => one.restart(),
+            1 => one.set(|endpoint| endpoint.epoch += 1),
             2 => apiserver.change(|state| state.compacted = state.revision),
-            3 => apiserver.change(|state| state.is_down = true),
-            4..8 => apiserver.change(|state| state.is_down = false),
+            3 => one.set(|endpoint| endpoint.is_down = true),
+            4..8 => one.set(|endpoint| (endpoint.is_down, endpoint.is_unready) = (false, false)),
             8 => drop(gateways.send_replace(Gateway::cold(apiserver))),
             9 => drop(gateways.send_replace(Gateway::warm(apiserver).await)),
-            // Other resources are written too.
-            10..14 => apiserver.change(|state| state.revision += 1),
+            10..14 => _ = apiserver.write_other(),
             14..22 => sleep(Duration::from_millis(1 << rng.u8(6..15))).await,
+            22 => one.set(|endpoint| endpoint.is_unready = true),
+            // The history then holds only a few events, and overtakes slow readers.
+            23 => gateways
+                .borrow()
+                .configure(|settings| settings.memory_limit = 12 << 10),
             _ => {
                 let color = rng.choice([None, Some("red"), Some("blue")]).unwrap();
                 apiserver.write(rng.choice(["a", "b", "c", "d", "e"]).unwrap(), color);
             }
         }
     }
-    apiserver.change(|state| state.is_down = false);
+    apiserver.set(|endpoint| endpoint.is_down = false);
     sleep(150 * SECOND).await;
 }
 
@@ -100,7 +117,8 @@ async fn watchers_see_exactly_the_sources_events_or_a_410() {
     let mut cached_events = 0;
     for seed in 0..SEEDS {
         println!("seed {seed}");
-        let (mut rng, apiserver) = (Rng::with_seed(seed), ApiServer::default());
+        let mut rng = Rng::with_seed(seed);
+        let apiserver = ApiServer::new(rng.usize(1..=2));
         let first = apiserver.write("a", Some("red"));
         let gateways = watch::Sender::new(Gateway::cold(&apiserver));
         let informers = (0..WATCHERS).map(|node| Informer {

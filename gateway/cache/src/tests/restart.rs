@@ -1,15 +1,13 @@
 //! Watches that return to a gateway which has just started.
 
-use futures_util::future::join_all;
-use tokio::time::sleep;
-
+use super::state::ReviewFault;
 use super::*;
-use crate::feed::CROWD_SIZE;
+use crate::feed::BURST_SIZE;
 
 /// Returns the clients' revision. Since then `a` is unchanged, and the others have had every kind
 /// of event.
 fn cluster_with_missed_events() -> (ApiServer, u64) {
-    let apiserver = ApiServer::default();
+    let apiserver = ApiServer::new(1);
     for (name, color) in [("a", "red"), ("b", "red"), ("c", "blue"), ("d", "red")] {
         apiserver.write(name, Some(color));
     }
@@ -23,24 +21,25 @@ fn cluster_with_missed_events() -> (ApiServer, u64) {
     ] {
         apiserver.write(name, color);
     }
+    apiserver.write_other();
     (apiserver, seen)
 }
 
 fn expected(apiserver: &ApiServer, selector: &str, seen: u64) -> Vec<String> {
-    let events = (apiserver.state.borrow()).events(&watch_request(selector, seen), seen);
-    events.into_iter().map(|(_, line)| line).collect()
+    let (state, info) = (apiserver.state.borrow(), watch_request(selector, seen));
+    state.events(&info, seen).map(|(_, line)| line).collect()
 }
 
-async fn resume_many(gateway: &Gateway, selector: &str, seen: u64) -> Vec<Watch> {
+async fn resume_many(gateway: &Gateway, selector: &str, seen: u64) -> Vec<Reply> {
     let watches = join_all((0..100).map(|node| gateway.watch(node, selector, seen))).await;
     watches.into_iter().map(Option::unwrap).collect()
 }
 
-fn forwarded(watches: &[Watch]) -> usize {
+fn forwarded(watches: &[Reply]) -> usize {
     watches.iter().filter(|watch| watch.result != "hit").count()
 }
 
-async fn read_all(watches: &mut [Watch]) -> Vec<Vec<String>> {
+async fn read_all(watches: &mut [Reply]) -> Vec<Vec<String>> {
     join_all(watches.iter_mut().map(|watch| watch.read_for(3 * SECOND))).await
 }
 
@@ -51,7 +50,7 @@ async fn many_watches_get_their_missed_events_from_the_cache() {
         let gateway = Gateway::cold(&apiserver);
         let mut watches = resume_many(&gateway, selector, seen).await;
         // One more starts the feed.
-        assert_eq!(forwarded(&watches), CROWD_SIZE + 1);
+        assert_eq!(forwarded(&watches), BURST_SIZE + 1);
         for lines in read_all(&mut watches).await {
             assert_eq!(lines, expected(&apiserver, selector, seen));
         }
@@ -75,7 +74,7 @@ async fn a_lone_watch_is_forwarded_at_once_and_taken_back_without_an_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_gets_its_410_from_the_cache_only_if_the_apiserver_would_send_one() {
+async fn a_burst_gets_its_410_from_the_cache_only_if_the_apiserver_would_send_one() {
     let (apiserver, seen) = cluster_with_missed_events();
     apiserver.change(|state| state.compacted = state.revision);
     let gateway = Gateway::warm(&apiserver).await;
@@ -86,7 +85,7 @@ async fn a_crowd_gets_its_410_from_the_cache_only_if_the_apiserver_would_send_on
     let gateway = Gateway::warm(&apiserver).await;
     assert_eq!(
         forwarded(&resume_many(&gateway, RED, seen).await),
-        CROWD_SIZE
+        BURST_SIZE
     );
     assert_all_expire(&gateway, RED, seen).await;
     sleep(2 * SECOND).await;
@@ -113,7 +112,7 @@ async fn assert_all_expire(gateway: &Gateway, selector: &str, seen: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn an_object_that_a_restore_took_back_does_not_count_as_unchanged() {
-    let apiserver = ApiServer::default();
+    let apiserver = ApiServer::new(1);
     let backup = apiserver.write("a", Some("red"));
     let seen = apiserver.write("a", Some("blue"));
     apiserver.restore(backup);
@@ -123,11 +122,11 @@ async fn an_object_that_a_restore_took_back_does_not_count_as_unchanged() {
 #[tokio::test(start_paused = true)]
 async fn an_expired_revision_is_replayed_once_and_does_not_hold_up_newer_ones() {
     let (apiserver, seen) = cluster_with_missed_events();
-    apiserver.change(|state| state.history_from = seen);
+    apiserver.set(|endpoint| endpoint.history_from = seen);
     let gateway = Gateway::warm(&apiserver).await;
     let expired = || assert_all_expire(&gateway, RED, 1);
     let ((), watches) = tokio::join!(expired(), resume_many(&gateway, ALL, seen));
-    assert!(forwarded(&watches) <= CROWD_SIZE);
+    assert!(forwarded(&watches) <= BURST_SIZE);
     expired().await;
     let requests = apiserver.requests.lock();
     let replays = requests
@@ -189,11 +188,81 @@ async fn a_warm_up_loads_the_saved_feeds_that_the_policy_names() {
 #[tokio::test(start_paused = true)]
 async fn a_warm_up_does_not_wait_in_an_outage_and_loads_when_it_ends() {
     let ((apiserver, _), began) = (cluster_with_missed_events(), Instant::now());
-    apiserver.change(|state| state.is_down = true);
+    apiserver.set(|endpoint| endpoint.is_down = true);
     let cache = Gateway::warm(&apiserver).await.cache;
     assert_eq!(Instant::now(), began);
     sleep(100 * SECOND).await;
-    apiserver.change(|state| state.is_down = false);
+    apiserver.set(|endpoint| endpoint.is_down = false);
     sleep(SECOND).await;
     assert!(cache.status()[0].is_ready());
+}
+
+/// Ten nodes resume the watches of thirty ConfigMaps each.
+async fn resume_volumes(gateway: &Gateway, seen: u64) -> Vec<Reply> {
+    let resume = async |n: usize| {
+        let selector = format!("{NAMED_A}{n}");
+        gateway.watch(n / 30, &selector, seen).await.unwrap()
+    };
+    join_all((0..300).map(resume)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_needs_one_review_to_learn_that_a_revision_has_expired() {
+    let (apiserver, seen) = cluster_with_missed_events();
+    apiserver.restart();
+    let gateway = Gateway::warm(&apiserver).await;
+    apiserver.change(|state| state.delay = SECOND / 100);
+    for (seen, reviews) in [(seen, 10), (seen - 1, 10), (seen + 1, 20)] {
+        let mut watches = resume_volumes(&gateway, seen).await;
+        assert_eq!(forwarded(&watches), BURST_SIZE);
+        for lines in read_all(&mut watches).await {
+            assert!(
+                matches!(&*lines, [only] if only.contains("410")),
+                "{lines:?}"
+            );
+        }
+        assert_eq!(gateway.cache.authorization().reviews, reviews);
+        sleep(10 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_410_does_not_authorize_another_node_or_any_event() {
+    let (apiserver, seen) = cluster_with_missed_events();
+    apiserver.set(|endpoint| endpoint.history_from = seen);
+    let gateway = Gateway::warm(&apiserver).await;
+    let deny = |user| {
+        apiserver.change(|state| _ = state.review_faults.insert(user, ReviewFault::NotAllowed))
+    };
+    deny("system:node:9");
+    let watches = resume_volumes(&gateway, seen - 1).await;
+    assert_eq!(forwarded(&watches[240..]), 30);
+    deny("system:node:8");
+    sleep(10 * SECOND).await;
+    let watches = resume_volumes(&gateway, seen).await;
+    assert_eq!(forwarded(&watches), BURST_SIZE + 60);
+    assert!(watches[240..].iter().all(|watch| watch.result == "access"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fewer_reviews_queue_at_a_busy_apiserver_and_they_finish_as_soon() {
+    let ((gateway, apiserver), cpu) = (Gateway::start(1).await, SECOND / 50);
+    apiserver.change(|state| state.review_cpu = cpu);
+    let heartbeat = async {
+        sleep(2 * SECOND).await;
+        let sent = Instant::now();
+        apiserver.use_core().await;
+        sent.elapsed()
+    };
+    let (began, seen) = (Instant::now(), apiserver.revision());
+    let (watches, took) = tokio::join!(resume_volumes(&gateway, seen), heartbeat);
+    assert!(took <= 10 * cpu, "the heartbeat took {took:?}");
+    assert!(forwarded(&watches) == 0 && began.elapsed() <= 320 * cpu);
+
+    // The limit returns when reviews no longer queue.
+    sleep(10 * SECOND).await;
+    apiserver.change(|state| (state.review_cpu, state.delay) = (Duration::ZERO, cpu));
+    let began = Instant::now();
+    resume_volumes(&gateway, seen).await;
+    assert!(began.elapsed() <= 13 * cpu, "{:?}", began.elapsed());
 }

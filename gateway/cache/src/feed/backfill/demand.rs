@@ -94,11 +94,13 @@ impl Demand {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     #[test]
     fn the_oldest_available_revision_is_found_in_few_attempts() {
-        let now = Instant::now();
+        let now = clock::now();
         for (oldest, attempts_max) in [(1, 1), (700, 12), (2001, 12)] {
             let (demand, mut attempts) = (Demand::default(), 0);
             (1..=2000).for_each(|revision| demand.add(revision));
@@ -115,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_temporary_failure_is_forgotten() {
-        let (demand, now) = (Demand::default(), Instant::now());
+        let (demand, now) = (Demand::default(), clock::now());
         demand.settle(5, Err(Failure::Temporary), now);
         assert_eq!(demand.failure(4, now), Some(Failure::Temporary));
         assert_eq!(demand.failure(4, now + RETRY_AFTER), None);

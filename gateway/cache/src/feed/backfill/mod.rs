@@ -5,6 +5,7 @@
 //! definition, only the apiserver's 410 shows that its clients hold something else.
 
 mod demand;
+mod expiries;
 mod replay;
 
 use std::collections::VecDeque;
@@ -17,12 +18,13 @@ use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use super::{CROWD_SIZE, Feed, Phase};
+use super::{BURST_SIZE, Feed, Phase};
 use crate::contents::Contents;
 use demand::Demand;
+use expiries::SentExpiries;
 
 /// About as long as a replay takes.
-const CROWD_WITHIN: Duration = Duration::from_secs(1);
+const BURST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether the cache has the events above some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,8 @@ enum Failure {
 #[derive(Default)]
 pub(crate) struct Backfill {
     demand: Demand,
-    /// When the last [`CROWD_SIZE`] watches arrived that the feed could not continue, newest first.
+    pub(crate) sent_expiries: SentExpiries,
+    /// When the last [`BURST_SIZE`] watches arrived that the feed could not continue, newest first.
     misses: Mutex<VecDeque<Instant>>,
     progressed: Arc<Notify>,
 }
@@ -57,6 +60,7 @@ impl Backfill {
     /// Forgets what it has learned about the previous contents.
     pub(super) fn reset(&self) {
         self.demand.reset();
+        self.sent_expiries.clear();
     }
 
     /// Only for a watch that has been authorized.
@@ -67,11 +71,11 @@ impl Backfill {
     /// Counts a watch that the feed cannot continue now. Returns whether it follows many others.
     pub(crate) fn note_miss(&self, now: Instant) -> bool {
         let mut misses = self.misses.lock();
-        misses.retain(|at| now <= *at + CROWD_WITHIN);
-        let is_crowd = misses.len() == CROWD_SIZE;
+        misses.retain(|at| now <= *at + BURST_WITHIN);
+        let is_burst = misses.len() == BURST_SIZE;
         misses.push_front(now);
-        misses.truncate(CROWD_SIZE);
-        is_crowd
+        misses.truncate(BURST_SIZE);
+        is_burst
     }
 
     /// Completes when the feed may be able to continue more watches than at this call.

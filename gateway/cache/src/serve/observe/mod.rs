@@ -20,12 +20,13 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
 use super::attempt::Attempt;
-use super::wait::{Wait, stay_in_crowd};
-use crate::access::Question;
+use super::plan::Plan;
+use super::wait::count_until_sent;
+use crate::access::AccessRequest;
 use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::comparisons::ObservingStatus;
-use crate::feed::{Feed, FeedKey, Member};
+use crate::feed::{CountedRead, Feed, FeedKey};
 use crate::status::{Miss, ReadResult};
 use results::Expected;
 
@@ -36,11 +37,11 @@ pub struct Observation {
     cache: Arc<Cache>,
     /// Why the cache would have forwarded it even if the caller has the right.
     miss: Option<Miss>,
-    question: Option<Arc<Question>>,
+    access_request: Option<Arc<AccessRequest>>,
     feed: Option<Arc<Feed>>,
     /// The feed that is missing.
     start: Option<FeedKey>,
-    member: Option<Member>,
+    counted: Option<CountedRead>,
     /// Set if a result may be compared next.
     expected: Option<Box<Expected>>,
 }
@@ -67,10 +68,10 @@ impl Cache {
         let mut observation = Observation {
             cache: Arc::clone(self),
             miss: None,
-            question: None,
+            access_request: None,
             feed: None,
             start: None,
-            member: None,
+            counted: None,
             expected: None,
         };
         let is_local = (self.aggregation).is_local(&self.shared, info.group(), info.version());
@@ -93,28 +94,25 @@ impl Observation {
         if !attempt.could_be_served() {
             return Err(Miss::Narrow);
         }
-        self.question = Some(Arc::clone(&attempt.question));
+        self.access_request = Some(Arc::clone(&attempt.access_request));
         let Some(feed) = attempt.feed() else {
             self.start = Some(attempt.feed_key());
             return Err(Miss::Cold);
         };
         let feed = self.feed.insert(feed);
-        (attempt.wait, self.member) = attempt.choose_wait(feed, is_short_of_capacity);
+        (attempt.wait, self.counted) = attempt.choose_wait(feed, is_short_of_capacity);
         // Also for a read that would be forwarded, since the comparisons need a feed that is checked.
         feed.usage.note_read(clock::now());
         let sampler = &self.cache.sampler;
         if sampler.wants_result() {
             self.expected = Expected::of(&attempt, feed).map(Box::new);
         }
-        match attempt.wait {
-            Wait::Allowed | Wait::InCrowd => {
-                let link = feed.link.borrow().clone();
-                attempt.prepare(feed, &link, false).map(drop)
-            }
-            Wait::Never if attempt.is_narrow => Err(Miss::Narrow),
-            Wait::Never if !feed.is_ready() => Err(Miss::Lagging),
-            Wait::Never if sampler.is_quiet(feed) => Ok(()),
-            Wait::Never => Err(Miss::Small),
+        let link = feed.link.borrow().clone();
+        match attempt.plan(feed, &link, false).0 {
+            Plan::Serve(_) => Ok(()),
+            Plan::ServeIfQuiet => sampler.is_quiet(feed).then_some(()).ok_or(Miss::Small),
+            Plan::WaitForFeed => Err(Miss::Lagging),
+            Plan::Forward(miss) => Err(miss),
         }
     }
 
@@ -132,8 +130,8 @@ impl Observation {
             // The client tries again, and the cache would have served only one of the attempts.
             _ => Some(Miss::Failed),
         });
-        if let Some(question) = self.question {
-            sample::compare_decision(&cache, question, info, status);
+        if let Some(access_request) = self.access_request {
+            sample::compare_decision(&cache, access_request, info, status);
         }
         if status == StatusCode::OK {
             // As when enforcing, only a successful read starts a feed.
@@ -146,7 +144,7 @@ impl Observation {
             if let Some(expected) = self.expected {
                 sample::compare_result(&cache, *expected, response);
             }
-            *response = stay_in_crowd(self.member, info.is_watch(), std::mem::take(response));
+            *response = count_until_sent(self.counted, info.is_watch(), std::mem::take(response));
         }
         let result = miss.map_or(ReadResult::WouldHit, ReadResult::Forwarded);
         if let Some(counts) = cache.counts(info.group(), info.resource()) {

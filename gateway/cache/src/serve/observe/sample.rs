@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::copy;
 use super::results::Expected;
-use crate::access::{Agreement, Question, Suspects};
+use crate::access::{AccessRequest, Agreement, Suspects};
 use crate::cache::Cache;
 use crate::feed::Feed;
 use crate::settings::qualified;
@@ -27,7 +27,7 @@ const PAUSE_BYTES: usize = 1 << 20;
 /// So that a slow client or a stuck feed does not end the sampling.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Probes in flight for lone consistent reads. More reads of one feed are a crowd, which needs none.
+/// Probes in flight for lone consistent reads. More reads of one feed are a burst, which needs none.
 const PROBES_MAX: usize = 8;
 
 pub(crate) struct Sampler {
@@ -118,7 +118,7 @@ pub(super) fn compare_result(
 
 pub(super) fn compare_decision(
     cache: &Arc<Cache>,
-    question: Arc<Question>,
+    access_request: Arc<AccessRequest>,
     info: &RequestInfo,
     status: StatusCode,
 ) {
@@ -136,7 +136,8 @@ pub(super) fn compare_decision(
     let (owner, info) = (Arc::clone(cache), info.clone());
     cache.shared.runtime.spawn(async move {
         let (cluster, sampler) = (&*owner.shared.cluster, &owner.sampler);
-        let comparing = (owner.access).compare(cluster, &question, is_allowed, &sampler.suspects);
+        let comparing =
+            (owner.access).compare(cluster, &access_request, is_allowed, &sampler.suspects);
         let agreement = Box::pin(comparing).await;
         let has_failed = agreement == Agreement::ReviewFailed;
         (sampler.are_reviews_failing).store(has_failed, Ordering::Relaxed);
@@ -148,7 +149,7 @@ pub(super) fn compare_decision(
         if agreement == Agreement::Differs {
             tracing::error!(
                 cluster = cluster.name(),
-                user = ?question.user_name(),
+                user = ?access_request.user_name(),
                 verb = info.verb_name(),
                 resource = ?qualified(info.resource(), info.group()),
                 namespace = ?info.namespace(),

@@ -1,4 +1,4 @@
-//! What each answer to a feed's request means, in each state of the endpoint that gave it.
+//! What a feed does after each response, in each state of the endpoint that gave it.
 
 use super::source::SourceError;
 use crate::upstream::Upstream;
@@ -29,9 +29,9 @@ impl EndpointState {
     }
 }
 
-/// If no endpoint resumes the feed, the greatest of their answers' meanings decides.
+/// If no endpoint resumes the feed, the greatest of their actions decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Meaning {
+pub(super) enum ResumeAction {
     /// Keep the contents and try again. They may be served under `staleFor`.
     Outage,
     /// Keep the contents and try again. An apiserver works, so they are not served meanwhile.
@@ -42,12 +42,12 @@ pub(super) enum Meaning {
     Relist,
 }
 
-impl Meaning {
-    /// `answer` is `None` for a watch that was closed without an error.
-    pub(super) fn of(answer: Option<&SourceError>, state: EndpointState) -> Self {
-        use Meaning::{Outage, Refused, Relist, Retry};
+impl ResumeAction {
+    /// `response` is `None` for a watch that was closed without an error.
+    pub(super) fn of(response: Option<&SourceError>, state: EndpointState) -> Self {
+        use ResumeAction::{Outage, Refused, Relist, Retry};
         use SourceError as E;
-        let [usable, last_resort, starting, standby] = match answer {
+        let [usable, last_resort, starting, standby] = match response {
             Some(E::Unreachable(_) | E::NotReady) => [Outage, Outage, Outage, Outage],
             // The apiserver may serve everybody but the gateway.
             Some(E::Rejected(401)) => [Retry, Retry, Retry, Retry],
@@ -71,20 +71,20 @@ mod tests {
     use http::StatusCode;
 
     use super::EndpointState::{LastResort, Standby, Starting, Usable};
-    use super::Meaning::{Outage, Refused, Relist, Retry};
+    use super::ResumeAction::{Outage, Refused, Relist, Retry};
     use super::*;
 
-    fn meaning(code: u16, state: EndpointState) -> Meaning {
+    fn action(code: u16, state: EndpointState) -> ResumeAction {
         let error = sluice_kube::Error::Status {
             code: StatusCode::from_u16(code).unwrap(),
             reason: String::new(),
             message: String::new(),
         };
-        Meaning::of((code != 200).then(|| error.into()).as_ref(), state)
+        ResumeAction::of((code != 200).then(|| error.into()).as_ref(), state)
     }
 
     #[test]
-    fn each_status_has_a_meaning_in_each_state() {
+    fn each_status_has_an_action_in_each_state() {
         let rows: [(&[u16], _); 5] = [
             (&[200, 400, 429, 500], [Retry, Outage, Outage, Outage]),
             (&[401], [Retry; 4]),
@@ -95,16 +95,16 @@ mod tests {
         for (codes, expected) in rows {
             for code in codes {
                 let states = [Usable, LastResort, Starting, Standby];
-                assert_eq!(states.map(|it| meaning(*code, it)), expected, "{code}");
+                assert_eq!(states.map(|it| action(*code, it)), expected, "{code}");
             }
         }
     }
 
     #[test]
     fn the_endpoint_that_gets_clients_requests_decides() {
-        let round = |answers: [(u16, EndpointState); 2]| {
-            answers
-                .map(|(code, state)| meaning(code, state))
+        let round = |responses: [(u16, EndpointState); 2]| {
+            responses
+                .map(|(code, state)| action(code, state))
                 .into_iter()
                 .max()
         };

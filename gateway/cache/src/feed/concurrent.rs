@@ -12,7 +12,7 @@ use sluice_core::identity::UserInfo;
 
 /// So many reads of one feed share a proof, whatever their size. No command-line tool sends so many,
 /// and proofs cost an apiserver fewer than half as many requests a second.
-pub(crate) const CROWD_SIZE: usize = 8;
+pub(crate) const BURST_SIZE: usize = 8;
 
 /// The callers of a wave. Its watches wait although the apiservers may be idle, so it takes more than
 /// a small cluster has.
@@ -50,24 +50,24 @@ impl State {
 }
 
 #[derive(Default)]
-pub(crate) struct Crowd(Mutex<State>);
+pub(crate) struct ConcurrentReads(Mutex<State>);
 
 /// One read. It leaves when it is dropped, or when the body that it watches ends.
-pub(crate) struct Member {
-    crowd: Arc<Crowd>,
+pub(crate) struct CountedRead {
+    concurrent: Arc<ConcurrentReads>,
     id: u64,
 }
 
-impl Crowd {
-    pub(crate) fn join(self: &Arc<Self>, caller: &Arc<UserInfo>, now: Instant) -> Member {
+impl ConcurrentReads {
+    pub(crate) fn join(self: &Arc<Self>, caller: &Arc<UserInfo>, now: Instant) -> CountedRead {
         let state = &mut *self.0.lock();
         state.next_id += 1;
         state
             .arrivals
             .insert(state.next_id, (now, Arc::clone(caller)));
         *state.callers.entry(Arc::clone(caller)).or_default() += 1;
-        Member {
-            crowd: Arc::clone(self),
+        CountedRead {
+            concurrent: Arc::clone(self),
             id: state.next_id,
         }
     }
@@ -95,13 +95,13 @@ impl Crowd {
     }
 }
 
-impl Member {
+impl CountedRead {
     fn leave(&self) {
-        self.crowd.0.lock().remove(self.id);
+        self.concurrent.0.lock().remove(self.id);
     }
 }
 
-impl BodyObserver for Member {
+impl BodyObserver for CountedRead {
     fn passed(&mut self, _bytes: usize) {}
 
     fn ended(&mut self, _whole: bool) {
@@ -109,7 +109,7 @@ impl BodyObserver for Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for CountedRead {
     fn drop(&mut self) {
         self.leave();
     }
@@ -117,6 +117,8 @@ impl Drop for Member {
 
 #[cfg(test)]
 mod tests {
+    use sluice_core::runtime::clock;
+
     use super::*;
 
     fn user(name: &str) -> Arc<UserInfo> {
@@ -127,40 +129,47 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_that_overlap_are_a_crowd() {
-        let (crowd, now, ann) = (Arc::new(Crowd::default()), Instant::now(), user("ann"));
+    fn only_reads_that_overlap_are_a_burst() {
+        let (concurrent, now, ann) = (
+            Arc::new(ConcurrentReads::default()),
+            clock::now(),
+            user("ann"),
+        );
         for _ in 0..100 {
-            let _alone = crowd.join(&ann, now);
-            assert_eq!(crowd.size(&ann, now), 1);
+            let _alone = concurrent.join(&ann, now);
+            assert_eq!(concurrent.size(&ann, now), 1);
         }
-        let _stalled: Vec<_> = (0..20).map(|_| crowd.join(&ann, now)).collect();
-        assert_eq!(crowd.size(&ann, now + COUNTED_FOR), 20);
+        let _stalled: Vec<_> = (0..20).map(|_| concurrent.join(&ann, now)).collect();
+        assert_eq!(concurrent.size(&ann, now + COUNTED_FOR), 20);
         let later = now + COUNTED_FOR * 2;
-        let _alone = crowd.join(&ann, later);
-        assert_eq!(crowd.size(&ann, later), 1);
+        let _alone = concurrent.join(&ann, later);
+        assert_eq!(concurrent.size(&ann, later), 1);
     }
 
     #[test]
     fn a_wave_needs_many_callers_within_a_second() {
-        let (crowd, now, ann) = (Crowd::default(), Instant::now(), user("ann"));
-        assert!((0..100).all(|_| !crowd.join_wave(&ann, now)));
-        let join = |n: usize| crowd.join_wave(&user(&format!("node-{n}")), now);
+        let (concurrent, now, ann) = (ConcurrentReads::default(), clock::now(), user("ann"));
+        assert!((0..100).all(|_| !concurrent.join_wave(&ann, now)));
+        let join = |n: usize| concurrent.join_wave(&user(&format!("node-{n}")), now);
         assert!((2..WAVE_SIZE).all(|n| !join(n)));
         assert!((WAVE_SIZE..100).all(join));
-        assert!(crowd.join_wave(&ann, now + WAVE_WITHIN));
-        assert!(!crowd.join_wave(&ann, now + 2 * WAVE_WITHIN));
+        assert!(concurrent.join_wave(&ann, now + WAVE_WITHIN));
+        assert!(!concurrent.join_wave(&ann, now + 2 * WAVE_WITHIN));
     }
 
     #[test]
     fn each_other_caller_counts_once() {
-        let (crowd, now) = (Arc::new(Crowd::default()), Instant::now());
+        let (concurrent, now) = (Arc::new(ConcurrentReads::default()), clock::now());
         let (busy, ann) = (user("busy"), user("ann"));
-        let loops: Vec<_> = (0..20).map(|_| crowd.join(&busy, now)).collect();
-        let _lone = crowd.join(&ann, now);
-        assert_eq!((crowd.size(&ann, now), crowd.size(&busy, now)), (2, 21));
+        let loops: Vec<_> = (0..20).map(|_| concurrent.join(&busy, now)).collect();
+        let _lone = concurrent.join(&ann, now);
+        assert_eq!(
+            (concurrent.size(&ann, now), concurrent.size(&busy, now)),
+            (2, 21)
+        );
         drop(loops);
-        let nodes = (0..10).map(|n| crowd.join(&user(&format!("node-{n}")), now));
+        let nodes = (0..10).map(|n| concurrent.join(&user(&format!("node-{n}")), now));
         let _nodes: Vec<_> = nodes.collect();
-        assert_eq!(crowd.size(&ann, now), 11);
+        assert_eq!(concurrent.size(&ann, now), 11);
     }
 }

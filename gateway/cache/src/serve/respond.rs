@@ -1,0 +1,118 @@
+//! Builds the response to a read that has been authorized.
+
+use std::sync::Arc;
+
+use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, VARY, WARNING};
+use http::{HeaderValue, Response};
+use sluice_core::body::Body;
+use sluice_core::status::ORIGIN_HEADER;
+
+use super::attempt::Attempt;
+use super::list::ListBody;
+use super::watch::{EXPIRED, REBUILT, WatchBody};
+use crate::contents::{Contents, WatchStart};
+use crate::feed::{Feed, History};
+use crate::object;
+use crate::read::{Operation, Version, WatchOptions};
+use crate::selector::Selector;
+use crate::status::Miss;
+
+impl Attempt<'_> {
+    pub(super) async fn respond(
+        &self,
+        feed: &Arc<Feed>,
+        contents: &Arc<Contents>,
+        selector: Selector,
+    ) -> Result<Response<Body>, Miss> {
+        let (codec, mut is_compressed) = (contents.codec_for(&selector), false);
+        let body = match &self.read.operation {
+            Operation::Get => {
+                let object = contents.get(&object::key(self.read.namespace, self.info.name()));
+                Body::from(codec.whole_object(&*object.ok_or(Miss::NotFound)?))
+            }
+            Operation::List(paging) => {
+                let exact = match self.read.version {
+                    Version::Exact(revision) => Some(revision),
+                    _ => None,
+                };
+                let snapshot = contents
+                    .snapshot(&selector, &paging.start, exact)
+                    .ok_or(Miss::History)?;
+                let (selector, gzip) = (Arc::new(selector), self.read.accepts_gzip);
+                let body = Box::pin(ListBody::new(
+                    (&self.cache.shared.responses, contents),
+                    snapshot,
+                    &selector,
+                    paging.limit,
+                    gzip,
+                    self.timeout.map(|it| self.context.received + it),
+                ))
+                .await;
+                is_compressed = body.is_compressed();
+                Body::boxed(body)
+            }
+            Operation::Watch(options) => match watch_start(feed, contents, &selector, options) {
+                Ok(start) => {
+                    let selector = Arc::new(selector);
+                    let body = Box::pin(WatchBody::new(
+                        (feed, contents),
+                        &selector,
+                        (*options, start),
+                        self.context,
+                    ));
+                    Body::boxed(body.await.ok_or(Miss::History)?)
+                }
+                Err(why) => Body::from(codec.expired_event(why)),
+            },
+        };
+        Ok(self.with_headers(contents, body, is_compressed))
+    }
+
+    /// A watch's 410, which contains no objects.
+    pub(super) fn respond_expired(&self, contents: &Contents) -> Response<Body> {
+        let body = Body::from(contents.codec.expired_event(EXPIRED));
+        self.with_headers(contents, body, false)
+    }
+
+    fn with_headers(&self, contents: &Contents, body: Body, is_compressed: bool) -> Response<Body> {
+        let mut response = Response::new(body);
+        let headers = response.headers_mut();
+        headers.insert(
+            CONTENT_TYPE,
+            contents.codec.encoding.content_type(self.info.is_watch()),
+        );
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+        headers.insert(ORIGIN_HEADER, HeaderValue::from_static("cache"));
+        for warning in &contents.warnings {
+            headers.append(WARNING, warning.clone());
+        }
+        if is_compressed {
+            headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+        }
+        response
+    }
+}
+
+/// The error is the message of the 410 that the watch gets instead.
+fn watch_start(
+    feed: &Feed,
+    contents: &Contents,
+    selector: &Selector,
+    options: &WatchOptions,
+) -> Result<WatchStart, &'static str> {
+    let after = match options.after {
+        Some(after) if feed.is_wrong_at(contents, after) => return Err(REBUILT),
+        Some(after) => after,
+        None if options.sends_initial_events => return Ok(WatchStart::WithSnapshot),
+        None => return Ok(WatchStart::Now),
+    };
+    match feed.gap_after(after) {
+        Some(gap) if after < contents.oldest_revision() => {
+            let revision = gap.cross(contents, selector, after);
+            revision.map(WatchStart::Above).ok_or(EXPIRED)
+        }
+        _ if feed.history_above(contents, after) == History::Expired => Err(EXPIRED),
+        _ => Ok(WatchStart::After(after)),
+    }
+}

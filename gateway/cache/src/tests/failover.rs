@@ -1,0 +1,92 @@
+//! Feeds while their apiservers restart, get stuck or are gone.
+
+use super::*;
+
+/// Restarts the second apiserver, which then lacks the revision of the feed at the first.
+fn restart_second(apiserver: &ApiServer) {
+    apiserver.write_other();
+    apiserver.only(1).restart();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quick_rolling_restart_ends_no_watch_of_a_quiet_resource() {
+    // At every offset from the cache's timers, with early and late bookmarks.
+    let offsets = (0..10).map(|tenths| tenths * SECOND / 10);
+    let cases = offsets.flat_map(|offset| [(offset, Duration::ZERO), (offset, SECOND)]);
+    let cases = cases.flat_map(|case| [(case, SECOND / 10), (case, SECOND * 5 / 4)]);
+    for case @ ((offset, pause), bookmark_delay) in cases {
+        let (gateway, apiserver) = Gateway::start(2).await;
+        apiserver
+            .change(|state| (state.delay, state.bookmark_delay) = (SECOND / 5, bookmark_delay));
+        let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
+        apiserver.only(1).set(|endpoint| endpoint.is_down = true);
+        tokio::time::sleep_until((clock::next_second() + 3 * SECOND + offset).into()).await;
+        restart_second(&apiserver);
+        sleep(pause).await;
+        apiserver.only(0).set(|endpoint| endpoint.is_unready = true);
+        sleep(3 * SECOND).await;
+        apiserver.only(0).set(|endpoint| endpoint.is_down = true);
+        apiserver.write("b", Some("red"));
+        let line = watch.next().await.unwrap();
+        assert!(line.contains("ADDED"), "{case:?}: {line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_does_not_stay_at_an_unready_apiserver_that_gives_no_proof() {
+    let (gateway, apiserver) = Gateway::start(2).await;
+    let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
+    restart_second(&apiserver);
+    apiserver
+        .only(0)
+        .set(|endpoint| (endpoint.is_unready, endpoint.is_stuck) = (true, true));
+    let lines = watch.read_for(10 * SECOND).await;
+    assert!(
+        matches!(&*lines, [only] if only.contains("410")),
+        "{lines:?}"
+    );
+    assert_eq!(gateway.cache.status()[0].endpoint.as_deref(), Some("1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_leaves_an_apiserver_that_is_ready_but_stuck() {
+    let (gateway, apiserver) = Gateway::start(2).await;
+    let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
+    sleep(SECOND).await;
+    apiserver.only(0).set(|endpoint| endpoint.is_stuck = true);
+    apiserver.write("b", Some("red"));
+    apiserver.write("a", None);
+    let lines = watch.read_for(30 * SECOND).await;
+    assert!(lines[0].contains("ADDED") && lines[1].contains("DELETED"));
+    let feed = &gateway.cache.status()[0];
+    assert!(feed.is_ready() && feed.relists == 0, "{feed:?}");
+    assert_eq!(feed.endpoint.as_deref(), Some("1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_are_forwarded_while_the_only_apiserver_is_stuck() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    for (is_stuck, expected) in [(true, "lagging"), (false, "hit")] {
+        apiserver.set(|endpoint| endpoint.is_stuck = is_stuck);
+        apiserver.write_other();
+        sleep(30 * SECOND).await;
+        assert_eq!(gateway.result("ann", ANY_VERSION).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_from_before_an_outage_are_served_until_stale_for_has_passed() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    gateway.configure(|settings| settings.stale_for = Some(300 * SECOND));
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");
+    sleep(60 * SECOND).await;
+    apiserver.set(|endpoint| endpoint.is_down = true);
+    sleep(290 * SECOND).await;
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "stale");
+    assert_eq!(gateway.result("ann", "").await, "lagging");
+    assert_eq!(gateway.result("ben", ANY_VERSION).await, "access");
+    assert!(gateway.cache.can_serve_stale());
+    sleep(20 * SECOND).await;
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "lagging");
+    assert!(!gateway.cache.can_serve_stale());
+}

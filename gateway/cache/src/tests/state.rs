@@ -1,0 +1,163 @@
+//! What the scripted apiservers store, and the faults that a test can turn on.
+//!
+//! There are ConfigMaps in one namespace, and a role that lets the groups `staff` and `guests` read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use sluice_core::request::RequestInfo;
+
+pub(super) struct Write {
+    pub(super) revision: u64,
+    pub(super) name: String,
+    /// The color before and after; `None` while the object does not exist.
+    pub(super) colors: [Option<&'static str>; 2],
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Endpoint {
+    /// The oldest revision that a watch can start from.
+    pub(super) history_from: u64,
+    /// By resource. Its own cache learns of other resources' writes only for a consistent list.
+    pub(super) listed_at: BTreeMap<String, u64>,
+    pub(super) is_down: bool,
+    /// It fails health checks but serves, as during its shutdown delay.
+    pub(super) is_unready: bool,
+    /// Its own cache of ConfigMaps no longer follows etcd.
+    pub(super) is_stuck: bool,
+    /// A change ends its open watches.
+    pub(super) epoch: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum ReviewFault {
+    NotAllowed,
+    Fails,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) revision: u64,
+    pub(super) writes: Vec<Write>,
+    /// The oldest revision that etcd has.
+    pub(super) compacted: u64,
+    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) fails_lists: bool,
+    /// Of lists and reviews.
+    pub(super) delay: Duration,
+    /// A real apiserver sends the bookmarks that are due only every 1 to 1.25 seconds.
+    pub(super) bookmark_delay: Duration,
+    /// Reviews take this much of one core, for which they queue.
+    pub(super) review_cpu: Duration,
+    /// By user. All other reviews allow the read.
+    pub(super) review_faults: BTreeMap<&'static str, ReviewFault>,
+    /// The revision at which the binding of `guests` was deleted.
+    pub(super) guests_unbound_at: Option<u64>,
+    /// Watches of roles and bindings stay open and deliver nothing.
+    pub(super) are_roles_stuck: bool,
+}
+
+impl State {
+    pub(super) fn objects_at(&self, revision: u64) -> BTreeMap<&str, (&'static str, u64)> {
+        let mut objects = BTreeMap::new();
+        for write in self
+            .writes
+            .iter()
+            .filter(|write| write.revision <= revision)
+        {
+            match write.colors[1] {
+                Some(color) => objects.insert(&*write.name, (color, write.revision)),
+                None => objects.remove(&*write.name),
+            };
+        }
+        objects
+    }
+
+    pub(super) fn items(&self, info: &RequestInfo, revision: u64) -> Value {
+        match (info.resource(), info.name()) {
+            ("configmaps", _) => (self.objects_at(revision).into_iter())
+                .filter(|(name, (color, _))| selects(info, name, color))
+                .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
+                .collect(),
+            ("clusterroles", "") => json!([{
+                "metadata": {"name": "reader", "resourceVersion": "1"},
+                "rules": [{"apiGroups": [""], "resources": ["*"], "verbs": ["*"]}],
+            }]),
+            ("clusterrolebindings", "") => match self.guests_unbound_at {
+                Some(_) => json!([binding("staff", 1)]),
+                None => json!([binding("guests", 1), binding("staff", 1)]),
+            },
+            _ => json!([]),
+        }
+    }
+
+    /// The revision of a resource's last event.
+    pub(super) fn changed_at(&self, resource: &str) -> Option<u64> {
+        match resource {
+            "configmaps" => self.writes.last().map(|write| write.revision),
+            "clusterrolebindings" => self.guests_unbound_at,
+            _ => None,
+        }
+    }
+
+    /// The first line that a watch gets above `after`, with its revision.
+    pub(super) fn next_event(&self, info: &RequestInfo, after: u64) -> Option<(u64, String)> {
+        let last = self
+            .changed_at(info.resource())
+            .filter(|last| *last > after)?;
+        if info.resource() == "configmaps" {
+            return self.events(info, after).next();
+        }
+        let object = binding("guests", last);
+        Some((
+            last,
+            format!("{{\"type\":\"DELETED\",\"object\":{object}}}\n"),
+        ))
+    }
+
+    /// All such lines of a watch of ConfigMaps.
+    pub(super) fn events(
+        &self,
+        info: &RequestInfo,
+        after: u64,
+    ) -> impl Iterator<Item = (u64, String)> {
+        let newer = self
+            .writes
+            .iter()
+            .filter(move |write| write.revision > after);
+        newer.filter_map(move |write| {
+            let selected = |color: &&str| selects(info, &write.name, color);
+            let (event_type, color) = match write.colors.map(|color| color.filter(selected)) {
+                [None, None] => return None,
+                [None, Some(new)] => ("ADDED", new),
+                [Some(_), Some(new)] => ("MODIFIED", new),
+                [Some(old), None] => ("DELETED", old),
+            };
+            let metadata = metadata(&write.name, color, write.revision);
+            Some((write.revision, event(event_type, &metadata)))
+        })
+    }
+}
+
+fn selects(info: &RequestInfo, name: &str, color: &str) -> bool {
+    let wanted = info.label_selector().strip_prefix("color=");
+    wanted.is_none_or(|wanted| wanted == color) && ["", name].contains(&info.name())
+}
+
+fn metadata(name: &str, color: &str, revision: u64) -> Value {
+    json!({"name": name, "namespace": "default", "resourceVersion": revision.to_string(), "labels": {"color": color}})
+}
+
+pub(super) fn event(event_type: &str, metadata: &Value) -> String {
+    let object = format!(r#"{{"kind":"ConfigMap","apiVersion":"v1","metadata":{metadata}}}"#);
+    format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n")
+}
+
+fn binding(group: &str, revision: u64) -> Value {
+    json!({
+        "metadata": {"name": group, "resourceVersion": revision.to_string()},
+        "roleRef": {"kind": "ClusterRole", "name": "reader"},
+        "subjects": [{"kind": "Group", "name": group}],
+    })
+}
