@@ -168,7 +168,8 @@ tikv)
 faults)
     # Besides the faults themselves, the tests that call sluice_e2e::threshold.
     filter='binary(faults) | (binary(life) & test(/^shutdown::/))
-        | (binary(gateway) & test(/^replicas::|^front::real_apiservers_behind_one_front/))
+        | (binary(gateway) & test(/^(discovery|replicas|upgrade)::|^dev::dev_server_shuts_down|^front::real_apiservers_behind_one_front/))
+        | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
     exec "$tool" nextest run --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 \
         --profile faults --run-ignored all --no-capture -E "$filter" "$@"

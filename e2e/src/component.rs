@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::kubectl::{Credential, Kubectl};
 use crate::parts::Parts;
 use crate::pki::Leaf;
-use crate::process::Process;
+use crate::process::{GO_ENV, Process};
 
 /// The leader election leases in `kube-system`.
 pub const ELECTIONS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
@@ -41,7 +41,7 @@ impl Component {
         let mut command = Command::new(&self.binary);
         // Keep the developer's kubeconfig and environment out of the test.
         command.env_clear().env("HOME", &self.dir).args(&self.args);
-        command.envs(self.env.iter().copied());
+        command.envs(GO_ENV).envs(self.env.iter().copied());
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }
 

@@ -5,6 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::parts::Parts;
 use crate::pki::Leaf;
+use crate::process::GO_ENV;
 
 /// How a kubeconfig's user authenticates.
 #[derive(Clone, Debug)]
@@ -75,6 +76,7 @@ impl Kubectl {
         command
             .args(args)
             .env_clear()
+            .envs(GO_ENV)
             .env("HOME", &self.home)
             .env("KUBECONFIG", &self.config)
             .stdin(Stdio::null());

@@ -31,3 +31,11 @@ pub mod store;
 pub mod threshold;
 pub mod tikv;
 pub mod workload;
+
+/// A count or duration: `short` in `make test`, and `full` in `make test-long`.
+pub fn scale<T>(short: T, full: T) -> T {
+    match std::env::var_os("SLUICE_LONG") {
+        Some(_) => full,
+        None => short,
+    }
+}

@@ -46,6 +46,7 @@ impl LoadRequest {
 /// Sends requests in the background until stopped. Counts 2xx responses, and records all other
 /// results.
 pub struct Load {
+    is_paced: Arc<AtomicBool>,
     stop: Arc<AtomicBool>,
     succeeded: Arc<AtomicUsize>,
     retried: Arc<AtomicUsize>,
@@ -65,6 +66,13 @@ impl Load {
         })
     }
 
+    /// Makes each worker call [`pace`] between requests. For a load that lasts through long waits.
+    #[must_use]
+    pub fn paced(self) -> Self {
+        self.is_paced.store(true, Ordering::Relaxed);
+        self
+    }
+
     /// Sends the requests that `make` builds. It is called with a unique number for each.
     #[must_use]
     pub fn with_requests(
@@ -75,9 +83,11 @@ impl Load {
         let (stop, succeeded, retried) = <(Arc<AtomicBool>, Arc<AtomicUsize>, Arc<_>)>::default();
         let longest_micros = Arc::<AtomicU64>::default();
         let (make, next) = (Arc::new(make), Arc::new(AtomicUsize::default()));
+        let is_paced = Arc::<AtomicBool>::default();
         let mut tasks = JoinSet::new();
         for _ in 0..concurrency {
             let worker = Worker {
+                is_paced: Arc::clone(&is_paced),
                 client: client.clone(),
                 stop: Arc::clone(&stop),
                 succeeded: Arc::clone(&succeeded),
@@ -89,6 +99,7 @@ impl Load {
             tasks.spawn(async move { worker.run(&*make).await });
         }
         Load {
+            is_paced,
             stop,
             succeeded,
             retried,
@@ -144,7 +155,16 @@ impl Load {
     }
 }
 
+/// Pauses between background requests, which would otherwise take all the CPU from other tests.
+/// `make test-long` and `make faults` do not pause.
+pub async fn pace() {
+    if let Some(pause) = crate::scale(Some(Duration::from_millis(20)), None) {
+        tokio::time::sleep(pause).await;
+    }
+}
+
 struct Worker {
+    is_paced: Arc<AtomicBool>,
     client: Client,
     stop: Arc<AtomicBool>,
     succeeded: Arc<AtomicUsize>,
@@ -158,6 +178,9 @@ impl Worker {
         let mut failures = Vec::new();
         let mut connection = None;
         while !self.stop.load(Ordering::Relaxed) && failures.len() < MAX_FAILURES {
+            if self.is_paced.load(Ordering::Relaxed) {
+                pace().await;
+            }
             let request = make(self.next.fetch_add(1, Ordering::Relaxed));
             let began = Instant::now();
             let response = self.send(&mut connection, &request).await;

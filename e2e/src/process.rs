@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+/// Makes a Go program spend less CPU on garbage collection, and more memory.
+pub(crate) const GO_ENV: [(&str, &str); 1] = [("GOGC", "400")];
+
 /// A running child.
 #[derive(Debug)]
 pub struct Process {
@@ -187,6 +190,7 @@ where
 {
     let started = Instant::now();
     loop {
+        let attempted = Instant::now();
         match attempt().await {
             Ok(found) => return found,
             Err(last) => {
@@ -196,7 +200,10 @@ where
                 );
             }
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        // In a long wait, costly attempts would take the CPU from what is awaited.
+        let pause = (attempted.elapsed() * 5).min(started.elapsed() / 10);
+        tokio::time::sleep(pause.clamp(Duration::from_millis(50), Duration::from_millis(500)))
+            .await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Limits on time, memory and rates. They hold only for a release build on an idle machine, so
-//! `make faults` checks them and the gate does not. A test must assert its outcome as well.
+//! `make faults` checks them and the gate does not. A test in the gate must assert what its name
+//! says without them.
 
 use std::fmt::Debug;
 

@@ -21,7 +21,7 @@ for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2}; do
     # The upgrade and the mixture are over all versions: once is enough.
     without=(${upgraded:+--skip apiservers_are_upgraded --skip apiservers_of_two_versions})
     say "plane: Kubernetes $version, see $log"
-    (cd "$ROOT" && SLUICE_EXPECT_PARTS=1 SLUICE_K8S_VERSION=$version SLUICE_PLANE_SECONDS=${PLANE_SECONDS:-180} \
+    (cd "$ROOT" && SLUICE_LONG=1 SLUICE_EXPECT_PARTS=1 SLUICE_K8S_VERSION=$version SLUICE_PLANE_SECONDS=${PLANE_SECONDS:-180} \
         SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --workspace --features sluice-gateway/injected-faults \
         --no-fail-fast --test store --test gateway -- --include-ignored --nocapture --test-threads=1 \
         ${RUN:-plane:: behind:: exec::} --skip migrate:: "${without[@]}") >"$log" 2>&1 || worst=1

@@ -31,7 +31,7 @@ async fn invalid_rule_file_keeps_the_last_valid_configuration() {
                  \x20   rate: { perSecond: 1000000, burst: 1000000, key: [user] }\n";
     std::fs::write(&path, rules).unwrap();
     assert_eq!(reload(&front).await, 200);
-    let load = Load::start(&front.site.superuser_client(), QUICK);
+    let load = Load::start(&front.site.superuser_client(), QUICK).paced();
     load.more(20).await;
     let (mut refused, rounds) = (0, smoke_or_full(60, 1_000));
     for round in 0..rounds {
@@ -116,14 +116,14 @@ async fn client_ca_rotation_rejects_only_untrusted_clients() {
         let (old, new) = (site.client(Some(&now.0)), site.client(Some(&leaf)));
         let established = old.http2().await.unwrap();
         let watch = Lines::open(&old, WATCH).await.unwrap();
-        let load = Load::start(&old, QUICK);
+        let load = Load::start(&old, QUICK).paced();
         load.more(10).await;
         site.write(
             "users.crt",
             &String::from_utf8([&now.1[..], &next_ca].concat()).unwrap(),
         );
         assert_eq!(reload(&front).await, 200);
-        let newer = Load::start(&new, QUICK);
+        let newer = Load::start(&new, QUICK).paced();
         newer.more(10).await;
         load.more(10).await;
         load.end("old clients while their CA is trusted").await;

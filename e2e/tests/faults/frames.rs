@@ -3,11 +3,10 @@
 
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
-use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::neighbour::assert_unaffected;
-use crate::rig::{Front, QUICK, TIMEOUT, smoke_or_full};
+use crate::rig::{Front, QUICK, TIMEOUT, assert_memory, smoke_or_full};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -124,7 +123,7 @@ async fn rapidly_reset_streams_rarely_reach_the_upstream() {
         let reached = upstream_requests(&front) - before;
         let grown = front.resident().saturating_sub(resident) >> 20;
         assert!(reached <= smoke_or_full(1_000, 50_000), "{name}: {reached}");
-        at_most(&format!("{name}: growth in MiB"), grown, 32);
+        assert_memory(&format!("{name}: growth in MiB"), grown, 32);
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
     assert_unaffected(&front).await;
@@ -152,7 +151,11 @@ async fn frame_floods_do_not_grow_memory() {
         })
         .await;
         let peak = front.gateway.process().unwrap().usage().resident_max;
-        at_most("peak resident bytes", peak, before + (8 << 20));
+        assert_memory(
+            "peak growth in KiB",
+            peak.saturating_sub(before) >> 10,
+            8 << 10,
+        );
         assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
     }
 }
@@ -207,7 +210,7 @@ async fn hpack_bomb_is_not_expanded() {
     let reading = stream.read_to_end(&mut responses);
     let _ = tokio::time::timeout(TIMEOUT, reading).await.unwrap();
     let grown = front.resident().saturating_sub(before) >> 10;
-    at_most("growth in KiB", grown, 8 << 10);
+    assert_memory("growth in KiB", grown, 8 << 10);
     assert!(
         front.reads() <= 60,
         "{} reached the upstream",

@@ -34,7 +34,7 @@ enum Restart {
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_do_not_relist_after_a_gateway_restart() {
     let parts = Parts::require(&PARTS);
-    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(100, 5_000));
+    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(30, 5_000));
     let (_etcd, mut stack, herd) = start_with_informers(&parts, home.path(), 1, size).await;
     let before = lists(&stack).await;
     for restart in [Restart::Handover, Restart::Drain, Restart::Kill] {

@@ -13,7 +13,7 @@ use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, smoke_or_full};
 
 /// A request with a million headers is rejected early, and a very large body is streamed.
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_requests_are_not_buffered() {
+async fn oversized_headers_are_refused_and_a_large_body_is_forwarded() {
     let mut front = Front::ready(1).await;
     let user = front.site.superuser_client();
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);

@@ -1,8 +1,8 @@
 //! Fault injection against the `sluice` binary: failing upstreams, slow and hostile clients, broken
 //! files, overload and restarts.
 //!
-//! `make test` runs each case briefly and asserts outcomes, order and counts. `make faults` runs
-//! them at full length on a release build, and checks limits on time, memory and rates as well.
+//! `make test` runs each case briefly and asserts outcomes, order, counts and loose memory limits.
+//! `make faults` runs them at full length on a release build, with limits on time, memory and rates.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

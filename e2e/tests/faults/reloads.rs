@@ -15,6 +15,7 @@ use crate::rig::{Front, QUICK, WATCH, is_full, smoke_or_full};
 const SPAN: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "compares latencies: make faults"]
 async fn reloads_do_not_slow_requests() {
     let mut front = Front::of(2).await;
     let both = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();

@@ -55,6 +55,15 @@ pub(crate) fn benchmark(what: &str, took: Duration, millis_max: usize) {
     at_most(what, took, Duration::from_millis(millis_max as u64));
 }
 
+/// A memory limit, which every run checks. The short run doubles it, because its build is not
+/// optimized and its sample is small.
+#[track_caller]
+pub(crate) fn assert_memory(what: &str, measured: u64, limit: u64) {
+    let limit = if is_full() { limit } else { 2 * limit };
+    println!("{what}: {measured} (at most {limit})");
+    assert!(measured <= limit, "{what}: {measured}");
+}
+
 /// One fake kube-apiserver.
 pub(crate) struct Upstream {
     pub(crate) port: u16,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use sluice_e2e::client::Client;
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::lines::Lines;
-use sluice_e2e::load::Load;
+use sluice_e2e::load::{Load, pace};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use tokio::task::{JoinHandle, JoinSet};
@@ -22,9 +22,6 @@ pub(crate) const GRACEFUL: &[&str] = &[
     "--shutdown-delay-duration=3s",
     "--shutdown-watch-termination-grace-period=5s",
 ];
-
-/// The number of watchers. Each must see every created object.
-const WATCHERS: usize = 20;
 
 /// How often a watcher resumed, and how often an ERROR event would have forced a relist.
 #[derive(Debug, Default)]
@@ -86,6 +83,7 @@ impl Creator {
                 if stopped.load(Ordering::Relaxed) {
                     break;
                 }
+                pace().await;
                 let name = format!("made-{how}-{number}");
                 let object = serde_json::json!({
                     "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
@@ -137,10 +135,10 @@ async fn rolling_restart_fails_no_read_and_loses_no_event() {
     let version: u64 = version.parse().unwrap();
     let count = Arc::new(AtomicUsize::new(0));
     let mut watchers = JoinSet::new();
-    for _ in 0..WATCHERS {
+    for _ in 0..smoke_or_full(6, 20) {
         watchers.spawn(watch(stack.admin(), version, Arc::clone(&count)));
     }
-    let reads = Load::start(&stack.admin(), &format!("{OBJECTS}?limit=1"));
+    let reads = Load::start(&stack.admin(), &format!("{OBJECTS}?limit=1")).paced();
     reads.more(50).await;
 
     let creator = Creator::start(stack.admin(), "gracefully");
@@ -191,6 +189,6 @@ async fn rolling_restart_fails_no_read_and_loses_no_event() {
     let seen = watchers.join_all().await;
     let resumed: usize = seen.iter().map(|seen| seen.resumed).sum();
     let relisted: usize = seen.iter().map(|seen| seen.relisted).sum();
-    println!("{WATCHERS} watches resumed {resumed} times, relisted {relisted}");
+    println!("the watches resumed {resumed} times, relisted {relisted}");
     assert!(resumed > 0 && relisted * 100 <= resumed, "{seen:?}");
 }

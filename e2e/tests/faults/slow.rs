@@ -11,7 +11,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
+use crate::rig::{
+    Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, assert_memory, benchmark, smoke_or_full,
+};
 
 /// Long enough for the gateway to release temporary allocations.
 const RELEASE_DELAY: Duration = Duration::from_secs(7);
@@ -39,13 +41,14 @@ async fn measure_clients<T>(
         resident.push(front.resident());
     }
     let each = resident[1].saturating_sub(resident[0]) / counted as u64;
-    at_most("bytes per client", each, kib_max << 10);
+    assert_memory("bytes per client", each, kib_max << 10);
     (front, clients)
 }
 
 /// A stalled client-go keeps reading its socket, but stops extending the stream's flow control
 /// window. Each such client costs the upstream stream's 128 KiB window, plus unsent data.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the allocator to release memory: make faults"]
 async fn unread_http2_responses_cost_bounded_memory() {
     const WINDOW: u32 = 512 * 1024;
     let (front, mut unread) = measure_clients(320, Some(RELEASE_DELAY), async |user| {
@@ -186,6 +189,7 @@ async fn slow_chunked_bodies_cost_bounded_memory() {
 
 /// Includes the cost of the connection, which carries about as many watches as a kubelet's.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the allocator to release memory: make faults"]
 async fn an_idle_watch_holds_little_memory() {
     const WATCHES: u64 = 10;
     let (front, all) = measure_clients(24 * WATCHES, Some(RELEASE_DELAY), async |user| {
@@ -228,7 +232,7 @@ async fn unread_401_responses_cost_bounded_memory() {
     }
     assert!(unread.iter().all(|response| response.status() == 401));
     let grown = front.resident().saturating_sub(before) >> 20;
-    at_most("growth in MiB", grown, 25);
+    assert_memory("growth in MiB", grown, 25);
 }
 
 /// Each fragment arrives in a separate read, and all of them are buffered for a retry.
@@ -258,7 +262,7 @@ async fn body_in_tiny_fragments_costs_bounded_memory() {
         .resident_max
         .saturating_sub(before)
         >> 20;
-    at_most("peak growth in MiB", grown, 12);
+    assert_memory("peak growth in MiB", grown, 12);
 }
 
 /// Sends `prefix`, then one byte per second. The task returns how long the connection lasted.

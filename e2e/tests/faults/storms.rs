@@ -9,11 +9,10 @@ use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
-use sluice_e2e::threshold::at_most;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use crate::rig::{TIMEOUT, smoke_or_full};
+use crate::rig::{TIMEOUT, assert_memory, smoke_or_full};
 
 pub(crate) const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -164,5 +163,5 @@ async fn relist_storm_completes_in_bounded_memory() {
         "{informers} informers of {objects} objects: {lists} lists, synced after {took:?}, peak {peak} MiB"
     );
     assert!(lists > informers, "the informers listed again");
-    at_most("peak MiB", peak, 1024);
+    assert_memory("peak MiB", peak, smoke_or_full(256, 1024) as u64);
 }

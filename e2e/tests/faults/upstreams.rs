@@ -277,7 +277,7 @@ async fn half_open_connections_are_detected_on_both_sides() {
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);
     }
-    let reads = Load::start(&front.site.superuser_client(), QUICK);
+    let reads = Load::start(&front.site.superuser_client(), QUICK).paced();
     reads.more(20).await;
 
     let frozen = Instant::now();

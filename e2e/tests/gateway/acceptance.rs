@@ -1,5 +1,5 @@
-//! The acceptance test: a real client writes 2,000 objects through a gateway that is killed every
-//! ten seconds. The same process is also the store of the two real kube-apiservers behind it.
+//! The acceptance test: a real client writes objects through a gateway that is killed every ten
+//! seconds. The same process is also the store of the two real kube-apiservers behind it.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -9,17 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Deserialize;
 use sluice_e2e::kubectl::Credential;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::Process;
+use sluice_e2e::scale;
 use sluice_e2e::stack::{Stack, StackOptions};
 
-const OBJECTS: usize = 2000;
 const KEPT_OBJECTS: usize = 20;
-const SPREAD: Duration = Duration::from_secs(120);
 const KILL_EVERY: Duration = Duration::from_secs(10);
 
 /// A write whose outcome the client knows.
@@ -45,7 +44,8 @@ struct WatchEvent {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
+async fn objects_survive_a_gateway_killed_every_ten_seconds() {
+    let (objects, seconds) = scale((200, 25), (2000, 120));
     let names = ["kube-apiserver", "kubectl", "loop"];
     let parts = Parts::require(&names);
     let dir = tempfile::tempdir().unwrap();
@@ -62,15 +62,18 @@ async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
     command
         .arg("-kubeconfig")
         .arg(&kubectl.config)
-        .arg(format!("-objects={OBJECTS}"))
-        .arg(format!("-spread={}s", SPREAD.as_secs()))
+        .arg(format!("-objects={objects}"))
+        .arg(format!("-spread={seconds}s"))
         .arg("-writes")
         .arg(&writes)
         .arg("-events")
         .arg(&events);
     let mut client = Process::start("loop", dir.path(), &mut command);
-    let kills = kill_while(&mut stack, &mut client).await;
-    assert!(kills >= 11, "the gateway was killed only {kills} times");
+    let kills = kill_while(&mut stack, &mut client, seconds / KILL_EVERY.as_secs()).await;
+    assert!(
+        kills >= scale(2, 11),
+        "the gateway was killed only {kills} times"
+    );
     let status = client.wait_exit(Duration::from_secs(180));
     assert!(
         status.success(),
@@ -89,18 +92,17 @@ async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
         events.len()
     );
     assert!(sessions > 1, "no kill interrupted the watch");
-    every_object_had_its_full_lifecycle(&writes);
+    every_object_had_its_full_lifecycle(&writes, objects);
     no_version_is_given_twice(&writes, &events);
     the_watch_saw_each_change_once_and_in_order(&writes, &events);
     the_end_state_is_what_was_acknowledged(&stack, &writes).await;
     both_apiservers_served(&stack, &before).await;
 }
 
-/// Kills and restarts the gateway every ten seconds for two minutes, or until the client exits.
-async fn kill_while(stack: &mut Stack, client: &mut Process) -> usize {
-    let started = Instant::now();
+/// Kills and restarts the gateway every ten seconds, `kills_max` times or until the client exits.
+async fn kill_while(stack: &mut Stack, client: &mut Process, kills_max: u64) -> u64 {
     let mut kills = 0;
-    while started.elapsed() < SPREAD && !client.has_ended() {
+    while kills < kills_max && !client.has_ended() {
         tokio::time::sleep(KILL_EVERY).await;
         stack.kill_and_restart_gateway();
         kills += 1;
@@ -116,7 +118,7 @@ fn read_lines<T: for<'a> Deserialize<'a>>(path: &Path) -> Vec<T> {
 }
 
 /// Each object was created, updated and deleted exactly once.
-fn every_object_had_its_full_lifecycle(writes: &[Write]) {
+fn every_object_had_its_full_lifecycle(writes: &[Write], objects: usize) {
     let mut operations: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for write in writes {
         operations.entry(&write.name).or_default().push(&write.op);
@@ -126,7 +128,7 @@ fn every_object_had_its_full_lifecycle(writes: &[Write]) {
         .filter(|(name, ops)| name.starts_with("loop-") && **ops == ["create", "update", "delete"])
         .count();
     assert_eq!(
-        complete, OBJECTS,
+        complete, objects,
         "objects that were created, changed and deleted"
     );
 }
@@ -239,7 +241,7 @@ async fn both_apiservers_served(stack: &Stack, before: &[f64]) {
     println!("writes served by each apiserver: {served:?}");
     for share in &served {
         assert!(
-            *share > total * 0.4,
+            *share > total * scale(0.1, 0.4),
             "one apiserver served {share} of {total} writes"
         );
     }

@@ -814,9 +814,10 @@ async fn dev_server_shuts_down_cleanly_and_keeps_its_data() {
             started.elapsed()
         );
         assert_eq!(code, Some(0), "{signal:?}");
-        assert!(
-            started.elapsed() < DRAIN + Duration::from_secs(5),
-            "the drain stays within its timeout"
+        sluice_e2e::threshold::at_most(
+            "the drain",
+            started.elapsed(),
+            DRAIN + Duration::from_secs(5),
         );
         let end = watch.next().await;
         assert!(

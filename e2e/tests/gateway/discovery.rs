@@ -2,7 +2,7 @@
 //! at startup, and removes itself at shutdown.
 //!
 //! An EndpointSlice cannot contain loopback addresses, so the apiservers advertise unreachable ones
-//! and the static endpoint serves the requests. The test checks how soon the gateway learns of a
+//! and the static endpoint serves the requests. The test checks that the gateway learns of a
 //! change. A slice has one port, so the second apiserver binds the same port on another address.
 #![expect(
     clippy::unwrap_used,
@@ -17,13 +17,14 @@ use sluice_e2e::client::Client;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{GATEWAY, Stack, StackOptions};
+use sluice_e2e::threshold::at_most;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 const ADDRESSES: [&str; 2] = ["198.51.100.1", "198.51.100.2"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn added_and_removed_apiservers_are_discovered_within_a_second() {
+async fn added_and_removed_apiservers_are_discovered_by_a_watch() {
     let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
@@ -56,7 +57,7 @@ async fn added_and_removed_apiservers_are_discovered_within_a_second() {
     bind(direct).await;
     grant(direct, &["get"]).await;
     discover("59m");
-    wait_for_discovery(&stack, &ADDRESSES[..1], LIMIT).await;
+    wait_for_discovery(&stack, &ADDRESSES[..1]).await;
     wait_for_log(&stack, r#"lacks the verb \"list\""#).await;
     grant(direct, &["get", "list"]).await;
     discover("58m");
@@ -67,12 +68,14 @@ async fn added_and_removed_apiservers_are_discovered_within_a_second() {
 
     stack.apiservers[1].start();
     wait_for_slice(&stack, &ADDRESSES).await;
-    wait_for_discovery(&stack, &ADDRESSES, Duration::from_secs(1)).await;
+    let took = wait_for_discovery(&stack, &ADDRESSES).await;
+    at_most("finding an apiserver", took, Duration::from_secs(1));
 
     let process = stack.apiservers[1].process().unwrap();
     process.signal(rustix::process::Signal::TERM);
     wait_for_slice(&stack, &ADDRESSES[..1]).await;
-    wait_for_discovery(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
+    let took = wait_for_discovery(&stack, &ADDRESSES[..1]).await;
+    at_most("dropping an apiserver", took, Duration::from_secs(1));
 
     // The gateway keeps the last known endpoints while no apiserver is reachable.
     stack.apiservers[1].kill();
@@ -85,7 +88,7 @@ async fn added_and_removed_apiservers_are_discovered_within_a_second() {
         }
     })
     .await;
-    wait_for_discovery(&stack, &ADDRESSES[..1], Duration::from_secs(1)).await;
+    wait_for_discovery(&stack, &ADDRESSES[..1]).await;
 }
 
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
@@ -171,8 +174,8 @@ async fn wait_for_slice(stack: &Stack, addresses: &[&str]) {
     .await;
 }
 
-/// Waits until the gateway has discovered exactly these addresses.
-async fn wait_for_discovery(stack: &Stack, addresses: &[&str], limit: Duration) {
+/// Waits until the gateway has discovered exactly these addresses, and returns how long it took.
+async fn wait_for_discovery(stack: &Stack, addresses: &[&str]) -> Duration {
     let started = Instant::now();
     loop {
         let urls = endpoints(stack).await;
@@ -188,10 +191,10 @@ async fn wait_for_discovery(stack: &Stack, addresses: &[&str], limit: Duration) 
             })
             .collect();
         if found == expected {
-            println!("discovered {:?} after the slice changed", started.elapsed());
-            return;
+            return started.elapsed();
         }
-        assert!(started.elapsed() < limit, "{urls:?}");
+        assert!(started.elapsed() < LIMIT, "{urls:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

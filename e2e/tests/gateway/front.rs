@@ -19,6 +19,7 @@ use sluice_e2e::load::Load;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
+use sluice_e2e::scale;
 use sluice_e2e::sluice;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::threshold::{at_least, at_most};
@@ -108,7 +109,7 @@ async fn real_apiservers_behind_one_front() {
     identity_headers_of_clients_do_not_survive(&stack).await;
     users_of_one_connection_are_never_mixed_up(&stack).await;
     kubectl_works_by_certificate_and_by_token(&stack, &parts);
-    ten_thousand_requests_of_one_connection_are_spread(&stack).await;
+    requests_of_one_connection_are_spread(&stack).await;
     one_user_is_limited_and_another_is_not(&stack).await;
     rules_reload_under_load_without_a_failed_request(&stack).await;
     tripped_breaker_rejects_until_its_ramp_ends(&stack).await;
@@ -474,9 +475,9 @@ async fn served_gets(stack: &Stack) -> Vec<f64> {
     all
 }
 
-async fn ten_thousand_requests_of_one_connection_are_spread(stack: &Stack) {
-    const REQUESTS: usize = 10_000;
+async fn requests_of_one_connection_are_spread(stack: &Stack) {
     const AT_ONCE: usize = 20;
+    let requests = scale(2_000, 10_000);
     let before = served_gets(stack).await;
     let connection = stack.admin().http2().await.unwrap();
     let path = format!("{CONFIGMAPS}/kube-root-ca.crt-none");
@@ -484,7 +485,7 @@ async fn ten_thousand_requests_of_one_connection_are_spread(stack: &Stack) {
     for _ in 0..AT_ONCE {
         let (connection, path) = (connection.clone(), path.clone());
         workers.spawn(async move {
-            for _ in 0..REQUESTS / AT_ONCE {
+            for _ in 0..requests / AT_ONCE {
                 let response = connection.send("GET", &path, "").await.unwrap();
                 assert_eq!(response.status, 404);
             }
@@ -495,8 +496,8 @@ async fn ten_thousand_requests_of_one_connection_are_spread(stack: &Stack) {
     }
     let after = served_gets(stack).await;
     let served: Vec<f64> = after.iter().zip(&before).map(|(a, b)| a - b).collect();
-    println!("10,000 requests of one connection: {served:?}");
-    let half = REQUESTS as f64 / 2.0;
+    println!("{requests} requests of one connection: {served:?}");
+    let half = requests as f64 / 2.0;
     for share in &served {
         assert!(*share > half / 5.0, "one connection uses both: {served:?}");
         at_most(
@@ -615,7 +616,7 @@ async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
         }
     };
     let client = json!({"scope": "client", "name": "bob", "reason": "a test of the breaker"});
-    change("trip", client).await;
+    change("trip", client.clone()).await;
     let response = bob.send("GET", CONFIGMAPS, "").await.unwrap();
     assert!(
         [429, 503].contains(&response.status.as_u16()),
@@ -644,14 +645,10 @@ async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
         .json()
         .to_string();
     assert!(listed.contains("bob"), "{listed}");
-    change(
-        "ramp",
-        json!({"scope": "client", "name": "bob", "from": 50, "over": "2s"}),
-    )
-    .await;
-    let started = Instant::now();
+    let ramp = |over| json!({"scope": "client", "name": "bob", "from": 50, "over": over});
+    change("ramp", ramp("1h")).await;
     let (mut admitted, mut rejected) = (0, 0);
-    while started.elapsed() < Duration::from_secs(1) {
+    for _ in 0..50 {
         match bob
             .send("GET", CONFIGMAPS, "")
             .await
@@ -663,9 +660,11 @@ async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
             _ => rejected += 1,
         }
     }
-    println!("within the first half of a ramp from 50 %: {admitted} in, {rejected} out");
+    println!("at the start of a ramp from 50 %: {admitted} in, {rejected} out");
     assert!(admitted > 0 && rejected > 0);
-    eventually("the ramp to end", Duration::from_secs(10), || async {
+    change("trip", client).await;
+    change("ramp", ramp("1s")).await;
+    eventually("the ramp to end", LIMIT, || async {
         for _ in 0..20 {
             let status = bob.send("GET", CONFIGMAPS, "").await.unwrap().status;
             if status != 200 {
@@ -678,28 +677,24 @@ async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
 }
 
 async fn an_apiserver_dies_and_returns_without_a_failed_get(stack: &mut Stack) {
-    let load = Load::start(&stack.admin(), CONFIGMAPS);
+    let load = Load::start(&stack.admin(), CONFIGMAPS).paced();
     load.more(100).await;
     stack.apiservers[0].kill();
-    load.more(500).await;
+    load.more(scale(100, 500)).await;
     stack.apiservers[0].start();
     stack.apiservers[0].ready().await;
     let before = served_lists(stack).await;
     // The restarted apiserver receives requests again.
     let served = &stack.apiservers[0];
-    eventually(
-        "the returned apiserver to be used",
-        Duration::from_secs(30),
-        || async {
-            let needles = ["resource=\"configmaps\"", "verb=\"LIST\""];
-            let now = served.counter("apiserver_request_total", &needles).await;
-            if now > before + 50.0 {
-                Ok(())
-            } else {
-                Err(format!("{now} after {before}"))
-            }
-        },
-    )
+    eventually("the returned apiserver to be used", LIMIT, || async {
+        let needles = ["resource=\"configmaps\"", "verb=\"LIST\""];
+        let now = served.counter("apiserver_request_total", &needles).await;
+        if now > before + scale(10.0, 50.0) {
+            Ok(())
+        } else {
+            Err(format!("{now} after {before}"))
+        }
+    })
     .await;
     load.end("an apiserver killed and brought back").await;
 }

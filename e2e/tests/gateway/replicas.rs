@@ -163,7 +163,16 @@ async fn replicas_admit_the_rate_together(all: &[Replica]) {
 async fn each_replica_falls_back_to_its_share(all: &[Replica]) {
     sleep(FALLBACK_MAX).await;
     for one in all {
-        assert!(one.gateway.metric(IN_TOUCH).await < 0.5);
+        at_most("still connected", one.gateway.metric(IN_TOUCH).await, 0.0);
+        eventually(
+            "a replica to fall back",
+            Duration::from_secs(60),
+            || async {
+                let is_alone = one.gateway.metric(IN_TOUCH).await < 0.5;
+                is_alone.then_some(()).ok_or("connected".to_owned())
+            },
+        )
+        .await;
     }
     offer(&all[..1], "carol", 500, 4)
         .await

@@ -398,8 +398,5 @@ async fn the_drain_ends_tunnels(
         started.elapsed()
     );
     assert_eq!(status.code(), Some(0));
-    assert!(
-        started.elapsed() < Duration::from_secs(2 + 5),
-        "the drain stays within its timeout"
-    );
+    sluice_e2e::threshold::at_most("the drain", started.elapsed(), Duration::from_secs(2 + 5));
 }

@@ -102,6 +102,10 @@ async fn shutdown_fails_readiness_and_then_drains_gradually() {
         ends[WATCHES - 1]
     );
     assert!(ends[0] >= DELAY, "a watch closed during the shutdown delay");
+    assert!(
+        ends[WATCHES - 1] >= DELAY + Duration::from_secs(1),
+        "all watches closed at once"
+    );
     at_least(
         "spread of the watches' ends",
         spread,

@@ -12,14 +12,12 @@ use sluice_e2e::kubectl::Credential;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
+use sluice_e2e::scale;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::workload::{define_gadgets, informer, make, wait_for_informer, written};
 
 /// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Writes per client, in total and between two kills.
-const WRITES: usize = 3000;
-const BETWEEN_KILLS: usize = 700;
 const KILLS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,6 +27,8 @@ async fn informers_match_a_fresh_list_after_kills() {
     let mut dev = Dev::new(home.path());
     dev.start().await;
     define_gadgets(&dev.client()).await;
+    // Per client.
+    let (writes, between_kills) = scale((1400, 300), (3000, 700));
     let modes = [("streamed", "true"), ("listed", "false")];
     let mut clients = Vec::new();
     for (namespace, streams) in modes {
@@ -41,12 +41,12 @@ async fn informers_match_a_fresh_list_after_kills() {
             &config,
             namespace,
             streams,
-            WRITES,
+            writes,
         ));
     }
     for kill in 1..=KILLS {
         for client in &clients {
-            written(client, kill * BETWEEN_KILLS).await;
+            written(client, kill * between_kills).await;
         }
         dev.end(rustix::process::Signal::KILL, LIMIT);
         dev.start().await;
@@ -100,7 +100,9 @@ async fn informers_do_not_relist_after_a_drain() {
             &json!({"metadata": {"name": namespace}}),
         )
         .await;
-        let mut client = informer(&parts, home.path(), &config, namespace, "true", WRITES);
+        // The writes must outlast a drain, which takes seconds.
+        let writes = if is_killed { scale(600, 3000) } else { 3000 };
+        let mut client = informer(&parts, home.path(), &config, namespace, "true", writes);
         written(&client, 100).await;
         if !is_killed {
             stack.stop_gateway(LIMIT);

@@ -278,6 +278,9 @@ fn filled(is_closed: bool) -> FaultyDisk {
 
 #[test]
 fn a_flip_of_any_byte_is_found_or_in_the_cut_tail() {
+    // `make test-long` flips every byte. Otherwise a step that is coprime to the frames' alignment
+    // reaches every field in some frame.
+    let step = std::env::var_os("SLUICE_LONG").map_or(7, |_| 1);
     for is_closed in [false, true] {
         let disk = filled(is_closed);
         let (mut found, mut harmless, mut cut) = (0, 0, 0);
@@ -286,7 +289,7 @@ fn a_flip_of_any_byte_is_found_or_in_the_cut_tail() {
             for place in 0..end_of_data(&content) {
                 // A few of the zeros between a header and the frames stand for all of them.
                 let is_zeros = (64..FRAMES_AT).contains(&place) && !name.ends_with("checkpoint");
-                if is_zeros && place % 512 != 0 {
+                if is_zeros && place % 512 != 0 || place >= 64 && place % step != 0 {
                     continue;
                 }
                 let image = disk.power_cut(Survival::Everything);
@@ -312,11 +315,11 @@ fn a_flip_of_any_byte_is_found_or_in_the_cut_tail() {
         }
         let last_frame = (40 + 20 + payload(60).len()).next_multiple_of(8);
         assert!(
-            cut <= last_frame && found > 5000,
+            cut <= last_frame.div_ceil(step) && found > 5000 / step,
             "found={found} harmless={harmless} cut={cut}"
         );
         // What may pass: the zeros after a header, the end mark, the lock, covered segments.
-        assert!(harmless < 3000, "harmless={harmless}");
+        assert!(harmless < 3000 / step, "harmless={harmless}");
     }
 }
 

@@ -21,9 +21,6 @@ const CALLERS: [&str; 10] = [
     "system:serviceaccount:kube-system:root-ca-cert-publisher",
 ];
 
-/// The minimum fraction of an even share. Balancing also depends on load and latency.
-const SHARE_MIN: f64 = 0.75;
-
 /// Counts over a section of the audit log.
 #[derive(Debug, Default)]
 pub(crate) struct AuditSummary {
@@ -93,7 +90,9 @@ impl AuditSummary {
         let all: usize = self.endpoints.values().sum();
         let least = *self.endpoints.values().min().unwrap();
         let even = all as f64 / apiservers as f64;
-        assert!(least as f64 > even * SHARE_MIN, "{:?}", self.endpoints);
+        // Balancing also depends on load and latency, which vary more in a short run.
+        let share_min = sluice_e2e::scale(0.25, 0.75);
+        assert!(least as f64 > even * share_min, "{:?}", self.endpoints);
     }
 
     /// Asserts that every expected user appears, and no user from outside the control plane.

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 /// A pod that is pending at two consecutive checks counts as stuck.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The background task. It stops on drop.
 pub(crate) struct Kubelets(JoinHandle<()>);

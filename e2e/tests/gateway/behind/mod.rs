@@ -1,4 +1,4 @@
-//! A control plane that connects only to the gateway. A controller manager, a scheduler and 50
+//! A control plane that connects only to the gateway. A controller manager, a scheduler and
 //! nodes keep working while the real kube-apiservers behind it are killed.
 //!
 //! Certificates and tokens are the cluster's own, and the gateway's user has only the permissions
@@ -18,6 +18,7 @@ mod rounds;
 mod stability;
 
 use sluice_e2e::parts::Parts;
+use sluice_e2e::scale;
 
 use self::cluster::{Cluster, ClusterOptions};
 
@@ -37,7 +38,7 @@ async fn control_plane_runs_behind_the_gateway() {
     let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&parts, home.path(), &ClusterOptions::default()).await;
-    // Kill the same apiserver twice. The other keeps its watch history, so no informer must relist.
-    let lists = rounds::all(&mut cluster, &[0, 0]).await;
+    // Only one apiserver is killed. The other keeps its watch history, so no informer must relist.
+    let lists = rounds::all(&mut cluster, &vec![0; scale(1, 2)]).await;
     assert_eq!(lists, 0, "relists by informers");
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use sluice_e2e::client::Client;
 use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::scale;
 use sluice_e2e::workload::{
     define_gadgets, informer, nodes_become_ready, running, wait_for_informer, written,
 };
@@ -13,42 +14,36 @@ use super::cluster::{Cluster, LIMIT};
 use super::kubelets::Kubelets;
 use super::stability::StabilityMonitor;
 
-const NODES: usize = 50;
-const PODS: usize = 200;
-/// Writes per informer client, in total and before the kill.
-const WRITES: usize = 900;
-const BEFORE_KILL: usize = 300;
 /// Resources that each informer client watches.
 const INFORMERS: u64 = 3;
 /// Two of those resources.
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
-/// The minimum time between two kills.
-const BETWEEN_KILLS: Duration = Duration::from_secs(20);
+/// The minimum length of a round, in which every lease is renewed.
+const ROUND_MIN: Duration = Duration::from_secs(20);
 
 /// Runs the workload, with one round for each of `victims`. Returns the number of relists.
 pub(crate) async fn all(cluster: &mut Cluster<'_>, victims: &[usize]) -> u64 {
+    let (nodes, pods) = scale((10, 40), (50, 200));
     let started = Instant::now();
-    nodes_become_ready(&cluster.front, &cluster.kubectl, NODES).await;
-    println!("{:>6.1?}  {NODES} nodes are ready", started.elapsed());
-    let stability = StabilityMonitor::watch(cluster, NODES).await;
+    nodes_become_ready(&cluster.front, &cluster.kubectl, nodes).await;
+    println!("{:>6.1?}  {nodes} nodes are ready", started.elapsed());
+    let stability = StabilityMonitor::watch(cluster, nodes).await;
     let _kubelets = Kubelets::retry_stuck_pods(&cluster.front);
     let audit_offset = audit::now(cluster);
-    let replicas = format!("--replicas={PODS}");
+    let replicas = format!("--replicas={pods}");
     let create = ["create", "deployment", "web", "--image=web:1", &replicas];
     cluster.kubectl.ok(&create);
-    running(&cluster.front, "web:1", PODS).await;
-    println!("{:>6.1?}  {PODS} pods run", started.elapsed());
+    running(&cluster.front, "web:1", pods).await;
+    println!("{:>6.1?}  {pods} pods run", started.elapsed());
     audit::since(cluster, audit_offset).assert_even_spread(cluster.stack.apiservers.len());
     define_gadgets(&cluster.front).await;
     let mut lists = 0;
     for (n, victim) in victims.iter().enumerate() {
         let round = Instant::now();
-        lists += update_while_killed(cluster, n, *victim).await;
+        lists += update_while_killed(cluster, n, *victim, pods).await;
         println!("{:>6.1?}  update {n} is complete", started.elapsed());
-        if n + 1 < victims.len() {
-            tokio::time::sleep(BETWEEN_KILLS.saturating_sub(round.elapsed())).await;
-        }
+        tokio::time::sleep(ROUND_MIN.saturating_sub(round.elapsed())).await;
     }
     stability.check(cluster).await;
     audit::since(cluster, 0).assert_expected_users();
@@ -58,7 +53,14 @@ pub(crate) async fn all(cluster: &mut Cluster<'_>, victims: &[usize]) -> u64 {
 
 /// Kills and restarts an apiserver during a rolling update, while informers and writers run in two
 /// namespaces, which are then deleted. Returns the number of relists.
-async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize) -> u64 {
+async fn update_while_killed(
+    cluster: &mut Cluster<'_>,
+    n: usize,
+    victim: usize,
+    pods: usize,
+) -> u64 {
+    // Per informer client.
+    let (writes, writes_before_kill) = scale((500, 100), (900, 300));
     gadgets_are_cached(cluster).await;
     caches_are_current(cluster).await;
     let namespaces = [format!("streamed-{n}"), format!("listed-{n}")];
@@ -72,7 +74,7 @@ async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize)
             config,
             namespace,
             streams,
-            WRITES,
+            writes,
         ));
     }
     let image = format!("web:{}", n + 2);
@@ -81,7 +83,7 @@ async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize)
         .kubectl
         .ok(&["set", "image", "deployment/web", &set]);
     for client in &clients {
-        written(client, BEFORE_KILL).await;
+        written(client, writes_before_kill).await;
     }
     cluster.kill(victim).await;
     let mut lists = 0;
@@ -90,7 +92,7 @@ async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize)
         println!("informers: {requests:?}");
         lists += requests.lists + requests.streamed - INFORMERS;
     }
-    running(&cluster.front, &image, PODS).await;
+    running(&cluster.front, &image, pods).await;
     let [first, second] = &namespaces;
     let delete = ["delete", "namespace", first, second, "--timeout=120s"];
     cluster.kubectl.ok(&delete);

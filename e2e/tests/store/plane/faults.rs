@@ -7,6 +7,7 @@ use sluice_e2e::component::{self, ELECTIONS, holder};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::plane::ControlPlane;
 use sluice_e2e::process::eventually;
+use sluice_e2e::scale;
 use sluice_e2e::workload::{informer, wait_for_informer, written};
 
 use super::LIMIT;
@@ -15,7 +16,6 @@ use super::work::running;
 /// Writes per informer client.
 pub(crate) const WRITES: usize = 900;
 const KILLS: usize = 2;
-const BETWEEN_KILLS: usize = 300;
 
 /// [`component::leaders`], read from the first apiserver.
 pub(crate) async fn leaders(plane: &ControlPlane) -> Vec<(String, u64)> {
@@ -26,16 +26,17 @@ pub(crate) async fn leaders(plane: &ControlPlane) -> Vec<(String, u64)> {
 /// watch caches resume, and no leader changes.
 pub(crate) async fn informers_survive_store_kills(parts: &Parts, plane: &mut ControlPlane) {
     let before = (leaders(plane).await, cache_initializations(plane).await);
+    let (writes, between_kills) = scale((500, 100), (WRITES, 300));
     let mut clients = Vec::new();
     for (n, streams) in ["true", "false"].into_iter().enumerate() {
         let space = format!("informed-{n}");
         plane.kubectl[n].ok(&["create", "namespace", &space]);
         let config = &plane.kubectl[n].config;
-        clients.push(informer(parts, &plane.dir, config, &space, streams, WRITES));
+        clients.push(informer(parts, &plane.dir, config, &space, streams, writes));
     }
     for kill in 1..=KILLS {
         for client in &clients {
-            written(client, kill * BETWEEN_KILLS).await;
+            written(client, kill * between_kills).await;
         }
         let started = Instant::now();
         plane.kill_store().await;

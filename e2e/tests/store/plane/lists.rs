@@ -9,14 +9,17 @@ use serde_json::{Value, json};
 use sluice_e2e::apiserver::Apiserver;
 use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
+use sluice_e2e::load::pace;
 use sluice_e2e::plane::ControlPlane;
+use sluice_e2e::scale;
+use sluice_e2e::threshold::at_most;
 use sluice_e2e::workload::make;
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LISTS: usize = 100;
 const READS: &str = "apiserver_watch_cache_consistent_read_total";
 /// Without an immediate notification, a list waits up to 100 ms for the apiserver to request one.
-/// This margin is relative to interleaved lists that do not wait, so a slow machine passes too.
+/// This margin is relative to interleaved lists that do not wait.
 const WAIT_MAX: Duration = Duration::from_millis(60);
 
 /// Background writes to a resource that is not listed, which keep the revision moving.
@@ -58,6 +61,7 @@ impl Writers {
 async fn write(client: Client, path: String, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
     let connection = client.http2().await.unwrap();
     while !stop.load(Ordering::Relaxed) {
+        pace().await;
         let n = written.fetch_add(1, Ordering::Relaxed).to_string();
         let patch = json!({"metadata": {"annotations": {"n": n}}});
         let response = connection.send("PATCH", &path, patch.to_string()).await;
@@ -81,10 +85,7 @@ pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &ControlPlane
         println!(
             "consistent lists through apiserver-{n}: p50 {median:?}, worst {worst:?}; of any age: p50 {least:?}"
         );
-        assert!(
-            median < least + WAIT_MAX,
-            "p50 {median:?} and {least:?}: progress is not pushed"
-        );
+        at_most("the median consistent list", median, least + WAIT_MAX);
         assert!(
             after.0 >= before.0 + LISTS as f64,
             "lists from the cache: {before:?} to {after:?}"
@@ -92,7 +93,7 @@ pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &ControlPlane
         assert!(after.1 <= before.1, "lists from the store: {after:?}");
     }
     let written = writers.stop().await;
-    assert!(written > 100, "{written} writes beside the lists");
+    assert!(written > scale(4, 100), "{written} writes beside the lists");
     assert!(plane.store_metric(pushed).await > pushed_before);
 }
 

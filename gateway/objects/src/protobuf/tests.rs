@@ -223,7 +223,7 @@ fn what_is_too_deep_is_refused() {
         .last();
     // Around it: object, spec, versions, version, schema, openAPIV3Schema.
     assert_eq!(deepest, Some(DEPTH_MAX - 6));
-    let refused = schemas(100_000).expect_err("too deep").to_string();
+    let refused = schemas(20_000).expect_err("too deep").to_string();
     assert!(refused.contains("too many levels"), "{refused}");
     let raw = |levels: usize| {
         let text = ["[".repeat(levels), "]".repeat(levels)].concat();
