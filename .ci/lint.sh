@@ -57,10 +57,14 @@ if [ ${#shell_files[@]} -gt 0 ]; then
 fi
 if [ ${#python_files[@]} -gt 0 ]; then
     "$(.ci/tool.sh ruff)" check --no-cache "${python_files[@]}" || status=1
-    # One at a time: scripts in different directories may share a name.
-    for file in "${python_files[@]}"; do
-        "$(.ci/tool.sh mypy)" --strict --follow-imports silent --cache-dir target/mypy "$file" || status=1
-    done
+    # One directory at a time: scripts in different ones may share a name.
+    while read -r dir; do
+        siblings=()
+        for file in "${python_files[@]}"; do
+            [ "$(dirname "$file")" != "$dir" ] || siblings+=("$file")
+        done
+        "$(.ci/tool.sh mypy)" --strict --follow-imports silent --scripts-are-modules --cache-dir target/mypy "${siblings[@]}" || status=1
+    done < <(dirname "${python_files[@]}" | sort -u)
 fi
 if ! command -v npm >/dev/null; then
     echo "skipping oxlint and tsc: Node.js and npm are not installed" >&2

@@ -25,6 +25,8 @@ jobs:
       options: --privileged --init
     env:
       SLUICE_CACHE: /var/cache/sluice
+      # The incremental cache takes gigabytes, and the saved copy would soon be out of date.
+      CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v5
         with:
