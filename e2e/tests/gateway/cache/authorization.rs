@@ -1,16 +1,13 @@
 //! The cache serves a caller exactly what the apiserver would let that caller read.
 
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, RBAC, User, anonymous};
+use super::cluster::{Cluster, User, anonymous};
 use super::objects::PODS;
 use super::wire::Encoding;
 
 pub(super) const ALL_PODS: &str = "/api/v1/pods?resourceVersion=0";
 pub(super) const PODS_OF_A: &str = "/api/v1/namespaces/a/pods?resourceVersion=0";
-const REVOKED_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) fn pod_rules(verbs: &[&str]) -> Value {
     json!([{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}])
@@ -185,32 +182,4 @@ pub(super) async fn nodes(cluster: &Cluster) {
     assert_eq!(watch.next().await.unwrap().object.key, "b/mounted");
     assert_forbidden(&node, &format!("{named}private&watch=1")).await;
     assert_forbidden(&node, &format!("{maps}?resourceVersion=0")).await;
-}
-
-pub(super) async fn revocation(cluster: &Cluster) {
-    cluster
-        .grant(None, "User", "dave", pod_rules(&["list"]))
-        .await;
-    let dave = cluster.user("dave", &[]).await;
-    let path = format!("{PODS_OF_A}&labelSelector=absent");
-    dave.gateway.cached(&path).await;
-    cluster
-        .delete(&format!("{RBAC}/clusterrolebindings/dave"))
-        .await;
-    dave.direct.await_status(&path, 403).await;
-    let revoked = Instant::now();
-    loop {
-        // Measured before the request, so that a slow response cannot fail the check.
-        let sent = revoked.elapsed();
-        let reply = dave.gateway.get(&path).await;
-        if reply.status == 403 {
-            break;
-        }
-        assert!(
-            sent < REVOKED_WITHIN,
-            "{sent:?} after the revocation: {reply:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    assert_forbidden(&dave, &path).await;
 }

@@ -37,6 +37,7 @@ pub(super) struct Caller {
     client: Client,
     connection: Http2,
     headers: Vec<(&'static str, String)>,
+    watches_share_connection: bool,
 }
 
 impl Caller {
@@ -48,6 +49,7 @@ impl Caller {
             connection,
             client,
             headers: Vec::new(),
+            watches_share_connection: false,
         }
     }
 
@@ -56,6 +58,15 @@ impl Caller {
         caller.headers.retain(|(other, _)| *other != name);
         caller.headers.push((name, value.to_owned()));
         caller
+    }
+
+    /// For many watches that are all read at once, which then need only one TLS handshake.
+    pub(super) async fn on_one_connection(&self) -> Caller {
+        Caller {
+            headers: self.headers.clone(),
+            watches_share_connection: true,
+            ..Caller::connect(self.client.clone()).await
+        }
     }
 
     async fn open(&self, connection: &Http2, path: &str) -> Response<Incoming> {
@@ -84,7 +95,10 @@ impl Caller {
 
     /// On its own connection, so that unread events cannot use up the window of other requests.
     pub(super) async fn watch(&self, path: &str) -> Watch {
-        let connection = self.client.http2().await.unwrap();
+        let connection = match self.watches_share_connection {
+            true => self.connection.clone(),
+            false => self.client.http2().await.unwrap(),
+        };
         Watch::open(path, self.open(&connection, path).await).await
     }
 

@@ -118,14 +118,14 @@ pub(super) async fn streaming_lists(cluster: &Cluster, seed: u64) {
 }
 
 /// Many watches of a node that need no review share one proof, and never reach the apiserver.
-pub(super) async fn crowd(cluster: &Cluster) {
+pub(super) async fn burst(cluster: &Cluster) {
     let reads = &cluster.reads(&PODS, Encoding::Protobuf);
     let selection = &PODS.select(None, "", "spec.nodeName=node-1");
     let (gateway, path) = (&reads.user.gateway, &selection.with(STREAMING));
-    eventually("a crowd to be served from the cache", LIMIT, || async {
+    eventually("a burst to be served from the cache", LIMIT, || async {
         let reviewed = selection.with("watch=1&resourceVersion=0");
         gateway.cached_watch(&reviewed).await;
-        let other = json!({"metadata": {"generateName": "crowd-"}});
+        let other = json!({"metadata": {"generateName": "burst-"}});
         let written = cluster.write("POST", MAPS, &other).await;
         let watches = gateway.watch_together(path, 24).await;
         let cached = watches.iter().filter(|it| it.is_cached()).count();
@@ -150,6 +150,9 @@ pub(super) async fn older_than_the_feed(cluster: &Cluster) {
         .set_policy(&format!("{RESOURCES}, secrets"), "")
         .await;
     for encoding in [Encoding::Json, Encoding::Protobuf] {
+        // Only a later revision shows that the replayed events are complete.
+        let other = json!({"metadata": {"generateName": "other-"}});
+        cluster.write("POST", MAPS, &other).await;
         let user = cluster.reader.with("accept", encoding.accept());
         let path = format!("{SECRETS}?watch=1&resourceVersion={version}");
         let mut cold = user.gateway.watch(&path).await;

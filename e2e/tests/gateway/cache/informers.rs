@@ -13,7 +13,6 @@ use sluice_e2e::stack::GATEWAY;
 use super::cluster::Cluster;
 use super::wire::Encoding;
 
-const INFORMERS: usize = 1_000;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Informers back off for up to a minute after errors.
 const SYNC_LIMIT: Duration = Duration::from_secs(180);
@@ -85,13 +84,14 @@ pub(super) fn herd_command(cluster: &Cluster, program: &Parts) -> Command {
 /// Starts the informers, and waits until all have synced and seen a later object.
 async fn start(cluster: &Cluster, program: &Parts, name: &str) -> Process {
     let (stack, began) = (&cluster.stack, Instant::now());
+    let size = sluice_e2e::scale(200, 1_000);
     let mut command = herd_command(cluster, program);
-    command.args(["-informers", &format!("-size={INFORMERS}")]);
+    command.args(["-informers", &format!("-size={size}")]);
     let informers = Process::start(name, &stack.dir, &mut command);
     await_line(&informers, "all saw first").await;
     create(cluster, name).await;
     await_line(&informers, &format!("all saw {name}")).await;
-    eprintln!("{INFORMERS} {name} in step after {:.1?}", began.elapsed());
+    eprintln!("{size} {name} in step after {:.1?}", began.elapsed());
     informers
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sluice_e2e::process::eventually;
 
 use super::Checks;
-use super::cluster::{Caller, Cluster, LIMIT, RESOURCES, Storage, User};
+use super::cluster::{Caller, Cluster, LIMIT, RESOURCES, User};
 use super::wire::{Encoding, Reply};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -125,13 +125,11 @@ impl Kubelet {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn local_lease_renewals_equal_the_apiservers() {
-    let policy = format!("metastorePrefix: /registry, {LOCAL}");
-    let cluster = &Cluster::start(Storage::Metastore, 1, &policy).await;
+pub(super) async fn compare_renewals(checks: &Checks, cluster: &Cluster) {
     let flags = json!([{"nonResourceURLs": ["/flagz"], "verbs": ["get"]}]);
     (cluster.grant(None, "Group", "system:authenticated", flags)).await;
-    let checks = Checks::default();
+    let policy = format!("metastorePrefix: /registry, {LOCAL}");
+    cluster.set_policy(RESOURCES, &policy).await;
     tokio::join!(
         checks.run("renewals", renewals(cluster)),
         checks.run("other updates", other_updates(cluster)),
@@ -139,7 +137,6 @@ async fn local_lease_renewals_equal_the_apiservers() {
     );
     checks.run("admission", admission(cluster)).await;
     checks.run("declarations", declarations(cluster)).await;
-    checks.finish();
 }
 
 async fn renewals(cluster: &Cluster) {
@@ -190,13 +187,13 @@ async fn renewals(cluster: &Cluster) {
 async fn other_updates(cluster: &Cluster) {
     let mut kubelet = Kubelet::start(cluster, "edited").await;
     let own = kubelet.user.gateway.clone();
-    let stranger = Kubelet::start(cluster, "stranger").await.user.gateway;
+    let other_node = Kubelet::start(cluster, "other").await.user.gateway;
     let no_node = cluster.user("system:node:edited", &[]).await.gateway;
     let no_node = no_node.with("content-type", "application/vnd.kubernetes.protobuf");
     let other_agent = own.with("user-agent", "other");
     let none: fn(&mut Spec) = |_| {};
     for (what, caller, query, edit, status) in [
-        ("another node", &stranger, "", none, 403),
+        ("another node", &other_node, "", none, 403),
         ("no node", &no_node, "", none, 403),
         ("dry run", &own, "?timeout=10s&dryRun=All", none, 200),
         ("bad timeout", &own, "?timeout=soon", none, 400),

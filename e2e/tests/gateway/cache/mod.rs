@@ -2,7 +2,8 @@
 //!
 //! Starting an apiserver is the expensive part, so each test runs several named checks on one
 //! cluster and reports all that fail. `SLUICE_CACHE_CHECK=NAME` runs the checks whose name contains
-//! NAME, and `SLUICE_CACHE_SEED=N` changes the random reads and writes.
+//! NAME, and `SLUICE_CACHE_SEED=N` changes the random reads and writes. What mostly waits for a timer
+//! belongs in `gateway/cache/src/tests`, on paused time.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -13,13 +14,14 @@ mod authorization;
 mod barrier;
 mod busy;
 mod cluster;
+#[path = "../../../../gateway/cache/src/tests/contract.rs"]
+mod contract;
 mod faults;
 mod forwarding;
 mod handover;
 mod informers;
 mod leases;
 mod local;
-mod lone;
 mod memory;
 mod objects;
 mod operations;
@@ -27,6 +29,7 @@ mod outage;
 mod quiet;
 mod recovery;
 mod relay;
+mod scripted;
 mod warm;
 mod wire;
 
@@ -38,7 +41,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use sluice_e2e::parts::Parts;
 
-use cluster::{Cluster, Storage};
+use cluster::{Cluster, RESOURCES, Storage};
 use objects::{KINDS, NODES, PODS, WIDGETS};
 use wire::Encoding::{Json, Protobuf};
 
@@ -79,11 +82,26 @@ impl Checks {
 async fn cached_reads_equal_direct_reads() {
     let seed = std::env::var("SLUICE_CACHE_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");
-    let mut owned = Cluster::start(Storage::Etcd, 1, "").await;
-    let cluster = &owned;
-    cluster.grant_api_services().await;
-    objects::populate(cluster).await;
+    let mut cluster = Cluster::start_with(Storage::Etcd, 1, "", warm::set_state_dir).await;
+    objects::populate(&cluster).await;
     let checks = &Checks::default();
+    let without_right = forwarding::without_api_services(&cluster);
+    checks.run("no right to APIServices", without_right).await;
+    cluster.grant_api_services().await;
+    Box::pin(compare_reads(checks, &cluster, seed)).await;
+    checks
+        .run("warm restart", warm::resumed_watches(&mut cluster, seed))
+        .await;
+    Box::pin(change_rights_and_policy(checks, &cluster)).await;
+    checks.run("restart", handover::restart(&mut cluster)).await;
+    checks
+        .run("restart, then the script", scripted::contract(&cluster))
+        .await;
+    checks.run("outage", outage::stale(&mut cluster)).await;
+    checks.finish();
+}
+
+async fn compare_reads(checks: &Checks, cluster: &Cluster, seed: u64) {
     join_all(KINDS.map(|kind| async move {
         let name = |check: &str| format!("{check} of {}", kind.resource);
         let busy = busy::reads_and_watches(cluster, kind, seed);
@@ -119,7 +137,7 @@ async fn cached_reads_equal_direct_reads() {
         .run("hand-over", handover::streaming_lists(cluster, seed))
         .await;
     checks
-        .run("hand-over: crowd", handover::crowd(cluster))
+        .run("hand-over: burst", handover::burst(cluster))
         .await;
     checks
         .run(
@@ -127,29 +145,14 @@ async fn cached_reads_equal_direct_reads() {
             handover::older_than_the_feed(cluster),
         )
         .await;
-    checks
-        .run("warm restart", warm::resumed_watches(&mut owned, seed))
-        .await;
-    checks.finish();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_cache_follows_rights_policy_and_outages() {
-    let mut cluster = Cluster::start(Storage::Etcd, 1, "verifyEvery: 1s").await;
-    objects::populate(&cluster).await;
-    let (checks, c) = (Checks::default(), &cluster);
-    checks
-        .run(
-            "no right to APIServices",
-            forwarding::without_api_services(c),
-        )
-        .await;
-    c.grant_api_services().await;
+async fn change_rights_and_policy(checks: &Checks, c: &Cluster) {
+    c.set_policy(RESOURCES, "verifyEvery: 1s").await;
     tokio::join!(
         checks.run("namespace rights", authorization::namespaces(c)),
         checks.run("verbs, names and groups", authorization::attributes(c)),
         checks.run("node authorizer", authorization::nodes(c)),
-        checks.run("revocation", authorization::revocation(c)),
         checks.run("verification", operations::verification(c)),
     );
     checks.run("reporting", operations::reporting(c)).await;
@@ -164,13 +167,7 @@ async fn the_cache_follows_rights_policy_and_outages() {
         .run("memory: eviction", operations::eviction(c))
         .await;
     checks
-        .run("memory: stalled reader", operations::stalled_reader(c))
-        .await;
-    checks
         .run("memory: failed reviews", forwarding::failed_reviews(c))
-        .await;
-    checks
-        .run("memory: lone readers", lone::never_wait(c))
         .await;
     checks
         .run("memory: unused copy", memory::gets_load_no_copy(c))
@@ -185,13 +182,10 @@ async fn the_cache_follows_rights_policy_and_outages() {
         )
         .await;
     checks.run("other store", barrier::other_store(c)).await;
-    checks.run("restart", handover::restart(&mut cluster)).await;
-    checks.run("outage", outage::stale(&mut cluster)).await;
-    checks.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consistent_reads_use_the_metastore_barrier() {
+async fn the_metastore_proves_reads_and_stores_lease_renewals() {
     let cluster = &Cluster::start(Storage::Metastore, 1, "metastorePrefix: /registry").await;
     cluster.grant_api_services().await;
     objects::populate(cluster).await;
@@ -204,6 +198,7 @@ async fn consistent_reads_use_the_metastore_barrier() {
     checks
         .run("wrong prefix", barrier::wrong_prefix(cluster))
         .await;
+    Box::pin(leases::compare_renewals(&checks, cluster)).await;
     checks.finish();
 }
 
@@ -222,9 +217,12 @@ async fn informers_stay_exact_through_restarts_and_faults() {
         .run("fault: changed CRD", faults.changed_definition())
         .await;
     checks.run("fault: lost event", faults.lost_event()).await;
-    checks
-        .run("fault: stuck apiserver", faults.stuck_apiserver())
-        .await;
+    // It waits for the periodic proof, so a short run leaves it to the component tests.
+    if sluice_e2e::scale(false, true) {
+        checks
+            .run("fault: stuck apiserver", faults.stuck_apiserver())
+            .await;
+    }
     checks.finish();
 }
 

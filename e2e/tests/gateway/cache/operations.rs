@@ -378,12 +378,3 @@ pub(super) async fn eviction(cluster: &Cluster) {
         .await_feed("configmaps", Encoding::Json, |it| it["watchers"] == 1)
         .await;
 }
-
-/// The large ConfigMaps exceed the client's HTTP/2 window.
-pub(super) async fn stalled_reader(cluster: &Cluster) {
-    let path = "/api/v1/namespaces/a/configmaps?resourceVersion=0&watch=1&timeoutSeconds=1";
-    let unread = cluster.reader.gateway.cached_watch(path).await;
-    // The timeout and its grace period. Reading earlier would rescue the watch.
-    tokio::time::sleep(Duration::from_secs(8)).await;
-    unread.assert_expires().await;
-}

@@ -1,7 +1,5 @@
 //! `staleFor`: what the cache serves while no apiserver is reachable.
 
-use std::time::Duration;
-
 use sluice_e2e::process::eventually;
 
 use super::authorization::{ALL_PODS, PODS_OF_A, pod_rules};
@@ -10,15 +8,12 @@ use super::objects::PODS;
 use super::operations::{audited, requests};
 use super::wire::Encoding;
 
-/// Longer than an authorization is cached while the apiservers are up.
-const OUTAGE: Duration = Duration::from_secs(11);
-
 pub(super) async fn stale(cluster: &mut Cluster) {
     cluster.set_policy(RESOURCES, "staleFor: 10m").await;
     cluster
         .grant(Some("a"), "User", "erin", pod_rules(&["list"]))
         .await;
-    let (erin, stranger) = (
+    let (erin, unseen) = (
         cluster.user("erin", &[]).await,
         cluster.user("frank", &[]).await,
     );
@@ -27,7 +22,6 @@ pub(super) async fn stale(cluster: &mut Cluster) {
     assert_eq!(fresh.header("warning"), "");
 
     cluster.stack.apiservers[0].kill();
-    let outage = tokio::time::sleep(OUTAGE);
     eventually("a response with a warning", LIMIT, || async {
         let reply = erin.gateway.get(PODS_OF_A).await;
         (!reply.header("warning").is_empty())
@@ -35,7 +29,6 @@ pub(super) async fn stale(cluster: &mut Cluster) {
             .ok_or(format!("{reply:?}"))
     })
     .await;
-    outage.await;
 
     let reply = erin.gateway.get(PODS_OF_A).await;
     assert!(
@@ -60,13 +53,12 @@ pub(super) async fn stale(cluster: &mut Cluster) {
     let (consistent, elsewhere, unknown) = tokio::join!(
         erin.gateway.get("/api/v1/namespaces/a/pods"),
         erin.gateway.get(ALL_PODS),
-        stranger.gateway.get(PODS_OF_A),
+        unseen.gateway.get(PODS_OF_A),
     );
     for reply in [consistent, elsewhere, unknown] {
         assert_eq!(reply.status, 503, "{reply:?}");
     }
 
-    // The outage is already longer than this.
     cluster.set_policy(RESOURCES, "staleFor: 1s").await;
     erin.gateway.await_status(PODS_OF_A, 503).await;
     eventually("/readyz to fail", LIMIT, || async {

@@ -254,6 +254,8 @@ pub(super) async fn get(reads: &Reads) {
 
 /// The watch matrix: which forms begin with the current objects, and which with a bookmark after them.
 pub(super) async fn initial_events(reads: &Reads) {
+    let gateway = &reads.user.gateway.on_one_connection().await;
+    let direct = &reads.user.direct.on_one_connection().await;
     let n = reads.warm().await;
     let selection = &reads.kind.select(None, "color=red", "");
     let initial = "resourceVersionMatch=NotOlderThan&sendInitialEvents";
@@ -273,8 +275,8 @@ pub(super) async fn initial_events(reads: &Reads) {
     join_all(queries.map(|query| async move {
         let path = selection.with(&format!("{query}&timeoutSeconds=5"));
         let (ours, theirs) = tokio::join!(
-            async { reads.user.gateway.cached_watch(&path).await.rest().await },
-            async { reads.user.direct.watch(&path).await.rest().await },
+            async { gateway.cached_watch(&path).await.rest().await },
+            async { direct.watch(&path).await.rest().await },
         );
         assert_same_events(&path, &ours, &theirs);
         let ends = |events: &[Event]| {
@@ -367,10 +369,7 @@ pub(super) async fn errors(reads: &Reads) {
         assert!(reply.status >= 400, "{reply:?}");
     }
     // Older than the cache's history: an ERROR event, and an empty list.
-    reads
-        .user
-        .assert_forwarded(&all.with("watch=1&resourceVersion=1&timeoutSeconds=5"))
-        .await;
+    let oldest = all.with("watch=1&resourceVersion=1&timeoutSeconds=5");
     reads.user.assert_forwarded(&all.at(1)).await;
 
     // The messages name the current version, which may differ.
@@ -381,14 +380,14 @@ pub(super) async fn errors(reads: &Reads) {
         all.with(&format!("{STREAMING}&{future}")),
         format!("{}?{future}", reads.kind.path(0)),
     ];
-    join_all(paths.map(|path| async move {
+    let too_new = join_all(paths.map(|path| async move {
         let (ours, theirs) =
             tokio::join!(reads.user.gateway.get(&path), reads.user.direct.get(&path));
         assert_eq!(ours.status, theirs.status, "{ours:?}\n{theirs:?}");
         let text = String::from_utf8_lossy(&ours.body);
         assert!(text.contains("ResourceVersionTooLarge"), "{ours:?}");
-    }))
-    .await;
+    }));
+    tokio::join!(reads.user.assert_forwarded(&oldest), too_new);
 }
 
 /// Metadata alone is a slice of the cached objects, for built-in kinds.

@@ -3,6 +3,7 @@
 use serde_json::json;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::rng::SeededRng;
+use sluice_e2e::stack::Stack;
 
 use super::cluster::{Cluster, LIMIT};
 use super::objects::PODS;
@@ -15,12 +16,15 @@ async fn restart(cluster: &mut Cluster) {
     cluster.reconnect().await;
 }
 
-/// Turns `stateDir` on, and returns when both feeds of pods are saved there.
-async fn save_feeds(cluster: &mut Cluster) {
-    let dir = cluster.stack.dir.clone();
-    let config = std::fs::read_to_string(dir.join("sluice.yaml")).unwrap();
-    std::fs::write(dir.join("sluice.yaml"), config + "stateDir: state\n").unwrap();
-    restart(cluster).await;
+pub(super) fn set_state_dir(stack: &mut Stack) {
+    let file = stack.dir.join("sluice.yaml");
+    let config = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(file, config + "stateDir: state\n").unwrap();
+}
+
+/// Returns when both feeds of pods are saved.
+async fn save_feeds(cluster: &Cluster) {
+    let dir = &cluster.stack.dir;
     for encoding in [Json, Protobuf] {
         cluster.reads(&PODS, encoding).warm().await;
     }
@@ -46,11 +50,14 @@ pub(super) async fn resumed_watches(cluster: &mut Cluster, seed: u64) {
     for round in 0..30 {
         PODS.change(cluster, 1 + round % 6, &mut rng).await;
     }
+    // Only a later revision shows that the replayed events are complete.
+    let other = json!({"metadata": {"name": "later"}});
+    cluster.write("POST", "/api/v1/namespaces", &other).await;
     restart(cluster).await;
     let feeds = cluster.feeds().await;
     let loaded = feeds
         .iter()
-        .filter(|feed| feed["objects"].as_u64() > Some(0));
+        .filter(|feed| feed["resource"] == "pods" && feed["objects"].as_u64() > Some(0));
     assert_eq!(loaded.count(), 2, "{feeds:?}");
 
     let mut resumed = Vec::new();

@@ -61,7 +61,6 @@ const NODE_SELECTORS: [&str; 8] = [
 ];
 const ROLES: u64 = 4;
 const BINDINGS: u64 = 4;
-const ROUNDS: usize = 4;
 const READS: usize = 700;
 
 fn pick<T: Copy>(rng: &mut SeededRng, of: &[T]) -> T {
@@ -290,7 +289,7 @@ impl Differential {
             await_local(cluster, &cluster.reader.gateway, path).await;
         }
         let (mut revoked, mut allowed, mut local) = (0, 0, 0);
-        for round in 0..ROUNDS {
+        for round in 0..sluice_e2e::scale(2, 4) {
             for slot in &mut self.slots {
                 slot.change(cluster, &mut self.rng).await;
             }

@@ -37,27 +37,6 @@ async fn local_decisions_equal_the_apiservers() {
     checks
         .run("random policies", reads.random_policies(&cluster))
         .await;
-    let proxy = faults::Proxy::insert(&cluster).await;
-    tokio::join!(
-        checks.run("stuck feeds", faults::stuck_feeds(&cluster, &proxy)),
-        checks.run(
-            "lagging apiserver",
-            faults::lagging_apiserver(&cluster, &proxy)
-        ),
-    );
-    checks
-        .run(
-            "stuck feeds, then renewals",
-            faults::renewals(&cluster, &proxy),
-        )
-        .await;
-    checks
-        .run(
-            "lasting difference",
-            faults::lasting_difference(&cluster, &proxy),
-        )
-        .await;
-    proxy.remove(&cluster).await;
     let webhook = faults::Webhook::configure(&mut cluster).await;
     checks.run("outage", faults::outage(&mut cluster)).await;
     checks
