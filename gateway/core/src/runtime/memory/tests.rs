@@ -314,7 +314,8 @@ fn host_cgroup_path_falls_back_to_the_mount_root() {
 fn process_source_measures_resident_memory() {
     let mut source = Source::process(1 << 30).unwrap();
     let before = source.read().unwrap();
-    let more = vec![1_u8; 32 << 20];
+    // Far more than is checked, because other tests in this process may free memory meanwhile.
+    let more = vec![1_u8; 256 << 20];
     let after = source.read().unwrap();
     assert!(
         before > 0 && after >= before + (30 << 20),
