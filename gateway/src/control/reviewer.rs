@@ -1,6 +1,7 @@
 //! Sends `authn`'s reviews to an upstream cluster, so that neither module depends on the other.
 
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -14,20 +15,41 @@ use sluice_proxy::upstream::{Cluster, IdentityMode};
 use crate::live::identity::{FLOW_SCHEMA, self_review, tokens_in_audit_log};
 
 /// A `TokenReview` response repeats the token, of up to 1 MiB, and adds the groups in it.
-const LIMITS: Limits = Limits {
-    bytes: 4 << 20,
-    ..Limits::SMALL
-};
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// Just over an apiserver's own limit for a create, so that a review outlasts a hung webhook.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Sends reviews to a cluster.
 pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);
+
+impl ClusterReviewer {
+    fn passes_tokens(&self) -> bool {
+        self.0.passes_tokens() || self.0.identity_mode() == IdentityMode::PassThrough
+    }
+
+    /// A review may take long only where most requests do not wait for it.
+    fn client(&self) -> Client<'_> {
+        let timeout = match self.passes_tokens() {
+            true => ADMISSION_TIMEOUT,
+            false => Limits::SMALL.timeout,
+        };
+        Client::new(
+            &*self.0,
+            Limits {
+                timeout,
+                bytes: RESPONSE_BYTES_MAX,
+            },
+        )
+    }
+}
 
 impl Reviewer for ClusterReviewer {
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async move {
             let request = Request::new(Method::POST, Path::fixed(path));
             let request = request.body("application/json", review).repeatable();
-            let response = Client::new(&*self.0, LIMITS).send(request).await;
+            let response = self.client().send(request).await;
             match response.map(|it| (it.status, it.body)) {
                 Ok((status, response)) if status.is_success() => {
                     // A denial is cached and acted on, so do not trust one from an apiserver that
@@ -52,13 +74,11 @@ impl Reviewer for ClusterReviewer {
             let cluster = &*self.0;
             // A review with the caller's token queues in the caller's priority level. Only a request
             // that can go on without it can afford that.
-            let is_passed =
-                cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough;
-            let Some(bearer) = is_passed.then(|| bearer(token)).flatten() else {
+            let Some(bearer) = self.passes_tokens().then(|| bearer(token)).flatten() else {
                 return Ok(SelfReview::Unsupported);
             };
             let request = self_review().header(AUTHORIZATION, bearer);
-            let response = Client::new(cluster, LIMITS).send(request).await;
+            let response = self.client().send(request).await;
             let response = response.map_err(|error| ReviewerOutage(error.to_string()))?;
             let outage = |status| {
                 Err(ReviewerOutage(format!(

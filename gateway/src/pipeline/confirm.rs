@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::StatusCode;
 use sluice_core::identity::UserInfo;
 use sluice_core::status::{Refusal, Stage};
+use sluice_kube::Limits;
 use sluice_policy::authn::{
     Caller, Confirmation, Credential, IdentifyOptions, ReviewWait, TokenDigest,
 };
@@ -80,7 +81,7 @@ pub(super) async fn require_ca_proof(exchange: &mut Exchange) -> Result<(), Refu
 }
 
 /// Waits for recent reviews of the token and the impersonation, updates the exchange's caller, and
-/// returns the effective user. `None` if a review has failed.
+/// returns the effective user. `None` if a review has failed or timed out, now or in an earlier call.
 ///
 /// # Errors
 /// The cluster rejects the token or the impersonation.
@@ -90,15 +91,20 @@ pub(super) async fn confirm_caller(
     // In `passThrough` mode, the authenticate stage does not review impersonation.
     let is_passed_as = is_impersonating(exchange) && exchange.caller.get().impersonator.is_none();
     if exchange.is_unverified || exchange.unconfirmed.is_some() || is_passed_as {
-        let caller = match Box::pin(review_caller(exchange)).await {
-            Ok(Some(caller)) => caller,
-            Ok(None) => return Ok(None),
-            Err(refusal) => {
-                return match refusal.code {
-                    StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Ok(None),
-                    _ => Err(refusal),
-                };
-            }
+        if std::mem::replace(&mut exchange.has_awaited_reviews, true) {
+            return Ok(None);
+        }
+        let is_failure = |refusal: &Refusal| {
+            matches!(
+                refusal.code,
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+            )
+        };
+        let reviewing = Box::pin(review_caller(exchange));
+        let caller = match tokio::time::timeout(Limits::SMALL.timeout, reviewing).await {
+            Ok(Ok(Some(caller))) => caller,
+            Ok(Err(refusal)) if !is_failure(&refusal) => return Err(refusal),
+            _ => return Ok(None),
         };
         exchange.trace.set_impersonation(&caller);
         exchange.caller.set(caller);
