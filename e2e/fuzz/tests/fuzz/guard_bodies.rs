@@ -19,7 +19,7 @@ use sluice_gateway::request::RequestInfo;
 use sluice_gateway::rules::Mode;
 use sluice_gateway::status::Refusal;
 use sluice_gateway::upstream::{Cluster, ClusterSpec};
-use sluice_guard::inline::{Upstream, check_and_send};
+use sluice_guard::inline::{Caller, Upstream, check_and_send};
 use sluice_guard::{ClusterGuards, GuardSpec, Guards, ReadQueue, RuleSpec, ScopeSpec, Store};
 use sluice_kube::ResponseFuture;
 
@@ -276,6 +276,69 @@ async fn compare_deletions(
         false => Err(format!(
             "deleted without guards: {expected}; with them: {found}, and the result is {status:?}"
         )),
+    }
+}
+
+/// Its first review of the caller never answers.
+struct SlowReview<'a> {
+    local: Local<'a>,
+    reviews: usize,
+}
+
+impl Upstream for SlowReview<'_> {
+    fn caller(&mut self, _: &http::HeaderMap) -> BoxFuture<'_, Result<Caller, Refusal>> {
+        self.reviews += 1;
+        match self.reviews {
+            1 => Box::pin(std::future::pending()),
+            _ => Box::pin(std::future::ready(Ok(Caller::Authorized))),
+        }
+    }
+
+    fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+        self.local.send(request)
+    }
+
+    fn dry_run(
+        &mut self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+        self.local.send(request)
+    }
+
+    fn record(&mut self, _: &[Arc<str>], _: &[Arc<str>]) {}
+}
+
+#[test]
+fn only_a_write_that_guards_act_on_waits_for_a_slow_review() {
+    let (server, endpoint) = (Server::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let guards = server.block_on(async { guards(&endpoint, Mode::Enforce) });
+    let (local, user) = (Local(&server), UserInfo::default());
+    for (method, path, media_type, body, expected) in [
+        ("DELETE", UNPROTECTED, JSON, "", (200, 1)),
+        ("DELETE", PROTECTED, JSON, "", (403, 2)),
+        (
+            "PATCH",
+            WORKLOAD,
+            MERGE,
+            r#"{"spec":{"paused":true}}"#,
+            (200, 1),
+        ),
+        (
+            "PATCH",
+            WORKLOAD,
+            MERGE,
+            r#"{"spec":{"replicas":0}}"#,
+            (403, 2),
+        ),
+    ] {
+        server.block_on(local.reset(path));
+        let request = request(method, path, media_type, body.as_bytes()).unwrap();
+        let info = RequestInfo::parse(request.method(), request.uri(), request.headers()).unwrap();
+        let mut upstream = SlowReview { local, reviews: 0 };
+        let sent = check_and_send(&guards, &info, &user, request, &mut upstream, Some(&local));
+        let result = server.block_on(Box::pin(sent));
+        let status = result.map_or_else(|refusal| refusal.code, |response| response.status());
+        assert_eq!((status.as_u16(), upstream.reviews), expected, "{path}");
     }
 }
 

@@ -39,13 +39,28 @@ pub fn unknown_user() -> &'static UserInfo {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
+    /// The reviews have not answered yet.
+    Pending,
+    /// As `Pending`, and the check has stopped because it needs them.
+    Required,
     Allowed,
     Forbidden,
     /// A review failed or timed out.
     Unreviewed,
 }
 
-pub(super) async fn review(guards: &ClusterGuards, info: &RequestInfo, user: &UserInfo) -> Access {
+/// Finds out who the caller is, and sets the call's access. Safe to cancel.
+pub(super) async fn authorize(call: &mut Call<'_>) -> Result<Caller, Refusal> {
+    let caller = call.caller().await?;
+    call.access = match &caller {
+        Caller::Authorized => Access::Allowed,
+        Caller::Authenticated(user) => review(call.guards, call.info, user).await,
+        Caller::Unknown => Access::Unreviewed,
+    };
+    Ok(caller)
+}
+
+async fn review(guards: &ClusterGuards, info: &RequestInfo, user: &UserInfo) -> Access {
     // No authorizer is asked about this group.
     if user.is_member("system:masters") {
         return Access::Allowed;

@@ -14,7 +14,7 @@ use sluice_core::status::{Refusal, Stage};
 
 use super::body::{self, ANY_TYPE, JSON};
 use super::query::Query;
-use super::{Caller, Upstream, access};
+use super::{Access, Caller, Upstream, access};
 use crate::live::{LiveReader, ReadQueue};
 use crate::rules::{Case, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
@@ -36,8 +36,7 @@ pub(super) struct Call<'a> {
     head: Parts,
     pub(super) query: Query,
     pub(super) body: Bytes,
-    /// Whether a review has shown that the caller may make the request.
-    pub(super) is_authorized: bool,
+    pub(super) access: Access,
 }
 
 impl<'a> Call<'a> {
@@ -59,7 +58,7 @@ impl<'a> Call<'a> {
             head,
             query,
             body,
-            is_authorized: false,
+            access: Access::Pending,
         })
     }
 
@@ -118,12 +117,23 @@ impl<'a> Call<'a> {
         self.upstream.caller(&self.head.headers).await
     }
 
-    /// Without an authorized caller nothing is revealed or recorded, so only a plain pass is decided.
+    /// Only an authorized caller may learn of a guard, or use up a limit or an override.
     pub(super) async fn decide(&mut self, case: Case<'_>) -> Result<Decision, Refusal> {
-        match self.is_authorized {
-            true => Ok(self.guards.decide(case).await),
-            false if case.can_be_denied() => Err(access::retry_later()),
-            false => Ok(Decision::default()),
+        let guards = self.guards;
+        match self.access {
+            Access::Allowed => Ok(guards.decide(case).await),
+            Access::Pending | Access::Unreviewed
+                if guards.table.is_routine(&case, guards.now()) =>
+            {
+                Ok(guards.decide(case).await)
+            }
+            Access::Unreviewed if !case.can_be_denied() => Ok(Decision::default()),
+            _ => {
+                if self.access == Access::Pending {
+                    self.access = Access::Required;
+                }
+                Err(access::retry_later())
+            }
         }
     }
 

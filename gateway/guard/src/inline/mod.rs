@@ -4,7 +4,7 @@
 //!   not a guarded write, or the cache shows an unprotected object ... no check
 //!   else: authorize -> read the object live -> preview an update -> decide -> send
 //! ```
-//! A caller without the right to the request causes no read of the object, and learns
+//! A caller whom the review rejects causes no read of the object, and learns
 //! nothing. What is sent is the client's own body; only a deletion gains preconditions.
 
 mod access;
@@ -18,6 +18,7 @@ mod query;
 mod update;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
@@ -35,6 +36,10 @@ use call::Call;
 
 /// How often a request is checked if its object keeps changing. The last check stands.
 const ATTEMPTS: usize = 5;
+
+/// Reviews take milliseconds, unless an admission webhook hangs. After this long, only a write that
+/// guards would act on goes on waiting for them.
+const REVIEW_WAIT: Duration = Duration::from_millis(250);
 
 /// The rest of the request path. A check sends one request at a time through it, as the caller.
 pub trait Upstream: Send {
@@ -121,21 +126,33 @@ pub async fn check_and_send(
     if update::is_harmless(&call, &op) {
         return call.send(&call.original()).await;
     }
-    let caller = call.caller().await?;
-    let (user, access) = match &caller {
-        Caller::Authorized => (user, Access::Allowed),
-        Caller::Authenticated(user) => (&**user, access::review(guards, info, user).await),
-        Caller::Unknown => (unknown_user(), Access::Unreviewed),
+    let reviewed = tokio::time::timeout(REVIEW_WAIT, access::authorize(&mut call)).await;
+    let caller = match reviewed {
+        Ok(caller) => caller?,
+        Err(_) => {
+            let result = Box::pin(run(&mut call, op)).await;
+            if call.access != Access::Required {
+                return result;
+            }
+            access::authorize(&mut call).await?
+        }
+    };
+    let user = match &caller {
+        Caller::Authorized => user,
+        Caller::Authenticated(user) => &**user,
+        Caller::Unknown => unknown_user(),
     };
     let op = Operation { user, ..op };
-    match access {
-        Access::Allowed => call.is_authorized = true,
-        _ if !guards.table.enforces(&op) => return call.send(&call.original()).await,
-        Access::Forbidden => return access::forbid(&mut call, &op).await,
-        Access::Unreviewed => {}
+    match call.access {
+        Access::Forbidden if guards.table.enforces(&op) => access::forbid(&mut call, &op).await,
+        Access::Forbidden => call.send(&call.original()).await,
+        _ => run(&mut call, op).await,
     }
+}
+
+async fn run(call: &mut Call<'_>, op: Operation<'_>) -> Result<Response<Body>, Refusal> {
     match op.action {
-        Action::Delete => delete::run(&mut call, op).await,
-        Action::Update => update::run(&mut call, op).await,
+        Action::Delete => delete::run(call, op).await,
+        Action::Update => update::run(call, op).await,
     }
 }

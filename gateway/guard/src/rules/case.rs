@@ -94,6 +94,24 @@ impl<'a> Case<'a> {
 }
 
 impl Guards {
+    /// Whether the request passes, and at most leaves unprotected owners in the ledger, which a
+    /// rejection takes back.
+    pub(crate) fn is_routine(&self, case: &Case<'_>, now: Duration) -> bool {
+        let (op, guards) = (case.op, self.covering(case.op));
+        let is_protected = |object: &Value| {
+            guards
+                .iter()
+                .any(|guard| guard.scope.protects(op.resource, object))
+        };
+        case.findings.is_empty()
+            && case.charges.is_empty()
+            && case.claims.is_empty()
+            && !case.owners.iter().any(|(object, _)| is_protected(object))
+            && (case.tracked.as_ref())
+                .is_none_or(|(old, new)| replicas::staleness(old, new).is_none())
+            && !self.has_override(op, now)
+    }
+
     /// Decides with this replica's own ledger.
     pub(crate) fn decide_alone(&self, case: &Case<'_>, now: Duration) -> Decision {
         if case.is_empty() {

@@ -86,17 +86,20 @@ fn is_restored(object: &Value) -> bool {
 
 /// Notes whether an allowed update leaves a stale confirmation behind.
 pub(super) fn track(book: &mut LedgerState, old: &Value, new: &Value, now: u64) {
-    let is_stale = if confirmed(old) != confirmed(new) {
+    if let Some(is_stale) = staleness(old, new) {
+        book.set_stale_confirmation(uid(old), confirmed(new).filter(|_| is_stale), now);
+    }
+}
+
+/// Whether the confirmation is stale after an update; `None` if that stays as it was.
+pub(super) fn staleness(old: &Value, new: &Value) -> Option<bool> {
+    if confirmed(old) != confirmed(new) {
         // A rollback restores the annotations together with the pod template.
-        old.pointer("/spec/template") != new.pointer("/spec/template")
-            && confirmed(new) != replicas(new)
-    } else if confirmed(old) == replicas(old) && replicas(old) != replicas(new) {
-        // The confirmed change was made, and the replicas now move on.
-        true
-    } else {
-        return;
-    };
-    book.set_stale_confirmation(uid(old), confirmed(new).filter(|_| is_stale), now);
+        let has_new_template = old.pointer("/spec/template") != new.pointer("/spec/template");
+        return Some(has_new_template && confirmed(new) != replicas(new));
+    }
+    // The confirmed change was made, and the replicas now move on.
+    (confirmed(old) == replicas(old) && replicas(old) != replicas(new)).then_some(true)
 }
 
 pub(super) fn confirm_command(op: &Operation<'_>, object: &Value, replicas: i64) -> String {
