@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
-use sluice_guard::{Guards, Ledger, SharedSpec, Store};
+use sluice_core::mode::Mode;
+use sluice_guard::{GuardSpec, Guards, Ledger, Protects, RuleSpec, SharedSpec, Store};
 
 use super::AssembleError;
 use super::lower::{allowing_increases, lower_guard, lower_guards};
+use crate::live::admission::Policy;
 
 /// The state of each cluster that has had guards in this process.
 #[derive(Default)]
@@ -68,6 +70,24 @@ pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
         }
     }
     Ok(())
+}
+
+/// The admission policy of a cluster, if a `cascadingDelete` guard protects by the usual label.
+/// `file` is the configuration file, quoted for a shell.
+pub(super) fn admission_policy(rules: &RuleSet, cluster: &str, file: &str) -> Option<Policy> {
+    let label = Protects::Labels(vec![("sluice.io/critical".to_owned(), "true".to_owned())]);
+    let calls_for_it = |guard: &GuardSpec| {
+        matches!(guard.rule, RuleSpec::CascadingDelete)
+            && guard.mode != Mode::Off
+            && (guard.scope.protects == Protects::Critical || guard.scope.protects == label)
+    };
+    let guards = lower_guards(rules, cluster)
+        .into_iter()
+        .filter(calls_for_it);
+    Some(Policy {
+        denies: guards.map(|guard| guard.mode == Mode::Enforce).max()?,
+        print: format!("sluice check --config {file} --print-admission {cluster}"),
+    })
 }
 
 /// A warning if a restart would clear latches.

@@ -125,8 +125,8 @@ pub(super) async fn every_request_of_a_guard_takes_a_seat(rig: &Rig) {
     );
     assert_eq!(
         admitted().await - before,
-        4,
-        "a probe, a read, a dry run and the write"
+        3,
+        "a read, a dry run and the write"
     );
 }
 

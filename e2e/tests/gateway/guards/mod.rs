@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod admission;
 mod differential;
 mod harmless;
 mod incidents;

@@ -126,19 +126,15 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
 }
 
 /// The server ignores both dry runs and media types.
-pub(super) async fn an_aggregated_server_gets_each_update_once(rig: &Rig) {
+pub(super) async fn an_aggregated_server_gets_only_the_clients_writes(rig: &Rig) {
     let object = json!({"metadata": {"name": "a", "labels": labels("a", true)}}).to_string();
     let updates = Arc::new(Mutex::new(0));
     let (stored, seen) = (object.clone(), Arc::clone(&updates));
     let server = Fake::start(0, &rig.stack.pki.serving, move |request| {
         let (stored, seen) = (stored.clone(), Arc::clone(&seen));
         async move {
-            let is_update = request.method() == "PUT";
-            let body = request.into_body().collect().await.unwrap().to_bytes();
-            if is_update && body.is_empty() {
-                return answer(400, "no object".to_owned());
-            }
-            *seen.lock() += u8::from(is_update);
+            *seen.lock() += u8::from(request.method() != "GET");
+            request.into_body().collect().await.unwrap();
             answer(200, stored)
         }
     })
@@ -156,8 +152,19 @@ pub(super) async fn an_aggregated_server_gets_each_update_once(rig: &Rig) {
     let path = "/apis/extension.example.com/v1/things/a";
     rig.until("the server", &format!("kubectl get --raw {path}"))
         .await;
-    let response = rig.admin().once("PUT", path, object).await.unwrap();
-    assert_eq!((response.status.as_u16(), *updates.lock()), (200, 1));
+    let nobody = rig.client(&rig.stack.pki.authority.issue("nobody", &[], &[]));
+    let admin = rig.admin();
+    for (client, method, body, status) in [
+        (&admin, "PUT", object.as_str(), 200),
+        (&admin, "PUT", r#"{"metadata": {"name": "a"}}"#, 403),
+        (&admin, "PATCH", r#"{"metadata": {"labels": null}}"#, 403),
+        (&admin, "DELETE", "", 403),
+        (&nobody, "DELETE", "", 403),
+    ] {
+        let response = client.once(method, path, body.to_owned()).await.unwrap();
+        let found = (response.status.as_u16(), *updates.lock());
+        assert_eq!(found, (status, 1), "{method} {body}");
+    }
     rig.ok("kubectl delete apiservice v1.extension.example.com");
     let is_gone = "! grep -q extension.example.com <(kubectl get --raw /apis)";
     rig.until("the group to go", is_gone).await;

@@ -155,7 +155,8 @@ impl Cluster {
         Kubectl::new(
             &self.parts,
             self.dir.path(),
-            user,
+            // In KUBECONFIG, a colon separates files.
+            &user.replace(':', "-"),
             self.port,
             &authority.ca,
             &who,
@@ -169,6 +170,23 @@ impl Cluster {
         self.controllers[0] = kit.manager(1, kit.direct(&self.apiserver));
         self.controllers[0].add_flag("--leader-elect=false");
         self.controllers[0].start();
+    }
+
+    /// Stops the gateway. kubectl and a new controller manager then use the apiserver.
+    pub(super) fn stop_gateway(&mut self) {
+        self.gateway.as_mut().unwrap().kill();
+        let kit = kit(&self.parts, self.dir.path(), &self.pki);
+        self.kubectl = kit.kubectl(kit.direct(&self.apiserver));
+        self.controllers.iter_mut().for_each(Component::kill);
+        self.controllers[0] = kit.manager(1, kit.direct(&self.apiserver));
+        self.controllers[0].add_flag("--leader-elect=false");
+        self.controllers[0].add_flag("--controllers=garbagecollector,namespace,pvc-protection");
+        self.controllers[0].start();
+    }
+
+    pub(super) fn manager_log(&self) -> String {
+        let file = format!("{}.log", self.controllers[0].name);
+        std::fs::read_to_string(self.dir.path().join(file)).unwrap()
     }
 
     pub(super) fn is_enforcing(&self) -> bool {
@@ -320,6 +338,7 @@ async fn start_gateway(
     let mut init = Command::new(binary());
     init.current_dir(kit.dir)
         .args(["init", "--name=main", "--out=site", "--ca-key=ca.key"])
+        .arg("--etcd-quota=128MiB")
         .arg(format!("--ca-cert={}", authority.ca.display()))
         .arg(format!("--kubeconfig={}", direct.config.display()))
         .arg(format!("--listen=127.0.0.1:{port}"))
@@ -331,7 +350,9 @@ async fn start_gateway(
     }
     succeeds(init).await;
     std::fs::write(site.join("rules/budgets.yaml"), budgets).unwrap();
-    direct.ok(&["apply", "-f", site.join("rbac.yaml").to_str().unwrap()]);
+    let [rbac, policy] =
+        ["rbac.yaml", "admission.yaml"].map(|name| site.join(name).display().to_string());
+    direct.ok(&["apply", "-f", &rbac, "-f", &policy]);
 
     let operator = Leaf {
         cert: site.join("tls/operator.crt"),

@@ -10,6 +10,7 @@
 pub(crate) mod cluster;
 mod objects;
 mod scenarios;
+mod without_gateway;
 
 use std::panic::AssertUnwindSafe;
 use std::time::Instant;
@@ -22,7 +23,12 @@ use self::cluster::{Cluster, DYING};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm"]
 async fn an_ordinary_day_ends_as_without_the_gateway() {
-    ordinary_day(&mut Cluster::start(true).await).await;
+    let mut cluster = Cluster::start(true).await;
+    ordinary_day(&mut cluster).await;
+    assert_eq!(cluster.metrics("sluice_etcd_size_bytes").await.len(), 1);
+    let held = cluster.metrics("sluice_etcd_held_clients").await;
+    assert!(held.iter().all(|series| series.ends_with(" 0")), "{held:?}");
+    without_gateway::the_label_still_protects(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

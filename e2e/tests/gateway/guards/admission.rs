@@ -1,0 +1,52 @@
+//! Guards together with the admission policy, and with a review that fails.
+
+use super::*;
+
+/// The policy stays for the cases that follow.
+pub(super) async fn the_policy_is_checked_and_its_steps_work(rig: &Rig) {
+    let check = "sluice check --config sluice.yaml --live 2>&1 || true";
+    assert!(rig.ok(check).contains("the admission policy is missing"));
+    let apply = documented("--print-admission").replace("site/", "");
+    rig.ok(&apply.replace("kubernetes", "main"));
+    let report = rig.ok(check);
+    assert!(!report.contains("admission policy"), "{report}");
+
+    let metadata = json!({"name": "retired", "labels": labels("retired", true)});
+    rig.create(&[json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})]);
+    let (delete, direct) = (
+        "kubectl delete namespace retired --wait=false",
+        direct_kubectl(&rig.stack, &rig.parts),
+    );
+    let is_denied = format!(
+        "! {delete} --dry-run=server --kubeconfig {}",
+        direct.config.display()
+    );
+    rig.until("the policy", &is_denied).await;
+    rig.deliberately(delete, "default/roots");
+}
+
+pub(super) async fn a_failed_review_stops_only_what_guards_would(rig: &Rig) {
+    let map = |name: &str, is_critical| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": labels(name, is_critical)}});
+    rig.create(&[map("reviewed", true), map("spare", false)]);
+    rig.ok("kubectl create rolebinding editor --clusterrole=cluster-admin --user=editor");
+    let [editor, nobody] =
+        ["editor", "nobody"].map(|name| rig.client(&rig.stack.pki.authority.issue(name, &[], &[])));
+    let until = async |client: &Client, name: &str, status: u16, words: &str| {
+        let path = format!("/api/v1/namespaces/default/configmaps/{name}");
+        eventually(&format!("{status} for {name}"), LIMIT, || async {
+            let response = client.once("DELETE", &path, "").await.unwrap();
+            let body = String::from_utf8_lossy(&response.body).into_owned();
+            (response.status == status && body.contains(words))
+                .then_some(())
+                .ok_or(body)
+        })
+        .await;
+    };
+    until(&editor, "reviewed", 403, "is protected").await;
+    rig.ok("kubectl delete clusterrolebinding sluice-gateway sluice-system:auth-delegator");
+    until(&editor, "reviewed", 429, "guards need a review").await;
+    until(&nobody, "spare", 403, "cannot delete resource").await;
+    until(&editor, "spare", 200, "").await;
+    rig.grant_as_documented();
+    until(&editor, "reviewed", 403, "is protected").await;
+}

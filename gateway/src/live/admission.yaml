@@ -1,0 +1,34 @@
+# The apiservers keep namespaces, CRDs, claims and volumes with the label sluice.io/critical=true,
+# whoever deletes them, and also while the gateway is down. It needs Kubernetes 1.30.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: sluice-critical
+  labels: {app.kubernetes.io/part-of: sluice, app.kubernetes.io/component: sluice-critical}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector:
+      matchLabels: {sluice.io/critical: "true"}
+    resourceRules:
+    - operations: [DELETE]
+      apiGroups: [""]
+      apiVersions: [v1]
+      resources: [namespaces, persistentvolumeclaims, persistentvolumes]
+      scope: "*"
+    - operations: [DELETE]
+      apiGroups: [apiextensions.k8s.io]
+      apiVersions: [v1]
+      resources: [customresourcedefinitions]
+      scope: "*"
+  validations:
+  # A deletion that has begun must be able to finish.
+  - expression: has(oldObject.metadata.deletionTimestamp)
+    reason: Forbidden
+    messageExpression: >-
+      'it is protected by a label. If a guard denies the next step, follow its message.
+      To remove the label, run: kubectl label ' + request.resource.resource + ' ' + oldObject.metadata.name
+      + (request.resource.resource == 'persistentvolumeclaims' ? ' -n ' + request.namespace : '')
+      + ' sluice.io/critical-'
