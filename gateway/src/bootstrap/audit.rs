@@ -55,7 +55,7 @@ pub(super) fn start(
     }
     let recorder = audit::spawn(sinks)?.blocking(blocks);
     if config.profiles.enabled {
-        recorder.report_to(profiles);
+        profiles.follow(&recorder);
     }
     Ok(recorder)
 }

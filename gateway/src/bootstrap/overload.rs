@@ -81,7 +81,7 @@ async fn read_etcd_size(snapshot: Arc<RoutingSnapshot>, index: usize) {
     let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
         return;
     };
-    let size = crate::etcd_size::read(cluster).await;
+    let size = super::etcd_size::read(cluster).await;
     overload.record_etcd_size(size, clock::now());
 }
 

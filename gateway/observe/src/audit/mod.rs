@@ -8,6 +8,7 @@
 mod event;
 mod file;
 mod format;
+mod pending;
 mod policy;
 mod recorder;
 mod response;
@@ -17,6 +18,8 @@ mod stored;
 pub use event::AuditAnnotations as Facts;
 pub use event::{AdminChange, AuditAnnotations, Details, Event, EventStage};
 pub use file::{FileOptions, FileSink};
+pub use pending::StreamMeter;
+pub(crate) use pending::{Pending, Stream};
 pub use policy::Policy;
 pub use recorder::{Recorder, Sink, spawn};
 pub use response::{ResponsePrefix, ResponseSummary};

@@ -10,8 +10,8 @@ use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::{Refusal, Stage};
 
 use super::event::{AdminChange, Details, Event, EventStage};
+use super::pending::{Pending, StreamMeter};
 use super::stored::{LastWrites, StoredMeter};
-use crate::profile::{Pending, Profiles, StreamMeter};
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -151,10 +151,8 @@ impl Recorder {
         }
     }
 
-    /// Lets `profiles` count what has no event: the bytes of open streams, and the failed
-    /// authentications that are too many to record. They take it at each [`Profiles::tick`].
-    pub fn report_to(&self, profiles: &Profiles) {
-        self.shared.unreported.get_or_init(|| profiles.pending());
+    pub(crate) fn report_to(&self, pending: &Arc<Pending>) {
+        self.shared.unreported.get_or_init(|| Arc::clone(pending));
     }
 
     /// The meter for a watch or log that has started, if any profiles want its bytes.

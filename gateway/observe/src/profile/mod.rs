@@ -23,8 +23,6 @@ mod timeline;
 mod view;
 
 pub use engine::{Counters, Settings};
-pub(crate) use pending::Pending;
-pub use pending::StreamMeter;
 pub use report::{
     AgentCount, Anomaly, Baseline, Basis, ClientAnomaly, ClientDetail, ClientList, ClientSummary,
     Forecast, HourPoint, ListCounts, ObjectWriter, Peaks, PodCount, Point, RowDetail, Series,

@@ -12,6 +12,7 @@ use super::history::PeakCounts;
 use super::report::{ListCounts, Peaks, RowDetail};
 use super::sample::{Phase, Sample, UNAUTHENTICATED_CLIENT};
 use super::view::{RowView, ShapesView};
+use crate::audit::Stream;
 
 /// The bytes kept of a name, user agent or resource, all of which a caller can choose.
 pub const TEXT_MAX: usize = 256;
@@ -55,6 +56,20 @@ impl<'a> RowKey<'a> {
         }
     }
 
+    pub(super) fn of_stream(stream: &'a Stream) -> Self {
+        let any = RowKey::any(stream.verb);
+        if stream.client.name == ANONYMOUS {
+            return any;
+        }
+        let [group, resource, subresource] = stream.resource.each_ref().map(|text| cut(text));
+        RowKey {
+            group,
+            resource,
+            subresource,
+            ..any
+        }
+    }
+
     /// The row for all resources that have none of their own.
     pub(super) fn any(verb: Verb) -> Self {
         RowKey {
@@ -63,36 +78,6 @@ impl<'a> RowKey<'a> {
             resource: "*",
             subresource: "",
             is_path: false,
-        }
-    }
-}
-
-/// A [`RowKey`] that outlives its request's URI.
-pub(super) struct OwnedRowKey {
-    verb: Verb,
-    texts: [Box<str>; 3],
-    is_path: bool,
-}
-
-impl From<RowKey<'_>> for OwnedRowKey {
-    fn from(key: RowKey<'_>) -> Self {
-        OwnedRowKey {
-            verb: key.verb,
-            texts: [key.group, key.resource, key.subresource].map(Box::from),
-            is_path: key.is_path,
-        }
-    }
-}
-
-impl OwnedRowKey {
-    pub(super) fn borrowed(&self) -> RowKey<'_> {
-        let [group, resource, subresource] = &self.texts;
-        RowKey {
-            verb: self.verb,
-            group,
-            resource,
-            subresource,
-            is_path: self.is_path,
         }
     }
 }

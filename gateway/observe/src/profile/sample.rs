@@ -55,10 +55,14 @@ pub struct Outcome {
     pub(crate) is_metered: bool,
 }
 
+pub(super) fn is_cached(cache: Option<&str>) -> bool {
+    matches!(cache, Some("hit" | "stale" | "renewed"))
+}
+
 impl Outcome {
     /// Sets the cost from the rest, unless it was `counted` already.
     pub(crate) fn priced(mut self, counted: Option<u64>, cache: Option<&str>) -> Self {
-        self.is_cached = matches!(cache, Some("hit" | "stale" | "renewed"));
+        self.is_cached = is_cached(cache);
         self.cost = if self.is_rejected || self.is_cached {
             0
         } else {

@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 
 use super::engine::{Counters, Engine, Settings};
 use super::history::Periods;
-use super::pending::Pending;
+use super::pending;
 use super::query::Query;
 use super::report::{ClientDetail, ClientList, Traffic};
 use super::sample::Sample;
 use super::state::State;
 use super::view::ClientView;
-use crate::audit::{AdminChange, Details, Event, Sink};
+use crate::audit::{AdminChange, Details, Event, Pending, Recorder, Sink};
 
 /// The profiles; cheap to clone. Every `now` is time since the Unix epoch.
 #[derive(Clone, Default)]
@@ -55,11 +55,13 @@ impl Profiles {
     pub fn tick(&self, now: Duration) {
         let mut engine = self.engine.lock();
         engine.tick(now.as_secs());
-        self.pending.move_to(&mut engine);
+        pending::count(&self.pending, &mut engine);
     }
 
-    pub(crate) fn pending(&self) -> Arc<Pending> {
-        Arc::clone(&self.pending)
+    /// Also counts what `recorder` has no event for, such as the bytes of open watches. The caller
+    /// must then call [`Profiles::tick`] regularly.
+    pub fn follow(&self, recorder: &Recorder) {
+        recorder.report_to(&self.pending);
     }
 
     fn query<T>(&self, now: Duration, ask: impl FnOnce(Query<'_>) -> T) -> T {

@@ -444,7 +444,7 @@ fn a_rise_that_is_not_flagged_counts_in_the_peaks() {
 
 fn recorder(profiles: &Profiles) -> crate::audit::Recorder {
     let recorder = crate::audit::spawn(vec![Box::new(profiles.sink())]).unwrap();
-    recorder.report_to(profiles);
+    profiles.follow(&recorder);
     recorder
 }
 

@@ -18,7 +18,7 @@ const LIMITS: Limits = Limits {
 const METRIC: &str = "apiserver_storage_size_bytes";
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SizeError {
+pub(super) enum SizeError {
     #[error("no apiserver is available")]
     NoEndpoint,
     #[error("the gateway may not get /metrics; apply the output of `sluice check --print-rbac`")]
@@ -29,7 +29,7 @@ pub(crate) enum SizeError {
     NoMetric,
 }
 
-pub(crate) async fn read(cluster: &Cluster) -> Result<u64, SizeError> {
+pub(super) async fn read(cluster: &Cluster) -> Result<u64, SizeError> {
     // One endpoint and no retries, because a scrape is expensive.
     let endpoints = cluster.endpoints_by_preference();
     let transport = cluster.at(endpoints.first().ok_or(SizeError::NoEndpoint)?);
