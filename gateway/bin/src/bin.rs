@@ -13,12 +13,13 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::disk::{Bounds, Store};
-use crate::doubt::Doubt;
 use crate::error::{REASONS, SaveError};
 use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::recent::Recent;
 use crate::scope::Scope;
+use crate::surveys::Surveys;
+use crate::unconfirmed::UnconfirmedDeletion;
 
 /// Returns the active bins, by cluster name.
 pub type Bins = Arc<dyn Fn() -> BTreeMap<String, Arc<Bin>> + Send + Sync>;
@@ -26,9 +27,10 @@ pub type Bins = Arc<dyn Fn() -> BTreeMap<String, Arc<Bin>> + Send + Sync>;
 /// Namespaces and CRDs that are saved at once. Each holds a write buffer.
 const CONTAINERS_MAX: usize = 64;
 
-/// Lists of contents, and of collections, that run at once. Each holds a page.
+/// Lists of contents, of collections and of owner references that run at once. Each holds a page.
 const CONTENT_LISTS_MAX: usize = 24;
 const COLLECTIONS_MAX: usize = 16;
+const SEARCH_LISTS_MAX: usize = 32;
 
 /// Helm releases that are being uninstalled at once. A record takes up to 1.5 MiB.
 const RELEASES_MAX: usize = 16;
@@ -78,6 +80,8 @@ pub struct Bin {
     pub(crate) store: Arc<Store>,
     pub(crate) cluster: Arc<dyn Transport + Send>,
     pub(crate) live: Arc<Live>,
+    /// They depend on `match`, so a reload forgets them.
+    pub(crate) surveys: Surveys,
 }
 
 pub(crate) struct Live {
@@ -85,10 +89,11 @@ pub(crate) struct Live {
     /// Separate from `collections`, so that nobody waits behind the namespace controller.
     pub(crate) content_lists: Semaphore,
     pub(crate) collections: Semaphore,
+    pub(crate) searches: Semaphore,
     pub(crate) identity: Identity,
     /// The records of Helm releases as they were before the uninstallation began, by UID.
     pub(crate) releases: Mutex<Recent<Bytes>>,
-    pub(crate) doubts: Mutex<Vec<Doubt>>,
+    pub(crate) unconfirmed: Mutex<Vec<UnconfirmedDeletion>>,
     /// When to look for retained volumes; `None` once there can be none.
     pub(crate) volumes_due: Mutex<Option<Instant>>,
     failures: [AtomicU64; REASONS.len()],
@@ -123,9 +128,10 @@ impl Bin {
                 containers: Semaphore::new(CONTAINERS_MAX),
                 content_lists: Semaphore::new(CONTENT_LISTS_MAX),
                 collections: Semaphore::new(COLLECTIONS_MAX),
+                searches: Semaphore::new(SEARCH_LISTS_MAX),
                 identity: Identity::default(),
                 releases: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
-                doubts: Mutex::default(),
+                unconfirmed: Mutex::default(),
                 // An earlier process may have had `retainVolumes`.
                 volumes_due: Mutex::new(Some(Instant::now() + VOLUMES_INTERVAL)),
                 failures: Default::default(),
@@ -140,6 +146,7 @@ impl Bin {
             store,
             cluster,
             live,
+            surveys: Surveys::new(),
         })
     }
 

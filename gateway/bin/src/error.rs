@@ -26,6 +26,14 @@ pub(crate) enum SaveError {
     SlowDisk,
     #[error("the gateway cannot change the reclaim policy of a volume ({0})")]
     Retain(String),
+    #[error("the search for what goes with it is incomplete: {0}")]
+    Search(Box<SaveError>),
+    #[error("there are more than {0} owner references")]
+    References(usize),
+    #[error(
+        "a controller's further deletions of a cluster-scoped kind search only the resources that its first one found"
+    )]
+    Narrowed,
 }
 
 /// The values of the metric's `reason` label.
@@ -42,6 +50,13 @@ impl SaveError {
         SaveError::Read { path, cause }
     }
 
+    pub(crate) fn unread(api: &sluice_kube::UnreadApi) -> Self {
+        match api.version.as_str() {
+            "" => Self::read("/apis", &api.error),
+            version => Self::read(format!("the API {}/{version}", api.group), &api.error),
+        }
+    }
+
     pub(crate) fn retain(error: &sluice_kube::Error) -> Self {
         SaveError::Retain(match error.status() {
             Some(StatusCode::FORBIDDEN) => "403 Forbidden; grant its user patch".to_owned(),
@@ -54,10 +69,11 @@ impl SaveError {
     pub(crate) fn reason(&self) -> usize {
         match self {
             Self::Forbidden(_) | Self::Read { .. } | Self::Unconfirmed | Self::Unseen => 0,
-            Self::TooLarge(_) => 1,
-            Self::Timeout(_) => 2,
+            Self::TooLarge(_) | Self::References(_) => 1,
+            Self::Timeout(_) | Self::Narrowed => 2,
             Self::Disk(_) | Self::SlowDisk => 3,
             Self::Retain(_) => 4,
+            Self::Search(cause) => cause.reason(),
         }
     }
 

@@ -13,7 +13,6 @@
 pub mod admin;
 mod bin;
 mod disk;
-mod doubt;
 mod error;
 mod identity;
 pub mod inline;
@@ -24,7 +23,9 @@ mod reader;
 mod recent;
 mod save;
 mod scope;
+mod surveys;
 mod target;
+mod unconfirmed;
 pub mod volumes;
 pub mod webhook;
 
@@ -32,4 +33,4 @@ pub use bin::{Bin, Bins, Settings, Statistics};
 pub use disk::{Bounds, Store};
 pub use keys::{InvalidKey, Keys};
 pub use maintain::maintain;
-pub use scope::{Scope, ScopeSpec};
+pub use scope::{Scope, ScopeSpec, is_kubernetes_controller};

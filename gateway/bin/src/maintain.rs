@@ -28,7 +28,7 @@ pub async fn maintain(bins: Bins, stop: CancellationToken) {
             sleep(INTERVAL).await;
         }
     };
-    let doubts = async {
+    let unconfirmed = async {
         loop {
             let bins = bins();
             join_all(bins.values().map(|it| verify(it))).await;
@@ -44,7 +44,7 @@ pub async fn maintain(bins: Bins, stop: CancellationToken) {
             sleep(INTERVAL).await;
         }
     };
-    stop.run_until_cancelled(join3(files, doubts, volumes))
+    stop.run_until_cancelled(join3(files, unconfirmed, volumes))
         .await;
 }
 
@@ -62,10 +62,15 @@ async fn tidy(bin: &Bin) {
 /// One read at a time, which is no burden for an apiserver.
 async fn verify(bin: &Bin) {
     let now = Instant::now();
-    let due = Vec::from_iter(bin.live.doubts.lock().extract_if(.., |it| it.due <= now));
-    for doubt in due {
-        let open = doubt.verify(&*bin.cluster, &bin.store).await;
-        bin.live.doubts.lock().extend(open);
+    let due = Vec::from_iter(
+        bin.live
+            .unconfirmed
+            .lock()
+            .extract_if(.., |it| it.due <= now),
+    );
+    for deletion in due {
+        let open = deletion.verify(&*bin.cluster, &bin.store).await;
+        bin.live.unconfirmed.lock().extend(open);
     }
 }
 
@@ -77,8 +82,7 @@ async fn release_volumes(bin: &Bin) {
     }
     let keep_for = bin.settings.bounds.keep_for();
     let has_batch = |id: &str| bin.store.index.lock().catalog.has_batch(id);
-    let cutoff = clock::wall().saturating_sub(keep_for);
-    let has_any = volumes::expire(&*bin.cluster, cutoff, has_batch).await;
+    let has_any = volumes::expire(&*bin.cluster, clock::wall(), keep_for, has_batch).await;
     let has_any = has_any.unwrap_or_else(|error| {
         // A gateway that may not read volumes has never retained one.
         if matches!(error, SaveError::Forbidden(_)) && !bin.settings.retains_volumes {

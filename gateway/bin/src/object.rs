@@ -1,5 +1,8 @@
 //! The few fields of an object that the bin reads. The rest stays the apiserver's bytes.
 
+use std::time::Duration;
+
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sluice_kube::Path;
@@ -37,6 +40,8 @@ pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
+pub(crate) const SERVICES: (&str, &str) = ("", "services");
+pub(crate) const ENDPOINTS: (&str, &str) = ("", "endpoints");
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -53,6 +58,7 @@ pub(crate) struct Metadata {
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) resource_version: String,
+    creation_timestamp: Option<String>,
     deletion_timestamp: Option<String>,
     owner_references: Option<Vec<Owner>>,
     labels: Option<Labels>,
@@ -90,9 +96,33 @@ impl Metadata {
         self.deletion_timestamp.is_some()
     }
 
+    /// Since the Unix epoch.
+    pub(crate) fn created(&self) -> Option<Duration> {
+        let time: Timestamp = self.creation_timestamp.as_ref()?.parse().ok()?;
+        time.as_duration().try_into().ok()
+    }
+
+    /// For the Endpoints of a Service without a selector, which keep the label from when it had one.
+    pub(crate) fn ignore_endpoints_manager(&mut self) {
+        if let Some(labels) = &mut self.labels {
+            labels.endpoints_manager = None;
+        }
+    }
+
     pub(crate) fn owners(&self) -> impl Iterator<Item = &str> {
         let owners = self.owner_references.iter().flatten();
         owners.map(|it| it.uid.as_str())
+    }
+
+    pub(crate) fn owner_kinds(&self) -> impl Iterator<Item = &str> {
+        let owners = self.owner_references.iter().flatten();
+        owners.map(|owner| owner.kind.as_str())
+    }
+
+    pub(crate) fn owners_of_kind(&self, kind: &str) -> impl Iterator<Item = &str> {
+        let owners = self.owner_references.iter().flatten();
+        let owners = owners.filter(move |owner| owner.kind == kind);
+        owners.map(|owner| owner.uid.as_str())
     }
 
     pub(crate) fn is_owned_by(&self, kind: &str) -> bool {
@@ -119,6 +149,22 @@ impl Metadata {
         let it = labels.filter(|it| it.owner.as_deref() == Some("helm"))?;
         Some((it.name.as_deref()?, it.status.as_deref()?))
     }
+}
+
+/// Whether a Service sends its traffic to Endpoints that Kubernetes does not write.
+pub(crate) fn has_own_endpoints(service: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Service {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    struct Spec {
+        selector: Option<serde::de::IgnoredAny>,
+        #[serde(default, rename = "type")]
+        kind: String,
+    }
+    let service = sluice_objects::raw::typed(service);
+    service.is_ok_and(|Service { spec }| spec.selector.is_none() && spec.kind != "ExternalName")
 }
 
 /// The object on one line, with `apiVersion` and `kind`. `None` unless it is a JSON object.

@@ -9,6 +9,7 @@ use sluice_kube::{
     Client, Collection, Encoding, Error, Limits, METADATA_LIST, Pages, Path, Request,
     ResponseFuture, SendOptions, Transport,
 };
+use sluice_objects::raw;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
@@ -88,6 +89,24 @@ impl<'a> Reader<'a> {
     fn client_up_to(&self, bytes: usize) -> Client<'_> {
         let timeout = self.remaining().min(READ_TIMEOUT + self.queue_wait);
         Client::new(self, Limits { timeout, bytes })
+    }
+
+    /// A list from the apiserver's cache, for which a consistent one could wait 100 ms. `None` if it
+    /// has to be read in pages.
+    pub(crate) async fn cached_list(&self, path: &Path) -> Result<Option<Vec<Bytes>>, SaveError> {
+        // The cache ignores the limit, but not every resource has one.
+        let request = Request::get(path.clone()).param("limit", PAGE_ITEMS);
+        let client = self.client_up_to(PAGE_BYTES_MAX);
+        let response = client.send(request.param("resourceVersion", 0)).await;
+        match response
+            .and_then(|response| Ok(raw::list(Encoding::Json, &response.success()?.body)?))
+        {
+            Ok(list) => Ok(list.continue_token.is_empty().then_some(list.items)),
+            Err(Error::TooLarge { .. }) => Ok(None),
+            Err(error) if stores_nothing(&error) => Ok(Some(Vec::new())),
+            Err(_) if self.remaining().is_zero() => Err(self.timed_out()),
+            Err(error) => Err(SaveError::read(path, &error)),
+        }
     }
 
     /// `None` if the object does not exist.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use sluice_core::identity::{UserInfo, service_account};
 use sluice_core::terms::{Terms, excluding};
 
-use crate::object::{DEFINITIONS, Metadata, NAMESPACES};
+use crate::object::{DEFINITIONS, ENDPOINTS, Metadata, NAMESPACES};
 
 /// A group and a plural.
 type Id<'a> = (&'a str, &'a str);
@@ -26,7 +26,6 @@ pub(crate) const DERIVED: [Id<'static>; 5] = [
 ];
 
 const PODS: Id<'static> = ("", "pods");
-const ENDPOINTS: Id<'static> = ("", "endpoints");
 
 /// The controller manager's service accounts that delete, and do not end in `-controller`.
 const CONTROLLERS: [&str; 5] = [
@@ -63,6 +62,12 @@ impl Class {
             None => Class::Person,
         }
     }
+}
+
+/// Whether a user is one of Kubernetes' own controllers, or a kubelet.
+#[must_use]
+pub fn is_kubernetes_controller(user: &str) -> bool {
+    Class::of(user) == Class::Routine
 }
 
 /// The lists of a bin's `match`. An empty one matches everything.
@@ -144,9 +149,13 @@ impl Scope {
             Class::Person => false,
         };
         // A controller may be finishing the deletion of a user who matches.
-        if is_churn || !(class == Class::Routine || self.has_user(user)) {
-            return false;
-        }
+        !is_churn
+            && (class == Class::Routine || self.has_user(user))
+            && self.has_target(id, namespace, name)
+    }
+
+    /// As [`Scope::wants`], for any caller.
+    pub(crate) fn has_target(&self, id: Id<'_>, namespace: &str, name: &str) -> bool {
         match id {
             NAMESPACES => !self.excludes(id) && self.namespaces.admits(name),
             DEFINITIONS => !self.excludes(id),

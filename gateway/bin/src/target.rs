@@ -25,6 +25,15 @@ impl Target {
         }
     }
 
+    /// How a note of what is missing names it.
+    pub(crate) fn name_or_all(&self) -> &str {
+        if self.name.is_empty() {
+            "*"
+        } else {
+            &self.name
+        }
+    }
+
     fn is_container(&self) -> bool {
         matches!(self.resource.id(), NAMESPACES | DEFINITIONS)
     }

@@ -1,6 +1,7 @@
 //! `retainVolumes`: sets the volume of a deleted claim to `Retain`, and later sets it back.
 //!
-//! All state is on the volume, so any replica, or a restore, can give it its policy back.
+//! All state is on the volume, including its deadline, so any replica or a restore can give it its
+//! policy back.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub const RETAINED_LABEL: &str = "sluice.io/retained-by-bin";
 /// The annotation with the volume's own reclaim policy.
 pub const POLICY_ANNOTATION: &str = "sluice.io/reclaim-policy";
 const TIME_ANNOTATION: &str = "sluice.io/retained-at";
+const DEADLINE_ANNOTATION: &str = "sluice.io/retained-until";
 
 const RETAIN: &str = "Retain";
 
@@ -44,7 +46,7 @@ pub fn release_patch(resource_version: &str, policy: &str) -> Value {
         "metadata": {
             "resourceVersion": resource_version,
             "labels": {RETAINED_LABEL: null},
-            "annotations": {POLICY_ANNOTATION: null, TIME_ANNOTATION: null},
+            "annotations": {POLICY_ANNOTATION: null, TIME_ANNOTATION: null, DEADLINE_ANNOTATION: null},
         },
         "spec": {"persistentVolumeReclaimPolicy": policy},
     })
@@ -69,8 +71,7 @@ impl Claim {
         }
         let volume = raw::typed::<Object>(json).ok()?.spec.volume_name;
         let uid = object.uid.clone();
-        // The claim of an ephemeral volume is not restored.
-        (!volume.is_empty() && !object.is_owned_by("Pod")).then_some(Claim { uid, volume })
+        (!volume.is_empty()).then_some(Claim { uid, volume })
     }
 }
 
@@ -99,6 +100,12 @@ struct Marks {
     policy: Option<String>,
     #[serde(rename = "sluice.io/retained-at")]
     time: Option<String>,
+    #[serde(rename = "sluice.io/retained-until")]
+    deadline: Option<String>,
+    #[serde(rename = "sluice.io/critical")]
+    critical: Option<String>,
+    #[serde(rename = "policy.kruise.io/delete-protection")]
+    delete_protection: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -129,6 +136,36 @@ impl Volume {
             _ => current,
         }
     }
+
+    /// `None` if its marks are missing or cannot be read.
+    fn deadline(&self, keep_for: Duration) -> Option<Timestamp> {
+        let marks = &self.metadata.annotations;
+        let time: Timestamp = marks.time.as_ref()?.parse().ok()?;
+        let deadline = marks.deadline.as_deref().map(str::parse::<Timestamp>);
+        // Earlier releases write no deadline, and leave that of a former deletion in place.
+        let deadline = deadline
+            .transpose()
+            .ok()?
+            .filter(|deadline| *deadline > time);
+        Some(deadline.unwrap_or_else(|| after(time, keep_for)))
+    }
+
+    fn has_expired(&self, now: Timestamp, keep_for: Duration) -> bool {
+        let labels = &self.metadata.labels;
+        let is_protected =
+            labels.critical.as_deref() == Some("true") || labels.delete_protection.is_some();
+        // Without the claim's UID, a restore or a person has reserved it for a new claim.
+        let is_in_use = self.status.phase == "Bound" || self.spec.claim_ref.uid.is_empty();
+        !is_protected
+            && !is_in_use
+            && self
+                .deadline(keep_for)
+                .is_some_and(|deadline| deadline < now)
+    }
+}
+
+fn after(time: Timestamp, duration: Duration) -> Timestamp {
+    time.checked_add(duration).unwrap_or(Timestamp::MAX)
 }
 
 /// One version of a volume that has the marks.
@@ -173,8 +210,9 @@ pub(crate) async fn retain(
     claim: &Claim,
     batch: &str,
     now: Duration,
+    keep_for: Duration,
 ) -> Result<Option<Retained>, SaveError> {
-    let time = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or_default();
+    let time = after(Timestamp::UNIX_EPOCH, now);
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
         let Some(json) = reader.get(path(&claim.volume)).await? else {
@@ -186,6 +224,8 @@ pub(crate) async fn retain(
         if volume.spec.claim_ref.uid != claim.uid || volume.own_policy() == RETAIN {
             return Ok(None);
         }
+        // Another replica may have saved the same deletion, for longer.
+        let deadline = after(time, keep_for).max(volume.deadline(keep_for).unwrap_or(time));
         let change = json!({
             "metadata": {
                 "resourceVersion": volume.metadata.resource_version,
@@ -193,6 +233,7 @@ pub(crate) async fn retain(
                 "annotations": {
                     POLICY_ANNOTATION: volume.own_policy(),
                     TIME_ANNOTATION: time.to_string(),
+                    DEADLINE_ANNOTATION: deadline.to_string(),
                 },
             },
             "spec": {"persistentVolumeReclaimPolicy": RETAIN},
@@ -210,16 +251,15 @@ pub(crate) async fn retain(
     }
 }
 
-/// Releases the volumes that were marked before `cutoff` and whose batch is gone. Returns whether
-/// there were any marked ones.
+/// Releases the volumes whose deadline has passed and whose batch is gone. `keep_for` applies to marks
+/// without a deadline. Returns whether there were any marked ones.
 pub(crate) async fn expire(
     cluster: &dyn Transport,
-    cutoff: Duration,
+    now: Duration,
+    keep_for: Duration,
     has_batch: impl Fn(&str) -> bool,
 ) -> Result<bool, SaveError> {
-    let cutoff = Timestamp::UNIX_EPOCH
-        .checked_add(cutoff)
-        .unwrap_or_default();
+    let now = after(Timestamp::UNIX_EPOCH, now);
     let selection = Selection {
         labels: RETAINED_LABEL.to_owned(),
         ..Selection::default()
@@ -233,13 +273,8 @@ pub(crate) async fn expire(
                 continue;
             };
             has_any = true;
-            let metadata = &volume.metadata;
-            let time = metadata.annotations.time.as_deref().unwrap_or_default();
-            let is_old = time.parse::<Timestamp>().is_ok_and(|it| it < cutoff);
-            // A restore has just reserved it, and a provisioner would still erase it.
-            let is_reserved =
-                volume.status.phase == "Released" && volume.spec.claim_ref.uid.is_empty();
-            if !is_old || is_reserved || metadata.labels.batch.as_deref().is_some_and(&has_batch) {
+            let batch = volume.metadata.labels.batch.as_deref();
+            if !volume.has_expired(now, keep_for) || batch.is_some_and(&has_batch) {
                 continue;
             }
             let retained = Retained::of(&volume);
@@ -255,4 +290,64 @@ pub(crate) async fn expire(
         }
     }
     failure.map_or(Ok(has_any), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As 667f925 marked it.
+    fn marked() -> Value {
+        json!({
+            "metadata": {
+                "labels": {"sluice.io/retained-by-bin": "00000000aa"},
+                "annotations": {
+                    "sluice.io/reclaim-policy": "Delete",
+                    "sluice.io/retained-at": "2026-01-01T00:00:00.123456789Z",
+                },
+            },
+            "spec": {"persistentVolumeReclaimPolicy": "Retain", "claimRef": {"uid": "a"}},
+            "status": {"phase": "Released"},
+        })
+    }
+
+    /// Two days after it was marked, for a `keepFor` of one day and of three.
+    fn has_expired(volume: Value) -> [bool; 2] {
+        let volume: Volume = serde_json::from_value(volume).unwrap();
+        let now = "2026-01-03T00:00:00Z".parse().unwrap();
+        [1, 3].map(|days| volume.has_expired(now, Duration::from_secs(days * 86_400)))
+    }
+
+    #[test]
+    fn keep_for_applies_only_to_a_mark_without_its_own_deadline() {
+        assert_eq!(has_expired(marked()), [true, false]);
+        for (deadline, expected) in [
+            ("2026-01-04T00:00:00Z", [false, false]),
+            ("2026-01-02T00:00:00Z", [true, true]),
+            ("2025-12-01T00:00:00Z", [true, false]),
+            ("next week", [false, false]),
+        ] {
+            let mut volume = marked();
+            volume["metadata"]["annotations"][DEADLINE_ANNOTATION] = json!(deadline);
+            assert_eq!(has_expired(volume), expected, "{deadline}");
+        }
+    }
+
+    #[test]
+    fn a_volume_that_is_protected_or_in_use_does_not_expire() {
+        for (parent, field, value) in [
+            ("/metadata/labels", "sluice.io/critical", "true"),
+            (
+                "/metadata/labels",
+                "policy.kruise.io/delete-protection",
+                "Always",
+            ),
+            ("/status", "phase", "Bound"),
+            ("/spec/claimRef", "uid", ""),
+        ] {
+            let mut volume = marked();
+            volume.pointer_mut(parent).unwrap()[field] = json!(value);
+            assert_eq!(has_expired(volume), [false, false], "{field}");
+        }
+    }
 }

@@ -24,7 +24,7 @@ use crate::scope::{DERIVED, Scope, TRANSIENT};
 use crate::target::Target;
 use crate::{Bin, Bins};
 
-/// The apiserver's patience, and the part of it for reading contents.
+/// The apiserver's timeout, and the part of it for reading contents.
 const TIMEOUT_SECONDS: u32 = 10;
 const MAX_WAIT: Duration = Duration::from_secs(7);
 
@@ -120,6 +120,7 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
         },
         arrived: (clock::now(), clock::wall()),
         is_collection: request.name.is_empty(),
+        is_unverified: false,
         reviewed: Some(Items {
             kind: request.kind.kind.clone(),
             objects: vec![json],

@@ -1,6 +1,7 @@
 //! The recycle bin as a layer. It is below the guards, so what they deny is never saved.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
@@ -9,15 +10,21 @@ use parking_lot::Mutex;
 use sluice_bin::Bin;
 use sluice_bin::inline::{self, Call};
 use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue as _;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use sluice_proxy::upstream::Cluster;
 
 use super::backend::Backend;
+use super::confirm::{confirm_caller, is_impersonating};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
 use crate::snapshot::Target;
+
+/// The part of the bin's five seconds for reviews that may go to the caller's name.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Saves what a request deletes, and passes everything else on.
 #[derive(Clone, Copy)]
@@ -30,13 +37,35 @@ impl<B: Backend> Backend for Saving<B> {
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
         let applies = |bin: &&Arc<Bin>| {
             let (info, user) = (exchange.info.get(), &exchange.caller.get().user);
-            !exchange.is_probe && inline::applies(bin, info, user)
+            !exchange.is_probe
+                && match is_user_unknown(exchange) {
+                    true => inline::applies_to_some_caller(bin, info),
+                    false => inline::applies(bin, info, user),
+                }
         };
         match exchange.bin.as_ref().filter(applies).cloned() {
             None => Either::Left(self.0.call(exchange)),
             Some(bin) => Either::Right(save(bin, exchange, self.0)),
         }
     }
+}
+
+/// In `passThrough` mode, an impersonation is not reviewed until a layer needs that.
+fn is_user_unknown(exchange: &Exchange) -> bool {
+    exchange.is_unverified
+        || (exchange.caller.get().impersonator.is_none() && is_impersonating(exchange))
+}
+
+/// The effective user, unless its reviews fail or are slow.
+async fn identify(exchange: &mut Exchange) -> Result<Option<Arc<UserInfo>>, Refusal> {
+    // A token can be authorized without its name, so the wait of a guard for that name counts too.
+    let start = match exchange.passed_credential {
+        Some(_) => exchange.trace.received(),
+        None => clock::now(),
+    };
+    let deadline = (start + IDENTIFY_TIMEOUT).into();
+    let confirmed = tokio::time::timeout_at(deadline, confirm_caller(exchange)).await;
+    confirmed.unwrap_or(Ok(None))
 }
 
 /// Boxed, so that other requests do not carry this future.
@@ -46,6 +75,13 @@ fn save<B: Backend>(
     inner: B,
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
+        let started = clock::now();
+        if is_user_unknown(exchange)
+            && let Some(user) = identify(exchange).await?
+            && !inline::applies(&bin, exchange.info.get(), &user)
+        {
+            return inner.call(exchange).await;
+        }
         let (info, reads) = (exchange.info.get().clone(), Reads::of(exchange));
         let user = Arc::clone(&exchange.caller.get().user);
         let mut call = Call::new(&bin, &info, &user).sent_by(
@@ -53,9 +89,17 @@ fn save<B: Backend>(
             exchange.client.ip(),
             exchange.trace.id().to_string(),
         );
+        call = call.identified_in(clock::since(started));
         call = call.arrived(exchange.trace.received(), exchange.trace.wall());
         if let Some(impersonator) = &exchange.caller.get().impersonator {
             call = call.impersonated_by(&impersonator.name);
+        }
+        if is_user_unknown(exchange) {
+            call = call.unverified(
+                exchange
+                    .passed_credential
+                    .map(|_| exchange.request.headers()),
+            );
         }
         if let Some(reads) = &reads {
             call = call.queued(reads, reads.queue.max_wait());

@@ -5,6 +5,7 @@
 //! ```
 //! Nothing is read, not even the request's body, until an apiserver has authorized the caller.
 
+mod as_caller;
 mod request;
 
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::WARNING;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::buffer::buffer_body;
 use sluice_core::identity::UserInfo;
@@ -22,6 +23,7 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_kube::{Attributes, Transport};
 use sluice_objects::raw;
 
+use self::as_caller::AsCaller;
 use crate::Bin;
 use crate::disk::format::Origin;
 use crate::error::SaveError;
@@ -39,6 +41,14 @@ const USER_AGENT_CHARS_MAX: usize = 256;
 /// False if the request line shows that there is nothing to save. It allocates nothing.
 #[must_use]
 pub fn applies(bin: &Bin, info: &RequestInfo, user: &UserInfo) -> bool {
+    let id = (info.group(), info.resource());
+    applies_to_some_caller(bin, info)
+        && (bin.settings.scope).wants(user, id, info.namespace(), request::name(info))
+}
+
+/// As [`applies`], while the caller is not known.
+#[must_use]
+pub fn applies_to_some_caller(bin: &Bin, info: &RequestInfo) -> bool {
     let (id, name) = ((info.group(), info.resource()), info.name());
     let is_candidate = match info.verb() {
         Verb::Delete | Verb::DeleteCollection => true,
@@ -50,7 +60,7 @@ pub fn applies(bin: &Bin, info: &RequestInfo, user: &UserInfo) -> bool {
     is_candidate
         && info.is_resource()
         && info.subresource().is_empty()
-        && (bin.settings.scope).wants(user, id, info.namespace(), request::name(info))
+        && (bin.settings.scope).has_target(id, info.namespace(), request::name(info))
 }
 
 /// A request for which [`applies`] is true.
@@ -62,6 +72,9 @@ pub struct Call<'a> {
     arrived: (Instant, Duration),
     transport: &'a dyn Transport,
     queue_wait: Duration,
+    review_timeout: Duration,
+    is_unverified: bool,
+    as_caller: Option<AsCaller<'a>>,
 }
 
 /// What to do once the apiserver has responded.
@@ -103,6 +116,9 @@ impl<'a> Call<'a> {
             arrived: (clock::now(), clock::wall()),
             transport: &*bin.cluster,
             queue_wait: Duration::ZERO,
+            review_timeout: READ_TIMEOUT,
+            is_unverified: false,
+            as_caller: None,
         }
     }
 
@@ -125,6 +141,22 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn impersonated_by(mut self, user: &str) -> Self {
         self.origin.impersonator = Some(user.to_owned());
+        self
+    }
+
+    /// Says that the request may act as another user, because its token or impersonation could not be
+    /// reviewed. `passed` has its headers, if the apiserver gets its token.
+    #[must_use]
+    pub fn unverified(mut self, passed: Option<&HeaderMap>) -> Self {
+        self.is_unverified = true;
+        self.as_caller = passed.and_then(|headers| AsCaller::new(&*self.bin.cluster, headers));
+        self
+    }
+
+    /// Takes the time that identifying the caller took from the time for authorizing it.
+    #[must_use]
+    pub fn identified_in(mut self, time: Duration) -> Self {
+        self.review_timeout = READ_TIMEOUT.saturating_sub(time);
         self
     }
 
@@ -154,6 +186,7 @@ impl<'a> Call<'a> {
             origin: self.origin.clone(),
             arrived: self.arrived,
             is_collection: self.info.verb() == Verb::DeleteCollection,
+            is_unverified: self.is_unverified,
             reviewed: None,
         };
         let is_required = deletion.is_required(self.bin);
@@ -230,7 +263,7 @@ impl<'a> Call<'a> {
     /// Whether the caller may make this request; `None` if no apiserver says.
     async fn review(&self) -> Option<bool> {
         // An apiserver authorizes this group before it asks any authorizer.
-        if self.user.is_member("system:masters") {
+        if self.as_caller.is_none() && self.user.is_member("system:masters") {
             return Some(true);
         }
         let info = self.info;
@@ -247,8 +280,20 @@ impl<'a> Call<'a> {
             ..Attributes::default()
         };
         // Not queued: the gateway's reviews never wait behind clients.
-        let reader = Reader::new(&*self.bin.cluster, Duration::ZERO, READ_TIMEOUT);
-        reader.client().allows(self.user, &action).await.ok()
+        let verdict = match &self.as_caller {
+            Some(caller) => {
+                let reader = Reader::new(caller, Duration::ZERO, self.review_timeout);
+                reader.client().allows_self(&action).await
+            }
+            None => {
+                let reader = Reader::new(&*self.bin.cluster, Duration::ZERO, self.review_timeout);
+                reader.client().allows(self.user, &action).await
+            }
+        };
+        // A denial would name the wrong user.
+        verdict
+            .ok()
+            .filter(|is_allowed| *is_allowed || !self.is_unverified)
     }
 
     /// Only an authorized caller learns why the bin failed.

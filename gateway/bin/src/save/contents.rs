@@ -3,25 +3,20 @@
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use sluice_kube::{Contents, Search, StoredResource};
+use sluice_kube::StoredResource;
 use sluice_objects::raw;
 
-use super::dependents::{self, Owners};
 use super::job::{Job, Role};
 use crate::error::SaveError;
 use crate::object::{CLAIMS, DEFINITIONS, Metadata, NAMESPACES, Resource};
-use crate::reader::{List, READ_TIMEOUT, Reader, Selection};
+use crate::reader::{List, READ_TIMEOUT, Selection};
 
 /// Lists of one deletion that run at once, so that a slow API does not hold up the rest.
-pub(super) const LISTS_AT_ONCE: usize = 4;
+const LISTS_AT_ONCE: usize = 4;
 
 pub(super) enum Container {
     Namespace(String),
-    Definition {
-        uid: String,
-        resource: Resource,
-        is_namespaced: bool,
-    },
+    Definition(Resource),
 }
 
 impl Container {
@@ -33,7 +28,6 @@ impl Container {
         #[derive(Deserialize)]
         struct Spec {
             group: String,
-            scope: String,
             names: Names,
             versions: Vec<Version>,
         }
@@ -54,11 +48,8 @@ impl Container {
                 // The storage version needs no conversion webhook, which may be gone already.
                 let served = spec.versions.iter().filter(|it| it.served);
                 let version = served.max_by_key(|it| it.storage)?;
-                Some(Container::Definition {
-                    uid: object.uid.clone(),
-                    resource: Resource::new(&spec.group, &version.name, &spec.names.plural),
-                    is_namespaced: spec.scope == "Namespaced",
-                })
+                let resource = Resource::new(&spec.group, &version.name, &spec.names.plural);
+                Some(Container::Definition(resource))
             }
             _ => None,
         }
@@ -68,35 +59,24 @@ impl Container {
 pub(super) async fn save(job: &Job<'_>, container: &Container) -> Result<(), SaveError> {
     match container {
         Container::Namespace(name) => namespace(job, name).await,
-        Container::Definition { resource, .. }
-            if !job.bin.settings.scope.has_resource(resource.id()) =>
-        {
+        Container::Definition(resource) => {
+            if job.bin.settings.scope.has_resource(resource.id())
+                && let Err(error) = definition(job, resource).await
+            {
+                job.fail(resource, "", "*", error).await;
+            }
             Ok(())
         }
-        Container::Definition {
-            uid,
-            resource,
-            is_namespaced,
-        } => {
-            let mut owners = Owners::new(uid, *is_namespaced);
-            let mut list = List::new(resource.collection(""), &Selection::default());
-            let objects = async {
-                let _permit = job.reader.permit(&job.bin.live.content_lists).await?;
-                while let Some(items) = list.next(&job.reader).await? {
-                    job.add(resource, &items, Role::Content).await?;
-                    owners.extend(&items);
-                }
-                Ok(())
-            };
-            match objects.await {
-                Ok(()) => dependents::save(job, resource, owners).await,
-                Err(error) => {
-                    job.fail(resource, "", "*", error).await;
-                    Ok(())
-                }
-            }
-        }
     }
+}
+
+async fn definition(job: &Job<'_>, resource: &Resource) -> Result<(), SaveError> {
+    let _permit = job.reader.permit(&job.bin.live.content_lists).await?;
+    let mut list = List::new(resource.collection(""), &Selection::default());
+    while let Some(items) = list.next(&job.reader).await? {
+        job.add(resource, &items, Role::Instance).await?;
+    }
+    Ok(())
 }
 
 async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
@@ -111,15 +91,11 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
             Ok(()) => {}
         }
     }
-    let mut discovery = discover(job, namespace, job.reader.part(2)).await;
+    let mut discovery = job.discover(namespace, job.reader.part(2)).await;
     (discovery.resources).retain(|it| !(has_claims && (&*it.group, &*it.plural) == CLAIMS));
     for api in &discovery.unread {
-        let path = match api.version.as_str() {
-            "" => "/apis".to_owned(),
-            version => format!("the API {}/{version}", api.group),
-        };
         let group = Resource::new(&api.group, &api.version, "");
-        let error = SaveError::read(path, &api.error);
+        let error = SaveError::unread(api);
         job.fail(&group, namespace, "*", error).await;
     }
     // The resources of a stuck aggregated API would time out one after another.
@@ -162,18 +138,4 @@ async fn objects(job: &Job<'_>, resource: &Resource, namespace: &str) -> Result<
         job.add(resource, &items, Role::Content).await?;
     }
     Ok(())
-}
-
-/// The resources in scope that may have objects in `namespace`; all of them if that is empty.
-pub(super) async fn discover(job: &Job<'_>, namespace: &str, reader: Reader<'_>) -> Contents {
-    let (settings, scope) = (&job.bin.settings, &job.bin.settings.scope);
-    let search = Search {
-        namespace,
-        since: job.deletion.arrived.0,
-        limit: reader.remaining(),
-        wants_group: &|group| scope.has_group(group),
-        wants_resource: &|group, plural| scope.has_resource((group, plural)),
-    };
-    // Not queued as the caller's, because other deletions share these reads.
-    Box::pin(settings.inventory.search(&*job.bin.cluster, search)).await
 }

@@ -1,152 +1,116 @@
-//! The objects that the garbage collector will remove after a CRD's objects.
-//!
-//! They are searched for beforehand, because the controller manager often bypasses the gateway.
-//! The search reads only metadata, and is best effort: what it misses is saved if it passes later.
+//! Saves the objects that go with others: those that the garbage collector removes, and the Endpoints
+//! that the apiserver removes with a Service. The gateway may never see either go.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
-use futures_util::{StreamExt as _, stream};
-use parking_lot::Mutex;
+use futures_util::future::join_all;
+use sluice_kube::Path;
 use sluice_objects::raw;
 
-use super::contents::{LISTS_AT_ONCE, discover};
+use super::graph::Dependent;
 use super::job::{Job, Role};
+use super::search::{self, Listed, Owners};
 use crate::error::SaveError;
-use crate::object::{Head, NAMESPACES, Resource};
-use crate::reader::{Items, List, Reader, Selection};
+use crate::object::{ENDPOINTS, Head, Resource};
+use crate::reader::{Items, List, Selection};
 use crate::recent::Key;
 
-/// With objects in more namespaces than this, one list of the whole cluster is cheaper.
-const NAMESPACES_MAX: usize = 4;
+/// Objects that are read at the same time.
+const READS_AT_ONCE: usize = 8;
 
-/// Owner references that the search holds, at about 70 bytes each.
-const REFERENCES_MAX: usize = 250_000;
-
-/// Generations of dependents. Real chains have two or three.
-const DEPTH_MAX: usize = 8;
-
-/// A CRD and its objects.
-pub(super) struct Owners {
-    uids: HashSet<Key>,
-    /// `None` if dependents can be in any namespace.
-    namespaces: Option<BTreeSet<String>>,
-    is_namespaced: bool,
-}
-
-impl Owners {
-    pub(super) fn new(definition_uid: &str, is_namespaced: bool) -> Self {
-        Owners {
-            uids: HashSet::from([Key::of(definition_uid)]),
-            namespaces: is_namespaced.then(BTreeSet::new),
-            is_namespaced,
+pub(super) async fn save(job: &Job<'_>, owners: &Owners) -> Result<(), SaveError> {
+    let found = search::run(job, owners).await;
+    if let Some(cause) = &found.failure {
+        // No denial, or one API that is down would stop the deletion of every custom resource.
+        let (target, error) = (
+            &job.deletion.target,
+            SaveError::Search(Box::new(cause.clone())),
+        );
+        job.note(
+            &target.resource,
+            &target.namespace,
+            target.name_or_all(),
+            &error,
+        )
+        .await;
+    }
+    let mut by_list: BTreeMap<usize, Vec<&Dependent>> = BTreeMap::new();
+    for dependent in found.graph.removed_with(&job.saved_uids().await) {
+        if dependent.is_wanted {
+            by_list.entry(dependent.list).or_default().push(dependent);
         }
     }
-
-    pub(super) fn extend(&mut self, items: &Items) {
-        for head in heads(items) {
-            self.uids.insert(Key::of(&head.metadata.uid));
-            if let Some(namespaces) = &mut self.namespaces {
-                namespaces.insert(head.metadata.namespace);
+    for (index, list) in found.lists.iter().enumerate() {
+        match read(job, list, &by_list.remove(&index).unwrap_or_default()).await {
+            Err(error) if error.is_local() => {
+                job.fail(&list.resource, &list.namespace, "*", error).await
             }
-            self.namespaces.take_if(|it| it.len() > NAMESPACES_MAX);
-        }
-    }
-}
-
-fn heads(items: &Items) -> impl Iterator<Item = Head> {
-    items.objects.iter().filter_map(|it| raw::typed(it).ok())
-}
-
-/// An object that has owners.
-pub(super) struct Candidate {
-    pub(super) uid: Key,
-    pub(super) owners: Vec<Key>,
-    /// Where it was found.
-    pub(super) place: usize,
-}
-
-pub(super) async fn save(job: &Job<'_>, own: &Resource, owners: Owners) -> Result<(), SaveError> {
-    if owners.uids.len() == 1 {
-        return Ok(());
-    }
-    let (scope, search) = (&job.bin.settings.scope, job.reader.part(2));
-    let namespaces = (owners.namespaces).unwrap_or_else(|| BTreeSet::from([String::new()]));
-    let mut places = Vec::new();
-    for found in discover(job, "", search.part(2)).await.resources {
-        let resource = Resource::new(&found.group, &found.version, &found.plural);
-        // A namespaced object cannot own one that is not. A namespace would lack its contents.
-        let id = resource.id();
-        // Of what controllers make again, only the revisions in `apps` are saved.
-        let is_saved = !scope.is_derived(id) || id.0 == "apps";
-        if (found.is_namespaced || !owners.is_namespaced)
-            && ![own.id(), NAMESPACES].contains(&id)
-            && is_saved
-        {
-            places.extend(namespaces.iter().map(|it| (resource.clone(), it.clone())));
-        }
-    }
-    let candidates = candidates(&places, search.metadata_only()).await;
-    let (uids, found_in) = doomed(owners.uids, candidates);
-    for (resource, namespace) in found_in.into_iter().filter_map(|it| places.get(it)) {
-        let mut list = List::new(resource.collection(namespace), &Selection::default());
-        while let Some(mut items) = list.next(&job.reader).await? {
-            let is_doomed = |it: Head| uids.contains(&Key::of(&it.metadata.uid));
-            (items.objects).retain(|it| raw::typed(it).is_ok_and(is_doomed));
-            job.add(resource, &items, Role::Content).await?;
+            result => result?,
         }
     }
     Ok(())
 }
 
-async fn candidates(places: &[(Resource, String)], reader: Reader<'_>) -> Vec<Candidate> {
-    let all = Mutex::new((Vec::new(), 0));
-    let search = |(place, (resource, namespace)): (usize, &(Resource, String))| {
-        let mut list = List::new(resource.collection(namespace), &Selection::default());
-        let all = &all;
-        async move {
-            while let Ok(Some(items)) = list.next(&reader).await {
-                let (candidates, references) = &mut *all.lock();
-                for object in heads(&items).map(|it| it.metadata) {
-                    let owners: Vec<Key> = object.owners().map(Key::of).collect();
-                    *references += owners.len();
-                    if *references > REFERENCES_MAX {
-                        return;
-                    }
-                    let uid = Key::of(&object.uid);
-                    candidates.extend((!owners.is_empty()).then_some(Candidate {
-                        uid,
-                        owners,
-                        place,
-                    }));
-                }
-            }
-        }
+async fn read(job: &Job<'_>, list: &Listed, dependents: &[&Dependent]) -> Result<(), SaveError> {
+    let resource = &list.resource;
+    let uids: HashSet<Key> = dependents.iter().map(|dependent| dependent.uid).collect();
+    let only_dependents = |mut items: Items| {
+        let is_dependent = |head: Head| uids.contains(&Key::of(&head.metadata.uid));
+        items
+            .objects
+            .retain(|json| raw::typed(json).is_ok_and(is_dependent));
+        items
     };
-    let searches: Vec<_> = places.iter().enumerate().map(search).collect();
-    let searches = stream::iter(searches).buffer_unordered(LISTS_AT_ONCE);
-    searches.collect::<()>().await;
-    all.into_inner().0
+    // A list is faster than many GETs, unless it is mostly of other objects.
+    if dependents.len() > 2 * READS_AT_ONCE && dependents.len() >= list.objects / 4 {
+        let mut pages = List::new(resource.collection(&list.namespace), &Selection::default());
+        while let Some(items) = pages.next(&job.reader).await? {
+            job.add(resource, &only_dependents(items), Role::Content)
+                .await?;
+        }
+        return Ok(());
+    }
+    let paths = dependents
+        .iter()
+        .map(|object| resource.collection(&object.namespace).join(&object.name));
+    let paths: Vec<Path> = paths.collect();
+    for paths in paths.chunks(READS_AT_ONCE) {
+        job.add(
+            resource,
+            &only_dependents(get_all(job, paths).await?),
+            Role::Content,
+        )
+        .await?;
+    }
+    Ok(())
 }
 
-/// The UIDs of all that goes, and the places that have dependents. An object goes with its last owner.
-pub(super) fn doomed(
-    mut uids: HashSet<Key>,
-    mut candidates: Vec<Candidate>,
-) -> (HashSet<Key>, BTreeSet<usize>) {
-    let mut places = BTreeSet::new();
-    for _ in 0..DEPTH_MAX {
-        let before = candidates.len();
-        candidates.retain(|it| {
-            let goes = it.owners.iter().all(|owner| uids.contains(owner));
-            if goes {
-                uids.insert(it.uid);
-                places.insert(it.place);
-            }
-            !goes
-        });
-        if candidates.len() == before {
-            break;
+/// Saves the Endpoints of the saved Services that have no selector.
+pub(super) async fn save_endpoints(job: &Job<'_>) -> Result<(), SaveError> {
+    let (resource, mut paths) = (Resource::new(ENDPOINTS.0, "v1", ENDPOINTS.1), Vec::new());
+    if job.bin.settings.scope.has_resource(ENDPOINTS) {
+        for (namespace, name) in job.take_services().await {
+            paths.push(resource.collection(&namespace).join(&name));
         }
     }
-    (uids, places)
+    for paths in paths.chunks(READS_AT_ONCE) {
+        job.add(&resource, &get_all(job, paths).await?, Role::Endpoints)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Those of the objects that exist.
+async fn get_all(job: &Job<'_>, paths: &[Path]) -> Result<Items, SaveError> {
+    let (mut reads, mut objects) = (Vec::new(), Vec::new());
+    for path in paths {
+        reads.push(job.reader.get(path.clone()));
+    }
+    for object in join_all(reads).await {
+        objects.extend(object?);
+    }
+    Ok(Items {
+        kind: String::new(),
+        objects,
+    })
 }

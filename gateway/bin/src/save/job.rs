@@ -6,16 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use sluice_core::runtime::clock;
+use sluice_kube::{Contents, Search};
 use sluice_objects::raw;
 use tokio::sync::Mutex;
 
 use super::contents::Container;
-use super::{Deletion, Outcome, owned};
+use super::search::{self, Owners};
+use super::{Deletion, Outcome};
 use crate::Bin;
 use crate::disk::format::Entry;
 use crate::disk::{Draft, Link, Phase, Subject, Ticket};
 use crate::error::SaveError;
-use crate::object::{self, CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS};
+use crate::object::{self, CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS, SERVICES};
 use crate::reader::{Items, Reader};
 use crate::recent::Key;
 use crate::scope::Class;
@@ -29,8 +31,12 @@ const VOLUMES_AT_ONCE: usize = 8;
 pub(super) enum Role {
     /// The request names it.
     Target,
-    /// It goes with a namespace, a CRD or an owner.
+    /// It goes with a namespace or an owner.
     Content,
+    /// It goes with its CRD.
+    Instance,
+    /// It goes with a Service that has no selector.
+    Endpoints,
 }
 
 /// One deletion that is being saved. Several lists may add to it at once.
@@ -51,8 +57,11 @@ struct State {
     /// The UIDs of the targets that were saved, which `maxSize` bounds.
     targets: HashSet<Key>,
     has_seen_target: bool,
-    /// The targets whose dependents are searched for.
-    owners: HashSet<Key>,
+    /// The UIDs of all that was saved. An object can go both with its owner and with its namespace.
+    saved: HashSet<Key>,
+    owners: Owners,
+    /// The namespaces and names of the Services without a selector.
+    services: Vec<(String, String)>,
     claims: Vec<Claim>,
     retained: Vec<Retained>,
 }
@@ -86,7 +95,10 @@ impl<'a> Job<'a> {
                 path: resource.collection("").to_string(),
                 cause: "an object is malformed".to_owned(),
             };
-            let head: Head = raw::typed(json).map_err(|_| malformed())?;
+            let mut head: Head = raw::typed(json).map_err(|_| malformed())?;
+            if role == Role::Endpoints {
+                head.metadata.ignore_endpoints_manager();
+            }
             let object = &head.metadata;
             // The deletion of a terminating object began earlier, and was saved then.
             if object.is_terminating()
@@ -94,7 +106,8 @@ impl<'a> Job<'a> {
                     .bin
                     .settings
                     .scope
-                    .has_object(resource.id(), object, role == Role::Content)
+                    .has_object(resource.id(), object, role != Role::Target)
+                || state.saved.contains(&Key::of(&object.uid))
                 || (role == Role::Target && self.is_saved(object))
             {
                 continue;
@@ -112,23 +125,36 @@ impl<'a> Job<'a> {
             }
             draft.push(&entry).await?;
             self.link(&draft.ticket, resource, object, role);
-            if role == Role::Target {
+            // Some aggregated APIs assign no UIDs.
+            state
+                .saved
+                .extend((!object.uid.is_empty()).then(|| Key::of(&object.uid)));
+            state
+                .containers
+                .extend(Container::of(resource, object, json));
+            if resource.id() == SERVICES && object::has_own_endpoints(json) {
+                state.services.push((entry.namespace, entry.name));
+            }
+            if role == Role::Instance {
+                state.owners.insert(object);
+            } else if role == Role::Target {
                 state.targets.insert(Key::of(&object.uid));
-                // Controllers delete what they own all day, and a search for each would be a burden.
-                let is_deliberate = match self.deletion.class() {
-                    Class::Person => true,
-                    Class::Automation => !object.has_controller(),
-                    Class::Routine => false,
-                };
-                if is_deliberate && !owned::resources_for(resource).is_empty() {
-                    state.owners.insert(Key::of(&object.uid));
+                if search::applies(resource) && self.is_deliberate(object) {
+                    state.owners.insert(object);
+                    state.owners.target_kind = Some(entry.kind);
                 }
-                state
-                    .containers
-                    .extend(Container::of(resource, object, json));
             }
         }
         Ok(())
+    }
+
+    /// Controllers delete what they own all day, and a search for each would be a burden.
+    fn is_deliberate(&self, target: &Metadata) -> bool {
+        match self.deletion.class() {
+            Class::Person => true,
+            Class::Automation => !target.has_controller() && !target.is_owned_by("Pod"),
+            Class::Routine => false,
+        }
     }
 
     /// Whether another deletion has this object already, and this request only carries it out.
@@ -173,7 +199,10 @@ impl<'a> Job<'a> {
     fn draft<'s>(&self, state: &'s mut State, first: &Metadata) -> Option<&'s mut Draft> {
         if state.draft.is_none() {
             let cause = self.cause(first).map(|it| it.ticket);
-            if cause.is_some() || self.bin.settings.scope.has_user(self.deletion.user) {
+            if cause.is_some()
+                || self.deletion.is_unverified
+                || self.bin.settings.scope.has_user(self.deletion.user)
+            {
                 let (store, origin) = (&self.bin.store, self.deletion.origin.clone());
                 let (id, cause) = (self.cluster_id.clone(), cause.as_deref());
                 let (arrived, now) = (self.deletion.arrived.1, clock::wall());
@@ -224,7 +253,7 @@ impl<'a> Job<'a> {
         let link = Link {
             ticket: Arc::clone(ticket),
             version: Key::of(&object.resource_version),
-            is_content: role == Role::Content,
+            is_content: role != Role::Target,
         };
         let user = &self.deletion.user.name;
         let release =
@@ -250,7 +279,29 @@ impl<'a> Job<'a> {
         std::mem::take(&mut self.state.lock().await.containers)
     }
 
-    pub(super) async fn take_owners(&self) -> HashSet<Key> {
+    pub(super) async fn take_services(&self) -> Vec<(String, String)> {
+        std::mem::take(&mut self.state.lock().await.services)
+    }
+
+    pub(super) async fn saved_uids(&self) -> HashSet<Key> {
+        self.state.lock().await.saved.clone()
+    }
+
+    /// The resources in scope that may have objects in `namespace`; all of them if that is empty.
+    pub(super) async fn discover(&self, namespace: &str, reader: Reader<'_>) -> Contents {
+        let (settings, scope) = (&self.bin.settings, &self.bin.settings.scope);
+        let search = Search {
+            namespace,
+            since: self.deletion.arrived.0,
+            limit: reader.remaining(),
+            wants_group: &|group| scope.has_group(group),
+            wants_resource: &|group, plural| scope.has_resource((group, plural)),
+        };
+        // Not queued as the caller's, because other deletions share these reads.
+        Box::pin(settings.inventory.search(&*self.bin.cluster, search)).await
+    }
+
+    pub(super) async fn take_owners(&self) -> Owners {
         std::mem::take(&mut self.state.lock().await.owners)
     }
 
@@ -274,7 +325,8 @@ impl<'a> Job<'a> {
     }
 
     async fn retain_volume(&self, reader: &Reader<'_>, claim: &Claim, batch: &str) {
-        match volumes::retain(reader, claim, batch, clock::wall()).await {
+        let keep_for = self.bin.settings.bounds.keep_for();
+        match volumes::retain(reader, claim, batch, clock::wall(), keep_for).await {
             Ok(retained) => self.state.lock().await.retained.extend(retained),
             Err(error) => (self.fail(&volumes::resource(), "", &claim.volume, error)).await,
         }

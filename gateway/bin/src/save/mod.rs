@@ -2,15 +2,16 @@
 
 mod contents;
 mod dependents;
+mod graph;
 mod job;
 mod outcome;
-mod owned;
+mod search;
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sluice_core::identity::UserInfo;
-use sluice_kube::Transport;
+use sluice_kube::{Transport, is_custom_group};
 
 use crate::Bin;
 use crate::disk::format::Origin;
@@ -32,6 +33,8 @@ pub(crate) struct Deletion<'a> {
     /// When the request arrived, and the same as a time since the Unix epoch.
     pub(crate) arrived: (Instant, Duration),
     pub(crate) is_collection: bool,
+    /// The request may act as another than `user`, so `match.users` cannot exclude it.
+    pub(crate) is_unverified: bool,
     /// The object, if an admission review has supplied it.
     pub(crate) reviewed: Option<Items>,
 }
@@ -57,6 +60,10 @@ pub(crate) async fn save(
 ) -> Outcome {
     let budget = match deletion.target.is_large() {
         true => max_wait,
+        // It may own whole namespaces.
+        false if is_custom_group(&deletion.target.resource.group) => {
+            max_wait.max(READ_TIMEOUT + queue_wait)
+        }
         false => READ_TIMEOUT + queue_wait,
     };
     let cluster_id = Box::pin(bin.live.identity.get(&*bin.cluster)).await;
@@ -64,11 +71,7 @@ pub(crate) async fn save(
     let job = Job::new(bin, deletion, cluster_id, reader);
     let target = &deletion.target;
     if let Err(error) = Box::pin(run(&job)).await {
-        let name = if target.name.is_empty() {
-            "*"
-        } else {
-            &target.name
-        };
+        let name = target.name_or_all();
         job.fail(&target.resource, &target.namespace, name, error)
             .await;
     }
@@ -99,9 +102,16 @@ async fn run(job: &Job<'_>) -> Result<(), SaveError> {
         };
         job.add(&target.resource, &items, Role::Target).await?;
     }
-    for container in job.take_containers().await {
-        let _permit = reader.permit(&live.containers).await?;
-        contents::save(job, &container).await?;
+    // A dependent can be a namespace or CRD. Each object is saved once, so this ends.
+    loop {
+        for container in job.take_containers().await {
+            let _permit = reader.permit(&live.containers).await?;
+            contents::save(job, &container).await?;
+        }
+        let owners = job.take_owners().await;
+        if owners.is_empty() {
+            return dependents::save_endpoints(job).await;
+        }
+        Box::pin(dependents::save(job, &owners)).await?;
     }
-    owned::save(job, job.take_owners().await).await
 }

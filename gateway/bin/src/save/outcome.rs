@@ -9,14 +9,14 @@ use sluice_kube::Transport;
 use crate::Bin;
 use crate::bin::Live;
 use crate::disk::{Saved, Store};
-use crate::doubt::{Doubt, all_remain};
 use crate::error::SaveError;
 use crate::recent::Key;
 use crate::target::Target;
+use crate::unconfirmed::{UnconfirmedDeletion, all_remain};
 use crate::volumes::Retained;
 
 /// Deletions that wait to be verified. Any more stay in the bin, whether they happened or not.
-const DOUBTS_MAX: usize = 20_000;
+const UNCONFIRMED_MAX: usize = 20_000;
 
 /// The result of saving. If it is dropped, as when the client goes away, the deletion may still
 /// happen: it is kept and verified later.
@@ -83,13 +83,14 @@ impl Drop for Outcome {
         let Some(saved) = self.saved.take() else {
             return;
         };
-        let mut doubt = Doubt::new(saved, self.target.clone(), std::mem::take(&mut self.uids));
+        let mut deletion =
+            UnconfirmedDeletion::new(saved, self.target.clone(), std::mem::take(&mut self.uids));
         if self.is_likely {
-            doubt.list();
+            deletion.list();
         }
-        let mut doubts = self.live.doubts.lock();
-        if doubts.len() < DOUBTS_MAX {
-            doubts.push(doubt);
+        let mut unconfirmed = self.live.unconfirmed.lock();
+        if unconfirmed.len() < UNCONFIRMED_MAX {
+            unconfirmed.push(deletion);
         }
     }
 }

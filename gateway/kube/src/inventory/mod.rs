@@ -51,6 +51,37 @@ const DISCOVERY: Limits = Limits {
 /// An apiserver returns 429 for about a second while it starts the cache of a custom resource.
 const BUSY_PAUSES_MS: [u64; 4] = [50, 150, 400, 1000];
 
+/// The groups that are compiled into kube-apiserver and store objects.
+const BUILT_IN: [&str; 21] = [
+    "",
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "apps",
+    "autoscaling",
+    "batch",
+    "certificates.k8s.io",
+    "coordination.k8s.io",
+    "discovery.k8s.io",
+    "events.k8s.io",
+    "flowcontrol.apiserver.k8s.io",
+    "internal.apiserver.k8s.io",
+    "networking.k8s.io",
+    "node.k8s.io",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "resource.k8s.io",
+    "scheduling.k8s.io",
+    "storage.k8s.io",
+    "storagemigration.k8s.io",
+];
+
+/// Whether a group of stored objects belongs to a CRD or an aggregated API, as some in `k8s.io` do.
+#[must_use]
+pub fn is_custom_group(group: &str) -> bool {
+    !BUILT_IN.contains(&group)
+}
+
 /// Metrics APIs store nothing, and are often slow or down.
 #[must_use]
 pub fn is_metrics_group(group: &str) -> bool {
@@ -91,6 +122,8 @@ pub struct StoredResource {
     pub version: String,
     /// `pods`.
     pub plural: String,
+    /// `Pod`.
+    pub kind: String,
     /// Whether its objects are in namespaces.
     pub is_namespaced: bool,
 }
@@ -307,6 +340,7 @@ impl Reader<'_> {
                         group: group.clone(),
                         version: version.clone(),
                         plural: entry.name.clone(),
+                        kind: entry.kind.clone(),
                         is_namespaced: entry.namespaced,
                     });
                 }

@@ -22,7 +22,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(65);
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
 /// A saved deletion that may not have happened.
-pub(crate) struct Doubt {
+pub(crate) struct UnconfirmedDeletion {
     pub(crate) due: Instant,
     settled: Instant,
     /// Until it is listed.
@@ -32,10 +32,10 @@ pub(crate) struct Doubt {
     uids: HashSet<Key>,
 }
 
-impl Doubt {
+impl UnconfirmedDeletion {
     /// It is not listed until something is seen to be gone.
     pub(crate) fn new(saved: Saved, target: Target, uids: HashSet<Key>) -> Self {
-        Doubt {
+        UnconfirmedDeletion {
             due: Instant::now(),
             settled: Instant::now() + SETTLED_AFTER,
             unlisted: Some(saved),
@@ -52,7 +52,7 @@ impl Doubt {
         }
     }
 
-    /// Returns the doubt if it needs another check.
+    /// Returns the deletion if it needs another check.
     pub(crate) async fn verify(mut self, cluster: &dyn Transport, store: &Store) -> Option<Self> {
         let is_last = self.settled <= Instant::now();
         if !all_remain(cluster, &self.target, &self.uids).await {
@@ -70,7 +70,7 @@ impl Doubt {
 }
 
 /// What cannot be verified stays in the bin.
-impl Drop for Doubt {
+impl Drop for UnconfirmedDeletion {
     fn drop(&mut self) {
         self.list();
     }
