@@ -60,6 +60,13 @@ impl Key {
         }
     }
 
+    /// Whether `name` is its kind or its `resource`, in any case, with or without `.GROUP`.
+    pub(super) fn has_kind(&self, name: &str, resource: &str) -> bool {
+        let (kind, group) = name.split_once('.').unwrap_or((name, &self.group));
+        group == self.group
+            && (kind.eq_ignore_ascii_case(&self.kind) || kind.eq_ignore_ascii_case(resource))
+    }
+
     pub(super) fn group_kind(&self) -> (&str, &str) {
         (&self.group, &self.kind)
     }
@@ -91,6 +98,7 @@ pub(super) struct Record {
     pub(super) resource: String,
     pub(super) user: String,
     pub(super) impersonator: Option<String>,
+    pub(super) user_agent: String,
     pub(super) time: String,
     #[serde(rename = "clusterID")]
     pub(super) cluster_id: Option<String>,
@@ -123,6 +131,18 @@ impl Entry {
     pub(super) fn object(&self) -> Option<Value> {
         let object = json::read(self.record.object.as_ref()?.get().as_bytes()).ok()?;
         object.get("metadata")?.is_object().then_some(object)
+    }
+
+    /// Whether this notes that `other`, or what went with it, was not saved completely.
+    pub(super) fn is_gap_of(&self, other: &Entry) -> bool {
+        self.record.is_gap
+            && (&self.key.group, &self.record.resource, &self.key.namespace)
+                == (
+                    &other.key.group,
+                    &other.record.resource,
+                    &other.key.namespace,
+                )
+            && ["*", &other.key.name].contains(&self.key.name.as_str())
     }
 
     pub(super) fn time(&self) -> Option<Timestamp> {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::batch::Key;
 use super::compare::{Change, changes};
 use super::identity::{self, Verdict};
+use super::kinds::Choices;
 use super::plan::{self, Plan, Step};
 use super::prepare::{Skip, is_terminating};
 use super::session::Session;
@@ -52,7 +53,7 @@ pub(super) async fn run(fleet: &Fleet, args: &Selection) -> Result<Diff, BinErro
             "warning: the batch is not of the cluster at {server}"
         ));
     }
-    let plan = Plan::new(entries, only);
+    let plan = Plan::new(entries, only, &Choices::default());
     let steps = plan.steps().filter(|it| it.skip != Some(Skip::Derived));
     let steps = steps.filter(|it| only.is_empty() || only.iter().any(|by| by.includes(&it.entry)));
     let (session, plan) = (&session, &plan);

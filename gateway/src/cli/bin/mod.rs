@@ -5,11 +5,13 @@
 
 mod batch;
 mod compare;
+mod controllers;
 mod diff;
 mod dry_run;
 mod existing;
 mod helm;
 mod identity;
+mod kinds;
 mod needs;
 mod owners;
 mod plan;
@@ -146,6 +148,8 @@ struct Selection {
 struct RestoreArgs {
     #[command(flatten)]
     selection: Selection,
+    #[command(flatten)]
+    kinds: kinds::KindArgs,
     /// Ask the apiserver what would happen, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -167,6 +171,14 @@ pub(super) enum BinError {
     List(serde_json::Error),
     #[error("--only {0} matches no object; `sluice bin show ID` lists them")]
     NoMatch(Selector),
+    #[error(
+        "the batch has no custom kind {0:?} to include or skip; `sluice bin show ID` lists its objects"
+    )]
+    UnknownKind(String),
+    #[error("both --include-kind and --skip-kind match {0:?}; remove one, or write KIND.GROUP")]
+    ConflictingKind(String),
+    #[error("the input ended before each kind was decided; use --include-kind or --skip-kind")]
+    Undecided,
     #[error("--target: {}", printable(&.0.to_string()))]
     Target(#[from] session::ConnectError),
     #[error("{0} of the objects could not be restored; fix the causes and repeat the command")]

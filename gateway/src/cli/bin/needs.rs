@@ -5,7 +5,9 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 
 use super::batch::{Entry, Key};
-use super::plan::{ACCOUNT, CLAIM, CRD, NAMESPACE, SECRET, STATEFUL_SET, Step, VOLUME};
+use super::plan::{
+    ACCOUNT, CLAIM, CRD, ENDPOINTS, NAMESPACE, SECRET, SERVICE, STATEFUL_SET, Step, VOLUME,
+};
 use super::references::POD_SPECS;
 use super::rollout::ordinals;
 use crate::direct_api::{items, text};
@@ -44,6 +46,8 @@ impl<'a> Known<'a> {
         ];
         match key.group_kind() {
             CLAIM => needs.push(of(VOLUME, "", text(object, "/spec/volumeName"))),
+            // The endpoints controller deletes those whose Service does not exist.
+            ENDPOINTS => needs.push(of(SERVICE, namespace, &key.name)),
             // The token controller deletes a token whose account does not exist.
             SECRET => {
                 let account = "/metadata/annotations/kubernetes.io~1service-account.name";

@@ -10,7 +10,7 @@ use sluice_kube::{Error, METADATA_LIST, Path, Request, Resource, is_metrics_grou
 
 use super::batch::Key;
 use super::plan::CRD;
-use super::prepare::set;
+use super::prepare::{is_scale_down, set};
 use super::report::{Failure, Item, Note, Outcome};
 use super::step::{CONCURRENCY, Run};
 use crate::direct_api::{items, strings, text};
@@ -65,6 +65,10 @@ impl Run<'_> {
     pub(super) async fn owners(&self, key: &Key, saved: &Value) -> Result<Owners, Failure> {
         let mut owners = Owners::default();
         for reference in items(saved, "/metadata/ownerReferences") {
+            // With this reference, the claim would go with the next pod of that name.
+            if is_scale_down(key, reference) {
+                continue;
+            }
             let candidates = keys(reference, &key.namespace);
             let planned = candidates.iter().find(|it| self.plan.keys.contains(it));
             let uid = match planned.map(|owner| (owner, self.report.items.get(owner))) {

@@ -5,9 +5,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde_json::Value;
+pub(super) use sluice_kube::is_custom_group as is_custom;
 
 use super::BinError;
 use super::batch::{Entry, Key};
+use super::kinds::{self, Choice, Choices};
 use super::prepare::Skip;
 use super::references::{self, Reference};
 use super::{helm, needs, owners, prepare, rollout};
@@ -20,6 +22,7 @@ pub(super) const CLAIM: (&str, &str) = ("", "PersistentVolumeClaim");
 pub(super) const ACCOUNT: (&str, &str) = ("", "ServiceAccount");
 pub(super) const SECRET: (&str, &str) = ("", "Secret");
 pub(super) const SERVICE: (&str, &str) = ("", "Service");
+pub(super) const ENDPOINTS: (&str, &str) = ("", "Endpoints");
 pub(super) const DEPLOYMENT: (&str, &str) = ("apps", "Deployment");
 pub(super) const REPLICA_SET: (&str, &str) = ("apps", "ReplicaSet");
 pub(super) const STATEFUL_SET: (&str, &str) = ("apps", "StatefulSet");
@@ -61,16 +64,13 @@ impl fmt::Display for Selector {
 }
 
 impl Selector {
-    /// Accepts a kind or a resource, in any case, with or without `.GROUP`.
     fn names(&self, key: &Key, resource: &str) -> bool {
-        let (kind, group) = self
-            .kind
-            .split_once('.')
-            .unwrap_or((&self.kind, &key.group));
         self.name == key.name
-            && self.namespace.iter().all(|it| *it == key.namespace)
-            && group == key.group
-            && (kind.eq_ignore_ascii_case(&key.kind) || kind.eq_ignore_ascii_case(resource))
+            && self
+                .namespace
+                .iter()
+                .all(|namespace| *namespace == key.namespace)
+            && key.has_kind(&self.kind, resource)
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
@@ -108,6 +108,10 @@ pub(super) struct Step {
     pub(super) skip: Option<Skip>,
     /// Whether `--only` names it.
     pub(super) is_named: bool,
+    /// Whether it is a custom resource with a status.
+    pub(super) has_status: bool,
+    /// What the operator has decided about it or its kind.
+    pub(super) choice: Option<Choice>,
     /// For a ReplicaSet: its Deployment, if that is in the plan.
     pub(super) revision_of: Option<Key>,
     /// For a StatefulSet with a partition: the revision of the pods below that.
@@ -115,8 +119,20 @@ pub(super) struct Step {
 }
 
 impl Step {
-    fn new(entry: Entry, object: &Value, keys: &HashSet<Key>, is_named: bool) -> Self {
+    fn new(
+        entry: Entry,
+        object: &Value,
+        keys: &HashSet<Key>,
+        is_named: bool,
+        choices: &Choices,
+    ) -> Self {
         let key = &entry.key;
+        let choice = is_named.then_some(Choice::All).or(choices.of(key));
+        let skip = match choice {
+            Some(Choice::All) => None,
+            Some(Choice::Nothing) => Some(Skip::Declined),
+            Some(Choice::Unfinished) | None => prepare::skip(key, object),
+        };
         let references = items(object, "/metadata/ownerReferences").iter();
         let owners = references.flat_map(|it| owners::keys(it, &key.namespace));
         let owners: Vec<Key> = owners.filter(|it| keys.contains(it)).collect();
@@ -127,7 +143,9 @@ impl Step {
             needs: Vec::new(),
             references: references::of(key, object),
             precedes_owners: is_running || precedes_owners(key),
-            skip: prepare::skip(key, object).filter(|_| !is_named),
+            skip,
+            choice,
+            has_status: kinds::has_status(key, object),
             is_named,
             revision_of: revision_of.cloned(),
             held_revision: rollout::held_revision(key, object),
@@ -150,7 +168,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(mut entries: Vec<Entry>, only: &[Selector]) -> Self {
+    pub(super) fn new(mut entries: Vec<Entry>, only: &[Selector], choices: &Choices) -> Self {
         // If a name was deleted twice, the later object is usually a controller's replacement.
         entries.sort_by_cached_key(|it| (it.record.not_saved.is_some(), it.time()));
         let mut keys = HashSet::new();
@@ -168,9 +186,11 @@ impl Plan {
             }
             let needs = known.needed_by(&entry, &object);
             let is_named = only.iter().any(|it| it.matches(&entry));
-            let step = Step::new(entry, &object, &keys, is_named);
+            let step = Step::new(entry, &object, &keys, is_named, choices);
             steps.push(Step { needs, ..step });
         }
+        keep_own_endpoints(&mut steps);
+        skip_dependents(&mut steps);
         needs::add_to_owners(&mut steps);
         let by_key: HashMap<&Key, &Step> = steps.iter().map(|it| (&it.entry.key, it)).collect();
         let held_templates = steps.iter().filter_map(|step| {
@@ -180,12 +200,17 @@ impl Plan {
         let held_templates = held_templates.collect();
 
         let mut open: Vec<&Step> = steps.iter().filter(|it| is_wanted(&it.entry)).collect();
+        let gaps = Vec::from_iter(steps.iter().filter(|step| step.entry.record.is_gap));
         let mut keys = HashSet::new();
         while let Some(step) = open.pop() {
             if keys.insert(step.entry.key.clone()) {
                 let references = step.references.iter().map(|it| &it.key);
                 let all = step.needs.iter().chain(references);
                 open.extend(all.filter_map(|it| by_key.get(it)));
+                open.extend(own_endpoints(&step.entry).and_then(|key| by_key.get(&key).copied()));
+                if step.is_named {
+                    open.extend(gaps.iter().filter(|gap| gap.entry.is_gap_of(&step.entry)));
+                }
             }
         }
         steps.retain(|it| keys.contains(&it.entry.key));
@@ -203,6 +228,50 @@ impl Plan {
     }
 }
 
+/// The Endpoints of a Service without a selector.
+fn own_endpoints(service: &Entry) -> Option<Key> {
+    let key = &service.key;
+    (key.group_kind() == SERVICE && service.object()?.pointer("/spec/selector").is_none())
+        .then(|| Key::new(ENDPOINTS.0, ENDPOINTS.1, &key.namespace, &key.name))
+}
+
+/// They may still have the controller's marks from when the Service had a selector.
+fn keep_own_endpoints(steps: &mut [Step]) {
+    let own: HashSet<Key> = steps
+        .iter()
+        .filter_map(|step| own_endpoints(&step.entry))
+        .collect();
+    for step in steps
+        .iter_mut()
+        .filter(|step| own.contains(&step.entry.key))
+    {
+        step.skip = None;
+    }
+}
+
+/// Skips what the skipped kinds own, except data. The Job of a skipped order would still carry it out.
+fn skip_dependents(steps: &mut [Step]) {
+    let mut skipped = HashSet::new();
+    loop {
+        let before = skipped.len();
+        for step in steps.iter_mut() {
+            let key = &step.entry.key;
+            let is_data = precedes_owners(key) || key.group_kind() == ("", "ConfigMap");
+            let has_lost_owners =
+                !step.owners.is_empty() && step.owners.iter().all(|owner| skipped.contains(owner));
+            if has_lost_owners && !is_data && step.choice != Some(Choice::All) {
+                step.skip.get_or_insert(Skip::OwnerDeclined);
+            }
+            if matches!(step.skip, Some(Skip::Declined | Skip::OwnerDeclined)) {
+                skipped.insert(key.clone());
+            }
+        }
+        if skipped.len() == before {
+            return;
+        }
+    }
+}
+
 /// Otherwise the owner's controller would be first to create these, with an empty volume or a new
 /// password; or the owner needs them itself.
 fn precedes_owners(key: &Key) -> bool {
@@ -210,11 +279,6 @@ fn precedes_owners(key: &Key) -> bool {
         key.group_kind(),
         NAMESPACE | CRD | VOLUME | CLAIM | ACCOUNT | SECRET
     )
-}
-
-/// Whether a group may belong to a controller that keeps its state in `status`.
-pub(super) fn is_custom(group: &str) -> bool {
-    group.contains('.') && !group.ends_with(".k8s.io")
 }
 
 /// A first guess at the order. What comes too early fails, and is tried again.

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::batch::Key;
-use super::plan::{REVISION, SECRET, VOLUME, is_custom};
+use super::kinds::looks_finished;
+use super::plan::{CLAIM, REVISION, SECRET, VOLUME, is_custom};
 use super::report::Note;
 use crate::direct_api::{items, text};
 
@@ -17,6 +18,14 @@ pub(super) enum Skip {
     #[error("had finished and would run again; name it with --only to run it")]
     Finished,
     #[error(
+        "had finished, as far as its status shows, and could run again; --include-kind or --only restores it"
+    )]
+    LooksFinished,
+    #[error("you chose to skip its kind")]
+    Declined,
+    #[error("its owner is skipped; name it with --only to restore it")]
+    OwnerDeclined,
+    #[error(
         "it is gone, and its reclaim policy was Delete; name it with --only if the disk still exists"
     )]
     Reclaimed,
@@ -26,7 +35,6 @@ pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {
     let has = |pointer| object.pointer(pointer).is_some();
     let phase = text(object, "/status/phase");
     let owners = items(object, "/metadata/ownerReferences");
-    let is_pod = |it: &Value| (text(it, "/apiVersion"), text(it, "/kind")) == ("v1", "Pod");
     let is_derived = match key.group_kind() {
         ("", "ConfigMap") => key.name == "kube-root-ca.crt",
         ("", "Endpoints") => {
@@ -38,6 +46,7 @@ pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {
             text(object, "/spec/parentRef/resource") == "services"
         }
         ("storage.k8s.io", "VolumeAttachment") => true,
+        CLAIM if owners.iter().any(|owner| is_scale_down(key, owner)) => false,
         // Such as the claim of an ephemeral volume, which would keep a new pod from starting.
         _ => !owners.is_empty() && owners.iter().all(is_pod),
     };
@@ -50,30 +59,26 @@ pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {
             && (phase == "Released"
                 || has("/metadata/annotations/pv.kubernetes.io~1provisioned-by")))
         .then_some(Skip::Reclaimed),
-        (group, _) if is_custom(group) && has_finished(object) => Some(Skip::Finished),
+        (group, _) if is_custom(group) && looks_finished(object) => Some(Skip::LooksFinished),
         _ => None,
     }
 }
 
-/// Whether a custom resource is a run that has ended. A phase is no evidence: an installed operator
-/// is `Succeeded` too, and a database can be `Failed`.
-fn has_finished(object: &Value) -> bool {
-    let ends = [
-        "completionTime",
-        "completionTimestamp",
-        "completedAt",
-        "finishedAt",
-    ];
-    let has_end = |field| !text(object, &format!("/status/{field}")).is_empty();
-    let is_result = |it: &Value| {
-        matches!(
-            (text(it, "/type"), text(it, "/status")),
-            ("Succeeded", "True" | "False") | ("Complete" | "Finished", "True")
-        )
-    };
-    // What is ready as well keeps running, and reports only its last operation.
-    (ends.into_iter().any(has_end) || items(object, "/status/conditions").iter().any(is_result))
-        && !has_condition(object, "Ready")
+fn is_pod(owner: &Value) -> bool {
+    (text(owner, "/apiVersion"), text(owner, "/kind")) == ("v1", "Pod")
+}
+
+/// Whether a StatefulSet gave its claim this owner, to carry out `whenScaled: Delete`. Such a claim is
+/// named `TEMPLATE-SET-ORDINAL`, and that of an ephemeral volume `POD-VOLUME`.
+pub(super) fn is_scale_down(key: &Key, owner: &Value) -> bool {
+    let pod = text(owner, "/name");
+    let has_ordinal = pod
+        .rsplit_once('-')
+        .is_some_and(|(_, end)| end.parse::<u32>().is_ok());
+    key.group_kind() == CLAIM
+        && is_pod(owner)
+        && has_ordinal
+        && key.name.ends_with(&format!("-{pod}"))
 }
 
 pub(super) fn is_controlled(object: &Value) -> bool {

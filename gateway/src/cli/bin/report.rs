@@ -28,6 +28,10 @@ pub(super) enum Note {
     NewToken,
     #[error("runs from the beginning")]
     JobRestarts,
+    #[error(
+        "warning: if this is a finished order, its controller may carry it out again; --skip-kind leaves it out"
+    )]
+    MayRepeat,
     #[error("has lost its reference to the owner {0}, which no longer exists")]
     OwnerGone(String),
     #[error("was not deleted yet, and now refers to its restored owner")]
@@ -155,6 +159,8 @@ pub(super) enum Failure {
     VolumeTerminating(String),
     #[error("it was deleted again during the restore")]
     Vanished,
+    #[error("it was restored and deleted again; stop {0}, which made the first deletion")]
+    DeletedAgain(String),
     #[error("it exists, but was not established in time; check its conditions")]
     NotEstablished,
     #[error("its volume {0} belongs to another claim")]
@@ -245,7 +251,7 @@ pub(super) struct Report {
     pub(super) is_dry_run: bool,
     pub(super) items: BTreeMap<Key, Item>,
     /// Why the batches may have more than was restored.
-    pub(super) doubt: Option<String>,
+    pub(super) warning: Option<String>,
 }
 
 impl Report {
@@ -259,7 +265,7 @@ impl Report {
     }
 
     pub(super) fn needs_attention(&self) -> bool {
-        self.doubt.is_some() || self.items.values().any(Item::needs_attention)
+        self.warning.is_some() || self.items.values().any(Item::needs_attention)
     }
 
     pub(super) fn json(&self) -> Value {
@@ -278,7 +284,7 @@ impl Report {
             "skipped": self.count("skipped"),
             "failed": self.failures(),
             "needsAttention": self.needs_attention(),
-            "warning": self.doubt,
+            "warning": self.warning,
             "items": self.items.iter().map(item).collect::<Vec<_>>(),
         })
     }
@@ -289,7 +295,9 @@ impl Report {
             let (groups, title) = match &item.outcome {
                 Outcome::Restored => (&mut all.restored, String::new()),
                 Outcome::Skipped(why @ Skip::Reclaimed) => (&mut all.attention, why.to_string()),
-                Outcome::Skipped(why @ Skip::Finished) => (&mut all.finished, why.to_string()),
+                Outcome::Skipped(
+                    why @ (Skip::Finished | Skip::LooksFinished | Skip::OwnerDeclined),
+                ) => (&mut all.finished, why.to_string()),
                 Outcome::Skipped(why) => (&mut all.skipped, why.to_string()),
                 Outcome::Failed(why) => (&mut all.failed, why.to_string()),
             };
@@ -349,8 +357,8 @@ impl Report {
             out.push_str("Needs attention:\n");
             write_groups(&mut out, &all.attention);
         }
-        if let Some(doubt) = &self.doubt {
-            let _ = writeln!(out, "  {}; repeat the command later", printable(doubt));
+        if let Some(warning) = &self.warning {
+            let _ = writeln!(out, "  {}; repeat the command later", printable(warning));
         }
         out
     }

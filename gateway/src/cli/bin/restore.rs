@@ -4,20 +4,22 @@
 //! pass, because it may depend on something that comes later, such as the backend of a webhook.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use sluice_core::runtime::clock;
 use sluice_migrate::Report as _;
 
 use super::batch::Key;
 use super::dry_run::Permissions;
+use super::kinds::Choices;
 use super::owners::Lookups;
-use super::plan::{self, Plan, Step};
+use super::plan::{self, CRD, NAMESPACE, Plan, Step};
 use super::prepare::Skip;
 use super::report::{self, Failure, Item, Note, Outcome, Report};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
-use super::{BinError, RestoreArgs, batch, helm, identity, startup};
+use super::{BinError, RestoreArgs, batch, controllers, helm, identity, startup};
 use crate::cli::fleet::Fleet;
 
 /// A busy garbage collector deletes twenty objects a second, so a batch that has not grown for this
@@ -29,12 +31,14 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     let mut size = batch::size(fleet, ids).await?;
     let entries = batch::read(fleet, ids).await?;
     plan::check_selectors(&entries, only)?;
+    let mut choices = Choices::from_flags(&args.kinds, &entries)?;
     let session = Session::open(&args.selection, args.timeout).await?;
     if !args.any_cluster {
         Box::pin(identity::require_same(&session, &entries)).await?;
     }
-    let mut plan = Plan::new(entries, only);
+    let mut plan = Plan::new(entries, only, &choices);
     let preview = Box::pin(preview(&session, &plan)).await;
+    choices.announce(&session, &plan);
     if args.dry_run {
         return Ok(preview);
     }
@@ -43,6 +47,10 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     }
     let (mut report, mut first_ended) = (Report::default(), None);
     loop {
+        // After the problems are printed, because a volume at risk cannot wait for these answers.
+        while choices.ask(&plan).await? {
+            plan = Plan::new(Box::pin(batch::read(fleet, ids)).await?, only, &choices);
+        }
         Box::pin(execute(&session, &plan, &mut report)).await;
         if !only.is_empty() {
             break;
@@ -56,16 +64,16 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
                 false => Ok(None),
             }
         };
-        let is_late = first_ended.get_or_insert_with(Instant::now).elapsed() > args.timeout;
+        let is_late = clock::since(*first_ended.get_or_insert_with(clock::now)) > args.timeout;
         match Box::pin(grown).await {
-            Ok(Some(all)) if !is_late => plan = Plan::new(all, only),
+            Ok(Some(all)) if !is_late => plan = Plan::new(all, only, &choices),
             Ok(None) => break,
             Ok(Some(_)) => {
-                report.doubt = Some("the batch is still growing".to_owned());
+                report.warning = Some("the batch is still growing".to_owned());
                 break;
             }
             Err(error) => {
-                report.doubt = Some(format!("cannot check for late deletions: {error}"));
+                report.warning = Some(format!("cannot check for late deletions: {error}"));
                 break;
             }
         }
@@ -76,6 +84,7 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
             "The garbage collector has deleted more:",
         );
     }
+    Box::pin(controllers::check_repeats(&session, &plan, &mut report)).await;
     Box::pin(startup::note_missing(&session, &plan, &mut report)).await;
     // After a failure, pods may be waiting for what has failed, and the timeout has passed once.
     if report.failures() == 0 {
@@ -113,6 +122,7 @@ async fn preview(session: &Session<'_>, plan: &Plan) -> Report {
         &report,
         &format!("Plan for {}:", session.server()),
     );
+    controllers::announce(session, plan);
     let total = plan.steps().count() as u64;
     session.progress.begin("checking", "objects", Some(total));
     Box::pin(pass(session, plan, &mut report, BTreeMap::new())).await;
@@ -217,7 +227,27 @@ async fn pass(
         .buffer_unordered(CONCURRENCY)
         .collect()
         .await;
-    report.items.extend(resumed);
+    record_late_results(session, plan, report, resumed, adopted);
+}
+
+fn record_late_results(
+    session: &Session<'_>,
+    plan: &Plan,
+    report: &mut Report,
+    resumed: Vec<(Key, Item)>,
+    adopted: Vec<(Key, String)>,
+) {
+    let mut lost = Vec::new();
+    for (key, item) in resumed {
+        let is_same = report
+            .items
+            .get(&key)
+            .is_some_and(|before| before.uid == item.uid);
+        if !is_same && matches!(key.group_kind(), NAMESPACE | CRD) {
+            lost.push(key.clone());
+        }
+        report.items.insert(key, item);
+    }
     for (key, uid) in adopted {
         let item = report.items.entry(key).or_insert(Item {
             outcome: Outcome::Skipped(Skip::Exists),
@@ -225,5 +255,18 @@ async fn pass(
             notes: Vec::new(),
         });
         item.notes.push(Note::Adopted);
+    }
+    // The garbage collector has reached a namespace or CRD after its contents were found to exist.
+    for step in plan
+        .steps()
+        .filter(|step| step.needs.iter().any(|need| lost.contains(need)))
+    {
+        let item = Item {
+            outcome: Outcome::Failed(Failure::Vanished),
+            uid: None,
+            notes: Vec::new(),
+        };
+        report.items.insert(step.entry.key.clone(), item);
+        session.made_progress();
     }
 }

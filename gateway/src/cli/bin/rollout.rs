@@ -2,7 +2,7 @@
 //!
 //! A Deployment adopts its ReplicaSets, which are created before it. A StatefulSet knows its current
 //! revision only from its status. So one with a partition is first created with the earlier template
-//! and only the pods below the partition, and is then updated.
+//! and a rollout that cannot advance, and is then updated.
 
 use std::ops::Range;
 
@@ -11,12 +11,13 @@ use sluice_kube::Resource;
 
 use super::batch::{Entry, Key};
 use super::plan::{DEPLOYMENT, REPLICA_SET, REVISION, STATEFUL_SET, Step};
-use super::prepare::{is_terminating, remove, set};
+use super::prepare::{is_controlled, is_terminating, remove, set};
 use super::report::{Failure, Note, Outcome};
 use super::step::{Run, is_unfinished};
 use crate::direct_api::text;
 
 const DEPLOYMENTS: Resource<'static> = Resource::new("apps", "v1", "deployments");
+const PODS: Resource<'static> = Resource::new("", "v1", "pods");
 const PARTITION: &str = "/spec/updateStrategy/rollingUpdate/partition";
 
 fn number(object: &Value, pointer: &str) -> u64 {
@@ -65,7 +66,7 @@ pub(super) fn template(revision: &Entry) -> Option<Value> {
 
 impl Run<'_> {
     /// Gives a StatefulSet its first form, and notes a rollout that cannot come back as it was.
-    pub(super) fn prepare_rollout(
+    pub(super) async fn prepare_rollout(
         &self,
         step: &Step,
         object: &mut Value,
@@ -73,9 +74,8 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         let key = &step.entry.key;
         if let Some(template) = self.plan.held_templates.get(key) {
-            let replicas = number(object, "/spec/replicas").min(number(object, PARTITION));
             set(object, "/spec", "template", template.clone());
-            set(object, "/spec", "replicas", replicas);
+            Box::pin(self.hold_updated_pods(key, object)).await;
         } else if step.held_revision.is_some() && !step.is_named {
             return Err(Failure::RevisionMissing);
         } else if key.group_kind() == STATEFUL_SET
@@ -94,6 +94,34 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Keeps the earlier template from the pods above the partition, whose data may be upgraded.
+    async fn hold_updated_pods(&self, key: &Key, object: &mut Value) {
+        let replicas = number(object, "/spec/replicas");
+        let partition = number(object, PARTITION).min(replicas);
+        // No pod that outlived the set is replaced.
+        set(
+            object,
+            "/spec/updateStrategy/rollingUpdate",
+            "partition",
+            replicas,
+        );
+        if text(object, "/spec/podManagementPolicy") != "Parallel" {
+            // The controller waits for the first pod before it creates another.
+            set(object, "/spec", "minReadySeconds", i32::MAX);
+            return;
+        }
+        let first = number(object, "/spec/ordinals/start");
+        for ordinal in first + partition..first + replicas {
+            let path = PODS.object(&key.namespace, &format!("{}-{ordinal}", key.name));
+            let pod = self.session.get(path).await;
+            if !pod.is_ok_and(|pod| pod.as_ref().is_none_or(is_controlled)) {
+                return;
+            }
+        }
+        // Nothing else holds back a parallel set. With no pod there to adopt, this removes nothing.
+        set(object, "/spec", "replicas", partition);
+    }
+
     /// Updates a StatefulSet from its first form to the saved one, and returns it.
     pub(super) async fn finish_rollout(
         &self,
@@ -101,7 +129,8 @@ impl Run<'_> {
         saved: &Value,
         mut live: Value,
     ) -> Result<Value, Failure> {
-        let fields = ["template", "replicas"].map(|it| (it, format!("/spec/{it}")));
+        let fields = ["template", "replicas", "updateStrategy", "minReadySeconds"]
+            .map(|it| (it, format!("/spec/{it}")));
         let is_final = (fields.iter()).all(|(_, at)| live.pointer(at) == saved.pointer(at));
         if is_final || !self.plan.held_templates.contains_key(&entry.key) {
             return Ok(live);
@@ -113,9 +142,12 @@ impl Run<'_> {
             let current = self.session.get(entry.path()).await?;
             live = current.ok_or(Failure::Vanished)?;
         }
+        // Somebody may have scaled it up since.
+        let replicas = number(&live, "/spec/replicas").max(number(saved, "/spec/replicas"));
         for (field, at) in fields {
             set(&mut live, "/spec", field, saved.pointer(&at).cloned());
         }
+        set(&mut live, "/spec", "replicas", replicas);
         Ok(self.session.update(entry.path(), &live).await?)
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
 use serde_json::Value;
+use sluice_core::runtime::clock;
 use sluice_kube::{Client, Error, Limits, Path, Request, Response};
 use sluice_migrate::Report as _;
 
@@ -54,7 +55,7 @@ impl Connection {
         let connection = Connection {
             transport: target.connect()?,
             server: target.server().to_owned(),
-            opened: Instant::now(),
+            opened: clock::now(),
         };
         // Any authenticated user may read this.
         match connection.client().get(Path::fixed("/api")).await {
@@ -125,14 +126,14 @@ impl<'a> Session<'a> {
     }
 
     async fn wait_up_to(&self, limit: Duration, cause: &str) -> bool {
-        let since = self.waiting_since.get().unwrap_or_else(Instant::now);
+        let since = self.waiting_since.get().unwrap_or_else(clock::now);
         self.waiting_since.set(Some(since));
-        if since.elapsed() >= limit {
+        if clock::since(since) >= limit {
             return false;
         }
         let last = self.last_message.get();
-        if last.is_none_or(|it| it.elapsed() >= MESSAGE_INTERVAL) {
-            self.last_message.set(Some(Instant::now()));
+        if last.is_none_or(|it| clock::since(it) >= MESSAGE_INTERVAL) {
+            self.last_message.set(Some(clock::now()));
             self.say(&format!("waiting: {cause}"));
         }
         tokio::time::sleep(PAUSE).await;
@@ -154,7 +155,7 @@ impl<'a> Session<'a> {
                 }
                 Ok(Response { status, .. })
                     if *status == StatusCode::UNAUTHORIZED
-                        && connection.opened.elapsed() >= CREDENTIAL_AGE_MIN =>
+                        && clock::since(connection.opened) >= CREDENTIAL_AGE_MIN =>
                 {
                     (true, status.to_string())
                 }

@@ -211,6 +211,9 @@ impl Run<'_> {
         if is_custom(&key.group) && !is_content && step.owners.is_empty() {
             notes.push(Note::DependentsUnknown);
         }
+        if step.has_status && step.choice.is_none() {
+            notes.push(Note::MayRepeat);
+        }
         prepare::for_creation(key, &mut object, notes);
         if !owners.references.is_empty() {
             let references = owners.references;
@@ -219,7 +222,7 @@ impl Run<'_> {
         match key.group_kind() {
             VOLUME => self.prepare_volume(&mut object, notes),
             CLAIM => (self.prepare_claim((key, uid(saved)), &mut object, notes)).await?,
-            _ => self.prepare_rollout(step, &mut object, notes)?,
+            _ => self.prepare_rollout(step, &mut object, notes).await?,
         }
         Ok(object)
     }

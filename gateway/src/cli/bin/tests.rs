@@ -4,10 +4,11 @@ use serde_json::{Value, json};
 
 use super::batch::{Entry, Key, Lines, parse_id};
 use super::compare::changes;
+use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Outcome, Report};
-use super::service;
+use super::{BinError, controllers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
 fn line(path: &str, owners: &[&str], mut object: Value) -> Value {
@@ -25,10 +26,14 @@ fn line(path: &str, owners: &[&str], mut object: Value) -> Value {
     })
 }
 
+fn entries(lines: &[Value]) -> Vec<Entry> {
+    let parse = |line: &Value| Entry::parse(line.to_string().as_bytes()).unwrap();
+    lines.iter().map(parse).collect()
+}
+
 fn plan(lines: &[Value], only: &[&str]) -> Plan {
-    let parse = |it: &Value| Entry::parse(it.to_string().as_bytes()).unwrap();
     let only: Vec<Selector> = only.iter().map(|it| it.parse().unwrap()).collect();
-    Plan::new(lines.iter().map(parse).collect(), &only)
+    Plan::new(entries(lines), &only, &Choices::default())
 }
 
 fn names(plan: &Plan) -> Vec<String> {
@@ -197,8 +202,27 @@ fn finished_runs_and_what_a_pod_owns_are_left_out() {
     };
     let condition = |kind, status| json!({"conditions": [{"type": kind, "status": status}]});
     let run = |status| skip("ci.io/Run/n/a", &[], status);
-    assert_eq!(run(condition("Succeeded", "False")), Some(Skip::Finished));
-    assert_eq!(run(json!({"finishedAt": "2026"})), Some(Skip::Finished));
+    assert_eq!(
+        run(condition("Succeeded", "False")),
+        Some(Skip::LooksFinished)
+    );
+    assert_eq!(
+        run(json!({"finishedAt": "2026"})),
+        Some(Skip::LooksFinished)
+    );
+    assert_eq!(run(json!({"completed": "2026"})), Some(Skip::LooksFinished));
+    let snapshot = skip(
+        "snapshot.storage.k8s.io/VolumeSnapshot/n/a",
+        &[],
+        json!({"readyToUse": true}),
+    );
+    assert_eq!(snapshot, Some(Skip::LooksFinished));
+    let scaled_down = skip(
+        "/PersistentVolumeClaim/n/data-db-2",
+        &["v1 Pod db-2"],
+        json!({}),
+    );
+    assert_eq!(scaled_down, None);
     assert_eq!(run(condition("Succeeded", "Unknown")), None);
     assert_eq!(run(json!({"phase": "Succeeded"})), None);
     let claim = skip("/PersistentVolumeClaim/n/a", &["v1 Pod p"], json!({}));
@@ -303,4 +327,100 @@ fn the_report_is_short_and_cannot_control_the_terminal() {
         assert!(text.contains(part), "{text}");
     }
     assert_eq!(report.failures(), 1);
+}
+
+#[test]
+fn flags_decide_for_a_kind_and_a_skipped_one_keeps_only_its_data() {
+    let lines = [
+        line(
+            "a.io/Restore/n/done",
+            &[],
+            json!({"status": {"state": "Succeeded"}}),
+        ),
+        line(
+            "a.io/Restore/n/unclear",
+            &[],
+            json!({"status": {"state": "ready"}}),
+        ),
+        line("batch/Job/n/job", &["a.io/v1 Restore unclear"], json!({})),
+        line("/Secret/n/key", &["a.io/v1 Restore unclear"], json!({})),
+    ];
+    let restored = |include: &str, skip: &str| -> Result<String, BinError> {
+        let [include_kind, skip_kind] =
+            [include, skip].map(|kinds| kinds.split_whitespace().map(str::to_owned).collect());
+        let choices = Choices::from_flags(
+            &KindArgs {
+                include_kind,
+                skip_kind,
+            },
+            &entries(&lines),
+        )?;
+        let plan = Plan::new(entries(&lines), &[], &choices);
+        let steps = plan.steps().filter(|step| step.skip.is_none());
+        Ok(Vec::from_iter(steps.map(|step| step.entry.key.name.as_str())).join(" "))
+    };
+    assert_eq!(restored("", "").unwrap(), "key unclear job");
+    assert_eq!(
+        restored("restores.a.io", "").unwrap(),
+        "key done unclear job"
+    );
+    assert_eq!(restored("", "Restore").unwrap(), "key");
+    assert!(matches!(
+        restored("restores", "Restore"),
+        Err(BinError::ConflictingKind(_))
+    ));
+    for unknown in ["Restor", "Restore.b.io", "Secret"] {
+        assert!(matches!(
+            restored("", unknown),
+            Err(BinError::UnknownKind(_))
+        ));
+    }
+}
+
+#[test]
+fn the_question_about_a_kind_has_no_default() {
+    let choice = |input: &str| kinds::prompt("2 Restore.a.io", input.as_bytes(), Vec::new());
+    assert_eq!(choice("\nyes\nN\n"), Some(Choice::Nothing));
+    assert_eq!(choice("u\n"), Some(Choice::Unfinished));
+    assert_eq!(choice("\n"), None);
+}
+
+#[test]
+fn only_includes_a_services_own_endpoints_and_an_owners_gap() {
+    let labels = json!({"endpoints.kubernetes.io/managed-by": "endpoint-controller"});
+    let lines = [
+        line(
+            "/Endpoints/n/db",
+            &[],
+            json!({"metadata": {"labels": labels}}),
+        ),
+        line("/Service/n/db", &[], json!({})),
+        line("a.io/Machine/n/vm", &[], json!({})),
+        json!({"group": "a.io", "resource": "machines", "namespace": "n", "name": "vm", "notSaved": "503"}),
+    ];
+    let kinds = |only| {
+        let plan = plan(&lines, &[only]);
+        let steps = plan.steps().filter(|step| step.skip.is_none());
+        Vec::from_iter(steps.map(|step| step.entry.key.kind.clone()))
+    };
+    assert_eq!(kinds("Service/db"), ["Service", "Endpoints"]);
+    assert_eq!(kinds("Machine/vm"), ["Machine", "machines.a.io"]);
+}
+
+#[test]
+fn a_controller_is_named_unless_it_only_finished_a_cascade() {
+    let (argo, collector) = (
+        "system:serviceaccount:argocd:server",
+        "system:kube-controller-manager",
+    );
+    for (user, expected) in [("jane", vec![]), (argo, vec![argo])] {
+        let mut owner = line("a.io/Application/n/shop", &[], json!({}));
+        let mut owned = line("/ConfigMap/n/a", &["a.io/v1 Application shop"], json!({}));
+        (owner["user"], owned["user"]) = (json!(user), json!(collector));
+        let plan = plan(&[owner, owned], &[]);
+        assert_eq!(
+            Vec::from_iter(controllers::deletions(&plan).map(|(_, user)| user)),
+            expected
+        );
+    }
 }
