@@ -79,7 +79,7 @@ impl Shared {
 /// The watch cache of one cluster. Its feeds stop when it is dropped.
 pub struct Cache {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) access: Access,
+    pub(crate) access: Arc<Access>,
     pub(crate) leases: Leases,
     pub(crate) comparisons: Mutex<Comparisons>,
     pub(crate) sampler: Sampler,
@@ -109,7 +109,7 @@ impl Cache {
         budget.set_limit(settings.memory_limit);
         let cache = Arc::new_cyclic(|cache| Cache {
             aggregation: Aggregation::new(),
-            access: Access::new(),
+            access: Arc::new(Access::new()),
             leases: Leases::default(),
             comparisons: Mutex::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),

@@ -255,9 +255,19 @@ impl Access {
 
     /// Whether [`Access::decide`] would say yes without a review. It never waits.
     pub(crate) fn is_allowed_now(&self, request: &Arc<AccessRequest>) -> bool {
-        if self.allows_locally(request) {
-            return true;
+        self.allows_locally(request) || self.is_allowed_by_review(request)
+    }
+
+    /// As [`Access::is_allowed_now`], but a yes counts as the read's decision.
+    pub(crate) fn decide_at_once(&self, request: &Arc<AccessRequest>) -> bool {
+        let is_local = self.allows_locally(request);
+        if is_local {
+            self.allowed_locally.fetch_add(1, Ordering::Relaxed);
         }
+        is_local || self.is_allowed_by_review(request)
+    }
+
+    fn is_allowed_by_review(&self, request: &Arc<AccessRequest>) -> bool {
         let entry = self.entries.get(request).now_or_never().flatten();
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }

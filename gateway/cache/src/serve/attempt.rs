@@ -13,7 +13,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
 use super::wait::Wait;
-use crate::access::{AccessRequest, Decision};
+use crate::access::AccessRequest;
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
@@ -24,7 +24,7 @@ use crate::selector::Selector;
 use crate::status::Miss;
 
 /// The kubelet gives the watch of a secret one second to sync, and forwarding it costs little.
-const NARROW_WAIT: Duration = Duration::from_millis(250);
+pub(super) const NARROW_WAIT: Duration = Duration::from_millis(250);
 
 /// How long a watch in a burst lets others gather for a probe.
 const BURST_PROBE_DELAY: Duration = Duration::from_millis(500);
@@ -110,7 +110,7 @@ impl Attempt<'_> {
     }
 
     /// Gives up after a quarter of the client's timeout, which leaves the rest for forwarding.
-    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
         let duration = match self.read.operation {
             Operation::Watch(options) => options.timeout,
             Operation::List(_) | Operation::Get => None,
@@ -133,7 +133,7 @@ impl Attempt<'_> {
         feed.usage.note_read(clock::now());
         let serving = async {
             let selector = self.selector(&contents)?;
-            self.authorize(None).await.ok()?;
+            self.authorize(&contents).await.ok()?;
             barrier.pass_at_once(&contents).await.then_some(())?;
             // A version in the future is the apiserver's error to report.
             let is_current = self.read.version == Version::Latest || !self.needs_barrier(&contents);
@@ -223,10 +223,10 @@ impl Attempt<'_> {
     ) -> Result<Served, Unserved> {
         let (contents, barrier) = link.data.as_ref().ok_or(Unserved::Retired)?;
         match serving {
-            Serving::Now => self.authorize(None).await?,
-            Serving::Stale => self.authorize(Some(link.since)).await?,
+            Serving::Now => self.authorize(contents).await?,
+            Serving::Stale => self.authorize_in_outage(link.since).await?,
             Serving::AfterProof => {
-                self.authorize(None).await?;
+                self.authorize(contents).await?;
                 let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
                 let passed = contents.retired.run_until_cancelled(passing).await;
                 if passed.ok_or(Unserved::Retired)? != Some(true) {
@@ -277,7 +277,7 @@ impl Attempt<'_> {
             // Each of the node's watches needs its own review, so they need not wait for this one.
             History::Complete | History::Unavailable => sent_expiry = None,
         }
-        self.authorize(None).await?;
+        self.authorize(contents).await?;
         let filling = timeout(HISTORY_WAIT, feed.fill_back(contents, seen));
         self.in_time(filling).await;
         let history = feed.history_above(contents, seen);
@@ -291,23 +291,6 @@ impl Attempt<'_> {
         match &self.read.operation {
             Operation::Watch(options) => options.after,
             _ => None,
-        }
-    }
-
-    async fn authorize(&self, outage_since: Option<Instant>) -> Result<(), Miss> {
-        let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
-        if let Some(since) = outage_since {
-            let allowed = Box::pin(access.allowed_before_outage(&self.access_request, since));
-            return allowed.await.then_some(()).ok_or(Miss::Access);
-        }
-        // An informer that lists again names its last version too.
-        let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
-        let is_resumed = is_relist || self.resumes_from().is_some();
-        let deciding = access.decide(cluster, &self.access_request, is_resumed);
-        match self.in_time(deciding).await {
-            Some(Decision::Allowed) => Ok(()),
-            Some(Decision::Denied) => Err(Miss::Access),
-            Some(Decision::Failed) | None => Err(Miss::Unreviewed),
         }
     }
 

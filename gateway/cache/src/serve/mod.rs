@@ -1,6 +1,7 @@
 //! The cache's entry point for requests: serve, forward or reject.
 
 mod attempt;
+mod authorize;
 mod forward;
 mod list;
 mod observe;

@@ -133,7 +133,7 @@ impl Attempt<'_> {
     }
 
     /// Whether its result, once for each concurrent reader, reaches `forwardBelow`.
-    fn is_slow_to_forward(&self, contents: Option<&Contents>, readers: usize) -> bool {
+    pub(super) fn is_slow_to_forward(&self, contents: Option<&Contents>, readers: usize) -> bool {
         let bytes_min = self.cache.shared.settings.load().forward_below / readers as u64;
         let is_large = || {
             let contents = contents.filter(|it| it.sizes().raw_bytes >= bytes_min)?;

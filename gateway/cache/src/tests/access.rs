@@ -55,6 +55,21 @@ async fn a_review_is_reused_but_a_revocation_applies_within_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_large_read_waits_for_a_slow_review() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    apiserver.change(|state| state.review_cpu = 3 * SECOND);
+    gateway.configure(|settings| settings.forward_below = 1 << 20);
+    let began = Instant::now();
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "access");
+    assert_eq!(began.elapsed(), SECOND / 4);
+    sleep(3 * SECOND).await;
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");
+
+    gateway.configure(|settings| settings.forward_below = 16);
+    assert_eq!(gateway.result("ben", ANY_VERSION).await, "hit");
+}
+
+#[tokio::test(start_paused = true)]
 async fn stuck_watches_of_roles_do_not_delay_a_revocation() {
     let (gateway, apiserver) = Gateway::with_local_authorization().await;
     // A sample would find the revocation, so only the age of the proof can stop these reads.

@@ -1,0 +1,59 @@
+//! How long a read waits for its access review.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::time::timeout;
+
+use super::attempt::{Attempt, NARROW_WAIT};
+use super::wait::Wait;
+use crate::access::Decision;
+use crate::contents::Contents;
+use crate::feed::BURST_SIZE;
+use crate::read::Version;
+use crate::status::Miss;
+
+impl Attempt<'_> {
+    pub(super) async fn authorize(&self, contents: &Contents) -> Result<(), Miss> {
+        let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
+        // An informer that lists again names its last version too.
+        let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
+        let is_resumed = is_relist || self.resumes_from().is_some();
+        let decision = if access.decide_at_once(&self.access_request) {
+            Some(Decision::Allowed)
+        } else if is_resumed || self.wait == Wait::InBurst {
+            let deciding = access.decide(cluster, &self.access_request, is_resumed);
+            self.in_time(deciding).await
+        } else {
+            self.in_time(self.decide_unless_slow(contents)).await
+        };
+        match decision {
+            Some(Decision::Allowed) => Ok(()),
+            Some(Decision::Denied) => Err(Miss::Access),
+            Some(Decision::Failed) | None => Err(Miss::Unreviewed),
+        }
+    }
+
+    pub(super) async fn authorize_in_outage(&self, since: Instant) -> Result<(), Miss> {
+        let access = &self.cache.access;
+        let allowed = Box::pin(access.allowed_before_outage(&self.access_request, since));
+        allowed.await.then_some(()).ok_or(Miss::Access)
+    }
+
+    /// A review passes admission and a read does not, so a hung webhook must not hold up a read that
+    /// is cheap to forward. The review goes on until its own timeout, for the caller's next read.
+    async fn decide_unless_slow(&self, contents: &Contents) -> Decision {
+        let access = Arc::clone(&self.cache.access);
+        let cluster = Arc::clone(&self.cache.shared.cluster);
+        let request = Arc::clone(&self.access_request);
+        let mut deciding =
+            tokio::spawn(async move { access.decide(&*cluster, &request, false).await });
+        let decided = match timeout(NARROW_WAIT, &mut deciding).await {
+            Ok(decided) => decided,
+            // Reviews are also slow in a storm, so the read counts as one of many.
+            Err(_) if self.is_slow_to_forward(Some(contents), BURST_SIZE) => deciding.await,
+            Err(_) => return Decision::Failed,
+        };
+        decided.unwrap_or(Decision::Failed)
+    }
+}
