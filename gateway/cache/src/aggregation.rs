@@ -25,31 +25,6 @@ use crate::upstream::back_off;
 const API_SERVICES: Resource<'static> =
     Resource::new("apiregistration.k8s.io", "v1", "apiservices");
 
-/// The groups that are compiled into kube-apiserver and store objects.
-const BUILT_IN: [&str; 21] = [
-    "",
-    "admissionregistration.k8s.io",
-    "apiextensions.k8s.io",
-    "apiregistration.k8s.io",
-    "apps",
-    "autoscaling",
-    "batch",
-    "certificates.k8s.io",
-    "coordination.k8s.io",
-    "discovery.k8s.io",
-    "events.k8s.io",
-    "flowcontrol.apiserver.k8s.io",
-    "internal.apiserver.k8s.io",
-    "networking.k8s.io",
-    "node.k8s.io",
-    "policy",
-    "rbac.authorization.k8s.io",
-    "resource.k8s.io",
-    "scheduling.k8s.io",
-    "storage.k8s.io",
-    "storagemigration.k8s.io",
-];
-
 /// Room for several thousand APIServices.
 const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(30),
@@ -67,7 +42,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 const FIRST_LIST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) fn is_built_in(group: &str) -> bool {
-    BUILT_IN.contains(&group)
+    !sluice_kube::is_custom_group(group)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,8 @@ pub use discovery::{ApiGroup, ApiResource, GroupVersion};
 pub use error::Error;
 pub use framer::{EventBoundaries, Framer};
 pub use inventory::{
-    Contents, Inventory, METADATA_LIST, Search, StoredResource, UnreadApi, is_metrics_group,
+    Contents, Inventory, METADATA_LIST, Search, StoredResource, UnreadApi, is_custom_group,
+    is_metrics_group,
 };
 pub use list::{Collection, Page, Pages};
 pub use request::{Path, Request, Resource};
