@@ -26,6 +26,10 @@ pub(super) async fn save(job: &Job<'_>, owners: &Owners) -> Result<(), SaveError
             &job.deletion.target,
             SaveError::Search(Box::new(cause.clone())),
         );
+        if !matches!(cause, SaveError::Narrowed) {
+            job.bin
+                .record_failure(&job.deletion.user.name, &target.path().to_string(), &error);
+        }
         job.note(
             &target.resource,
             &target.namespace,
