@@ -1,4 +1,4 @@
-//! Undoes deletions in a cluster with a controller manager, in which nothing is labelled.
+//! Undoes deletions in a cluster with a controller manager.
 
 #![expect(
     clippy::unwrap_used,
@@ -7,6 +7,7 @@
 )]
 
 mod commands;
+mod custom;
 mod incomplete;
 mod workloads;
 
@@ -16,9 +17,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use sluice_e2e::scale;
 
 use super::operator::{Operator, Snapshot, get, objects};
-use crate::ordinary_day::cluster::{Cluster, succeeds};
+use crate::ordinary_day::cluster::{Cluster, LIMIT, succeeds};
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -29,56 +31,93 @@ async fn deletions_are_undone_with_one_command() {
     let mut cluster = Cluster::start(true).await;
     let (c, started) = (&cluster, Instant::now());
     commands::configure(c).await;
-    let (release, shop, widgets, files, ()) = tokio::join!(
-        Box::pin(uninstall_release(c)),
-        Box::pin(delete_namespace(c, "shop")),
-        Box::pin(delete_crd(c, "widgets", 1000)),
-        Box::pin(delete_files(c)),
-        Box::pin(fail_and_repeat(c)),
+    let (release, shop, widgets, files, ..) = tokio::join!(
+        timed(uninstall_release(c)),
+        timed(delete_namespace(c, "shop")),
+        // More than a page of the search for survivors, and in full more than one of the bin's lists.
+        timed(delete_crd(c, "widgets", scale(210, 1000))),
+        timed(delete_files(c)),
+        timed(fail_and_repeat(c)),
+        timed(custom::define_kinds(c)),
+        timed(commands::a_dry_run_asks_the_apiserver(c)),
+        timed(commands::the_kubeconfigs_of_kubectl_work(c)),
     );
     println!("through the gateway: done after {:.1?}", started.elapsed());
 
     cluster.bypass_gateway();
     let c = &cluster;
-    let (bypassed_shop, bypassed_widgets) = tokio::join!(
-        Box::pin(delete_namespace(c, "market")),
-        Box::pin(delete_crd(c, "gadgets", 100)),
+    let (market, gadgets, ..) = tokio::join!(
+        timed(delete_namespace(c, "market")),
+        timed(async {
+            let restored = delete_crd(c, "gadgets", scale(30, 100)).await;
+            until_the_collector_knows(c, "gadgets").await;
+            restored
+        }),
+        timed(until_the_collector_knows(c, "widgets")),
+        timed(workloads::a_retained_volume_is_bound_again(c)),
+        timed(workloads::a_workload_waits_for_its_claim(c)),
+        timed(workloads::a_bound_volume_is_not_declared_gone(c)),
+        timed(workloads::rollouts_come_back_as_they_ran(c, "OrderedReady")),
+        timed(workloads::rollouts_come_back_as_they_ran(c, "Parallel")),
+        timed(workloads::a_webhook_does_not_hold_back_its_backend(c)),
+        timed(workloads::a_lost_address_needs_attention(c)),
+        timed(workloads::a_service_has_its_endpoints_and_a_controller_is_named(c)),
+        timed(workloads::the_claim_of_a_scale_down_comes_back(c)),
+        timed(custom::an_owner_has_its_secret_and_the_operator_decides_about_runs(c)),
+        timed(custom::a_machine_has_its_disk(c)),
+        timed(custom::a_tenant_has_its_namespaces(c)),
+        timed(incomplete::a_partly_saved_namespace_is_a_failure(c)),
+        timed(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
+        timed(incomplete::a_claim_in_use_warns_of_its_volume(c)),
+        timed(incomplete::a_workload_that_cannot_start_needs_attention(c)),
+        timed(incomplete::a_namespace_made_by_hand_lacks_its_labels(c)),
+        timed(commands::the_manual_works_in_order(c)),
+        timed(commands::another_cluster_is_refused_and_format_one_restores(c)),
     );
     println!("past the gateway: done after {:.1?}", started.elapsed());
 
-    // Twice the interval at which the garbage collector discovers resources.
-    tokio::join!(tokio::time::sleep(Duration::from_secs(60)), async {
-        tokio::join!(
-            Box::pin(workloads::a_retained_volume_is_bound_again(c)),
-            Box::pin(workloads::a_workload_waits_for_its_claim(c)),
-            Box::pin(workloads::a_bound_volume_is_not_declared_gone(c)),
-            Box::pin(workloads::rollouts_come_back_as_they_ran(c)),
-            Box::pin(workloads::an_owner_has_its_secret_and_a_finished_run_stays_finished(c)),
-            Box::pin(workloads::a_webhook_does_not_hold_back_its_backend(c)),
-            Box::pin(workloads::a_lost_address_needs_attention(c)),
-            Box::pin(incomplete::a_partly_saved_namespace_is_a_failure(c)),
-            Box::pin(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
-            Box::pin(incomplete::a_claim_in_use_warns_of_its_volume(c)),
-            Box::pin(incomplete::a_workload_that_cannot_start_needs_attention(c)),
-            Box::pin(incomplete::a_namespace_made_by_hand_lacks_its_labels(c)),
-            Box::pin(commands::the_manual_works_in_order(c)),
-            Box::pin(commands::another_cluster_is_refused_and_format_one_restores(c)),
-            Box::pin(commands::a_dry_run_asks_the_apiserver(c)),
-            Box::pin(commands::the_kubeconfigs_of_kubectl_work(c)),
-        );
-        Box::pin(workloads::a_dead_metrics_api_is_named_but_no_failure(c)).await;
-    });
-    for restored in [
-        release,
-        shop,
-        widgets,
-        files,
-        bypassed_shop,
-        bypassed_widgets,
-    ] {
+    tokio::join!(
+        timed(workloads::a_dead_metrics_api_is_named_but_no_failure(c)),
+        timed(commands::a_caller_without_a_name_has_a_batch(c))
+    );
+    timed(custom::an_incomplete_search_is_a_failure(c)).await;
+    // In full, twice the interval at which the garbage collector discovers resources.
+    tokio::time::sleep(Duration::from_secs(scale(0, 60))).await;
+    for restored in [release, shop, widgets, files, market, gadgets] {
         restored.assert_none_was_removed(c).await;
     }
     cluster.assert_nothing_crashed();
+}
+
+/// Prints how long a scenario takes.
+fn timed<F: Future>(scenario: F) -> impl Future<Output = F::Output> {
+    let (scenario, started) = (Box::pin(scenario), Instant::now());
+    async move {
+        let output = scenario.await;
+        println!(
+            "took {:.1?}: {}",
+            started.elapsed(),
+            std::any::type_name::<F>()
+        );
+        output
+    }
+}
+
+/// Waits until the garbage collector deletes a dependent with a wrong reference to a restored owner.
+async fn until_the_collector_knows(cluster: &Cluster, plural: &str) {
+    let owner = json!({"apiVersion": "example.com/v1", "kind": format!("My{plural}"), "name": "n0", "uid": "old"});
+    let maps = format!("{NAMESPACES}/{plural}/configmaps");
+    // Each is new, because the collector tries an object ever less often.
+    for attempt in 0..LIMIT.as_secs() {
+        let metadata = json!({"name": format!("stale-{attempt}"), "labels": {"stale": ""}, "ownerReferences": [owner]});
+        cluster.create(&maps, &json!({"metadata": metadata})).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let left = get(cluster, &format!("{maps}?labelSelector=stale")).await;
+        if objects(&left).len() as u64 <= attempt {
+            return;
+        }
+    }
+    panic!("the garbage collector does not know {plural}");
 }
 
 async fn create_namespace(cluster: &Cluster, name: &str) {

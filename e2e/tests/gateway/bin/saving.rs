@@ -298,7 +298,7 @@ async fn deletions_are_saved() {
     a_file_of_format_one_opens(&rig).await;
     controllers_do_not_push_out_a_person(&rig).await;
     fairness::one_user_does_not_push_out_another(&rig).await;
-    fairness::a_volume_is_retained_until_its_batch_expires(&rig).await;
+    fairness::a_volume_is_retained_until_its_deadline(&rig).await;
     fairness::claims_are_saved_before_the_space_runs_out(&rig).await;
     fairness::many_dependents_are_read_in_one_list(&rig).await;
     a_deletion_survives_a_kill_and_expires(&mut rig).await;
@@ -455,6 +455,7 @@ async fn a_definition_brings_its_objects_and_their_dependents(rig: &Rig) {
         (status == 200).then_some(()).ok_or(status.to_string())
     })
     .await;
+    a_series_of_deletions_shares_one_survey(rig, pools).await;
     let pool = json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "p"}});
     let pool = rig.create(pools, pool).await;
     let other = rig.config_map("other-owner", 1).await;
@@ -471,6 +472,47 @@ async fn a_definition_brings_its_objects_and_their_dependents(rig: &Rig) {
         "Secret/grandchild",
     ];
     assert_eq!(rig.saved_by("dina").await, expected);
+}
+
+async fn a_series_of_deletions_shares_one_survey(rig: &Rig, pools: &str) {
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    let names = ["s1", "s2", "s3"];
+    for name in names {
+        let pool =
+            json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": name}});
+        let pool = rig.create(pools, pool).await;
+        rig.create(accounts, owned(name, &[&pool])).await;
+    }
+    let late =
+        json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "late"}});
+    let late = rig.create(pools, late).await;
+    // A survey applies only to owners of this age.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let (lists, serena) = (
+        rig.calls("LIST", "podtemplates").await,
+        rig.person("serena"),
+    );
+    for name in names {
+        assert_eq!(delete(&serena, &format!("{pools}/{name}")).await, None);
+    }
+    assert_eq!(rig.saved_by("serena").await.len(), 2 * names.len());
+    assert_eq!(rig.calls("LIST", "podtemplates").await, lists + 1);
+
+    // An owner that the survey covers gains data, through a kind that the survey has not seen.
+    let middle = rig
+        .create(
+            "/api/v1/namespaces/default/limitranges",
+            owned("middle", &[&late]),
+        )
+        .await;
+    rig.create(SECRETS, owned("data", &[&middle])).await;
+    // A consistent list waits for the apiserver's cache.
+    send(rig.apiserver(), "GET", SECRETS, "").await;
+    delete(&rig.person("lars"), &format!("{pools}/late")).await;
+    assert_eq!(
+        rig.saved_by("lars").await,
+        ["LimitRange/middle", "Pool/late", "Secret/data"]
+    );
 }
 
 async fn a_namespace_is_saved_despite_a_broken_api(rig: &Rig) {

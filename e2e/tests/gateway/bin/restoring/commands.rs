@@ -14,11 +14,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::workloads::{until_gone, workload};
 use super::*;
 use crate::bin::saving::{FIXTURE, KEY};
-use crate::ordinary_day::cluster::LIMIT;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Turns on `retainVolumes`, and keeps the fixture's batch and key.
+/// Turns on `retainVolumes`, gives a busy machine time, and keeps the fixture's batch and key.
 pub(super) async fn configure(cluster: &Cluster) {
     let dir = cluster.dir.path();
     let append = |file: &str, more: &str| {
@@ -29,7 +28,7 @@ pub(super) async fn configure(cluster: &Cluster) {
     append("site/tls/bin.key", KEY);
     append(
         "site/rules/bin.yaml",
-        "  retainVolumes: true\n  keepFor: 87600h\n",
+        "  retainVolumes: true\n  keepFor: 87600h\n  maxWait: 60s\n",
     );
     let mut check = Command::new(binary());
     check
@@ -151,6 +150,48 @@ pub(super) async fn a_dry_run_asks_the_apiserver(cluster: &Cluster) {
     );
     operator.restore(&["--dry-run"]).await;
     until_gone(cluster, &format!("{MAPS}/dry")).await;
+}
+
+/// A broken webhook fails the reviews of tokens from here on.
+pub(super) async fn a_caller_without_a_name_has_a_batch(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "system:sluice:unverified");
+    let admin = Operator::new(cluster, "token-admin");
+    admin
+        .kubectl("create rolebinding nameless --clusterrole=edit --serviceaccount=default:default")
+        .await;
+    cluster
+        .create(MAPS, &json!({"metadata": {"name": "nameless"}}))
+        .await;
+    let webhook = json!({"metadata": {"name": "reviews"}, "webhooks": [{
+        "name": "reviews.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "clientConfig": {"service": {"namespace": "default", "name": "missing"}},
+        "rules": [{"apiGroups": ["authentication.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["*"]}],
+    }]});
+    let webhooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    cluster.create(webhooks, &webhook).await;
+    eventually("reviews to fail", LIMIT, || async {
+        let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+        let status = cluster
+            .direct
+            .send("POST", reviews, "{}")
+            .await
+            .unwrap()
+            .status;
+        (status == 500).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let mut config: Value = fs::read_to_string(&admin.kubectl.config)
+        .unwrap()
+        .parse()
+        .unwrap();
+    config["users"][0]["user"] =
+        json!({"token": admin.kubectl("create token default").await.trim()});
+    fs::write(&admin.kubectl.config, config.to_string()).unwrap();
+    admin
+        .kubectl(&format!("delete --raw {MAPS}/nameless"))
+        .await;
+    let output = operator.try_restore(&cluster.kubectl, &[]).await;
+    assert_has(&String::from_utf8_lossy(&output.stdout), &["Restored: 1\n"]);
 }
 
 /// Connects every CONNECT request to `target`, and counts them.

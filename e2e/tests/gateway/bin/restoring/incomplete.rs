@@ -5,7 +5,6 @@ use sluice_e2e::process::eventually;
 use super::workloads::{create_database, until_gone, workload};
 use super::*;
 use crate::bin::saving::FIXTURE;
-use crate::ordinary_day::cluster::LIMIT;
 
 pub(super) async fn a_partly_saved_namespace_is_a_failure(cluster: &Cluster) {
     let entry = json!({"group": "", "version": "v1", "resource": "namespaces", "kind": "", "namespace": "", "name": "partial", "uid": ""});

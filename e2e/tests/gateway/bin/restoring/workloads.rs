@@ -3,7 +3,7 @@
 
 use super::*;
 
-const RETAIN: &str = "persistentVolumeReclaimPolicy";
+pub(super) const RETAIN: &str = "persistentVolumeReclaimPolicy";
 
 pub(super) fn workload(name: &str, image: &str) -> Value {
     let (labels, containers) = (
@@ -93,16 +93,18 @@ pub(super) async fn a_bound_volume_is_not_declared_gone(cluster: &Cluster) {
     assert_has(&report, &["still exists", "kubectl patch pv safe"]);
 }
 
-pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster) {
-    let operator = Operator::new(cluster, "canary-user");
-    create_namespace(cluster, "canary").await;
-    let [deployments, sets] =
-        ["deployments", "statefulsets"].map(|it| format!("/apis/apps/v1/namespaces/canary/{it}"));
+pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster, pod_management: &str) {
+    let namespace = &pod_management.to_lowercase();
+    let operator = Operator::new(cluster, &format!("{namespace}-user"));
+    create_namespace(cluster, namespace).await;
+    let [deployments, sets] = ["deployments", "statefulsets"]
+        .map(|it| format!("/apis/apps/v1/namespaces/{namespace}/{it}"));
     let (mut web, mut db) = (workload("web", "app:1"), workload("db", "db:1"));
     (web["spec"]["replicas"], db["spec"]["replicas"]) = (json!(2), json!(3));
+    db["spec"]["podManagementPolicy"] = json!(pod_management);
     cluster.create(&deployments, &web).await;
     cluster.create(&sets, &db).await;
-    let pods = format!("{NAMESPACES}/canary/pods");
+    let pods = format!("{NAMESPACES}/{namespace}/pods");
     let until_running = async |expected: [&str; 5]| {
         let runs = |list: &Value| {
             let images = objects(list)
@@ -122,54 +124,96 @@ pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster) {
     until_running(before).await;
 
     operator
-        .kubectl("-n canary delete deployment/web statefulset/db")
+        .kubectl(&format!(
+            "-n {namespace} delete deployment/web statefulset/db"
+        ))
         .await;
     cluster
         .until("no pods", &pods, |it| objects(it).is_empty())
         .await;
     operator.restore(&[]).await;
     until_running(before).await;
+
+    let (set, operator) = (
+        format!("{sets}/db"),
+        Operator::new(cluster, &format!("{namespace}-orphaner")),
+    );
+    let is_settled = |set: &Value| {
+        let status = &set["status"];
+        status["observedGeneration"] == set["metadata"]["generation"]
+            && status["currentReplicas"] == 2
+            && status["updatedReplicas"] == 1
+    };
+    cluster.until("the status", &set, is_settled).await;
+    let (running, original) = (
+        Snapshot::take(cluster, &[&pods]).await,
+        Snapshot::take(cluster, &[&set]).await,
+    );
+    operator
+        .kubectl(&format!(
+            "-n {namespace} delete statefulset db --cascade=orphan"
+        ))
+        .await;
+    operator.restore(&[]).await;
+    original.until_restored(cluster).await;
+    cluster.until("the adoption", &set, is_settled).await;
+    running.assert_none_was_removed(cluster).await;
 }
 
-pub(super) async fn an_owner_has_its_secret_and_a_finished_run_stays_finished(cluster: &Cluster) {
-    let operator = Operator::new(cluster, "ci-user");
-    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
-    let definition = json!({"metadata": {"name": "runs.ci.example.com"}, "spec": {
-        "group": "ci.example.com", "scope": "Namespaced", "versions": [version],
-        "names": {"plural": "runs", "kind": "Run"},
-    }});
-    cluster.create(CRDS, &definition).await;
-    let runs = "/apis/ci.example.com/v1/namespaces/default/runs";
+pub(super) async fn a_service_has_its_endpoints_and_a_controller_is_named(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "system:serviceaccount:default:gitops");
+    let [services, endpoints] =
+        ["services", "endpoints"].map(|plural| format!("{NAMESPACES}/default/{plural}"));
+    let (metadata, ports) = (json!({"name": "external"}), json!([{"port": 5432}]));
     cluster
-        .until("the resource", runs, |it| it["items"].is_array())
+        .create(
+            &services,
+            &json!({"metadata": metadata, "spec": {"ports": ports}}),
+        )
         .await;
-    let mut owner = json!({"apiVersion": "ci.example.com/v1", "kind": "Run"});
-    for (name, status) in [
-        ("done", json!({"completionTime": "2026-01-01T00:00:00Z"})),
-        ("open", json!({})),
-    ] {
-        let mut run = owner.clone();
-        (run["metadata"], run["status"]) = (json!({"name": name}), status);
-        cluster.create(runs, &run).await;
-    }
-    owner["name"] = json!("open");
-    owner["uid"] = get(cluster, &format!("{runs}/open")).await["metadata"]["uid"].clone();
-    let secret = json!({"metadata": {"name": "generated", "ownerReferences": [owner]}, "data": {"a": "Yg=="}});
-    let secrets = "/api/v1/namespaces/default/secrets";
-    cluster.create(secrets, &secret).await;
-    let secret = format!("{secrets}/generated");
-
-    operator
-        .kubectl("delete runs.ci.example.com done open")
+    let subsets = json!([{"addresses": [{"ip": "192.0.2.7"}], "ports": ports}]);
+    cluster
+        .create(
+            &endpoints,
+            &json!({"metadata": metadata, "subsets": subsets}),
+        )
         .await;
-    until_gone(cluster, &secret).await;
+    let original = Snapshot::take(cluster, &[format!("{endpoints}/external")]).await;
+    operator.kubectl("delete service external").await;
+    let output = operator.try_restore(&operator.kubectl, &[]).await;
+    assert!(output.status.success(), "{output:?}");
     assert_has(
-        &operator.restore(&[]).await,
-        &["Run/default/done: had finished"],
+        &String::from_utf8_lossy(&output.stderr),
+        &["default:gitops made this deletion", "stop it first"],
     );
-    assert_eq!(get(cluster, &format!("{runs}/done")).await["code"], 404);
-    assert_eq!(get(cluster, &secret).await["data"]["a"], "Yg==");
+    original.until_restored(cluster).await;
+}
+
+/// A person stands in for the garbage collector, which bypasses the gateway here.
+pub(super) async fn the_claim_of_a_scale_down_comes_back(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "scaling-user");
+    let (pods, claims) = (
+        format!("{NAMESPACES}/default/pods"),
+        format!("{NAMESPACES}/default/persistentvolumeclaims"),
+    );
+    let spec = &workload("queue", "queue:1")["spec"]["template"]["spec"];
+    cluster
+        .create(
+            &pods,
+            &json!({"metadata": {"name": "queue-2"}, "spec": spec}),
+        )
+        .await;
+    let pod = get(cluster, &format!("{pods}/queue-2")).await;
+    let volume = custom::create_disk(cluster, "default", custom::owned("data-queue-2", &pod)).await;
+    operator.kubectl("delete pvc data-queue-2").await;
+    assert_eq!(get(cluster, &volume).await["spec"][RETAIN], "Retain");
+    operator.restore(&[]).await;
+    let claim = &get(cluster, &format!("{claims}/data-queue-2")).await["metadata"];
+    assert_eq!(
+        get(cluster, &volume).await["spec"]["claimRef"]["uid"],
+        claim["uid"]
+    );
+    assert!(claim["ownerReferences"].is_null(), "{claim}");
 }
 
 pub(super) async fn a_webhook_does_not_hold_back_its_backend(cluster: &Cluster) {
@@ -228,20 +272,31 @@ pub(super) async fn a_lost_address_needs_attention(cluster: &Cluster) {
     );
 }
 
+/// Returns the path of its APIService.
+pub(super) async fn register_dead_api(cluster: &Cluster, group: &str) -> String {
+    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    let service = json!({"metadata": {"name": format!("v1beta1.{group}")}, "spec": {
+        "group": group, "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+        "service": {"namespace": "default", "name": "missing"},
+    }});
+    cluster.create(services, &service).await;
+    let is_down = |service: &Value| service["status"]["conditions"][0]["status"] == "False";
+    let service = format!("{services}/v1beta1.{group}");
+    cluster.until("the API to be down", &service, is_down).await;
+    cluster
+        .until("its group", "/apis", |groups| {
+            groups.to_string().contains(group)
+        })
+        .await;
+    service
+}
+
 /// While an API is down no namespace can finish, so this runs alone.
 pub(super) async fn a_dead_metrics_api_is_named_but_no_failure(cluster: &Cluster) {
     let operator = Operator::new(cluster, "blog-user");
     create_namespace(cluster, "blog").await;
-    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
-    let service = json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": {
-        "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
-        "service": {"namespace": "blog", "name": "missing"},
-    }});
-    cluster.create(services, &service).await;
+    let service = register_dead_api(cluster, "metrics.k8s.io").await;
     let names_it = |it: &Value| it.to_string().contains("metrics.k8s.io");
-    let is_down = |it: &Value| it["status"]["conditions"][0]["status"] == "False";
-    let service = format!("{services}/v1beta1.metrics.k8s.io");
-    cluster.until("the API to be down", &service, is_down).await;
     operator.kubectl("delete namespace blog --wait=false").await;
     cluster
         .until("the condition", &format!("{NAMESPACES}/blog"), names_it)

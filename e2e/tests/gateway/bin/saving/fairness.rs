@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use super::*;
 
 const NAMESPACES: &str = "/api/v1/namespaces";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 pub(super) async fn the_real_caller_is_recorded(rig: &Rig) {
     rig.config_map("evidence", 1).await;
@@ -48,9 +49,9 @@ pub(super) async fn a_denied_deletion_is_never_read_or_listed(rig: &Rig) {
     })
     .await;
     let reads = rig.calls("GET", "secrets").await;
-    for patience in 1..30 {
+    for timeout in 1..30 {
         let request = send(&tenant, "DELETE", &theirs, "");
-        let _ = tokio::time::timeout(Duration::from_millis(patience), request).await;
+        let _ = tokio::time::timeout(Duration::from_millis(timeout), request).await;
     }
     assert_eq!(send(&tenant, "DELETE", &theirs, "").await.status, 403);
     assert_eq!(rig.calls("GET", "secrets").await, reads);
@@ -158,7 +159,7 @@ pub(super) async fn one_user_does_not_push_out_another(rig: &Rig) {
     assert!((1..6).contains(&rig.saved_by("heavy").await.len()));
 }
 
-pub(super) async fn a_volume_is_retained_until_its_batch_expires(rig: &Rig) {
+pub(super) async fn a_volume_is_retained_until_its_deadline(rig: &Rig) {
     rig.set("retainVolumes: true").await;
     let claims = format!("{NAMESPACES}/default/persistentvolumeclaims");
     let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
@@ -173,13 +174,8 @@ pub(super) async fn a_volume_is_retained_until_its_batch_expires(rig: &Rig) {
         "csi": {"driver": "disk.example.com", "volumeHandle": "1"},
         "claimRef": {"namespace": "default", "name": "bound", "uid": at(&bound, "/metadata/uid")},
     }});
-    rig.create("/api/v1/persistentvolumes", volume).await;
-    let state = async || {
-        let volume = send(rig.apiserver(), "GET", "/api/v1/persistentvolumes/disk", "").await;
-        let is_marked = volume.json().to_string().contains("sluice.io/re");
-        let policy = text(&volume.json(), "/spec/persistentVolumeReclaimPolicy").to_owned();
-        (policy, is_marked)
-    };
+    rig.create(VOLUMES, volume).await;
+    let state = || volume_state(rig, "disk");
     let (untouched, vera) = (("Delete".to_owned(), false), rig.person("vera"));
     rig.apply_output_of("check --print-rbac main");
     assert_eq!(delete(&vera, &format!("{claims}/pretender")).await, None);
@@ -192,13 +188,57 @@ pub(super) async fn a_volume_is_retained_until_its_batch_expires(rig: &Rig) {
     assert_eq!(state().await, untouched);
     assert_eq!(delete(&vera, &path).await, None);
     assert_eq!(state().await, ("Retain".to_owned(), true));
+
+    // As 667f925 marked it. It is listed after the first, so its expiry shows that the first was spared.
+    let old = json!({"metadata": {
+        "name": "old-disk", "labels": {"sluice.io/retained-by-bin": "00000000ee"},
+        "annotations": {"sluice.io/reclaim-policy": "Delete", "sluice.io/retained-at": "2020-01-01T00:00:00Z"},
+    }, "spec": {
+        "accessModes": modes, "capacity": size, "persistentVolumeReclaimPolicy": "Retain",
+        "csi": {"driver": "disk.example.com", "volumeHandle": "2"}, "claimRef": {"name": "gone", "uid": "1"},
+    }});
     rig.set("retainVolumes: true, keepFor: 1s").await;
-    eventually("the policy to return", LIMIT, || async {
-        let state = state().await;
-        (state == untouched).then_some(()).ok_or(state.0)
+    eventually("the batch to expire", LIMIT, || async {
+        rig.batches_of("vera")
+            .await
+            .is_empty()
+            .then_some(())
+            .ok_or(String::new())
     })
     .await;
+    rig.create(VOLUMES, old).await;
+    until_released(rig, "old-disk").await;
+    assert_eq!(state().await, ("Retain".to_owned(), true));
+    let past = [
+        "sluice.io/retained-at=2020-01-01T00:00:00Z",
+        "sluice.io/retained-until=2020-01-02T00:00:00Z",
+    ];
+    rig.direct
+        .ok(&["annotate", "--overwrite", "pv/disk", past[0], past[1]]);
+    until_released(rig, "disk").await;
     rig.set(WITH_KEY).await;
+}
+
+/// A volume's reclaim policy, and whether it has any of the bin's marks.
+async fn volume_state(rig: &Rig, name: &str) -> (String, bool) {
+    let volume = send(rig.apiserver(), "GET", &format!("{VOLUMES}/{name}"), "")
+        .await
+        .json();
+    let policy = text(&volume, "/spec/persistentVolumeReclaimPolicy");
+    (
+        policy.to_owned(),
+        volume.to_string().contains("sluice.io/re"),
+    )
+}
+
+async fn until_released(rig: &Rig, name: &str) {
+    eventually("the policy to return", LIMIT, || async {
+        let (policy, is_marked) = volume_state(rig, name).await;
+        (policy == "Delete" && !is_marked)
+            .then_some(())
+            .ok_or(policy)
+    })
+    .await;
 }
 
 pub(super) async fn claims_are_saved_before_the_space_runs_out(rig: &Rig) {

@@ -1,0 +1,213 @@
+//! Custom resources come back with what they owned, and finished ones only if the operator says so.
+
+use sluice_e2e::sluice::binary;
+
+use super::workloads::{RETAIN, register_dead_api, until_gone};
+use super::*;
+
+const GROUP: &str = "ci.example.com";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+const DEADLINE: &str = "sluice.io/retained-until";
+
+fn collection(kind: &str) -> String {
+    let scope = if kind == "Tenant" {
+        ""
+    } else {
+        "/namespaces/default"
+    };
+    format!("/apis/{GROUP}/v1{scope}/{}s", kind.to_lowercase())
+}
+
+/// Before the controller manager restarts, so that its garbage collector knows them at once.
+pub(super) async fn define_kinds(cluster: &Cluster) {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+    for kind in ["Run", "Machine", "Disk", "Tenant"] {
+        let plural = format!("{}s", kind.to_lowercase());
+        let scope = if kind == "Tenant" {
+            "Cluster"
+        } else {
+            "Namespaced"
+        };
+        let definition = json!({"metadata": {"name": format!("{plural}.{GROUP}")}, "spec": {
+            "group": GROUP, "scope": scope, "versions": [version], "names": {"plural": plural, "kind": kind},
+        }});
+        cluster.create(CRDS, &definition).await;
+        cluster
+            .until(kind, &collection(kind), |list| list["items"].is_array())
+            .await;
+    }
+}
+
+fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
+pub(super) fn owned(name: &str, owner: &Value) -> Value {
+    let reference = json!({
+        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "controller": true,
+        "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
+    });
+    json!({"metadata": {"name": name, "ownerReferences": [reference]}})
+}
+
+async fn create(cluster: &Cluster, kind: &str, mut object: Value) -> Value {
+    (object["apiVersion"], object["kind"]) = (json!(format!("{GROUP}/v1")), json!(kind));
+    cluster.create(&collection(kind), &object).await;
+    read(cluster, kind, object["metadata"]["name"].as_str().unwrap()).await
+}
+
+async fn read(cluster: &Cluster, kind: &str, name: &str) -> Value {
+    get(cluster, &format!("{}/{name}", collection(kind))).await
+}
+
+/// Binds a claim to a `Delete` volume of the same name, and returns the volume's path.
+pub(super) async fn create_disk(cluster: &Cluster, namespace: &str, mut claim: Value) -> String {
+    let name = claim["metadata"]["name"].as_str().unwrap().to_owned();
+    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let volume = json!({"metadata": {"name": name}, "spec": {
+        "accessModes": modes, "storageClassName": name, "capacity": size, RETAIN: "Delete",
+        "csi": {"driver": "disk.example.com", "volumeHandle": name},
+    }});
+    cluster.create(VOLUMES, &volume).await;
+    let volume = format!("{VOLUMES}/{name}");
+    cluster
+        .until("a volume", &volume, |volume| {
+            volume["status"]["phase"] == "Available"
+        })
+        .await;
+    claim["spec"] =
+        json!({"accessModes": modes, "storageClassName": name, "resources": {"requests": size}});
+    let claims = format!("{NAMESPACES}/{namespace}/persistentvolumeclaims");
+    cluster.create(&claims, &claim).await;
+    until_bound(cluster, &format!("{claims}/{name}")).await;
+    volume
+}
+
+pub(super) async fn an_owner_has_its_secret_and_the_operator_decides_about_runs(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "ci-user");
+    for (name, state) in [("done", "Succeeded"), ("open", "ready")] {
+        create(
+            cluster,
+            "Run",
+            json!({"metadata": {"name": name}, "status": {"state": state}}),
+        )
+        .await;
+    }
+    let mut secret = owned("generated", &read(cluster, "Run", "open").await);
+    secret["data"] = json!({"a": "Yg=="});
+    let secrets = "/api/v1/namespaces/default/secrets";
+    cluster.create(secrets, &secret).await;
+    let secret = format!("{secrets}/generated");
+    operator
+        .kubectl(&format!("delete --raw {}", collection("Run")))
+        .await;
+    until_gone(cluster, &secret).await;
+
+    let report = operator.restore(&["--dry-run", "--skip-kind=Run"]).await;
+    assert_has(&report, &["Would restore: 1\n", "Would skip: 2\n"]);
+    let report = operator.restore(&[]).await;
+    assert_has(
+        &report,
+        &[
+            "Run/default/done: had finished",
+            "Run/default/open: warning",
+        ],
+    );
+    assert_eq!(read(cluster, "Run", "done").await["code"], 404);
+    assert_eq!(get(cluster, &secret).await["data"]["a"], "Yg==");
+
+    // `script` gives the command a terminal.
+    let restore =
+        r#""$PROGRAM" bin restore "$BATCH" --target "$TARGET" --kubeconfig site/admin.kubeconfig"#;
+    let mut terminal = Command::new("sh");
+    terminal
+        .args([
+            "-c",
+            &format!("echo all | script -qec '{restore}' /dev/null"),
+        ])
+        .current_dir(cluster.dir.path())
+        .env("PROGRAM", binary())
+        .env("BATCH", operator.batch().await)
+        .env("TARGET", &operator.kubectl.config);
+    let question = "2 Run.ci.example.com, 1 apparently finished. Restore [a]ll";
+    assert_has(&succeeds(terminal).await, &[question]);
+    assert_eq!(read(cluster, "Run", "done").await["kind"], "Run");
+}
+
+pub(super) async fn a_machine_has_its_disk(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "machine-user");
+    let machine = create(cluster, "Machine", named("vm")).await;
+    let disk = create(cluster, "Disk", owned("root", &machine)).await;
+    let volume = create_disk(cluster, "default", owned("root", &disk)).await;
+    let claim = format!("{NAMESPACES}/default/persistentvolumeclaims/root");
+    let original = Snapshot::take(cluster, &[&volume, &claim, &collection("Disk")]).await;
+    operator
+        .kubectl(&format!("delete --raw {}/vm", collection("Machine")))
+        .await;
+    until_gone(cluster, &claim).await;
+    let saved = operator.bin(&["show", &operator.batch().await]).await;
+    assert_eq!(
+        get(cluster, &volume).await["spec"][RETAIN],
+        "Retain",
+        "{saved}"
+    );
+    // These are then the marks that 667f925 wrote.
+    cluster
+        .patch(
+            VOLUMES,
+            "root",
+            &json!({"metadata": {"annotations": {DEADLINE: null}}}),
+        )
+        .await;
+    operator.restore(&[]).await;
+    original.until_restored(cluster).await;
+}
+
+/// The admission policy keeps one of them from the garbage collector.
+pub(super) async fn a_tenant_has_its_namespaces(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "tenant-user");
+    let tenant = create(cluster, "Tenant", named("acme")).await;
+    let mut protected = owned("acme-live", &tenant);
+    protected["metadata"]["labels"] = json!({"sluice.io/critical": "true"});
+    cluster.create(NAMESPACES, &protected).await;
+    cluster
+        .create(NAMESPACES, &owned("acme-test", &tenant))
+        .await;
+    let volume = create_disk(cluster, "acme-test", named("acme")).await;
+    let [live, test] = ["live", "test"].map(|name| format!("{NAMESPACES}/acme-{name}"));
+    let original = Snapshot::take(cluster, &[&volume, &test]).await;
+    let survivor = Snapshot::take(cluster, &[&live]).await;
+    operator
+        .kubectl(&format!("delete --raw {}/acme", collection("Tenant")))
+        .await;
+    until_gone(cluster, &test).await;
+    assert!(get(cluster, &volume).await["metadata"]["annotations"][DEADLINE].is_string());
+    operator.restore(&[]).await;
+    original.until_restored(cluster).await;
+    survivor.assert_none_was_removed(cluster).await;
+    let tenant = read(cluster, "Tenant", "acme").await;
+    for namespace in [live, test] {
+        let owner = &get(cluster, &namespace).await["metadata"]["ownerReferences"][0];
+        assert_eq!(owner["uid"], tenant["metadata"]["uid"]);
+    }
+}
+
+/// The API stays down, so this runs last.
+pub(super) async fn an_incomplete_search_is_a_failure(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "unlucky-user");
+    create(cluster, "Machine", named("late")).await;
+    register_dead_api(cluster, "down.example.com").await;
+    operator
+        .kubectl(&format!("delete --raw {}/late", collection("Machine")))
+        .await;
+    let (_, report) = operator.fail_to_restore(&[]).await;
+    assert_has(
+        &report,
+        &[
+            "Restored: 1\n",
+            "what goes with it is incomplete",
+            "down.example.com",
+        ],
+    );
+}
