@@ -29,6 +29,7 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
+use tokio::sync::Semaphore;
 
 use crate::cache::Shared;
 use crate::upstream::Upstream;
@@ -55,6 +56,9 @@ const BYTES_MAX: u64 = 32 << 20;
 /// With `staleFor`, a yes of this age is renewed, within this many reviews a second.
 const RENEW_AFTER: Duration = Duration::from_secs(5);
 const RENEWALS_PER_SECOND: usize = 100;
+
+/// Reviews that outlive their reads. Each takes a seat in the kubelets' priority level.
+const DETACHED_MAX: usize = 4;
 
 /// After this long, a read is reviewed without a permit.
 const BURST_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -190,6 +194,7 @@ pub(crate) struct Access {
     burst_reviews: ReviewLimiter,
     /// A node resumes dozens of these, which must not hold up the watch of its pods.
     volume_reviews: ReviewLimiter,
+    detached: Arc<Semaphore>,
     allowed_locally: AtomicU64,
     reviews: AtomicU64,
 }
@@ -208,6 +213,7 @@ impl Access {
             local: ArcSwapOption::empty(),
             burst_reviews: ReviewLimiter::new(BURST_WAIT_MAX),
             volume_reviews: ReviewLimiter::adaptive(VOLUME_WAIT_MAX),
+            detached: Arc::new(Semaphore::new(DETACHED_MAX)),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
         }
@@ -313,6 +319,13 @@ impl Access {
             permit.finish(clock::since(began));
         }
         decision
+    }
+
+    /// Completes a decision that no read waits for any more, or cancels it if there are too many.
+    pub(crate) fn detach(&self, deciding: impl Future<Output = Decision> + Send + 'static) {
+        if let Ok(permit) = Arc::clone(&self.detached).try_acquire_owned() {
+            tokio::spawn(deciding.map(|_| drop(permit)));
+        }
     }
 
     /// Waits until a review may be sent, or until the read is decided without one.

@@ -25,7 +25,8 @@ impl Attempt<'_> {
             let deciding = access.decide(cluster, &self.access_request, is_resumed);
             self.in_time(deciding).await
         } else {
-            self.in_time(self.decide_unless_slow(contents)).await
+            let deciding = self.decide_unless_slow(contents);
+            self.in_time(deciding).await.transpose()?
         };
         match decision {
             Some(Decision::Allowed) => Ok(()),
@@ -41,19 +42,20 @@ impl Attempt<'_> {
     }
 
     /// A review passes admission and a read does not, so a hung webhook must not hold up a read that
-    /// is cheap to forward. The review goes on until its own timeout, for the caller's next read.
-    async fn decide_unless_slow(&self, contents: &Contents) -> Decision {
+    /// is cheap to forward. A few such reviews go on, for the caller's next read.
+    async fn decide_unless_slow(&self, contents: &Contents) -> Result<Decision, Miss> {
         let access = Arc::clone(&self.cache.access);
         let cluster = Arc::clone(&self.cache.shared.cluster);
         let request = Arc::clone(&self.access_request);
-        let mut deciding =
-            tokio::spawn(async move { access.decide(&*cluster, &request, false).await });
-        let decided = match timeout(NARROW_WAIT, &mut deciding).await {
-            Ok(decided) => decided,
-            // Reviews are also slow in a storm, so the read counts as one of many.
-            Err(_) if self.is_slow_to_forward(Some(contents), BURST_SIZE) => deciding.await,
-            Err(_) => return Decision::Failed,
-        };
-        decided.unwrap_or(Decision::Failed)
+        let mut deciding = Box::pin(async move { access.decide(&*cluster, &request, false).await });
+        if let Ok(decision) = timeout(NARROW_WAIT, &mut deciding).await {
+            return Ok(decision);
+        }
+        // Reviews are also slow in a storm, so the read counts as one of many.
+        if self.is_slow_to_forward(Some(contents), BURST_SIZE) {
+            return Ok(deciding.await);
+        }
+        self.cache.access.detach(deciding);
+        Err(Miss::Small)
     }
 }

@@ -60,10 +60,17 @@ async fn only_a_large_read_waits_for_a_slow_review() {
     apiserver.change(|state| state.review_cpu = 3 * SECOND);
     gateway.configure(|settings| settings.forward_below = 1 << 20);
     let began = Instant::now();
-    assert_eq!(gateway.result("ann", ANY_VERSION).await, "access");
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "small");
     assert_eq!(began.elapsed(), SECOND / 4);
     sleep(3 * SECOND).await;
     assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");
+
+    apiserver.change(|state| state.review_cpu = SECOND / 3);
+    apiserver.reviewed.lock().clear();
+    let users = ["a", "b", "c", "d", "e", "f", "g"];
+    futures_util::future::join_all(users.map(|user| gateway.result(user, ANY_VERSION))).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(apiserver.reviewed.lock().len(), 4, "the rest are cancelled");
 
     gateway.configure(|settings| settings.forward_below = 16);
     assert_eq!(gateway.result("ben", ANY_VERSION).await, "hit");
