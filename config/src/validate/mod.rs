@@ -4,6 +4,7 @@
 //! exist.
 
 mod admin;
+mod bans;
 mod cache;
 mod clients;
 mod cluster;
@@ -15,6 +16,7 @@ mod rate;
 mod recycle_bin;
 mod shadow;
 
+pub(crate) use bans::warnings as ban_warnings;
 pub(crate) use cache::warnings as cache_warnings;
 pub(crate) use shadow::covers;
 

@@ -553,7 +553,7 @@ fn invalid_rules_are_rejected() {
         (
             rates("  - { name: a }\n"),
             &[
-                "r.yaml:7:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)",
+                "r.yaml:7:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `storedBytes`, `inFlight` or `longRunning`, or set `exempt: true`, `refuse` or `sendTo`)",
             ][..],
         ),
         (
@@ -921,7 +921,7 @@ fn errors_are_reported_for_every_document() {
         [
             "a.yaml:7:11: host `x:1` must be a name without port",
             "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
-            "b.yml:18:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)"
+            "b.yml:18:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `storedBytes`, `inFlight` or `longRunning`, or set `exempt: true`, `refuse` or `sendTo`)"
         ]
     );
 }

@@ -37,6 +37,16 @@ pub trait Control: Send + Sync {
         None
     }
 
+    /// When the active configuration was applied, in seconds since the Unix epoch.
+    fn loaded_at(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether the configuration file has changed since the start.
+    fn is_restart_needed(&self) -> bool {
+        false
+    }
+
     /// Begins to drain, and returns at once.
     fn drain(&self);
 

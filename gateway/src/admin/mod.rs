@@ -20,6 +20,7 @@ mod breakers;
 pub(crate) mod cache;
 pub(crate) mod clients;
 pub(crate) mod cross_site;
+pub(crate) mod errors;
 pub(crate) mod explain;
 pub(crate) mod guards;
 mod handles;

@@ -84,6 +84,12 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/EndpointList" } } } }
         default: *error
+  /admin/v1/errors:
+    get:
+      summary: The apiservers' errors of the last five minutes, by cause
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/UpstreamErrorList" } } } }
+        default: *error
   /admin/v1/cache:
     get:
       summary: The feeds of the watch cache
@@ -271,6 +277,13 @@ components:
         generation: *integer
         rulesDigest: &digest { type: string, description: Equal on replicas with the same rule files. }
         lastError: { type: string, description: Why the last reload failed. }
+        loadedAt: { type: integer, description: Unix time at which this generation was applied. }
+        restartNeeded: { type: boolean, description: The configuration file has changed since the start. }
+    UpstreamErrorList:
+      type: object
+      required: [items]
+      properties:
+        items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, cause: *string, count: *integer } } }
     RuleFiles:
       type: object
       required: [generation, digest, items]
@@ -298,6 +311,9 @@ components:
         userAgents: *strings
         allowUsers: *strings
         allowGroups: *strings
+        clusters: *strings
+        sources: *strings
+        closeWatches: &close-watches { type: boolean, description: The trip also closes the open watches that it would reject. }
         stopAdmins: &stop-admins { type: boolean, description: A cluster breaker also rejects administrators. }
     Ramp:
       type: object
@@ -338,6 +354,9 @@ components:
         userAgents: *strings
         allowUsers: *strings
         allowGroups: *strings
+        clusters: *strings
+        sources: *strings
+        closeWatches: *close-watches
         stopAdmins: *stop-admins
     FlowList:
       type: object

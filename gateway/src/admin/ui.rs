@@ -53,6 +53,7 @@ const FILES: &[(&str, &[u8])] = files![
     "views/overview.js",
     "views/report.js",
     "views/rules.js",
+    "views/storage.js",
     "views/tap.js",
 ];
 

@@ -38,6 +38,11 @@ fn with_digest(handles: &AdminHandles, config: ConfigView) -> Response {
     if let Some((fields, digest)) = body.as_object_mut().zip(handles.control.rules_digest()) {
         fields.insert("rulesDigest".to_owned(), digest.into());
     }
+    if let Some((fields, at)) = body.as_object_mut().zip(handles.control.loaded_at()) {
+        let is_restart_needed = handles.control.is_restart_needed();
+        fields.insert("loadedAt".to_owned(), at.into());
+        fields.insert("restartNeeded".to_owned(), is_restart_needed.into());
+    }
     json(&body)
 }
 

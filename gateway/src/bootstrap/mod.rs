@@ -19,6 +19,7 @@ pub(crate) mod descriptors;
 pub mod dev;
 mod error;
 mod etcd_access;
+mod etcd_size;
 mod gauges;
 mod guards;
 mod handover;

@@ -10,7 +10,7 @@ use sluice_observe::telemetry::{CredentialMetric, Reading, Telemetry};
 use sluice_proxy::upstream;
 
 use crate::admin::{Access, Roles};
-use crate::live::status::Statuses;
+use crate::live::status::{Status, Statuses};
 use crate::live::token::Lifetime;
 use crate::snapshot::{Certificate, RoutingSnapshot};
 
@@ -42,7 +42,10 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
         CredentialMetric::TokenExpiry => token_times(&snapshot.load(), |it| it.expires),
         CredentialMetric::TokenIssued => token_times(&snapshot.load(), |it| it.issued),
         CredentialMetric::LockedOut => lockouts(&snapshot.load(), &statuses),
-        CredentialMetric::CheckErrors => check_errors(&statuses),
+        CredentialMetric::CheckErrors => per_cluster(&statuses, Status::all_errors),
+        CredentialMetric::MissingCas => per_cluster(&statuses, |status| {
+            status.missing_cas.load(Ordering::Relaxed)
+        }),
         _ => reviews(&snapshot.load(), metric),
     }));
 }
@@ -86,10 +89,10 @@ fn lockouts(snapshot: &RoutingSnapshot, statuses: &Statuses) -> Vec<Reading> {
     readings
 }
 
-fn check_errors(statuses: &Statuses) -> Vec<Reading> {
+fn per_cluster(statuses: &Statuses, count: fn(&Status) -> usize) -> Vec<Reading> {
     let statuses = statuses.lock();
     let readings = statuses.iter().map(|(name, status)| Reading {
-        value: status.errors.load(Ordering::Relaxed) as u64,
+        value: count(status) as u64,
         labels: vec![("cluster", name.clone())],
     });
     readings.collect()

@@ -302,6 +302,7 @@ impl<'a> BaseComponents<'a> {
         let routes = routes
             .merge(report_routes)
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
+            .merge(admin::errors::routes(Arc::clone(&snapshot)))
             .merge(admin::rules::routes(Arc::clone(&snapshot)))
             .merge(admin::metastore::routes(store.clone()));
         let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));

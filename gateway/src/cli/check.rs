@@ -28,12 +28,15 @@ pub struct CheckArgs {
     /// Print the RBAC objects that this configuration needs in a cluster, for kubectl apply.
     #[arg(long, value_name = "CLUSTER", conflicts_with = "live")]
     print_rbac: Option<String>,
+    /// Print the admission policy that protects labelled namespaces, CRDs, claims and volumes, for kubectl apply.
+    #[arg(long, value_name = "CLUSTER", conflicts_with_all = ["live", "print_rbac"])]
+    print_admission: Option<String>,
 }
 
 /// Why a check failed. It displays as the whole text for standard error.
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
-    #[error("{}", complaints(.0))]
+    #[error("{}", format_diagnostics(.0))]
     Invalid(#[from] Diagnostics),
     /// The configuration is valid, but a start would fail on what it names.
     #[error("{}\n\n{}\n", errors.join("\n"), faults_word(errors.len()))]
@@ -41,7 +44,11 @@ enum CheckError {
     #[error("{report}\n{}\n", faults_word(*errors))]
     Live { report: String, errors: usize },
     #[error("sluice: {0}\n")]
-    Rbac(control::live::CheckError),
+    Cluster(#[from] control::live::CheckError),
+    #[error(
+        "sluice: cluster {0} has no active cascadingDelete guard for the label sluice.io/critical=true; add one, or delete the ValidatingAdmissionPolicyBinding sluice-critical\n"
+    )]
+    NoGuard(String),
     #[error("sluice: {0}\n")]
     Runtime(#[from] io::Error),
 }
@@ -62,7 +69,12 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         return Err(CheckError::Unusable { errors: unusable });
     }
     if let Some(cluster) = &args.print_rbac {
-        return block_on(control::live::rbac(process, rules, cluster))?.map_err(CheckError::Rbac);
+        return Ok(block_on(control::live::rbac(process, rules, cluster))??);
+    }
+    if let Some(cluster) = &args.print_admission {
+        let policy = control::live::needs_of(process, rules, cluster)?.admission;
+        let policy = policy.ok_or_else(|| CheckError::NoGuard(cluster.clone()))?;
+        return Ok(crate::live::admission::manifest(policy.denies));
     }
     let notes: String = control::expired(process, clock::wall())
         .into_iter()
@@ -104,7 +116,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
 }
 
 /// All faults with their excerpts, and how many there are.
-pub(super) fn complaints(faults: &Diagnostics) -> String {
+pub(super) fn format_diagnostics(faults: &Diagnostics) -> String {
     format!("{}\n\n{}\n", faults.render(), faults_word(faults.len()))
 }
 
@@ -175,6 +187,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
                 config: at("gateway.yaml"),
                 live: false,
                 print_rbac: None,
+                print_admission: None,
             })
         };
         check(valid).unwrap();
@@ -203,6 +216,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             config: at("gateway.yaml"),
             live: false,
             print_rbac: None,
+            print_admission: None,
         };
         assert!(
             check(&args)

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use sluice_config::{Diagnostic, Diagnostics, Imported};
 
-use super::check::{complaints, finish};
+use super::check::{finish, format_diagnostics};
 
 /// Print another gateway's objects in this one's form.
 #[derive(Clone, Debug, clap::Args)]
@@ -41,7 +41,7 @@ enum From {
 /// Why nothing was imported. It displays as the whole text for standard error.
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
-    #[error("{}", complaints(.0))]
+    #[error("{}", format_diagnostics(.0))]
     Invalid(Diagnostics),
     #[error("sluice: {}: {error}\n", dir.display())]
     WriteSecrets { dir: PathBuf, error: std::io::Error },

@@ -18,9 +18,11 @@ mod output;
 mod overload;
 mod profile;
 mod progress;
+mod reload;
 mod report;
 mod run;
 mod schema;
+mod status;
 mod tap;
 mod top;
 mod usage;
@@ -62,6 +64,10 @@ enum Command {
     Run(run::RunArgs),
     /// Validate a configuration file, its rules and every file they refer to
     Check(check::CheckArgs),
+    /// Show the health of a running gateway, and exit with 1 if something needs attention
+    Status(status::StatusArgs),
+    /// Make a running gateway read its rules and certificates now
+    Reload(reload::ReloadArgs),
     /// List, trip, reset and ramp the circuit breakers of a running gateway
     Breaker(breaker::BreakerArgs),
     /// Inspect the watch cache of a running gateway
@@ -108,6 +114,8 @@ pub fn main() -> ExitCode {
         Command::Init(args) => init::run(&args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
+        Command::Status(args) => call_admin(status::run(args)),
+        Command::Reload(args) => call_admin(reload::run(args)),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Overload(args) => call_admin(overload::run(args)),

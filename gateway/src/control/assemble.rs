@@ -17,7 +17,7 @@ use sluice_core::net::tls::Pem;
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::{Authenticator, ClientCas};
 use sluice_policy::overload::{self, Overload};
-use sluice_policy::rules::{FlowTable, LiveState, SpecFault};
+use sluice_policy::rules::{FlowTable, LiveState, SpecError};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
@@ -55,7 +55,7 @@ pub enum AssembleError {
     },
     /// A rule cannot be compiled.
     #[error(transparent)]
-    Rule(#[from] SpecFault),
+    Rule(#[from] SpecError),
     /// A rate is too high for a token bucket.
     #[error("{0}; lower it")]
     Rate(String),

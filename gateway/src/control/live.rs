@@ -157,7 +157,7 @@ pub(crate) async fn rbac(
             .await?
             .ok_or(CheckError::CredentialRejected)?,
     };
-    Ok(rights::manifest(&needs.roles, &user)?)
+    Ok(rights::manifest(&needs.roles, &user)? + &live::ca_probe::flow_schema(&needs)?)
 }
 
 /// Asks an apiserver for the gateway's user name. `None` if it does not accept the credential.
@@ -206,10 +206,14 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
     let mut caches = rules.caches.iter();
     Needs {
         roles,
+        admission: super::guards::admission_policy(rules, &plan.name, &file),
         client_cas: plan.authn.client_ca_file.map(|file| ClientCaFiles {
             file,
             probes: plan.authn.client_ca_probes,
         }),
+        sends_token_reviews: plan.authn.tokens.is_some()
+            && !plan.passes_tokens
+            && plan.upstream.identity != IdentityMode::PassThrough,
         authorizes_locally: caches
             .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
         cache: lower_cache(rules, &plan.name),
@@ -238,6 +242,9 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         IdentityMode::FrontProxy => roles.push(Role::request_headers()),
         IdentityMode::PassThrough => {}
     }
+    if cluster.spec.clients.client_ca_file.is_some() {
+        roles.push(Role::published_cas());
+    }
     let accounts = cluster.spec.clients.service_accounts.as_ref();
     if accounts.is_some_and(|it| it.key_files.is_empty()) {
         roles.push(Role::signing_keys());
@@ -246,8 +253,9 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         roles.push(Role::discovery());
     }
     let mut overloads = rules.overloads.iter();
-    if overloads.any(|it| it.spec.cluster.as_str() == name) {
+    if let Some(policy) = overloads.find(|it| it.spec.cluster.as_str() == name) {
         roles.push(Role::overload());
+        roles.extend(policy.spec.etcd.is_some().then(Role::etcd_size));
     }
     let mut caches = rules.caches.iter();
     if let Some(cache) = caches.find(|it| it.spec.cluster.as_str() == name) {

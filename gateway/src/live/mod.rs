@@ -4,12 +4,15 @@
 //! Only reads and reviews are sent, on separate connections, so nothing in the cluster changes.
 //! Each finding names what is wrong and how to fix it.
 
+pub(crate) mod admission;
 mod authorizers;
+pub(crate) mod ca_probe;
 mod cache;
 pub(crate) mod certificates;
 pub(crate) mod client_cas;
 pub(crate) mod identity;
 mod monitor;
+mod published_cas;
 pub(crate) mod rights;
 pub(crate) mod service;
 pub(crate) mod status;
@@ -42,8 +45,11 @@ const ONLY_APISERVERS: &str = "list only apiservers as endpoints";
 pub(crate) struct Needs {
     pub(crate) spec: ClusterSpec,
     pub(crate) roles: Vec<Role>,
+    pub(crate) admission: Option<admission::Policy>,
     pub(crate) certificates: Vec<CertificateFile>,
     pub(crate) client_cas: Option<ClientCaFiles>,
+    /// Whether tokens are reviewed and not passed on.
+    pub(crate) sends_token_reviews: bool,
     /// Whether the cache takes Node and RBAC to be the only authorizers.
     pub(crate) authorizes_locally: bool,
     pub(crate) cache: sluice_cache::Settings,
@@ -196,6 +202,12 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     report.findings.extend(of_cas);
     if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
         report.findings.extend(settings(api, user, needs).await.0);
+        let missing_cas = Box::pin(published_cas::check(api, needs)).await;
+        report.findings.extend(missing_cas.unwrap_or_default());
+        if let Some(policy) = &needs.admission {
+            let finding = Box::pin(admission::check(api, policy, &subject(needs))).await;
+            report.findings.extend(finding);
+        }
         if needs.pods.as_ref().is_some_and(|it| it.is_wildcard) {
             let finding = Box::pin(service::check_address(api, &responding)).await;
             report.findings.extend(finding);
@@ -301,6 +313,10 @@ async fn settings(api: &Api, user: &str, needs: &Needs) -> (Vec<Finding>, Option
     let subject = subject(needs);
     let mut findings = rights::check(api, user, needs, &subject).await;
     findings.extend(identity::check_header_flags(api, &needs.spec, &subject).await);
+    if needs.sends_token_reviews {
+        let alternative = "set spec.identity.passTokens";
+        findings.push(identity::tokens_in_audit_log(&needs.spec.name, alternative));
+    }
     let Some(entry) = &needs.pods else {
         return (findings, None);
     };

@@ -141,6 +141,16 @@ impl Role {
         }
     }
 
+    pub(crate) fn published_cas() -> Self {
+        let names = ["extension-apiserver-authentication", "kube-root-ca.crt"];
+        let rules = names.map(|name| named(&["get"], "", "configmaps", name));
+        let purpose = "noticing a CA rotation";
+        Role {
+            is_required: false,
+            ..Role::new("sluice-published-cas", purpose, rules.into()).within("kube-system")
+        }
+    }
+
     pub(crate) fn signing_keys() -> Self {
         let rules = vec![rule(&["get"], "", "/openid/v1/jwks")];
         let purpose = "verifying service account tokens";
@@ -227,6 +237,11 @@ impl Role {
             is_required: false,
             ..Role::new("sluice-overload", "recognizing aggregated APIs", rules)
         }
+    }
+
+    pub(crate) fn etcd_size() -> Self {
+        let rules = vec![rule(&["get"], "", "/metrics")];
+        Role::new("sluice-etcd-size", "reading the size of etcd", rules)
     }
 
     pub(crate) fn discovery() -> Self {

@@ -45,7 +45,9 @@ async fn read(
     let outcome = cache
         .read_with(&context, info, headers, is_short_of_capacity)
         .await;
-    if exchange.may_only_read_stale && matches!(outcome, Outcome::Served(_, false)) {
+    if let Outcome::Served(_, is_stale) = outcome
+        && !super::confirm::may_serve(&mut exchange, is_stale).await
+    {
         drop(outcome);
         return Box::pin(upstream.oneshot(exchange)).await;
     }

@@ -54,6 +54,7 @@ pub(super) struct Forward;
 
 impl Backend for Forward {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
+        super::confirm::require_ca_proof(exchange).await?;
         let Target::Upstream(cluster) = &exchange.route.get().target else {
             unreachable!("dispatch picks the backend by the route's target");
         };
@@ -69,7 +70,9 @@ impl Backend for Forward {
         let (info, subset) = (exchange.info.get(), exchange.admission.subset());
         exchange.trace.record_forwarding(exchange.is_probe);
         let served = exchange.trace.served_by();
-        let response = forward_to(cluster, &context, info, subset, request, served).await?;
+        let mut result = forward_to(cluster, &context, info, subset, request, served).await;
+        cluster.recent_errors().observe(info, &mut result);
+        let response = result?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(Credential::ReviewedToken(digest)) = exchange.passed_credential
         {

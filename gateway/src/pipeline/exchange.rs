@@ -18,6 +18,7 @@ use sluice_policy::authn::{Caller, Credential};
 use sluice_policy::overload::Overload;
 use sluice_policy::rules::Admission;
 
+use super::confirm::Unconfirmed;
 use super::trace::Trace;
 use crate::snapshot::Route;
 
@@ -56,8 +57,10 @@ pub(super) struct Exchange {
     pub(super) caller: Filled<Caller>,
     /// Set by the authenticate stage if the apiserver gets the caller's own credential.
     pub(super) passed_credential: Option<Credential>,
-    /// Its token has no recent review, so the cache may give it only what predates an outage.
-    pub(super) may_only_read_stale: bool,
+    /// Set by the authenticate stage if the gateway must not act for the caller without a check.
+    pub(super) unconfirmed: Option<Unconfirmed>,
+    /// A layer has waited for the caller's reviews, so no other does.
+    pub(super) has_awaited_reviews: bool,
     /// Its token or impersonation could not be reviewed, so `caller` is not whom it acts as.
     pub(super) is_unverified: bool,
     /// Set by the limit stage.
@@ -114,7 +117,8 @@ impl Exchange {
             overload: None,
             caller: Filled(None),
             passed_credential: None,
-            may_only_read_stale: false,
+            unconfirmed: None,
+            has_awaited_reviews: false,
             is_unverified: false,
             admission: Admission::default(),
             cancellation: None,

@@ -38,6 +38,9 @@ fn renew<B: Backend>(
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
         let body = buffer_body(&mut exchange.request).await?;
+        if !super::confirm::may_serve(exchange, false).await {
+            return inner.call(exchange).await;
+        }
         if let Some(response) = renewal.write(&body).await {
             exchange.trace.set_renewed_locally();
             return Ok(response);

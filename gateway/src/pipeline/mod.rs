@@ -12,9 +12,11 @@
 mod backend;
 mod bin;
 mod cache;
+mod confirm;
 mod dispatch;
 mod exchange;
 mod guard;
+mod held_write;
 mod layer;
 mod leases;
 mod overload;

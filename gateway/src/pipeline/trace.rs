@@ -19,11 +19,11 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Reservation;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::{
-    Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary,
+    Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary, StoredMeter, StreamMeter,
 };
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Caller;
-use sluice_policy::overload::{Price, WouldQueue};
+use sluice_policy::overload::{EtcdWrite, Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
@@ -78,6 +78,7 @@ pub(super) struct Trace {
     would_queue: Option<Box<(String, WouldQueue)>>,
     /// The beginning of a response body that the audit event summarizes.
     prefix: Option<ResponsePrefix>,
+    etcd_write: Option<EtcdWrite>,
 }
 
 impl Trace {
@@ -104,7 +105,7 @@ impl Trace {
             sent: 0,
             taken: 0,
             broken: false,
-            facts: sluice_observe::audit::Facts::default(),
+            facts: sluice_observe::audit::AuditAnnotations::default(),
         };
         Trace {
             event: Some(Box::new(event)),
@@ -124,6 +125,7 @@ impl Trace {
             price: None,
             would_queue: None,
             prefix: None,
+            etcd_write: None,
         }
     }
 
@@ -146,6 +148,18 @@ impl Trace {
     pub(super) fn set_would_queue(&mut self, policy: &str, would_queue: &WouldQueue) {
         self.details.would_queue = true;
         self.would_queue = Some(Box::new((policy.to_owned(), would_queue.clone())));
+    }
+
+    /// Records that a policy in observe mode would have rejected a write for etcd's space.
+    pub(super) fn set_would_hold_back(&mut self, refusal: &Refusal) {
+        self.details.would_hold_back = true;
+        let rule = refusal.rule.as_deref().map(Arc::from);
+        self.event_mut().facts.would_refuse.extend(rule);
+    }
+
+    /// Tells the overload policy what the request has stored, when its response ends.
+    pub(super) fn set_etcd_write(&mut self, write: EtcdWrite) {
+        self.etcd_write = Some(write);
     }
 
     pub(super) fn set_renewed_locally(&mut self) {
@@ -454,7 +468,13 @@ impl Trace {
             self.record_start();
         }
         let response = response.map(|body| self.inspect(body));
+        let is_stream = is_long_running == Some(true) && response.status().is_success();
+        let stream = self.event.as_deref().filter(|_| is_stream);
+        let stream = stream.and_then(|event| self.recorder.meter_stream(event, &mut self.details));
+        let info = self.event().info.as_ref();
         let witness = ResponseWitness {
+            stream,
+            stored: info.and_then(|info| StoredMeter::of(info, &response)),
             trace: self,
             admission,
             is_finished: false,
@@ -527,16 +547,49 @@ impl Drop for Trace {
 struct ResponseWitness {
     trace: Trace,
     admission: Admission,
+    stream: Option<StreamMeter>,
+    stored: Option<StoredMeter>,
     is_finished: bool,
+}
+
+impl ResponseWitness {
+    fn count_stored(&mut self, is_whole: bool) {
+        let (Some(meter), trace) = (self.stored.take(), &mut self.trace) else {
+            return;
+        };
+        let bytes = trace.recorder.stored_bytes(meter, trace.event(), is_whole);
+        trace.details.stored_bytes = Some(bytes);
+        self.admission.charge_stored(bytes, clock::now());
+        if let Some(write) = trace.etcd_write.take() {
+            write.record(bytes);
+        }
+    }
+}
+
+impl Drop for ResponseWitness {
+    fn drop(&mut self) {
+        // The object is stored even if its client does not read the response.
+        self.count_stored(false);
+    }
 }
 
 impl BodyObserver for ResponseWitness {
     fn passed(&mut self, bytes: usize) {
         self.trace.passed(bytes);
+        if let Some(stream) = &self.stream {
+            stream.add(bytes as u64);
+        }
+    }
+
+    fn inspect_data(&mut self, data: &[u8]) {
+        if let Some(stored) = &mut self.stored {
+            stored.push(data);
+        }
     }
 
     fn ended(&mut self, whole: bool) {
         if !std::mem::replace(&mut self.is_finished, true) {
+            self.count_stored(whole);
             self.trace.ended(whole);
             // Release the permits now; the connection may drop the body later.
             self.admission = Admission::default();

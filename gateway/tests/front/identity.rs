@@ -183,9 +183,9 @@ const OUT: u8 = 1;
 const BAD: u8 = 2;
 
 /// Shared with the test.
-struct Asked(Arc<Changing>);
+struct SharedReviewer(Arc<Changing>);
 
-impl Reviewer for Asked {
+impl Reviewer for SharedReviewer {
     fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async {
             self.0.asked.fetch_add(1, Ordering::Relaxed);
@@ -241,7 +241,7 @@ async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
         refused_for: Duration::from_millis(10),
         ..TokenReviewsOptions::default()
     };
-    let tokens = TokenReviews::new(Arc::new(Asked(Arc::clone(&reviewer))), tokens);
+    let tokens = TokenReviews::new(Arc::new(SharedReviewer(Arc::clone(&reviewer))), tokens);
     let options = AuthenticatorOptions {
         tokens: Some(Arc::new(tokens)),
         ..AuthenticatorOptions::default()

@@ -26,6 +26,8 @@ pub enum CredentialMetric {
     LockedOut,
     /// The errors that the live checks find.
     CheckErrors,
+    /// The new CAs that a cluster publishes and the gateway lacks.
+    MissingCas,
 }
 
 /// Returns the current values of a metric.
@@ -42,6 +44,7 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
         (CredentialMetric::TokenIssued, names::TOKEN_ISSUED),
         (CredentialMetric::LockedOut, names::LOCKED_OUT),
         (CredentialMetric::CheckErrors, names::CHECK_ERRORS),
+        (CredentialMetric::MissingCas, names::MISSING_CAS),
     ] {
         let source = Arc::clone(&source);
         register_one(meter, name, name.ends_with("_total"), move || {

@@ -51,7 +51,7 @@ use hyper::body::Incoming;
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::cost::{ListCost, Price};
-use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED};
+use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UNVERIFIED};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
@@ -227,7 +227,7 @@ async fn run(
     // With impersonation, even an anonymous request carries the gateway's credential.
     let caller = ctx.impersonator.as_ref().unwrap_or(&ctx.user);
     shape.is_anonymous = mode != IdentityMode::Impersonate
-        && (caller.name == ANONYMOUS || caller.is_member(UNAUTHENTICATED));
+        && (matches!(&*caller.name, ANONYMOUS | UNVERIFIED) || caller.is_member(UNAUTHENTICATED));
     if shape.is_watch {
         // A compressed stream hides its event boundaries, so it could not be closed cleanly. Since
         // 1.37, apiservers compress watches that begin with a list.

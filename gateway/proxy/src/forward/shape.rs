@@ -28,7 +28,7 @@ pub struct Shape {
     pub is_proxied: bool,
     /// The proxy target names the apiserver's own host or link.
     pub is_proxied_locally: bool,
-    /// The apiserver will see an anonymous caller. Set by the forwarder, not by [`Shape::of`].
+    /// The caller is anonymous, or has an unverified token. Set by the forwarder, not by [`Shape::of`].
     pub is_anonymous: bool,
     /// It gets one built-in object, so its latency is a measure of the endpoint.
     pub is_point_read: bool,

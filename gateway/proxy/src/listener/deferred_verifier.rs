@@ -83,7 +83,7 @@ impl ClientCertVerifier for DeferredVerifier {
     }
 }
 
-/// Verifies the signature for an X.509 v1 certificate, which the verifier cannot parse. It uses the
+/// Verifies the signature for a certificate that webpki cannot parse, such as X.509 v1. It uses the
 /// schemes of TLS 1.3, which TLS 1.2 clients also prefer.
 fn by_key_alone(
     message: &[u8],
@@ -91,11 +91,11 @@ fn by_key_alone(
     signature: &DigitallySignedStruct,
     error: Error,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let old = certificate::parse_v1(leaf).ok_or(error)?;
+    let parsed = certificate::parse_shallow(leaf).ok_or(error)?;
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     verify_tls13_signature_with_raw_key(
         message,
-        &old.public_key().raw.into(),
+        &parsed.public_key().raw.into(),
         signature,
         &algorithms,
     )

@@ -127,7 +127,12 @@ impl Cluster {
     }
 
     pub(super) async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
-        let calling = self.call_somewhere(call, timeout / ATTEMPTS_MAX);
+        // A review may outwait a webhook, but must get past a silent endpoint as quickly as ever.
+        let expected = match call.method {
+            Method::GET => timeout,
+            _ => timeout.min(CallOptions::default().timeout),
+        };
+        let calling = self.call_somewhere(call, expected / ATTEMPTS_MAX);
         match tokio::time::timeout(timeout, calling).await {
             Ok(response) => response,
             Err(_) => Err(CallError::Timeout(timeout)),
@@ -159,7 +164,10 @@ impl Cluster {
                 pending.push(view.attempt(ticket, call));
             }
             // Retrying is safe, and one unhealthy apiserver must not fail logins.
-            let is_retryable = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
+            let is_retryable = |status: StatusCode| {
+                status.is_server_error()
+                    || (matches!(status.as_u16(), 401 | 429) && !call.has_client_token())
+            };
             let next = tokio::time::timeout(hedge_after, pending.next()).await;
             may_repeat = matches!(next, Ok(Some(Err(_))));
             match next {
@@ -174,6 +182,11 @@ impl Cluster {
 
 fn parse(path: &str) -> Result<PathAndQuery, CallError> {
     PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
+}
+
+fn common_headers() -> HeaderMap {
+    let agent = HeaderValue::from_static("sluice");
+    HeaderMap::from_iter([(VIA, via::own()), (USER_AGENT, agent)])
 }
 
 fn accepting(media_types: &'static str) -> HeaderMap {
@@ -191,6 +204,11 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// Such a call carries no credential of the gateway, which would take precedence.
+    fn has_client_token(&self) -> bool {
+        self.headers.contains_key(AUTHORIZATION)
+    }
+
     pub(super) fn streaming(path: &str, accept: &'static str) -> Result<Self, CallError> {
         Ok(Call {
             method: Method::GET,
@@ -273,6 +291,8 @@ impl View {
         let endpoint = Arc::clone(&ticket.endpoint);
         let called = self.call(ticket, call).await;
         let outcome = match &called {
+            // A client must not be able to eject an endpoint.
+            _ if call.has_client_token() => Outcome::Neutral,
             Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
             Ok(_) => Outcome::Success,
             Err(error) => error.outcome(),
@@ -283,14 +303,17 @@ impl View {
 
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, AttemptError> {
         let endpoint = &ticket.endpoint;
-        let pool = if call.method == Method::GET {
-            &endpoint.own_reads
-        } else {
-            &endpoint.own_reviews
+        let (pool, connector) = match call.method {
+            _ if call.has_client_token() => (&endpoint.self_reviews, &self.token_connector),
+            Method::GET => (&endpoint.own_reads, &self.own_connector),
+            _ => (&endpoint.own_reviews, &self.own_connector),
         };
-        let lease = pool.lease(&endpoint.address, &self.own_connector).await?;
+        let lease = pool.lease(&endpoint.address, connector).await?;
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
-        let mut headers = self.own_headers();
+        let mut headers = match call.has_client_token() {
+            true => common_headers(),
+            false => self.own_headers(),
+        };
         headers.extend(call.headers.clone());
         if call.json.is_some() && !headers.contains_key(CONTENT_TYPE) {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -324,9 +347,7 @@ impl View {
 
     /// The headers that identify the gateway.
     pub(super) fn own_headers(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        headers.insert(VIA, via::own());
-        headers.insert(USER_AGENT, HeaderValue::from_static("sluice"));
+        let mut headers = common_headers();
         if let Some(bearer) = &self.bearer {
             headers.insert(AUTHORIZATION, bearer.clone());
         } else if self.spec.identity == IdentityMode::FrontProxy {

@@ -71,6 +71,7 @@ pub struct Cluster {
     pub(crate) speculative_budget: RetryBudget,
     pub(crate) costs: Arc<CostModel>,
     inventory: Arc<Inventory>,
+    recent_errors: Arc<super::RecentErrors>,
     me: Weak<Cluster>,
     _stop: DropGuard,
 }
@@ -101,6 +102,12 @@ impl Cluster {
         Cluster::spawn_with_ping(spec, PingSpec::default())
     }
 
+    /// The errors that clients have recently got from its apiservers.
+    #[must_use]
+    pub fn recent_errors(&self) -> &Arc<super::RecentErrors> {
+        &self.recent_errors
+    }
+
     /// The searches of namespaces that run with the gateway's own credential.
     #[must_use]
     pub fn inventory(&self) -> &Arc<Inventory> {
@@ -129,6 +136,7 @@ impl Cluster {
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
             inventory: Arc::default(),
+            recent_errors: Arc::default(),
             replay_memory: Arc::default(),
             retry_budget: RetryBudget::for_retries(),
             speculative_budget: RetryBudget::for_speculative_retries(),

@@ -79,6 +79,8 @@ pub(crate) struct Endpoint {
     pub(super) own_reads: Pool,
     /// Connections for its reviews, which must not queue behind the data of those reads.
     pub(super) own_reviews: Pool,
+    /// Connections for reviews with a client's token. An invalid one closes its connection.
+    pub(super) self_reviews: Pool,
     pub(super) outlier: OutlierDetector,
     reads: Outcomes,
     writes: Outcomes,
@@ -169,6 +171,7 @@ impl Endpoint {
             token_pools: PoolKind::pools(),
             own_reads: Pool::new(Window::Wide, Metering::Exempt),
             own_reviews: Pool::new(Window::Narrow, Metering::Exempt),
+            self_reviews: Pool::new(Window::Narrow, Metering::AtLeastOne),
             outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
             writes: Outcomes::new(now),

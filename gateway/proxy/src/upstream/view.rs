@@ -35,7 +35,7 @@ pub(crate) struct View {
     /// For the gateway's own calls. It differs only if callers' tokens must be the sole credential.
     pub(crate) own_connector: Arc<Connector>,
     /// Presents no certificate, because kube-apiserver would prefer it to the caller's token.
-    token_connector: Arc<Connector>,
+    pub(super) token_connector: Arc<Connector>,
     members: Vec<Member>,
     groups: Groups,
     /// The virtual time of the newest turn of any endpoint.
@@ -297,6 +297,7 @@ impl View {
             for pool in &endpoint.token_pools {
                 pool.sweep(self.token_connector.generation);
             }
+            endpoint.self_reviews.sweep(self.token_connector.generation);
             endpoint.own_reads.sweep(self.own_connector.generation);
             endpoint.own_reviews.sweep(self.own_connector.generation);
         }

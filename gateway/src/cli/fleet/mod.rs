@@ -21,9 +21,10 @@ use serde_json::Value;
 
 use super::admin_client::{AdminClient, AdminClientError};
 use super::audit_files::warn;
-use replica::{Outcome, Replica};
+use replica::Outcome;
 
 pub(super) use change::{ensure_complete, is_fleet_change, print_change};
+pub(super) use replica::Replica;
 pub(super) use service::{Service, ServiceName};
 
 /// Each costs a connection per request, and with a Service a kubectl process.

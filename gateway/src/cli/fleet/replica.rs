@@ -37,7 +37,7 @@ impl Replica {
         })
     }
 
-    pub(super) fn client(&self) -> Result<&AdminClient, AdminClientError> {
+    pub(in crate::cli) fn client(&self) -> Result<&AdminClient, AdminClientError> {
         self.client
             .as_ref()
             .map_err(|it| self.unreachable(&it.to_string()))

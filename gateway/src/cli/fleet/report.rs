@@ -35,6 +35,7 @@ const PROTECTION: Fields = &[
     ),
     ("clients wouldStopClients", RANKING),
 ];
+const STORED: Fields = &[("bytes", Sum), ("clients resources objects", RANKING)];
 const COST: Fields = &[
     ("cpuSeconds ownRequests", Sum),
     ("peakMemoryBytes addedLatencySeconds", Max),
@@ -46,6 +47,7 @@ const REPORT: Fields = &[
     ("offload", Object(OFFLOAD)),
     ("protection", Object(PROTECTION)),
     ("comparisons", Object(&[("total differences", Sum)])),
+    ("stored", Object(STORED)),
     ("cost", Object(COST)),
     ("warnings", Custom(warnings)),
 ];

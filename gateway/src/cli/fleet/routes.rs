@@ -35,9 +35,9 @@ const fn states(key: &'static str, fields: Fields) -> Rows {
     }
 }
 
-const RATES: &str =
-    "load ratePerSecond costPerSecond bytesPerSecond rejectedPerSecond errorsPerSecond";
-const TOTALS: &str = "requests cost bytes errors rejected wouldReject openWatches";
+const RATES: &str = "load ratePerSecond costPerSecond bytesPerSecond storedBytesPerSecond \
+    rejectedPerSecond errorsPerSecond";
+const TOTALS: &str = "requests cost bytes storedBytes errors rejected wouldReject openWatches";
 
 const POINTS: Rows = rows(
     "time",
@@ -65,17 +65,27 @@ const REQUESTS: Rows = rows(
     Order::Descending("costPerSecond ratePerSecond cost requests"),
 );
 const AGENTS: Rows = rows("userAgent", &[(TOTALS, Sum)], Order::Descending("requests"));
+const PODS: Rows = rows("pod node", &[(TOTALS, Sum)], Order::Descending("requests"));
+const WRITES: &str = "storedBytes writes";
+const WRITERS: Rows = rows("client", &[(WRITES, Sum)], Order::Descending(WRITES));
+const OBJECTS: Rows = rows(
+    "cluster resource namespace name",
+    &[(WRITES, Sum), ("writers", Rule::Rows(&WRITERS))],
+    Order::Descending(WRITES),
+);
 const CLIENT: Fields = &[
     (RATES, Sum),
     (TOTALS, Sum),
     ("sources lastSeen", Max),
     ("firstSeen", Min),
     ("userAgent topRequest", OfHighest("load")),
-    ("peaks", Object(&[("lists writes reads", Max)])),
+    ("peaks", Object(&[("lists writes reads storedBytes", Max)])),
     ("baseline", Object(&[(RATES, Sum)])),
     ("anomaly", Custom(anomaly)),
     ("rows", Rule::Rows(&REQUESTS)),
     ("userAgents", Rule::Rows(&AGENTS)),
+    ("pods", Rule::Rows(&PODS)),
+    ("objects", Rule::Rows(&OBJECTS)),
     ("recent", RECENT),
     ("history", Rule::Rows(&HISTORY)),
 ];
@@ -84,6 +94,7 @@ const CLIENTS: Fields = &[
     ("time total", Max),
     ("evicted", Sum),
     ("items", Rule::Rows(&CLIENT_ROWS)),
+    ("objects", Rule::Rows(&OBJECTS)),
 ];
 
 const ANOMALIES: Rows = rows(
@@ -103,7 +114,7 @@ const TRAFFIC: Fields = &[
 
 const BREAKERS: Rows = states(
     "scope name phase reason by verbs resources namespaces userAgents allowUsers allowGroups \
-     stopAdmins heartbeats",
+     stopAdmins heartbeats clusters sources closeWatches",
     &[
         ("refused", Sum),
         ("admittingPercent sinceSeconds remainingSeconds", Max),
@@ -151,6 +162,12 @@ const ENDPOINTS: Rows = rows(
         ("breaker reads writes", Unless("closed")),
     ],
     Order::AsReported,
+);
+
+const ERRORS: Rows = rows(
+    "cluster code cause",
+    &[("count", Sum)],
+    Order::Descending("count"),
 );
 
 const FEEDS: Rows = rows(
@@ -204,10 +221,21 @@ const SEATS: Fields = &[
 const SEATS_BY_ENDPOINT: Rows = rows("endpoint subset", SEATS, Order::AsReported);
 const SEATS_BY_LANE: Rows = rows("lane", SEATS, Order::AsReported);
 const SEATS_BY_CLIENT: Rows = rows("client", SEATS, Order::Descending("seats waiting"));
+/// All replicas read the same database.
+const ETCD: Fields = &[
+    ("sizeBytes growthBytesPerSecond", Max),
+    ("quotaBytes secondsUntilFull", Min),
+    ("rejected wouldReject", Sum),
+    ("filling", Any),
+    ("mode", Unless("enforce")),
+    ("error", Custom(named)),
+    ("heldClients", Custom(distinct_texts)),
+];
 const OVERLOAD: Rows = rows(
     "cluster",
     &[
         ("overloaded", Any),
+        ("etcd", Object(ETCD)),
         ("mode", Unless("enforce")),
         ("endpoints", Rule::Rows(&SEATS_BY_ENDPOINT)),
         ("lanes", Rule::Rows(&SEATS_BY_LANE)),
@@ -231,6 +259,7 @@ fn rule(route: &str) -> Option<Rule> {
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
         "endpoints" => Object(&[("items", Rule::Rows(&ENDPOINTS))]),
+        "errors" => Object(&[("items", Rule::Rows(&ERRORS))]),
         "explain" => Custom(first),
         "flows" => Object(&[("items", Rule::Rows(&FLOWS))]),
         "guards" => Object(GUARDS),
@@ -347,6 +376,12 @@ fn named(parts: &[Part<'_>]) -> Value {
     first.map(|it| format!("{it} (on {replicas})")).into()
 }
 
+fn distinct_texts(parts: &[Part<'_>]) -> Value {
+    let all = parts.iter().flat_map(|(_, texts)| elements(texts));
+    let texts = std::collections::BTreeSet::from_iter(all.filter_map(Value::as_str));
+    texts.into_iter().collect()
+}
+
 fn anomaly(parts: &[Part<'_>]) -> Value {
     object(ANOMALIES.fields, parts)
 }
@@ -394,7 +429,12 @@ fn points(parts: &[Part<'_>]) -> Value {
 }
 
 fn config(parts: &[Part<'_>]) -> Value {
-    let mut config = object(&[("lastError", Custom(named))], parts);
+    const FIELDS: Fields = &[
+        ("lastError", Custom(named)),
+        ("loadedAt", Max),
+        ("restartNeeded", Any),
+    ];
+    let mut config = object(FIELDS, parts);
     let digests = column(parts, "rulesDigest");
     let differ = digests
         .iter()

@@ -4,6 +4,7 @@
 //! before any of them gets its final name.
 
 mod authorizers;
+mod bundles;
 mod client_cas;
 mod error;
 mod identity;
@@ -23,9 +24,10 @@ use self::error::InitError;
 use self::identity::Mode;
 use self::site::{File, Staged};
 use self::survey::Survey;
-use super::check::{block_on, complaints, finish};
+use super::check::{block_on, finish, format_diagnostics};
 use super::kubeconfig::Target;
 use crate::control;
+use crate::live::ca_probe::flow_schema;
 use crate::live::token::Lifetime;
 
 const EXISTING: &str = "Existing credentials, instead of issued ones";
@@ -62,15 +64,21 @@ pub(super) struct InitArgs {
     /// Replace files that exist
     #[arg(long)]
     force: bool,
-    /// Only renew the certificates in --out, with the same names, keys and CAs
+    /// Only renew the certificates in --out, with the same names and keys, and add new CAs
     #[arg(long, conflicts_with_all = ["force", "identity", "server_cert", "client_cert", "token_file"])]
     renew: bool,
+    /// With --renew, remove the CAs that are no longer in --ca-cert or --client-ca-cert
+    #[arg(long, requires = "renew")]
+    prune_cas: bool,
     /// Forward every request, and only count what the cache, guards and overload policy would do
     #[arg(long, conflicts_with = "renew")]
     observe: bool,
     /// Keep Secrets out of the watch cache, and so out of the gateway's memory
     #[arg(long, conflicts_with = "renew")]
     no_cache_secrets: bool,
+    /// etcd's --quota-backend-bytes, such as 2GiB. Holds back a client that is about to fill it
+    #[arg(long, value_name = "SIZE", conflicts_with = "renew")]
+    etcd_quota: Option<sluice_config::ByteSize>,
     /// Publish the gateways as the endpoints of the kubernetes Service, so that pods use them
     #[arg(long)]
     publish_service: bool,
@@ -134,6 +142,8 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     let certificate = identity.certificate.as_ref();
     files.extend(pki::files(args, authorities, &survey, certificate)?);
     files.extend(render::files(args, &name, &survey, &identity));
+    let policy = crate::live::admission::manifest(!args.observe);
+    files.push(File::public("admission.yaml", policy));
     let mut staged = Staged::new(&args.out, args.force)?;
     staged.write(files)?;
     let rbac = validate(args, staged.dir(), &name, identity.mode).await?;
@@ -166,7 +176,7 @@ async fn validate(
         InitError::InvalidConfiguration { errors }
     };
     let loaded = sluice_config::load(&dir.join("sluice.yaml"));
-    let Loaded { process, rules } = loaded.map_err(|it| invalid(complaints(&it)))?;
+    let Loaded { process, rules } = loaded.map_err(|it| invalid(format_diagnostics(&it)))?;
     let unusable = control::unusable(&process, &rules);
     if !unusable.is_empty() {
         return Err(invalid(unusable.join("\n")));
@@ -190,7 +200,7 @@ async fn validate(
     if distrust.iter().any(|it| it.is_error) {
         return Err(InitError::UntrustedCa);
     }
-    Ok(crate::live::rights::manifest(&needs.roles, &user)?)
+    Ok(crate::live::rights::manifest(&needs.roles, &user)? + &flow_schema(&needs)?)
 }
 
 fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
@@ -198,6 +208,11 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
     let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
+    let (mut objects, policy) = (rbac, path("admission.yaml"));
+    match survey.has_admission_policies {
+        true => objects += &format!(" -f {policy}"),
+        false => notes.push(format!("apply {policy} once you have Kubernetes 1.30")),
+    }
     if args.observe {
         notes.push(format!(
             "every feature only observes, and the recycle bin is off; to turn one on, set `mode: enforce` in its file in {}",
@@ -235,7 +250,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
         "Wrote {out} for cluster {name} at {endpoints}. The cluster was not changed.\n\
          {notes}\n\
          Next:\n  \
-         kubectl apply -f {rbac}\n  \
+         kubectl apply -f {objects}\n  \
          sluice check --config {config} --live\n  \
          sluice run --config {config}\n"
     )

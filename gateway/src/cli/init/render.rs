@@ -28,7 +28,7 @@ pub(super) fn files(
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
         File::public("rules/cache.yaml", cache(args, &name, survey)),
         File::public("rules/bin.yaml", of_cluster(BIN)),
-        File::public("rules/overload.yaml", of_cluster(OVERLOAD)),
+        File::public("rules/overload.yaml", of_cluster(OVERLOAD) + &etcd(args)),
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
         File::public("admin.kubeconfig", admin_kubeconfig(args)),
     ]
@@ -149,6 +149,7 @@ spec:
 {tokens}{headers}  # Who may connect, as the apiservers have it.
   clients:
 {client_ca}{probe}{serving_ca}    tokenReview: {{}}    # any token that the cluster accepts
+    reauthenticate: false    # as at an apiserver, a stream outlives its credential
     anonymous: {anonymous}    # /healthz and `kubeadm join` need this
     constrainedImpersonation: {constrained}    # the apiservers' feature gate
 "
@@ -264,6 +265,15 @@ spec:
   cluster: CLUSTER
 POLICY_MODE
 ";
+
+fn etcd(args: &InitArgs) -> String {
+    let setting = match args.etcd_quota.map(sluice_config::ByteSize::bytes) {
+        Some(bytes) if bytes % (1 << 20) == 0 => format!("etcd: {{quota: {}MiB}}", bytes >> 20),
+        Some(bytes) => format!("etcd: {{quota: {bytes}B}}"),
+        None => "# etcd: {quota: 2GiB}".to_owned(),
+    };
+    format!("  # Holds back a client that would fill etcd's --quota-backend-bytes.\n  {setting}\n")
+}
 
 const GUARDS: &str = "\
 apiVersion: sluice.io/v1alpha1

@@ -89,6 +89,7 @@ pub(super) struct Survey {
     pub(super) allowed_proxies: Vec<String>,
     pub(super) has_only_node_and_rbac: bool,
     pub(super) has_service_cidrs: bool,
+    pub(super) has_admission_policies: bool,
     /// The apiservers that respond, with the administrator's credential.
     pub(super) reached: Option<ClusterSpec>,
     pub(super) notes: Vec<String>,
@@ -356,6 +357,9 @@ impl Survey {
         let networking = read(api, "/apis/networking.k8s.io/v1").await?;
         let mut resources = items(&networking, "/resources").iter();
         self.has_service_cidrs = resources.any(|it| text(it, "/name") == "servicecidrs");
+        let admission = read(api, "/apis/admissionregistration.k8s.io/v1").await?;
+        self.has_admission_policies = (items(&admission, "/resources").iter())
+            .any(|resource| text(resource, "/name") == "validatingadmissionpolicies");
         let request = Request::get(Path::fixed("/metrics")).accept("text/plain");
         match api.client_with(METRICS).send(request).await {
             Ok(metrics) if metrics.status.is_success() => {

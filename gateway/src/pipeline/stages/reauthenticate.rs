@@ -48,6 +48,7 @@ impl RequestStage for Reauthenticate {
             is_verified: (!exchange.is_unverified).into(),
             route: Arc::clone(&route.name),
             names: exchange.trace.names(),
+            impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
         };
         let drain = &exchange.connection.drain;
         let cancellation = if info.is_watch() {
