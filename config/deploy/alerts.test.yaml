@@ -68,6 +68,8 @@ tests:
     values: 0x30
   - series: 'sluice_locked_out{job="sluice",instance="a",cluster="a",reason="rejected"}'
     values: 1x30
+  - series: 'sluice_missing_cas{job="sluice",instance="a",cluster="a"}'
+    values: 1x30
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 1x30
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
@@ -83,6 +85,16 @@ tests:
   - series: 'sluice_overload_active{job="sluice",instance="a"}'
     values: 1x30
   - series: 'sluice_profile_anomalous_clients{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_etcd_until_full_seconds{job="sluice",instance="a",cluster="a"}'
+    values: 600x30
+  - series: 'sluice_etcd_size_bytes{job="sluice",instance="a",cluster="a"}'
+    values: 900+30x30
+  - series: 'sluice_etcd_quota_bytes{job="sluice",instance="a",cluster="a"}'
+    values: 1000x30
+  - series: 'sluice_etcd_quota_bytes{job="sluice",instance="a",cluster="b"}'
+    values: 1000x30
+  - series: 'sluice_etcd_held_clients{job="sluice",instance="a",cluster="a"}'
     values: 1x30
   - series: 'sluice_rules_info{job="sluice",instance="a",digest="1"}'
     values: 1x30
@@ -112,11 +124,15 @@ tests:
     - { labels: '{alertname="SluiceTokenExpiring"}', value: 1 }
     - { labels: '{alertname="SluiceLockedOut"}', value: 1 }
     - { labels: '{alertname="SluiceCheckFailing"}', value: 1 }
+    - { labels: '{alertname="SluiceCAMissing"}', value: 1 }
     - { labels: '{alertname="SluiceSheddingLoad"}', value: 1 }
     - { labels: '{alertname="SluiceFileDescriptorsLow"}', value: 1 }
     - { labels: '{alertname="SluiceAuditEventsDropped"}', value: 1 }
     - { labels: '{alertname="SluiceSnapshotsFailing"}', value: 1 }
     - { labels: '{alertname="SluiceOverloaded"}', value: 1 }
+    - { labels: '{alertname="SluiceEtcdFillingUp"}', value: 2 }
+    - { labels: '{alertname="SluiceWriterHeldBack"}', value: 1 }
+    - { labels: '{alertname="SluiceEtcdSizeUnknown"}', value: 1 }
     - { labels: '{alertname="SluiceAbnormalClient"}', value: 1 }
     - { labels: '{alertname="SluiceRulesDiffer"}', value: 1 }
   alert_rule_test:
@@ -200,6 +216,8 @@ tests:
     values: 0x7 480x7 960x7 1440x7
   - series: 'sluice_locked_out{job="sluice",instance="a",cluster="a",reason="rejected"}'
     values: 0x10 1x1 0x17
+  - series: 'sluice_missing_cas{job="sluice",instance="a",cluster="a"}'
+    values: 0x30
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 0x10 1x5 0x13
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'

@@ -63,6 +63,38 @@ groups:
       summary: "Cluster {{ $labels.cluster }} is overloaded, and {{ $labels.instance }} queues its requests."
       runbook_url: docs/troubleshooting.md#sluiceoverloaded
 
+  - alert: SluiceEtcdFillingUp
+    expr: sluice_etcd_until_full_seconds < 1800
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "The etcd of {{ $labels.cluster }} is full in {{ $value | humanizeDuration }}."
+      runbook_url: docs/troubleshooting.md#sluiceetcdfillingup
+
+  - alert: SluiceEtcdFillingUp
+    expr: sluice_etcd_size_bytes + 3 * delta(sluice_etcd_size_bytes[1d]) > sluice_etcd_quota_bytes
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "At the last day's growth, the etcd of {{ $labels.cluster }} is full within three days."
+      runbook_url: docs/troubleshooting.md#sluiceetcdfillingup
+
+  - alert: SluiceWriterHeldBack
+    expr: sluice_etcd_held_clients > 0
+    for: 1m
+    labels: { severity: warning }
+    annotations:
+      summary: "A client was about to fill the etcd of {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluicewriterheldback
+
+  - alert: SluiceEtcdSizeUnknown
+    expr: sluice_etcd_quota_bytes unless sluice_etcd_size_bytes
+    for: 10m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} cannot read the size of the etcd of {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluiceetcdsizeunknown
+
   - alert: SluiceAbnormalClient
     expr: sluice_profile_anomalous_clients > 0
     for: 5m
@@ -196,6 +228,13 @@ groups:
     annotations:
       summary: "The configuration of {{ $labels.instance }} does not fit cluster {{ $labels.cluster }}."
       runbook_url: docs/troubleshooting.md#sluicecheckfailing
+
+  - alert: SluiceCAMissing
+    expr: sluice_missing_cas > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "Cluster {{ $labels.cluster }} publishes a new CA that {{ $labels.instance }} lacks."
+      runbook_url: docs/troubleshooting.md#sluicecamissing
 
   - alert: SluiceSheddingLoad
     expr: sum without (level) (rate(sluice_memory_shed_total[2m])) > 0

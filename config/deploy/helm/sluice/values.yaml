@@ -17,7 +17,7 @@ imagePullSecrets: []
 
 # An existing Secret with these files, as `sluice init` writes them: server.crt, server.key,
 # gateway.crt, gateway.key, cluster-ca.crt, client-ca.crt, admin-server.crt, admin-server.key,
-# admin-ca.crt and, if your rules name them, client-ca-probe.crt and client-ca-probe.key. Rules
+# admin-ca.crt and, to notice a retired CA, client-ca-probe.crt and client-ca-probe.key. Rules
 # refer to them as ../tls/NAME. In mode inCluster, the chart creates it.
 tlsSecret: sluice-tls
 
@@ -40,6 +40,11 @@ rules: {}
 # would do. To turn them on one at a time, list those that still observe, as in [overload, guards].
 # Files in `rules` keep the mode that they have.
 observe: false
+
+# Makes the apiservers deny the deletion of namespaces, CRDs, claims and volumes with the label
+# sluice.io/critical=true, also for clients that bypass the gateway. It only warns while the
+# cascadingDelete guard observes. Needs Kubernetes 1.30, and takes the place of site/admission.yaml.
+admissionPolicy: false
 
 # Only for mode inCluster.
 inCluster:

@@ -82,7 +82,9 @@ tls: { caFile: ../account/ca.crt, serverName: kubernetes.default.svc }
 credentials: { tokenFile: ../account/token }
 identity: { mode: passThrough }
 # A request without a token is forwarded without one, so the apiserver decides.
-clients: { tokenReview: {}, anonymous: true, servingCAFile: ../tls/ca.crt }
+clients:
+  anonymous: true
+  servingCAFile: ../tls/ca.crt
 {{- else }}
 endpoints:
 {{- range .Values.cluster.endpoints | default (list "https://127.0.0.1:6443") }}
@@ -90,7 +92,17 @@ endpoints:
 {{- end }}
 tls: { caFile: ../tls/cluster-ca.crt, serverName: kubernetes }
 credentials: { clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key }
-clients: { clientCAFile: ../tls/client-ca.crt, tokenReview: {} }
+clients:
+  clientCAFile: ../tls/client-ca.crt
+  {{- if dig "clients" "clientCAFile" true (.Values.cluster.spec | default dict) }}
+  clientCAProbes: [{ certFile: ../tls/client-ca-probe.crt, keyFile: ../tls/client-ca-probe.key }]
+  {{- end }}
+{{- end }}
+  tokenReview: {}
+{{- /* An upgrade keeps what the release was installed with. */}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print (include "sluice.name" .) "-rules") }}
+{{- if or .Release.IsInstall (contains "reauthenticate: false" (dig "data" "cluster.yaml" "" $installed)) }}
+  reauthenticate: false
 {{- end }}
 {{- end }}
 

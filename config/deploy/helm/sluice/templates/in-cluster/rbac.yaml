@@ -33,6 +33,8 @@ rules:
 - { apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings, clusterroles, clusterrolebindings], verbs: [list, watch] }
 - { nonResourceURLs: [/flagz], verbs: [get] }
 {{- end }}
+{{- else if and (eq (toString .kind) "OverloadPolicy") (hasKey (.spec | default dict) "etcd") }}
+- { nonResourceURLs: [/metrics], verbs: [get] }
 {{- else if eq (toString .kind) "Guards" }}
 - { apiGroups: ["*"], resources: ["*"], verbs: [get, list, watch] }
 {{- else if eq (toString .kind) "RecycleBin" }}
