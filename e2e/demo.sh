@@ -114,7 +114,7 @@ start_gateway() {
     sluice init --kubeconfig direct.conf --ca-cert ca.crt --ca-key ca.key --out site \
         --listen "127.0.0.1:$front" --admin-listen "127.0.0.1:$admin" \
         "${apiservers[@]/#/--apiserver=https://127.0.0.1:}" >init.log
-    kubectl --kubeconfig direct.conf apply -f site/rbac.yaml >>init.log
+    kubectl --kubeconfig direct.conf apply -f site/rbac.yaml -f site/admission.yaml >>init.log
     cat >>site/sluice.yaml <<CONFIG
 metastore:
   dataDir: ../data

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [production|fleet|capacity|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all but production and capacity; the store takes about ten minutes
+# usage: run.sh [production|fleet|capacity|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but production and capacity; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   SLUICE=/path/to/sluice run.sh       a binary built already
+#   BASELINE=/old/sluice run.sh writes  beside another binary
 #
 # Peers and Sluice take turns within a round. Except in apiserver.sh and cache.sh, the server under test has
 # core 0, and load and origin core 1 (the direct row's load has core 0). CPU per operation is what is compared,
@@ -66,6 +67,8 @@ fi
 . $HERE/profiles.sh
 # shellcheck source=e2e/bench/replicas.sh
 . $HERE/replicas.sh
+# shellcheck source=e2e/bench/writes.sh
+. $HERE/writes.sh
 
 # sluice_config DIR PORT UPSTREAM_PORT: the peers' job, plus a rate rule and the audit log.
 sluice_config() {
@@ -210,9 +213,9 @@ bench_kubemark() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload observe guards bin profiles gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -6,7 +6,7 @@
     reason = "tests fail loudly"
 )]
 
-mod etcd_space;
+pub(crate) mod etcd_space;
 
 use std::fs;
 use std::process::Output;

@@ -77,6 +77,7 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("mode=managed", "inCluster"),
         ("mode=inCluster,publishService=true", "mode=controlPlane"),
         ("mode=inCluster,inCluster.gatewayCA=ca.crt", "gatewayCA"),
+        ("admissionPolicy=true", "rules.guards"),
         ("observe=true", "init --observe"),
         ("mode=inCluster,observe={bin}", "observe"),
         ("service.clusterIP=None", "clusterIP"),
@@ -127,9 +128,9 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
             &["control-plane", "impersonate"],
         ),
         (
-            "--set=mode=inCluster,observe=true",
+            "--set=mode=inCluster,observe=true,admissionPolicy=true",
             &["mode: observe\n      resources", "roots, mode: observe"],
-            &["mode: enforce"],
+            &["mode: enforce", "[Deny]"],
         ),
         (
             "--set=mode=inCluster,observe={guards}",

@@ -84,6 +84,7 @@ async fn labelled_pods_use_the_gateway() {
     a_typo_fails_the_upgrade(&cluster).await;
     let gateway = cluster.start_gateway().await;
     the_pod_is_served(&cluster, &pod, &gateway).await;
+    guards_authorize_the_impersonated_user(&cluster, &pod);
     only_suitable_pods_change(&cluster);
     containers_keep_their_own_settings(&cluster);
     drop(gateway);
@@ -124,6 +125,7 @@ impl Cluster {
         let port = ports::free();
         let values = json!({
             "mode": "inCluster",
+            "admissionPolicy": true,
             "rules": {"limits": LIMITS},
             "admin": {"readOnlyUsers": ["jane"]},
             "cluster": {"spec": {"endpoints": [{"url": format!("https://127.0.0.1:{apiserver}")}]}},
@@ -294,6 +296,26 @@ async fn the_pod_is_served(cluster: &Cluster, pod: &MountedPod, gateway: &Gatewa
         is_known.then_some(()).ok_or(report)
     })
     .await;
+}
+
+/// The pod has no rights in the namespace `other`, but may act as an account that has.
+fn guards_authorize_the_impersonated_user(cluster: &Cluster, pod: &MountedPod) {
+    for line in [
+        "-n other create rolebinding a --clusterrole=cluster-admin --serviceaccount=monitoring:deployer",
+        "-n other create configmap pruned",
+    ] {
+        cluster.kubectl.ok(&line.split(' ').collect::<Vec<_>>());
+    }
+    let values: Value = serde_json::from_str(&read(cluster.dir.join("values.json"))).unwrap();
+    let port = values.pointer("/ports/gateway").unwrap();
+    let token = read(pod.path(ACCOUNT).join("token"));
+    // With --as, kubectl does not use the in-cluster configuration.
+    let line = format!(
+        "--server=https://{HOST}:{port} --certificate-authority={ACCOUNT}/ca.crt --token={token} \
+         --as=system:serviceaccount:monitoring:deployer -n other delete configmap pruned"
+    );
+    let mut client = pod.command(HOST, &cluster.client_go);
+    succeeds(client.args(line.split_whitespace()));
 }
 
 fn only_suitable_pods_change(cluster: &Cluster) {

@@ -35,8 +35,8 @@ spec: {cluster: main, guards: [{name: nodes, deletionLimit: {resources: [nodes],
 ";
 
 /// PromQL's own words, and what Prometheus adds to a scrape.
-const NOT_EXPORTED: &str = "and avg_over_time by count histogram_quantile increase instance job label_values max \
-                            min on or rate sum time topk up vector without";
+const NOT_EXPORTED: &str = "and avg_over_time by count delta histogram_quantile increase instance job label_values \
+                            max min on or rate sum time topk unless up vector without";
 
 pub(super) async fn check(stack: &Stack) {
     let text = scrape(stack).await;
@@ -58,6 +58,8 @@ pub(super) async fn check(stack: &Stack) {
     known.extend(["expiration", "issued"].map(|it| format!("sluice_token_{it}_timestamp_seconds")));
     // Nor a recycle bin, whose tests check this.
     known.insert("sluice_bin_failures_total".to_owned());
+    // Nor an etcd that is filling up. The test of etcd's space checks these.
+    known.extend(crate::report::etcd_space::ALERT_METRICS.map(str::to_owned));
     let (panels, alerts) = (dashboard_queries("expr"), alert_queries());
     assert!(panels.len() > 20 && alerts.len() > 10);
     let variables = dashboard_queries("query");

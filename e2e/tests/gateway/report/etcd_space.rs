@@ -5,6 +5,14 @@ use super::*;
 pub(super) const QUOTA: u64 = 48 << 20;
 const OBJECT_BYTES: usize = 200_000;
 
+/// The metrics of the alerts on etcd's space.
+pub(crate) const ALERT_METRICS: [&str; 4] = [
+    "sluice_etcd_held_clients",
+    "sluice_etcd_quota_bytes",
+    "sluice_etcd_size_bytes",
+    "sluice_etcd_until_full_seconds",
+];
+
 async fn send(client: &Client, method: &str, path: &str, body: &Value) -> FullResponse {
     client.once(method, path, body.to_string()).await.unwrap()
 }
@@ -142,4 +150,7 @@ pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &R
     }
     let held = r#"sluice_etcd_held_clients{cluster="main"}"#;
     assert_eq!(stack.gateway.metric(held).await, 2.0);
+    for name in ALERT_METRICS {
+        assert!(stack.gateway.metric(name).await > 0.0, "{name}");
+    }
 }

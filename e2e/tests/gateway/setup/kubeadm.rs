@@ -162,8 +162,8 @@ fn defaults_fit_kubeadm(nodes: &Nodes) {
 
 /// Runs the second command.
 async fn grant(nodes: &Nodes) {
-    let rbac = nodes.path("site/rbac.yaml");
-    nodes.kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
+    let objects = nodes.read("site/admission.yaml") + &nodes.read("site/rbac.yaml");
+    nodes.kubectl.ok_with(&["apply", "-f", "-"], &objects);
     let report = eventually("a clean check", LIMIT, || async {
         let output = nodes.command(0, findings::CHECK).output().unwrap();
         let report = String::from_utf8(output.stdout).unwrap();
@@ -173,7 +173,8 @@ async fn grant(nodes: &Nodes) {
     .await;
     let passed = report.matches("authenticates the gateway as sluice-gateway");
     assert_eq!(passed.count(), 2, "{report}");
-    assert!(!report.contains("warning"), "{report}");
+    contains(&report, &["sends TokenReviews"]);
+    assert_eq!(report.matches("warning").count(), 1, "{report}");
 }
 
 /// As the chart does by default, which leaves no route to an apiserver to take the address from.

@@ -149,8 +149,9 @@ impl K3sLikeCluster {
         let listen = format!("--listen 127.0.0.1:{port} --admin-listen 127.0.0.1:{admin}");
         let printed = self.sluice(&format!("init --out {out} {listen} {options}"), 0);
         let file = |name: &str| self.path(&format!("{out}/{name}"));
-        let rbac = file("rbac.yaml");
-        self.kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
+        let [rbac, policy] =
+            ["rbac.yaml", "admission.yaml"].map(|name| file(name).display().to_string());
+        self.kubectl.ok(&["apply", "-f", &rbac, "-f", &policy]);
         let report = self.check(out, 0).await;
         // Each CA whose key `init` did not get is unproven.
         let unproven = printed.matches("cannot notice its retirement").count();
