@@ -1,8 +1,12 @@
 //! The statements. Each operation is a single one, so a paused client holds no lock.
 
-/// Commits must be durable, and a cancelled wait for the standby must be reported. Plans made while
-/// the table is small must keep using the index. The keepalives end the session of a client that
-/// disappears in the middle of a statement.
+/// A reload of the server's configuration changes whatever a session has not set, so even values that
+/// are right already are set.
+///
+/// A cancelled wait for the standby must be reported, and the table's name must keep its meaning.
+/// Plans made while the table is small must keep using the index. The keepalives end the session of
+/// a client that disappears in the middle of a statement. Without `backend_flush_after`, the pages
+/// of a checkpoint pile up in the kernel, and commits stall when they are written all at once.
 pub(super) const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed';
     SET client_min_messages = warning;
@@ -11,8 +15,19 @@ pub(super) const SETTINGS: &str = "
     SET tcp_keepalives_idle = 2;
     SET tcp_keepalives_interval = 1;
     SET tcp_keepalives_count = 3;
-    SELECT set_config('synchronous_commit', 'on', false)
-        WHERE current_setting('synchronous_commit') NOT IN ('on', 'remote_apply')";
+    SELECT set_config('search_path', current_setting('search_path'), false);
+    SELECT set_config(name, '256kB', false) FROM pg_settings
+        WHERE name = 'backend_flush_after' AND setting = '0' AND context = 'user'";
+
+/// A condition that is always true, and makes its transaction's commit wait for the disk and the
+/// standby. Every write has it. A value for the whole session would hide a stricter one that the
+/// server gets later.
+macro_rules! durably {
+    () => {
+        "(SELECT set_config('synchronous_commit', CASE current_setting('synchronous_commit')
+            WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)) IS NOT NULL"
+    };
+}
 
 /// Ends a statement that the client no longer waits for, unless the server's own limit is lower.
 ///
@@ -20,8 +35,8 @@ pub(super) const SETTINGS: &str = "
 /// followers a write that a failover can lose. The commit's row lock keeps others from joining it.
 pub(super) fn limit_statements(milliseconds: u128) -> String {
     format!(
-        "SELECT set_config(name, '{milliseconds}', false) FROM pg_settings
-            WHERE name = 'statement_timeout' AND setting::bigint NOT BETWEEN 1 AND {milliseconds}"
+        "SELECT set_config(name, least(nullif(setting::bigint, 0), {milliseconds})::text, false)
+            FROM pg_settings WHERE name = 'statement_timeout'"
     )
 }
 
@@ -62,10 +77,13 @@ pub(super) const SWAP: &str = concat!(
     "WITH updated AS (
         UPDATE sluice_journal SET value = $4::bytea WHERE value = $3::bytea AND ctid = ",
     head_address!(),
+    " AND ",
+    durably!(),
     " RETURNING ctid::text AS address
     ), created AS (
-        INSERT INTO sluice_journal SELECT $1, 'head', $4 WHERE $3 IS NULL
-        ON CONFLICT DO NOTHING RETURNING ctid::text AS address
+        INSERT INTO sluice_journal SELECT $1, 'head', $4 WHERE $3 IS NULL AND ",
+    durably!(),
+    " ON CONFLICT DO NOTHING RETURNING ctid::text AS address
     ), swapped AS (
         SELECT address FROM updated UNION ALL SELECT address FROM created
     ), appended AS (
@@ -79,14 +97,16 @@ pub(super) const SWAP: &str = concat!(
 /// nothing else, so it waits for neither the disk nor the standby.
 pub(super) const NOTIFY: &str = "SELECT pg_notify('sluice_journal', $1)";
 
-pub(super) const PUT: &str = "
-    INSERT INTO sluice_journal VALUES ($1, $2, $3)
-    ON CONFLICT (store, key) DO UPDATE SET value = excluded.value";
+pub(super) const PUT: &str = concat!(
+    "INSERT INTO sluice_journal SELECT $1::text, $2::text, $3::bytea WHERE ",
+    durably!(),
+    " ON CONFLICT (store, key) DO UPDATE SET value = excluded.value"
+);
 
 /// Deletes the first 1,000 rows or 4 MiB of a range, which takes milliseconds and so fits any
 /// `statement_timeout`. Returns the last deleted key, or null.
-pub(super) const DELETE: &str = "
-    WITH candidates AS (
+pub(super) const DELETE: &str = concat!(
+    "WITH candidates AS (
         SELECT key, sum(bytes) OVER (ORDER BY key) - bytes AS earlier_bytes FROM (
             SELECT key, octet_length(value) AS bytes FROM sluice_journal
             WHERE store = $1 AND key >= $2 AND key < $3 ORDER BY key LIMIT 1000) AS page
@@ -94,9 +114,10 @@ pub(super) const DELETE: &str = "
         SELECT max(key) AS last_key FROM candidates WHERE earlier_bytes < 4194304
     ), deleted AS (
         DELETE FROM sluice_journal
-        WHERE store = $1 AND key >= $2 AND key <= (SELECT last_key FROM batch)
-    )
-    SELECT last_key FROM batch";
+        WHERE store = $1 AND key >= $2 AND key <= (SELECT last_key FROM batch) AND ",
+    durably!(),
+    ") SELECT last_key FROM batch"
+);
 
 pub(super) const INSPECT: &str = "
     SELECT current_setting('synchronous_standby_names') <> '', current_setting('fsync') = 'on',
