@@ -1,12 +1,14 @@
 # The watch cache against direct reads from one real kube-apiserver. Sourced by run.sh.
 #
-#   CACHE_GROUPS="reads memory scale barrier limits"
+#   CACHE_GROUPS="reads memory scale barrier limits maximum"
 #     reads     CPU of etcd, apiserver and gateway together per read, direct and cached
 #     memory    the gateway's resident memory per object byte, stalled LIST and idle watcher
 #     scale     CPU per byte of a cached LIST, with PODS and with ten times as many
 #     barrier   latency that a consistent read adds when the apiserver uses the gateway's metastore
 #     limits    latency that the gateway adds to a small consistent list, and its peak memory with stalled
 #               readers and a resource that does not fit in CACHE_LIMIT_MIB=64
+#     maximum   load time and memory with MAXIMUM_PODS="15000 150000" of 10 kB and a node's watch for every
+#               30, from a scripted source instead of an apiserver; needs 4 GiB
 #   ROWS_ONLY=REGEX      only these reads, of: LIST json, LIST consistent, LIST protobuf, LIST gzip,
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
@@ -17,7 +19,7 @@
 # and writes its audit log; the apiserver writes none. Nothing is pinned.
 # shellcheck shell=bash
 
-CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier limits}
+CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier limits maximum}
 CACHE_PODS=${PODS:-5000}
 CACHE_WATCHES=${CACHE_WATCHES:-1000}
 CACHE_LIMIT_MIB=${CACHE_LIMIT_MIB:-64}
@@ -190,6 +192,21 @@ cache_limits() {
     [ "$states" = '["ready","tooLarge"]' ] || { say "the feeds of ConfigMaps and Secrets are $states"; exit 1; }
 }
 
+# cache_maximum PODS: the limit is four times their size and at least 1Gi, as from `sluice init`.
+cache_maximum() {
+    local CACHE_POLICY="resources: [pods], memoryLimit: $(($1 > 25600 ? $1 / 25 : 1024))Mi, batchEvents: 250ms" measured
+    say "$1 pods from a scripted source"
+    "$OUT/read-load" --ca "$CACHE_DIR/pki/ca.crt" --client "$CACHE_DIR/pki/apiserver" --pods "$1" \
+        --server "https://127.0.0.1:$CACHE_APISERVER" source &
+    PIDS+=("$!")
+    CACHE_CLUSTER_PIDS=("$!")
+    wait_ready "$CACHE_DIR" $CACHE_APISERVER
+    cache_start_gateway
+    measured=$(cache_load --cached --pid "$CACHE_GATEWAY_PID" --pods "$1" --case "$1 scripted pods" nodes)
+    jq -c --argjson feed "$(cache_status)" '. + {objects: $feed.objects, object_bytes: $feed.objectBytes,
+        held_bytes: $feed.heldBytes, peak_per_object_byte: (.peak_mib * 1048576 / $feed.objectBytes)}' <<<"$measured" | tee -a "$ROWS"
+}
+
 # cache_stop FIRST: kills the processes from PIDS[FIRST] on. An apiserver with watches is slow to stop.
 cache_stop() {
     local pid
@@ -202,10 +219,10 @@ cache_stop() {
 
 bench_cache() {
     need go curl jq python3 openssl gcc || return 0
-    local first=${#PIDS[@]} group
+    local first=${#PIDS[@]} group pods
     for group in $CACHE_GROUPS; do
-        [[ $group =~ ^(reads|memory|scale|barrier|limits)$ ]] ||
-            { say "unknown group '$group' in CACHE_GROUPS: use reads, memory, scale, barrier or limits"; exit 2; }
+        [[ $group =~ ^(reads|memory|scale|barrier|limits|maximum)$ ]] ||
+            { say "unknown group '$group' in CACHE_GROUPS: use reads, memory, scale, barrier, limits or maximum"; exit 2; }
     done
     (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
     python3 "$HERE/gateway-load/gwload.py" gen "$CACHE_DIR" >/dev/null
@@ -232,5 +249,12 @@ bench_cache() {
         cache_grant
         cache_limits
         cache_stop "$first"
+    fi
+    if [[ $CACHE_GROUPS == *maximum* ]]; then
+        ulimit -Sn "$(ulimit -Hn)"
+        for pods in ${MAXIMUM_PODS:-15000 150000}; do
+            cache_maximum "$pods"
+            cache_stop "$first"
+        done
     fi
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"strings"
@@ -41,6 +42,14 @@ func connect(pair string) *http.Client {
 		DisableCompression: true,
 		HTTP2:              &http.HTTP2Config{MaxReceiveBufferPerStream: streamWindow},
 	}}
+}
+
+// connectFromHost returns a client with the nth loopback address, as if it ran on a host of its own.
+func connectFromHost(n int) *http.Client {
+	c := connect(*pair)
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(n/250), byte(1+n%250))}}
+	c.Transport.(*http.Transport).DialContext = dialer.DialContext
+	return c
 }
 
 // pool returns n connected clients, so that handshakes fall outside the measurement.

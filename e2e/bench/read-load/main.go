@@ -30,6 +30,8 @@ var (
 	seconds   = flag.Float64("seconds", 8, "length of the run")
 	pods      = flag.Int("pods", 1000, "fill: pods to create; watch: pods that exist")
 	perSecond = flag.Int("rate", 20, "watch: updates per second")
+	objects   = flag.Int("objects", 5000, "agents: objects that exist")
+	streaming = flag.Int("streaming", 50, "agents: the percentage that start with a streaming list")
 	limitMiB  = flag.Int("limit-mib", 64, "squeeze: the cache's memoryLimit")
 	label     = flag.String("label", "", "name of the server in the output")
 	caseName  = flag.String("case", "", "name of the measurement in the output")
@@ -40,15 +42,16 @@ func main() {
 	modes := map[string]func(){
 		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare,
 		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
+		"agents": agents, "burst": burst, "source": source, "nodes": nodes,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
 	}
-	if *clients < 1 || *pods < 1 || *perSecond < 1 || *conns < 0 {
-		fail("--clients, --connections, --pods and --rate must be positive")
+	if *clients < 1 || *pods < 1 || *objects < 1 || *perSecond < 1 || *conns < 0 {
+		fail("--clients, --connections, --pods, --objects and --rate must be positive")
 	}
 	if *writeTo == "" {
 		*writeTo = *server

@@ -22,6 +22,16 @@ func parallel(n int, work func(worker int)) {
 	wg.Wait()
 }
 
+// inTurns does work for 0 to n-1, with at most limit in progress.
+func inTurns(n, limit int, work func(i int)) {
+	var next atomic.Int64
+	parallel(limit, func(int) {
+		for i := int(next.Add(1)); i <= n; i = int(next.Add(1)) {
+			work(i - 1)
+		}
+	})
+}
+
 // get requests --path from every client in a closed loop.
 func get() {
 	readers := pool(*conns)
