@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Sequencer;
+use super::claim::is_compaction_claim;
 use crate::change::{Change, ChangeEvent};
 use crate::changelog::log::{Chunk, Stored};
 use crate::codec::{self, Entry, encode_delete, encode_put};
@@ -137,6 +138,9 @@ impl Sequencer {
     fn fits(&self, request: &Request, free_bytes: u64) -> bool {
         free_bytes >= AMPLE_FREE_BYTES
             || match request {
+                Request::Txn(txn, _) if is_compaction_claim(&self.state, txn) => {
+                    !self.shared.refuses_puts.load(Ordering::Relaxed)
+                }
                 Request::Txn(txn, _) => self.shared.fits(growth(txn), free_bytes),
                 Request::Grant(..) => self.shared.fits(GRANT_BYTES, free_bytes),
                 Request::Compact(..) | Request::Revoke(..) | Request::Expire(..) => true,
@@ -222,7 +226,7 @@ impl Sequencer {
 fn decide_txn(state: &mut State, txn: &Txn, open: &mut OpenBatch) -> Evaluation {
     match evaluate(state, txn) {
         Ok(outcome) => {
-            let grows = outcome.events.iter().any(is_put);
+            let grows = outcome.events.iter().any(is_put) && !is_compaction_claim(state, txn);
             if !outcome.answer.succeeded && injected(Fault::LostCompareTakes) {
                 state.revision = state.revision.next();
             }

@@ -14,6 +14,7 @@
 //! Lease expiry, the sweep and starting checkpoints are short steps in the same loop.
 
 mod batch;
+mod claim;
 mod delay;
 mod housekeeping;
 mod outcome;
@@ -285,9 +286,9 @@ impl Sequencer {
 
     /// Shuts down, once nothing is in flight.
     fn finish(mut self) {
-        self.shared.engine.close();
-        // Keep an earlier reason, if there is one.
+        // Readers must know before another process can write. An earlier reason stands.
         let _earlier = self.shared.failure.set("the store was closed".to_owned());
+        self.shared.engine.close();
         for message in self.shared.inbox.close() {
             self.receive(message);
         }

@@ -5,7 +5,7 @@
 //! puts succeed, and clears without an operator.
 //!
 //! Data counts once it is synced. The quota can be exceeded by the batches in flight, and by
-//! deletes and compactions, which must be written before they free space.
+//! deletes, compactions and their claims, which must be written before they free space.
 
 use std::sync::atomic::Ordering;
 

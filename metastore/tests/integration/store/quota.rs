@@ -193,3 +193,51 @@ async fn smaller_puts_go_on_and_a_refused_one_does_once_there_is_room() {
     large().await.unwrap();
     assert!(engine.size() < QUOTA);
 }
+
+/// Sends kube-apiserver's transaction, given the version of the key that it last saw.
+async fn claim(store: &Store, version: u64, value: &str) -> Result<Revision, Error> {
+    const KEY: &str = "compact_rev_key";
+    let compare = vec![is(KEY, Target::Version(version))];
+    let put = vec![put_op(KEY, value, LeaseId::NONE)];
+    let result = store.txn(txn(compare, put, vec![get_op(KEY)])).await?;
+    Ok(result.revision)
+}
+
+async fn full_of_history() -> Store {
+    let (_, store) = fresh_with(StoreOptions {
+        quota_bytes: QUOTA,
+        ..StoreOptions::default()
+    });
+    while store.txn(txn(vec![], of(1), vec![])).await.is_ok() {}
+    assert!(store.is_full());
+    store
+}
+
+#[tokio::test]
+async fn a_full_store_accepts_the_claim_of_a_compaction() {
+    let store = full_of_history().await;
+    let at = claim(&store, 0, "0").await.unwrap();
+    // An apiserver that loses the race must learn the key's version.
+    assert_eq!(claim(&store, 0, "0").await.unwrap(), at);
+    assert!(store.is_full());
+    store.compact(at).await.unwrap();
+    until(&store, "a checkpoint makes room", |store| !store.is_full()).await;
+    put(&store, "/k", "v").await;
+}
+
+#[tokio::test]
+async fn claims_get_around_neither_the_quota_nor_an_operators_alarm() {
+    let store = full_of_history().await;
+    let large = claim(&store, 0, &"1".repeat(21)).await;
+    assert!(matches!(large, Err(Error::NoSpace)));
+    store.refuse_puts(true);
+    assert!(matches!(claim(&store, 0, "1").await, Err(Error::NoSpace)));
+    store.refuse_puts(false);
+    for version in 0..1024 {
+        claim(&store, version, "1").await.unwrap();
+    }
+    assert!(matches!(
+        claim(&store, 1024, "1").await,
+        Err(Error::NoSpace)
+    ));
+}
