@@ -19,7 +19,7 @@ use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::{Residence, StoredRecord, load};
 use crate::engine::{Batch, Engine, Epoch, Location, Recovered};
 use crate::faults::{Fault, injected};
-use crate::index::{History, Keyed, Version};
+use crate::index::{Keyed, Version};
 use crate::options::StoreOptions;
 use crate::sorted::Sorted;
 use crate::state::{State, SweepMark};
@@ -314,7 +314,8 @@ pub(crate) fn extend_log(found: &RecoveredState, log: &Log, after: Revision) -> 
 /// be loaded.
 pub(crate) struct Checkpoint<'a> {
     header: Option<BytesMut>,
-    keys: Box<dyn Iterator<Item = (&'a [u8], &'a History)> + 'a>,
+    /// One key's history can be of any size, so a chunk may end inside it.
+    versions: Box<dyn Iterator<Item = &'a Version> + 'a>,
     log: &'a Log,
     /// The next revision whose order must be checked.
     next: Revision,
@@ -330,7 +331,12 @@ impl<'a> Checkpoint<'a> {
     pub(crate) fn of(state: &'a State, log: &'a Log) -> Self {
         Checkpoint {
             header: Some(state.checkpoint_header()),
-            keys: Box::new(state.index.iter()),
+            versions: Box::new(
+                state
+                    .index
+                    .iter()
+                    .flat_map(|(_, history)| history.versions()),
+            ),
             log,
             next: state.compact_revision,
             last: state.revision,
@@ -354,12 +360,11 @@ impl<'a> Checkpoint<'a> {
         let mut versions = Vec::new();
         let mut bytes = out.len();
         while bytes < CHUNK_BYTES
-            && let Some((key, history)) = self.keys.next()
+            && let Some(version) = self.versions.next()
         {
-            for version in history.versions() {
-                bytes += key.len() + usize::try_from(version.bytes()).unwrap_or(0);
-                versions.push((key, version));
-            }
+            let key = version.key();
+            bytes += key.len() + usize::try_from(version.bytes()).unwrap_or(0);
+            versions.push((key, version));
         }
         let stored_records = versions
             .iter()
@@ -376,7 +381,7 @@ impl<'a> Checkpoint<'a> {
                         encode_put(out, &record);
                         let at = out.len() - record.encoded().len();
                         if let Some(puts) = &mut self.puts {
-                            // A chunk ends with the key that fills it, far below 4 GiB.
+                            // A chunk ends with the version that fills it, far below 4 GiB.
                             puts.push((
                                 stored_record,
                                 self.chunks,
@@ -456,6 +461,26 @@ mod tests {
     use super::*;
     use crate::record::Fields;
     use crate::{LeaseId, Record};
+
+    #[test]
+    fn the_history_of_one_key_is_split_into_chunks() {
+        let (mut state, value) = (State::new(), vec![1; CHUNK_BYTES / 3]);
+        for number in 2..32 {
+            let at = Revision::new(number);
+            state.revision = at;
+            let record = Record::new(b"/k", &value, at, at, 1, LeaseId::NONE);
+            state.set(&Fields::of(record.encoded()).unwrap(), None);
+        }
+        let mut loading = Loading::new(State::new());
+        for chunk in Checkpoint::of(&state, &Log::new(0)) {
+            let chunk = chunk.unwrap();
+            assert!(chunk.len() < 2 * CHUNK_BYTES, "{} bytes", chunk.len());
+            loading.take(Recovered::Chunk(chunk), None).unwrap();
+        }
+        let loaded = loading.finish().state;
+        let [before, after] = [&state, &loaded].map(|state| state.index.get(b"/k").unwrap());
+        assert!(before.versions().eq(after.versions()));
+    }
 
     #[test]
     fn checkpoint_round_trips() {
