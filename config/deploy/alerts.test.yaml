@@ -284,3 +284,27 @@ tests:
     - { labels: '{alertname="SluiceStoreCommitsSlow",instance="bad"}', value: 1 }
     - { labels: '{alertname="SluiceStoreForwardingFailing",instance="bad"}', value: 1 }
     - { labels: '{alertname="SluiceStoreElectionsFrequent",instance="bad"}', value: 1 }
+
+- name: the quota's alerts fire for a store that fills up, and not for one burst or for etcd
+  interval: 1m
+  input_series:
+  - series: 'sluice_store_quota_bytes{job="sluice",instance="bad"}'
+    values: 100x30
+  - series: 'sluice_store_quota_bytes{job="sluice",instance="good"}'
+    values: 100x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="bad"}'
+    values: 40+2x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="good"}'
+    values: 30x10 80x4 30x14
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd",instance="etcd"}'
+    values: 99x30
+  - series: 'sluice_store_full{job="sluice",instance="bad"}'
+    values: 0x27 1x2
+  - series: 'sluice_store_full{job="sluice",instance="good"}'
+    values: 0x30
+  promql_expr_test:
+  - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - { labels: '{alertname="SluiceStoreFillingUp",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreFull",instance="bad"}', value: 1 }

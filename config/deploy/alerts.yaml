@@ -266,6 +266,22 @@ groups:
       summary: "{{ $labels.instance }} could not save a snapshot of the metastore."
       runbook_url: docs/troubleshooting.md#sluicesnapshotsfailing
 
+  # The size on disk rises and falls with checkpoints, and the size in use with compactions.
+  - alert: SluiceStoreFillingUp
+    expr: avg_over_time(etcd_mvcc_db_total_size_in_use_in_bytes[10m]) / sluice_store_quota_bytes > 0.6
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "The metastore on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+      runbook_url: docs/troubleshooting.md#sluicestorefillingup
+
+  - alert: SluiceStoreFull
+    expr: sluice_store_full == 1
+    labels: { severity: critical }
+    annotations:
+      summary: "The metastore on {{ $labels.instance }} rejects writes for lack of space."
+      runbook_url: docs/troubleshooting.md#sluicestorefull
+
   - alert: SluiceStoreNoLeader
     expr: sluice_store_has_leader == 0
     for: 1m

@@ -81,6 +81,11 @@ pub trait Replication: Send + Sync + 'static {
     /// Reads a lease, without its keys, on the leader, which alone has the deadlines.
     fn lease_remaining(&self, id: LeaseId) -> Forwarded<'_, LeaseView>;
 
+    /// Disarms the leader's NOSPACE alarm, and returns whether that cleared it.
+    fn disarm(&self, _member_id: u64) -> Forwarded<'_, bool> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// The replicas and the leader.
     fn status(&self) -> ReplicaStatus;
 
@@ -119,6 +124,8 @@ pub struct ReplicaStatus {
     pub engine_error: Option<String>,
     /// Whether the engine rejects writes for lack of space.
     pub is_engine_full: bool,
+    /// On a follower, the member ID in the leader's NOSPACE alarm, while that is raised.
+    pub leader_alarm: Option<u64>,
     /// Why this follower cannot forward writes to the leader, if it cannot.
     pub forwarding_error: Option<String>,
     /// What has happened since the process started.

@@ -9,6 +9,13 @@ use crate::state::State;
 
 pub use crate::engine::timings::Timings;
 
+/// What a key takes in the index and the change log; see `DESIGN.md`, section 6.
+const KEY_OVERHEAD: u64 = 50;
+/// What a version takes besides its value under a memory limit; see section 14.
+const CELL_OVERHEAD: u64 = 300;
+/// An allocator with four size classes per power of two adds about a tenth.
+const ROUNDING_DIVISOR: u64 = 10;
+
 /// How much a store holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreSize {
@@ -116,6 +123,21 @@ impl Counters {
             ..StoreStats::default()
         }
     }
+}
+
+/// Estimates the memory that `state` takes.
+pub(crate) fn memory_bytes(state: &State) -> u64 {
+    let (values, overhead) = match &state.residence {
+        Some(residence) => {
+            let cells = residence.cells.load(Ordering::Relaxed);
+            (residence.bytes() as u64, cells * CELL_OVERHEAD)
+        }
+        None => {
+            let keys = state.index.count(b"", None, u64::MAX);
+            (state.bytes, keys * KEY_OVERHEAD)
+        }
+    };
+    values + values / ROUNDING_DIVISOR + overhead
 }
 
 /// Adds to a counter with relaxed ordering.

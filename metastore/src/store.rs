@@ -350,11 +350,18 @@ impl Store {
         }
     }
 
+    /// An estimate of the memory that the keys, values and history take.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        crate::stats::memory_bytes(&self.shared().view.load())
+    }
+
     /// Whether the disk or the quota is full, or a put was rejected that still would not fit. This
-    /// clears by itself once there is space.
+    /// clears by itself once there is space. A follower is also full while its leader is.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.shared().is_full()
+        let leader_alarm = || self.replica_status()?.leader_alarm;
+        self.shared().is_full() || leader_alarm().is_some()
     }
 
     /// Forgets the puts that were too large for the free space. Returns whether the store was full

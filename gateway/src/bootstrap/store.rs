@@ -197,11 +197,18 @@ pub(super) async fn open_replica(
     })?)
 }
 
-/// Exports a replica's metrics on the admin listener.
+/// Exports the store's space, and a replica's metrics, on the admin listener.
 pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
     let Some(store) = store else {
         return;
     };
+    let gauge = |name, read: fn(&Store) -> u64| {
+        let store = store.clone();
+        telemetry.observe_replica(name, move || Some(read(&store) as f64));
+    };
+    gauge("sluice_store_quota_bytes", Store::quota_bytes);
+    gauge("sluice_store_full", |store| u64::from(store.is_full()));
+    gauge("sluice_store_memory_bytes", Store::memory_bytes);
     let metrics = store.replica_status().map(|it| it.metrics());
     for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
         let store = store.clone();

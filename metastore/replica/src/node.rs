@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::stopped;
 use crate::format::{Checkpoint, Head};
 use crate::forward::{self, Connection, Reachability};
+use crate::head_check::{self, HeadCheck};
 use crate::marker::Marker;
 use crate::open::TIMEOUTS_PER_LEASE;
 use crate::{ReplicaError, ReplicaOptions, checkpoint};
@@ -77,6 +78,12 @@ pub(crate) struct View {
     pub(crate) synced: Instant,
     /// The last error since then.
     pub(crate) error: Option<ReplicaError>,
+    /// Whether the other replicas are known to have lost the engine too.
+    pub(crate) is_outage_shared: bool,
+    /// The head as stored. The next three fields come from it.
+    pub(crate) stored_head: Bytes,
+    /// The swaps that appended nothing, since the store was created.
+    pub(crate) heartbeats: u64,
     pub(crate) epoch: u64,
     pub(crate) marker: Marker,
     pub(crate) members: Vec<(String, String)>,
@@ -93,13 +100,14 @@ pub(crate) struct Node {
     pub(crate) route: watch::Sender<Route>,
     pub(crate) view: Mutex<View>,
     pub(crate) connection: Connection,
+    pub(crate) head_check: HeadCheck,
     /// Cancelled to give up leadership for good, and by the driver once it has.
     pub(crate) leaving: CancellationToken,
     pub(crate) left: CancellationToken,
     pub(crate) closed: CancellationToken,
     jobs: mpsc::UnboundedSender<Job>,
     barriers: mpsc::UnboundedSender<Barrier>,
-    quota: u64,
+    pub(crate) quota: u64,
     /// What the newest checkpoint will free once the log is trimmed.
     pub(crate) untrimmed: AtomicU64,
     checkpoint_size: AtomicU64,
@@ -121,6 +129,9 @@ impl Node {
             view: Mutex::new(View {
                 synced: Instant::now(),
                 error: None,
+                is_outage_shared: false,
+                stored_head: Bytes::new(),
+                heartbeats: 0,
                 epoch: head.epoch,
                 marker: Marker::of(head),
                 members: vec![(options.name.clone(), options.url.clone())],
@@ -129,6 +140,7 @@ impl Node {
                 slow_warning: None,
             }),
             connection: Connection::default(),
+            head_check: HeadCheck::default(),
             leaving: CancellationToken::new(),
             left: CancellationToken::new(),
             closed: CancellationToken::new(),
@@ -148,12 +160,14 @@ impl Node {
     }
 
     /// Records that the replica is up to date with `head`.
-    pub(crate) fn synced(&self, head: &Head) {
+    pub(crate) fn synced(&self, head: &Head, stored: &Bytes) {
         let (checkpoint, log) = head.sizes();
         self.checkpoint_size.store(checkpoint, Ordering::Relaxed);
         self.log_size.store(log, Ordering::Relaxed);
         let mut view = self.view.lock();
         view.synced = Instant::now();
+        view.stored_head.clone_from(stored);
+        view.heartbeats = head.version.saturating_sub(head.end.position);
         view.epoch = head.epoch;
         view.marker.advance(head);
     }
@@ -214,6 +228,13 @@ impl Node {
             .as_ref()
             .map(ToString::to_string)
             .filter(|_| view.synced.elapsed() > self.options.lease)
+    }
+
+    /// As [`Node::outage`], but only if clients may fare better on another replica.
+    pub(crate) fn cut_off(&self) -> Option<String> {
+        let reason = self.outage()?;
+        let view = self.view.lock();
+        (view.members.len() > 1 && !view.is_outage_shared).then_some(reason)
     }
 
     pub(crate) fn set_route(&self, route: Route) {
@@ -329,10 +350,19 @@ impl Replication for Node {
 
     fn barrier(&self) -> Pending<'_, ()> {
         Box::pin(async {
+            if let Some(reason) = self.cut_off() {
+                return Err(stopped(reason));
+            }
             let (reply, result) = oneshot::channel();
             self.barriers.send(reply).map_err(stopped)?;
-            let result = tokio::time::timeout(BARRIER_TIMEOUT, result).await;
-            result.map_err(stopped)?.map_err(stopped)?
+            tokio::select! {
+                biased;
+                result = tokio::time::timeout(BARRIER_TIMEOUT, result) => {
+                    result.map_err(stopped)?.map_err(stopped)?
+                }
+                // The driver may be waiting for a commit.
+                result = head_check::wait(self) => result,
+            }
         })
     }
 
@@ -360,6 +390,10 @@ impl Replication for Node {
         Box::pin(forward::lease_remaining(self, id))
     }
 
+    fn disarm(&self, member_id: u64) -> Forwarded<'_, bool> {
+        Box::pin(forward::disarm(self, member_id))
+    }
+
     fn status(&self) -> ReplicaStatus {
         let mut status = ReplicaStatus::default();
         status.url.clone_from(&self.options.url);
@@ -372,6 +406,7 @@ impl Replication for Node {
             Route::Remote(leader) => {
                 let (lease, now) = (self.options.lease, Instant::now());
                 status.forwarding_error = view.leader.unreachable_reason(&leader.url, lease, now);
+                status.leader_alarm = view.leader.alarm;
                 status.leader = Some(leader.url);
             }
         }

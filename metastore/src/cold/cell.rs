@@ -184,6 +184,7 @@ impl Cell {
     }
 
     fn of(fields: &Fields<'_>, body: Body, residence: &Arc<Residence>) -> Arc<Self> {
+        residence.cells.fetch_add(1, Ordering::Relaxed);
         Arc::new(Cell {
             key: fields.key.into(),
             create_revision: fields.create_revision,
@@ -258,6 +259,7 @@ impl Cell {
 
 impl Drop for Cell {
     fn drop(&mut self) {
+        self.residence.cells.fetch_sub(1, Ordering::Relaxed);
         if self.body.get_mut().whole.is_some() {
             self.residence.take(self.bytes as usize);
         }

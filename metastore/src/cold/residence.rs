@@ -17,6 +17,8 @@ const SLACK_SHARE: usize = 16;
 pub(crate) struct Residence {
     budget: usize,
     bytes: AtomicUsize,
+    /// The number of versions, whether or not their values are in memory.
+    pub(crate) cells: AtomicU64,
     /// The numbers of values evicted and loaded.
     pub(crate) evicted: AtomicU64,
     pub(crate) loaded: AtomicU64,
@@ -36,6 +38,7 @@ impl Residence {
         Residence {
             budget: limit - limit / RING_SHARE,
             bytes: AtomicUsize::new(0),
+            cells: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
             loaded: AtomicU64::new(0),
             signal: Mutex::default(),

@@ -8,7 +8,7 @@
 //! | CORRUPT | an operator | an operator, or a restart | writes of keys and leases |
 //!
 //! Unlike etcd, the store never raises CORRUPT itself: corruption on disk keeps it from opening.
-//! Alarms are not persisted.
+//! Alarms are not persisted. A follower also shows its leader's NOSPACE, and can disarm it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -19,6 +19,7 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::AlarmType;
 use super::proto::etcdserverpb::alarm_request::AlarmAction;
 use super::shared::Shared;
+use crate::Error;
 
 /// The limit on manual alarms, each a type and a member ID. Real ones name few members.
 const RAISED_MAX: usize = 1024;
@@ -30,7 +31,25 @@ pub(crate) struct Alarms {
 }
 
 /// Handles an alarm request, and returns the alarms that it concerns.
-pub(crate) fn handle(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
+///
+/// # Errors
+/// If the leader's alarm is to be disarmed, and the leader does not respond.
+pub(crate) async fn handle(
+    shared: &Shared,
+    request: &pb::AlarmRequest,
+) -> Result<Vec<pb::AlarmMember>, Error> {
+    let alarms = handle_locally(shared, request);
+    if (request.action(), request.alarm()) == (AlarmAction::Deactivate, AlarmType::Nospace)
+        && let Some(replication) = &shared.store.shared().replication
+        && replication.status().leader_alarm == Some(request.member_id)
+        && replication.disarm(request.member_id).await? == Some(true)
+    {
+        return Ok(vec![member((request.alarm, request.member_id))]);
+    }
+    Ok(alarms)
+}
+
+fn handle_locally(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
     let wanted = request.alarm;
     let one = (wanted, request.member_id);
     match request.action() {
@@ -63,8 +82,10 @@ pub(crate) fn handle(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::Ala
 /// All active alarms.
 pub(crate) fn list(shared: &Shared) -> Vec<pb::AlarmMember> {
     let mut all = shared.alarms.raised.lock().clone();
-    let replica = shared.store.replica_status();
-    if shared.store.is_full() || replica.is_some_and(|it| it.is_engine_full) {
+    let replica = shared.store.replica_status().unwrap_or_default();
+    if let Some(member_id) = replica.leader_alarm {
+        all.insert((AlarmType::Nospace as i32, member_id));
+    } else if shared.store.shared().is_full() || replica.is_engine_full {
         all.insert(own(shared));
     }
     all.into_iter().map(member).collect()

@@ -26,6 +26,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         access::check_alarm(request.extensions(), request.get_ref())?;
         let alarms = alarms::handle(&self.0, request.get_ref());
+        let alarms = self.0.with_write_timeout(alarms).await?;
         Ok(Response::new(pb::AlarmResponse {
             header: self.0.header_now(),
             alarms,

@@ -3,6 +3,7 @@
 //! etcd metrics that have no meaningful value here, such as those about peers, are omitted. Metrics
 //! that etcd lacks start with `sluice_`.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::alarms;
@@ -85,8 +86,9 @@ fn server(page: &mut Page, shared: &Shared) {
         shared.counters.unhealthy.get(),
     );
     page.family("sluice_etcd_alarm", Gauge);
-    for alarm in alarms::list(shared) {
-        page.sample(&[("type", alarms::name(&alarm))], 1_u64);
+    // Several members can have the same alarm, and a series must not appear twice.
+    for name in BTreeSet::from_iter(alarms::list(shared).iter().map(alarms::name)) {
+        page.sample(&[("type", name)], 1_u64);
     }
     let stats = shared.store.stats();
     page.one(
@@ -138,6 +140,10 @@ fn store(page: &mut Page, shared: &Shared) {
         Gauge,
         size.in_use,
     );
+    let store = &shared.store;
+    page.one("sluice_store_quota_bytes", Gauge, store.quota_bytes());
+    page.one("sluice_store_full", Gauge, u64::from(store.is_full()));
+    page.one("sluice_store_memory_bytes", Gauge, store.memory_bytes());
     page.one("etcd_debugging_mvcc_keys_total", Gauge, stats.keys);
     page.one(
         "etcd_debugging_mvcc_current_revision",

@@ -308,6 +308,7 @@ async fn look(store: &Store) {
     let stats = store.stats();
     assert_eq!(stats.values_loaded, 0, "opening needs no value");
     assert_eq!(stats.resident_bytes, 0, "and keeps none");
+    assert!((KEYS as u64 * 100..LIMIT as u64).contains(&store.memory_bytes()));
     assert_eq!(check_list(store, At::Latest, |_| 2).await, KEYS);
     check_txns(store, 2).await;
     check_memory("listed");

@@ -9,9 +9,12 @@
     reason = "tests fail loudly"
 )]
 
+mod alarm;
 mod cluster;
 mod configured;
 mod contract;
+mod cut_off;
+mod etcd_space;
 mod etcd_traffic;
 mod faults;
 mod forwarding;

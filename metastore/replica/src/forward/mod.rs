@@ -3,7 +3,9 @@
 //! A request waits while there is no leader. It is sent again only if it cannot have been executed.
 //! A replica that does not lead refuses a forwarded request, so there are no loops.
 
+mod alarm;
 mod connection;
+mod peers;
 mod probe;
 mod wire;
 
@@ -23,7 +25,9 @@ use self::connection::{Link, RETRY_PAUSE, Undelivered, link};
 use crate::error::stopped;
 use crate::node::{Node, Route};
 
+pub(crate) use self::alarm::disarm;
 pub(crate) use self::connection::Connection;
+pub(crate) use self::peers::compare_with_peers;
 pub(crate) use self::probe::{Reachability, probe};
 
 /// How much longer than the lease a request waits for a leader.
@@ -59,7 +63,10 @@ where
 {
     let mut failure = Failure(Some(node));
     let result = deliver(node, call).await;
-    let has_failed = matches!(result, Err(Error::Stopped { .. } | Error::Uncertain { .. }));
+    let has_failed = matches!(
+        result,
+        Err(Error::Stopped { .. } | Error::CutOff { .. } | Error::Uncertain { .. })
+    );
     if !has_failed {
         failure.0.take();
         if !matches!(result, Ok(None)) {
@@ -87,10 +94,15 @@ where
             Route::Unknown if node.is_engine_full() => return Err(Error::NoSpace),
             Route::Unknown => {
                 if let Some(reason) = node.outage() {
-                    return Err(stopped(reason));
+                    let cut_off = node.cut_off().map(|reason| Error::CutOff { reason });
+                    return Err(cut_off.unwrap_or_else(|| stopped(reason)));
                 }
             }
             Route::Remote(leader) => {
+                // A dead leader would have been replaced by now.
+                if let Some(reason) = node.view.lock().leader.failing_for(wait) {
+                    return Err(Error::CutOff { reason });
+                }
                 let link = tokio::select! {
                     biased;
                     link = link(node, &leader) => link,
@@ -120,7 +132,11 @@ where
         }
         drop(tokio::time::timeout(RETRY_PAUSE, routes.changed()).await);
     }
-    Err(stopped("no leader"))
+    if *node.route.borrow() == Route::Unknown {
+        return Err(stopped("no leader"));
+    }
+    let reason = "the leader is unreachable".to_owned();
+    Err(Error::CutOff { reason })
 }
 
 pub(crate) async fn txn(node: &Node, txn: &Txn) -> Forwarded<TxnResult> {

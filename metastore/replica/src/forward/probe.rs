@@ -22,6 +22,8 @@ pub(crate) struct Reachability {
     was_reached: bool,
     /// When the current series of failures began, and its last error.
     failing: Option<(Instant, String)>,
+    /// The member ID in the leader's NOSPACE alarm.
+    pub(crate) alarm: Option<u64>,
 }
 
 impl Reachability {
@@ -42,6 +44,12 @@ impl Reachability {
         Some(format!(
             "cannot forward writes to the leader at {url}: {reason}"
         ))
+    }
+
+    /// The last error, if the probes have been failing for longer than `time`.
+    pub(super) fn failing_for(&self, time: Duration) -> Option<String> {
+        let (since, error) = self.failing.as_ref()?;
+        (since.elapsed() > time).then(|| error.clone())
     }
 
     /// Returns whether this starts a series of failures.
@@ -87,6 +95,7 @@ pub(crate) async fn probe(node: Arc<Node>) {
         let route = routes.borrow_and_update().clone();
         // Each leader starts without the failures of the last one.
         node.view.lock().leader.failing = None;
+        node.view.lock().leader.alarm = None;
         node.view.lock().leader.was_reached |= route == Route::Local;
         if let Route::Remote(leader) = route {
             tokio::select! {
@@ -129,6 +138,7 @@ async fn probe_once(node: &Node, leader: &Remote) -> Result<(), ProbeError> {
     let request = link.request(stream::empty::<pb::LeaseKeepAliveRequest>());
     let responses = super::leases(&link).lease_keep_alive(request).await?;
     responses.into_inner().message().await?;
+    super::alarm::refresh(node, link).await;
     Ok(())
 }
 
