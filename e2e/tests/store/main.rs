@@ -2,6 +2,7 @@
 
 mod benchmark;
 mod informer;
+mod memory;
 mod migrate;
 mod plane;
 mod replicas;

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::RwLock;
 
@@ -29,6 +29,8 @@ type CheckFn = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 struct Check {
     name: &'static str,
     probe: Probe,
+    /// Whether its failure fails the whole probe.
+    is_required: bool,
     run: CheckFn,
 }
 
@@ -51,7 +53,26 @@ impl HealthChecks {
         run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
         let run = Box::new(run);
-        self.0.write().push(Check { name, probe, run });
+        self.0.write().push(Check {
+            name,
+            probe,
+            is_required: true,
+            run,
+        });
+    }
+
+    /// Adds a check that `/readyz` lists, but that fails only `/readyz/<name>`.
+    pub(crate) fn register_optional(
+        &self,
+        name: &'static str,
+        run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        self.0.write().push(Check {
+            name,
+            probe: Probe::Ready,
+            is_required: false,
+            run: Box::new(run),
+        });
     }
 
     /// The names of failing checks with their reasons, for logs.
@@ -59,7 +80,8 @@ impl HealthChecks {
     pub fn failures(&self) -> Vec<(&'static str, String)> {
         let checks = self.0.read();
         let fail = |it: &Check| (it.run)().err().map(|reason| (it.name, reason));
-        checks.iter().filter_map(fail).collect()
+        let required = checks.iter().filter(|check| check.is_required);
+        required.filter_map(fail).collect()
     }
 }
 
@@ -128,6 +150,24 @@ pub(super) async fn ready_one(
     one(&handles.health, HealthPath::Ready, &check, caller.is_some())
 }
 
+/// The response of a process whose metastore replica has not started yet. `None` unless `uri` is
+/// that of a probe.
+pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
+    let mut segments = uri.path().splitn(3, '/').skip(1);
+    let health = HealthChecks::new();
+    match (segments.next()?, segments.next()) {
+        ("livez", None) => Some(all(&health, HealthPath::Live, uri.query(), false)),
+        ("livez", Some(name)) => Some(one(&health, HealthPath::Live, name, false)),
+        // Nothing is served yet, so neither an exclusion nor a single check can pass.
+        ("readyz", _) => {
+            let reason = "the replica is waiting for its engine, or loading from it";
+            health.register("metastore", Probe::Ready, || Err(reason.to_owned()));
+            Some(all(&health, HealthPath::Ready, None, true))
+        }
+        _ => None,
+    }
+}
+
 fn all(
     health: &HealthChecks,
     health_path: HealthPath,
@@ -149,13 +189,17 @@ fn all(
             _ if is_excluded(name) => writeln!(lines, "[+]{name} excluded: ok"),
             Ok(()) => writeln!(lines, "[+]{name} ok"),
             Err(reason) => {
-                is_ok = false;
                 let reason = if shows_reasons {
                     &*reason
                 } else {
                     "reason withheld"
                 };
-                writeln!(lines, "[-]{name} failed: {reason}")
+                if check.is_required {
+                    is_ok = false;
+                    writeln!(lines, "[-]{name} failed: {reason}")
+                } else {
+                    writeln!(lines, "[+]{name} ignored: {reason}")
+                }
             }
         };
     }

@@ -35,6 +35,7 @@ pub(crate) mod report;
 mod roles;
 pub(crate) mod rules;
 mod serve;
+mod starting;
 pub(crate) mod tap;
 pub(crate) mod ui;
 mod views;
@@ -46,6 +47,7 @@ pub use health::{HealthChecks, Probe};
 pub(crate) use roles::Roles;
 pub use serve::serve;
 pub use sluice_policy::breakers::{BreakerError, BreakerRow, EndpointBreakers};
+pub(crate) use starting::StartingListener;
 
 /// All that the admin API shows and moves.
 #[derive(Clone)]

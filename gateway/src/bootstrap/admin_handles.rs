@@ -108,7 +108,8 @@ fn health(
 ) -> HealthChecks {
     let checks = HealthChecks::new();
     if let Some(store) = store.clone().filter(Store::is_replicated) {
-        checks.register("metastore-replica", Probe::Ready, move || {
+        // Without its replica, the gateway still forwards requests and serves stale reads.
+        checks.register_optional("metastore-replica", move || {
             let problem = store.replica_status().and_then(|it| it.unready_reason());
             problem.map_or(Ok(()), Err)
         });

@@ -50,7 +50,6 @@ use sluice_metastore::etcd::{EtcdOptions, EtcdTls};
 use sluice_metastore::store::{PreloadedStore, Store};
 use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
-use tokio_util::sync::CancellationToken;
 
 use self::handover::{HandoverClient, PassedSocket};
 use self::notify::notify;
@@ -305,11 +304,8 @@ fn snapshots(config: &GatewayConfig) -> Option<Schedule> {
     })
 }
 
-/// Starts to monitor memory usage against `memoryLimit`, or else against the cgroup's limit.
-fn watch_memory(
-    config: &GatewayConfig,
-    stop: CancellationToken,
-) -> Result<Arc<Memory>, BootstrapError> {
+/// Applies `memoryLimit`, or else the cgroup's limit, and returns where to read the usage.
+fn limit_memory(config: &GatewayConfig) -> (Arc<Memory>, Option<memory::Source>) {
     let source = match &config.memory_limit {
         Some(limit) => match memory::Source::process(limit.value.bytes()) {
             Ok(source) => Some(source),
@@ -321,14 +317,12 @@ fn watch_memory(
         None => memory::Source::cgroup(),
     };
     let Some(source) = source else {
-        return Ok(Memory::unlimited());
+        return (Memory::unlimited(), None);
     };
     let (limit_mib, scope) = (source.limit() >> 20, source.name());
     tracing::info!(limit_mib, "memory limit applies to the {scope}");
     sluice_proxy::upstream::limit_windows(source.limit());
-    let memory = Memory::of(source.limit());
-    memory::watch(Arc::clone(&memory), source, Handle::current(), stop)?;
-    Ok(memory)
+    (Memory::of(source.limit()), Some(source))
 }
 
 /// Starts the trace exporter, if tracing is configured.

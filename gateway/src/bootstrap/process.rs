@@ -11,7 +11,7 @@ use sluice_apiserver::{ApiOptions, ApiServer};
 use sluice_config::{GatewayConfig, Loaded};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::drain::Drain;
-use sluice_core::runtime::memory::Memory;
+use sluice_core::runtime::memory::{self, Memory};
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
@@ -32,7 +32,7 @@ use super::shutdown::ShutdownTimeouts;
 use super::sockets::Sockets;
 use super::warm_up::WarmUp;
 use super::{BootstrapError, admin_handles, bin, cache, etcd_access, gauges, guards, monitoring};
-use crate::admin;
+use crate::admin::{self, StartingListener};
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
 use crate::pipeline::Gateway;
@@ -91,7 +91,8 @@ impl Process {
         let for_successor = sockets.try_clone()?;
         let listeners = sockets.open(&config).await?;
         guards::create_state_dir(&config)?;
-        let base = BaseComponents::start(&config, limits)?;
+        let (memory, usage) = super::limit_memory(&config);
+        let base = BaseComponents::start(&config, limits, memory)?;
         let (live, recorder) = (&base.limits.live, &base.recorder);
         let takes_over = takeover.is_some();
         let serves_api = config.api.is_some();
@@ -114,7 +115,10 @@ impl Process {
                 takeover.acquire_data_directory().await?;
             }
         }
+        let start_admin = |socket| base.start_admin(socket, early_control.as_ref(), takes_over);
+        let admin = listeners.admin.map(start_admin);
         let store = super::open_store(&config, preloaded).await?;
+        base.watch_memory(usage, store.clone())?;
         let stop_etcd = CancellationToken::new();
         let etcd = match (&store, listeners.etcd) {
             (Some(store), Some(listener)) => {
@@ -144,7 +148,7 @@ impl Process {
         // After a takeover nothing below may fail, because the old process has stopped accepting.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
         let serves_pods = control.serves_pods();
-        let mut process = base.serve(control, store, warm_up, listeners.gateway, listeners.admin);
+        let mut process = base.serve(control, store, warm_up, listeners.gateway, admin);
         process.publish(
             &config,
             for_successor.gateway_address(),
@@ -203,11 +207,16 @@ struct BaseComponents<'a> {
     telemetry: Arc<Telemetry>,
     traces: Option<Traces>,
     memory: Arc<Memory>,
+    stop_admin: CancellationToken,
     stop_background: CancellationToken,
 }
 
 impl<'a> BaseComponents<'a> {
-    fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
+    fn start(
+        config: &'a GatewayConfig,
+        limits: Option<Limits>,
+        memory: Arc<Memory>,
+    ) -> Result<Self, BootstrapError> {
         let (profiles, stop_background) = (SavedProfiles::open(config), CancellationToken::new());
         let (tap, collector) = (admin::tap::Tap::default(), report::collector());
         Ok(BaseComponents {
@@ -219,9 +228,44 @@ impl<'a> BaseComponents<'a> {
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
             traces: super::start_traces(config)?,
-            memory: super::watch_memory(config, stop_background.child_token())?,
+            memory,
+            stop_admin: CancellationToken::new(),
             stop_background,
         })
+    }
+
+    /// Serves the probes at once if the start depends on an engine. In an upgrade, the socket is
+    /// shared, and a load balancer must not be told that it is unready.
+    fn start_admin(
+        &self,
+        socket: TcpListener,
+        control: Option<&Control>,
+        takes_over: bool,
+    ) -> StartingListener {
+        let has_engine = super::store::replica_options(self.config).is_some();
+        match control.and_then(Control::admin_tls) {
+            Some(tls) if has_engine && !takes_over => {
+                let tls = Arc::new(move || tls.current());
+                StartingListener::probing(socket, tls, self.stop_admin.clone())
+            }
+            _ => StartingListener::Bound(socket),
+        }
+    }
+
+    /// Starts to sample memory usage. Before the store is open, its data would look like load.
+    fn watch_memory(
+        &self,
+        usage: Option<memory::Source>,
+        store: Option<Store>,
+    ) -> std::io::Result<()> {
+        let Some(usage) = usage else { return Ok(()) };
+        memory::watch_with_store(
+            Arc::clone(&self.memory),
+            usage,
+            move || store.as_ref().map_or(0, Store::memory_bytes),
+            tokio::runtime::Handle::current(),
+            self.stop_background.child_token(),
+        )
     }
 
     /// Registers metrics, starts the background tasks, and serves the gateway and admin listeners.
@@ -231,7 +275,7 @@ impl<'a> BaseComponents<'a> {
         store: Option<Store>,
         warm_up: WarmUp,
         gateway: Listener,
-        admin: Option<TcpListener>,
+        admin: Option<StartingListener>,
     ) -> Process {
         let BaseComponents {
             config,
@@ -243,6 +287,7 @@ impl<'a> BaseComponents<'a> {
             telemetry,
             traces,
             memory,
+            stop_admin,
             stop_background,
         } = self;
         let Limits {
@@ -254,9 +299,8 @@ impl<'a> BaseComponents<'a> {
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let shutdown_requested = CancellationToken::new();
         let gateway = gateway.paced_by(Arc::clone(&memory));
-        // A follower may not have the newest writes yet.
-        if let Some(store) = store.as_ref().filter(|it| !it.is_replicated()) {
-            control.use_metastore(Arc::new(cache::LocalStore(store.clone())));
+        if let Some(store) = &store {
+            control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
         }
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
@@ -333,14 +377,13 @@ impl<'a> BaseComponents<'a> {
         let routes = routes.merge(profiles.serve(&telemetry, &stop_background));
         let health = Arc::clone(&handles.health);
         warm_up.serve(&health, &stop_background);
-        let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let (tls, router) = (
                 Arc::new(move || tls.current()),
                 admin::router_with(handles, routes).layer((roles, axum::Extension(manual))),
             );
-            tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
+            listener.serve(tls, router, stop_admin.clone())
         });
         spawn_limit_tasks(live, replicas, &stop_background);
         Process {

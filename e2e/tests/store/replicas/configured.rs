@@ -5,6 +5,7 @@ use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
 use sluice_e2e::site::Site;
+use sluice_e2e::sluice::Gateway;
 use sluice_metastore::replication::ReplicaStatus;
 use sluice_replica::journal::Journal;
 
@@ -30,7 +31,7 @@ fn check(site: &Site) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_engine() {
+async fn a_gateway_is_a_replica_across_an_upgrade_and_stays_up_without_its_engine() {
     let port = ports::free();
     let site = site(port);
     let serving = site.own.issue("upstream", &[], &[]);
@@ -73,7 +74,23 @@ async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_eng
             .ok_or(body)
     })
     .await;
+    probes_do_not_depend_on_the_engine(&mut gateway, &mut engine).await;
+}
+
+/// The engine is down, and the running gateway has noticed.
+async fn probes_do_not_depend_on_the_engine(gateway: &mut Gateway, engine: &mut Engine) {
+    let admin = gateway.admin.clone();
+    let status = async |path| admin.once("GET", path, "").await.unwrap().status;
+    gateway.ready().await;
+    assert_eq!(status("/readyz/metastore-replica").await, 500);
+    gateway.kill();
+    gateway.start();
     gateway.live().await;
+    assert_eq!(status("/readyz").await, 500);
+    engine.start().await;
+    gateway.ready().await;
+    assert_eq!(status("/readyz/metastore").await, 200);
+    assert_eq!(status("/admin/v1/metastore").await, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -144,6 +144,13 @@ struct Store {
     full: bool,
     in_use_bytes: u64,
     quota_bytes: u64,
+    replica: Option<StoreReplica>,
+}
+
+#[derive(Deserialize)]
+struct StoreReplica {
+    url: String,
+    problem: Option<String>,
 }
 
 pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
@@ -159,8 +166,12 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
         store.full,
         format!("the metastore uses {used} of {quota}{full}"),
     );
+    let replica = store.replica.and_then(|replica| {
+        let (url, problem) = (replica.url, replica.problem?);
+        Some(format!("the replica at {url} cannot serve: {problem}"))
+    });
     std::iter::once(size)
-        .chain(store.failure.map(Line::problem))
+        .chain(store.failure.or(replica).map(Line::problem))
         .collect()
 }
 

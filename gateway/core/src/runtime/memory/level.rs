@@ -76,6 +76,10 @@ impl Levels {
         }
     }
 
+    pub(super) fn set_limit(&mut self, limit: u64) {
+        self.limit = limit.max(1);
+    }
+
     /// Records a sample and returns the new level.
     pub(super) fn read(&mut self, used: u64, now: Instant) -> Level {
         let percent = self.percent(used);

@@ -12,12 +12,13 @@
 //! Health probes, leases, node status updates and requests that a rule exempts are essential:
 //! without them nodes are marked NotReady, which adds load. Rejections are 429 with `Retry-After`.
 //! While the level is tight but usage is stable, a few lists and watches pass after each sample.
-//! The cause may be one that shedding cannot fix, such as a large store, and clients must not
-//! starve.
+//! The cause may be one that shedding cannot fix, such as a large cache, and clients must not
+//! starve. The data of a store in this process is not load; see `load.rs`.
 //!
 //! Samples lag behind admissions, so large requests also reserve memory; see `reservations.rs`.
 
 mod level;
+mod load;
 mod monitor;
 mod reclaim;
 mod reservations;
@@ -31,14 +32,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use crate::identity::UserInfo;
-use crate::request::RequestInfo;
+use crate::request::{RequestInfo, Verb};
 use crate::status::Refusal;
 
+use load::Load;
 use reservations::Reservations;
 
 pub use level::Level;
 #[doc(hidden)]
-pub use monitor::watch;
+pub use monitor::{watch, watch_with_store};
 #[doc(hidden)]
 pub use reclaim::reclaim_periodically;
 pub use reclaim::trigger_collection;
@@ -65,6 +67,8 @@ pub struct Memory {
     /// `None` means no limit, and no sampling.
     limit: Option<u64>,
     used: AtomicU64,
+    /// The part of `used` that is not a store's data.
+    load: AtomicU64,
     level: AtomicU8,
     passing: AtomicU32,
     reservations: Reservations,
@@ -116,11 +120,17 @@ impl Memory {
     /// Records a sample and its level.
     #[doc(hidden)]
     pub fn record_sample(&self, used: u64, level: Level) {
-        let before = self.used.swap(used, Ordering::Relaxed);
-        if let Some(limit) = self.limit {
-            let room = level::room(limit, used);
+        let limit = self.limit.unwrap_or(u64::MAX);
+        self.record_load(used, Load { bytes: used, limit }, level);
+    }
+
+    fn record_load(&self, used: u64, load: Load, level: Level) {
+        self.used.store(used, Ordering::Relaxed);
+        let before = self.load.swap(load.bytes, Ordering::Relaxed);
+        if self.limit.is_some() {
+            let room = level::room(load.limit, load.bytes);
             let capacity = self.reservations.on_sample(room);
-            let is_stable = used.saturating_sub(before) <= room / GROWTH_DIVISOR;
+            let is_stable = load.bytes.saturating_sub(before) <= room / GROWTH_DIVISOR;
             let passing = if level == Level::Tight && is_stable {
                 PASSING_MIN.max(capacity / PASSING_DIVISOR)
             } else {
@@ -165,7 +175,8 @@ impl Memory {
             return Ok(None);
         }
         let level = self.level();
-        if shed::is_refused(level, info) && !(level == Level::Tight && self.passes()) {
+        let is_refused = shed::is_refused(level, info) && !self.frees_memory(info);
+        if is_refused && !(level == Level::Tight && self.passes()) {
             return Err(self.refuse(level, noise));
         }
         if !shed::is_heavy(info) {
@@ -177,6 +188,13 @@ impl Memory {
             // The few that pass while memory is tight need no reservation.
             None => Ok(None),
         }
+    }
+
+    /// While a store's data takes most of the memory, only deletions can end the pressure.
+    fn frees_memory(&self, info: &RequestInfo) -> bool {
+        matches!(info.verb(), Verb::Delete)
+            && !shed::is_heavy(info)
+            && self.load.load(Ordering::Relaxed) < self.used() / 2
     }
 
     fn refuse(&self, level: Level, noise: u128) -> Refusal {

@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::level::Levels;
+use super::load::LoadMeter;
 use super::{Level, Memory, Source, reclaim};
 use crate::runtime::clock;
 
@@ -39,15 +40,37 @@ pub fn watch(
     workers: Handle,
     stop: CancellationToken,
 ) -> std::io::Result<()> {
+    watch_with_store(memory, source, || 0, workers, stop)
+}
+
+/// As [`watch`], in a process whose store takes `stored()` bytes of memory.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn watch_with_store(
+    memory: Arc<Memory>,
+    source: Source,
+    stored: impl Fn() -> u64 + Send + 'static,
+    workers: Handle,
+    stop: CancellationToken,
+) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("sluice-memory".to_owned());
     let thread = thread.stack_size(STACK_BYTES);
-    thread.spawn(move || sample_until(&memory, source, &workers, &stop))?;
+    thread.spawn(move || sample_until(&memory, source, &stored, &workers, &stop))?;
     Ok(())
 }
 
-fn sample_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &CancellationToken) {
+fn sample_until(
+    memory: &Memory,
+    mut source: Source,
+    stored: &dyn Fn() -> u64,
+    workers: &Handle,
+    stop: &CancellationToken,
+) {
     let mut last_reclaim = clock::now();
     let mut levels = Levels::new(source.limit());
+    let cgroup_limit = Source::cgroup().map(|cgroup| cgroup.limit());
+    let mut meter = LoadMeter::new(source.limit(), cgroup_limit);
     let mut was_readable = true;
     while !stop.is_cancelled() {
         let used = match source.read() {
@@ -66,10 +89,12 @@ fn sample_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &Ca
         };
         let before = memory.level();
         let now = clock::now();
-        let level = levels.read(used, now);
-        memory.record_sample(used, level);
+        let load = meter.measure(used, stored());
+        levels.set_limit(load.limit);
+        let level = levels.read(load.bytes, now);
+        memory.record_load(used, load, level);
         if level != before {
-            log_change(before, level, used, source.limit());
+            log_change(before, level, load.bytes, load.limit);
         }
         if level > Level::Calm {
             drop(std::hint::black_box(vec![0_u8; PURGE_TRIGGER_BYTES]));
@@ -78,7 +103,7 @@ fn sample_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &Ca
                 last_reclaim = now;
             }
         }
-        sleep(if levels.is_near(used) {
+        sleep(if levels.is_near(load.bytes) {
             FAST_SAMPLE_INTERVAL
         } else {
             SAMPLE_INTERVAL

@@ -132,6 +132,24 @@ fn heavy_requests_are_shed_first_and_essential_ones_never() {
 }
 
 #[test]
+fn a_large_store_leaves_room_for_lists_and_always_for_deletions() {
+    const POD: &str = "/api/v1/namespaces/n/pods/p";
+    let fixture = Fixture::new();
+    let sample = |used_mib, stored_mib, level| {
+        let mut meter = load::LoadMeter::new(LIMIT, Some(LIMIT));
+        let load = meter.measure(used_mib * MIB, stored_mib * MIB);
+        fixture.memory.record_load(used_mib * MIB, load, level);
+    };
+    sample(900, 850, Level::Calm);
+    assert!(!fixture.refuses("GET", "/api/v1/pods"));
+    sample(999, 850, Level::Spent);
+    assert!(fixture.refuses("PUT", POD) && !fixture.refuses("DELETE", POD));
+    assert!(fixture.refuses("DELETE", "/api/v1/namespaces/n/pods/p/proxy"));
+    sample(999, 100, Level::Spent);
+    assert!(fixture.refuses("DELETE", POD));
+}
+
+#[test]
 fn rejections_have_a_jittered_retry_after() {
     let mut fixture = Fixture::new();
     fixture.read(800, 0);
