@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_gateway::forward::Served;
@@ -750,4 +750,37 @@ async fn a_write_whose_answer_breaks_behind_its_head_is_told_504() {
     assert_eq!(told.status(), StatusCode::GATEWAY_TIMEOUT);
     assert!(text(told).await.contains("may have been executed"));
     assert_eq!(fake.requests(), 1);
+}
+
+#[tokio::test]
+async fn a_broken_lease_update_is_retried_and_is_504_unless_that_succeeds() {
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/n/leases/l";
+    let pod = "/api/v1/namespaces/n/pods/p";
+    for (method, path, second, expected, requests) in [
+        (Method::PUT, lease, StatusCode::OK, 200, 2),
+        (Method::PUT, lease, StatusCode::CONFLICT, 504, 2),
+        (Method::PATCH, lease, StatusCode::OK, 504, 1),
+        (Method::PUT, pod, StatusCode::OK, 504, 1),
+    ] {
+        let has_broken = Arc::new(AtomicBool::new(false));
+        let breaks_once = script(move |mut exchange| {
+            let has_broken = has_broken.swap(true, Ordering::Relaxed);
+            async move {
+                assert_eq!(content(&mut exchange.request).await, b"renewal");
+                if has_broken {
+                    answer(exchange, second, "{}").await;
+                } else {
+                    exchange.connection.cut.cancel();
+                }
+            }
+        });
+        let one = Fake::start(Options::default(), Arc::clone(&breaks_once)).await;
+        let other = Fake::start(Options::default(), breaks_once).await;
+        let rig = Rig::of([one.url(), other.url()]).await;
+        let mut request = post(path, "renewal");
+        *request.method_mut() = method.clone();
+        let response = rig.http2().await.send(request).await.unwrap();
+        assert_eq!(response.status(), expected, "{method} {path}");
+        assert_eq!(one.requests() + other.requests(), requests);
+    }
 }

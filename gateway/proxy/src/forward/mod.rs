@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | was never sent, or refused unprocessed | retried, any verb |
 //! | broke before any response data, GET or HEAD | retried once, within the budget |
+//! | broke before any response data, update of a Lease | retried once; 504 unless that succeeds |
 //! | broke before any response data, other methods | 504, since the outcome is unknown |
 //! | is a read that got 500, 502, 503 or 504 | retried once, within the budget; see `retry_500` |
 //! | got a 401 or 403 that is not the caller's | a read is retried once, else 503; see `denial` |
@@ -152,11 +153,13 @@ pub async fn forward_to(
     let (shape, access) = (Shape::of(info), AccessKind::of(info));
     let estimate = || cluster.costs.estimate("", info, clock::now()).map(Box::new);
     let list = info.is_list().then(estimate).flatten();
-    let size = ExpectedSize {
+    let hints = Hints {
         is_bulk: shape::is_bulk(info),
+        is_lease_update: shape::is_lease_update(info),
         list,
     };
-    run(cluster, ctx, (shape, size), access, subset, request, served).await
+    let kind = (shape, hints);
+    run(cluster, ctx, kind, access, subset, request, served).await
 }
 
 /// As [`forward`], for a request whose shape is known.
@@ -170,14 +173,15 @@ pub async fn forward_shaped(
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
     let mut served = None;
-    let size = ExpectedSize {
+    let hints = Hints {
         is_bulk: shape.list_kind != 0,
+        is_lease_update: false,
         list: None,
     };
     let response = run(
         cluster,
         ctx,
-        (shape, size),
+        (shape, hints),
         None,
         None,
         request,
@@ -194,16 +198,17 @@ fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response
     response
 }
 
-/// What a request says about the size of its response.
-struct ExpectedSize {
+/// What a request's attributes say beyond its [`Shape`].
+struct Hints {
     is_bulk: bool,
+    is_lease_update: bool,
     list: Option<Box<ListCost>>,
 }
 
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
-    (mut shape, size): (Shape, ExpectedSize),
+    (mut shape, hints): (Shape, Hints),
     access: Option<AccessKind>,
     subset: Option<&str>,
     mut request: Request<Body>,
@@ -242,12 +247,14 @@ async fn run(
     cluster.speculative_budget.deposit();
     let mut criteria = criteria(&shape, access, subset, ctx);
     criteria.preferred = preferred.as_ref().map(|it| &*it.0);
-    criteria.cost = size.list.as_deref().map_or(1, weight);
-    outgoing.list = size.list;
-    if size.is_bulk && outgoing.pool_kind == PoolKind::Ordinary {
+    criteria.cost = hints.list.as_deref().map_or(1, weight);
+    outgoing.list = hints.list;
+    outgoing.is_lease_update = hints.is_lease_update;
+    if hints.is_bulk && outgoing.pool_kind == PoolKind::Ordinary {
         outgoing.pool_kind = PoolKind::Bulk;
     }
-    outgoing.run(cluster, &view, ctx, &criteria, served).await
+    let result = outgoing.run(cluster, &view, ctx, &criteria, served).await;
+    outgoing.conclude(result)
 }
 
 /// How many requests a list counts as in load balancing: one more for each 64 KiB that it had the
@@ -300,6 +307,9 @@ struct Outgoing {
     suspect: Suspect,
     recorder: AttemptRecorder,
     list: Option<Box<ListCost>>,
+    is_lease_update: bool,
+    /// The error of a write attempt that was retried although it may have been executed.
+    uncertain_write: Option<Box<Refusal>>,
 }
 
 impl Outgoing {
@@ -333,7 +343,21 @@ impl Outgoing {
             suspect: Suspect::default(),
             recorder: AttemptRecorder::default(),
             list: None,
+            is_lease_update: false,
+            uncertain_write: None,
         })
+    }
+
+    /// Only a successful retry settles an uncertain write: a conflict may be with that write itself.
+    fn conclude(
+        &mut self,
+        result: Result<Response<Body>, Refusal>,
+    ) -> Result<Response<Body>, Refusal> {
+        match (result, self.uncertain_write.take()) {
+            (Ok(response), _) if response.status().is_success() => Ok(response),
+            (_, Some(refusal)) => Err(*refusal),
+            (result, None) => result,
+        }
     }
 
     fn is_safe(&self) -> bool {
@@ -405,9 +429,7 @@ impl Outgoing {
                     {
                         self.tried = untried;
                     }
-                    self.should_retry_failure(cluster, view, &failure)
-                        .then_some(())
-                        .ok_or_else(|| failure.into_refusal(&ticket.endpoint.id))?;
+                    self.retry_or_refuse(cluster, view, failure, &ticket.endpoint.id)?;
                 }
             }
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
@@ -512,6 +534,22 @@ impl Outgoing {
         }
     }
 
+    fn retry_or_refuse(
+        &mut self,
+        cluster: &Cluster,
+        view: &View,
+        failure: Failure,
+        endpoint: &str,
+    ) -> Result<(), Refusal> {
+        if !self.should_retry_failure(cluster, view, &failure) {
+            return Err(failure.into_refusal(endpoint));
+        }
+        if matches!(failure, Failure::Broken(_)) && !self.is_safe() {
+            self.uncertain_write = Some(Box::new(failure.into_refusal(endpoint)));
+        }
+        Ok(())
+    }
+
     /// Whether to retry an attempt that got no response.
     fn should_retry_failure(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
         let is_unprocessed = matches!(failure, Failure::NeverSent | Failure::Refused);
@@ -532,7 +570,7 @@ impl Outgoing {
             // The retry was paid for before the attempt was abandoned.
             Failure::Unready => true,
             Failure::Broken(_) | Failure::WatchNotStarted(_) => {
-                self.is_safe() && self.may_replay(cluster)
+                (self.is_safe() || self.is_lease_update) && self.may_replay(cluster)
             }
             Failure::Timeout(_)
             | Failure::SlowBody(_)

@@ -87,6 +87,13 @@ pub(super) fn is_bulk(info: &RequestInfo) -> bool {
     }
 }
 
+/// An apiserver updates a Lease only at the version in the request, so a repeated update cannot be
+/// applied twice.
+pub(super) fn is_lease_update(info: &RequestInfo) -> bool {
+    let target = (info.group(), info.resource(), info.subresource());
+    info.verb() == Verb::Update && target == ("coordination.k8s.io", "leases", "")
+}
+
 /// Whether neither an aggregated server nor a kubelet is involved.
 fn is_own(info: &RequestInfo) -> bool {
     let is_stored = matches!(info.subresource(), "" | "status" | "scale");
