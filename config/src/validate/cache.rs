@@ -9,7 +9,7 @@ use crate::builtin::correction;
 use crate::cache::{CachePolicy, CachePolicySpec};
 use crate::diagnostic::Diagnostic;
 use crate::load::{RuleSet, Sourced};
-use crate::located::Located;
+use crate::located::{Located, Position};
 use crate::process::GatewayConfig;
 use crate::selector::{Part, ResourceName};
 use crate::value::{Parse as _, ValueError};
@@ -42,12 +42,25 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
     let spec = &policy.spec;
     check_name(&policy.metadata.name, report);
     check_node_leases(&policy.spec, report);
-    if spec.resources.is_empty() {
-        let help = "list at least one, such as pods, or remove the object";
-        report.error(spec.resources.at, "no resources", help);
+    if spec.resources.is_empty() && !spec.automatic {
+        let help = "list at least one, such as pods, or set `automatic: true`";
+        let is_absent = spec.resources.at == Position::default();
+        let at = if is_absent {
+            spec.cluster.at
+        } else {
+            spec.resources.at
+        };
+        report.error(at, "no resources", help);
     }
     for resource in spec.resources.iter() {
         check_resource(resource, report);
+    }
+    for excluded in &spec.exclude {
+        check_resource(excluded, report);
+        if spec.resources.iter().any(|named| overlap(named, excluded)) {
+            let message = format!("`{}` is excluded, but `resources` covers it", **excluded);
+            report.error(excluded.at, message, "remove one of the two entries");
+        }
     }
     if spec.memory_limit.bytes() == 0 {
         let help = "write a size such as 1Gi, or remove the object";
@@ -77,6 +90,11 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
             help,
         );
     }
+}
+
+/// A name without a group stands for that name in every group.
+fn overlap(left: &str, right: &str) -> bool {
+    left == right || left.split('.').next() == Some(right) || right.split('.').next() == Some(left)
 }
 
 fn check_node_leases(spec: &CachePolicySpec, report: &mut Report<'_>) {
@@ -116,14 +134,6 @@ pub(super) fn check_metastore(
     rules: &RuleSet,
     errors: &mut Vec<Diagnostic>,
 ) {
-    let is_replicated = (process.metastore.as_ref()).is_some_and(|it| it.engine.is_some());
-    for policy in rules.caches.iter().filter(|_| is_replicated) {
-        let local = &policy.spec.node_leases.local;
-        if **local {
-            let message = "nodeLeases.local does not work with a replicated metastore";
-            Report::new(&policy.source, errors).error(local.at, message, "remove nodeLeases");
-        }
-    }
     for policy in rules.caches.iter().filter(|_| process.metastore.is_none()) {
         if let Some(prefix) = &policy.spec.metastore_prefix {
             let message = "metastorePrefix is set, but the configuration file has no `metastore`";
@@ -133,11 +143,11 @@ pub(super) fn check_metastore(
     }
 }
 
-/// Entries that are valid and will cache nothing.
+/// Entries that are valid and have no effect.
 pub(crate) fn warnings(policies: &[Sourced<CachePolicy>]) -> Vec<Diagnostic> {
     let mut found = Vec::new();
     for policy in policies {
-        for resource in policy.spec.resources.iter() {
+        for resource in policy.spec.resources.iter().chain(&policy.spec.exclude) {
             let name = resource.as_str();
             let (message, help) = match (name, correction(name)) {
                 (_, Some(correct)) => (

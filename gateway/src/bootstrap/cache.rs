@@ -12,9 +12,11 @@ use sluice_cache::{
 };
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{Projection, Range};
-use sluice_metastore::txn::{Compare, Op, Put, Relation, Target, Txn};
+use sluice_metastore::txn::{Compare, Op, Put, Relation, Target, Txn, TxnResult};
 use sluice_metastore::{KeyRange, LeaseId, Record, Revision, Store};
 use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
@@ -23,12 +25,49 @@ use crate::snapshot::RoutingSnapshot;
 /// cache gets the current revision from an apiserver instead.
 const BATCHES_MAX: usize = 8;
 
-/// Gives the cache direct access to the store. This process must be the store's only writer.
-pub(super) struct LocalStore(pub(super) Store);
+/// Gives the cache direct access to the store, or to this process's replica of it.
+pub(super) struct LocalStore {
+    store: Store,
+    runtime: Handle,
+}
 
 impl LocalStore {
+    /// Call it on the store's runtime.
+    pub(super) fn new(store: Store) -> Self {
+        let runtime = Handle::current();
+        LocalStore { store, runtime }
+    }
+
+    /// Whether others may be writing without this store learning of it. After an upgrade in place,
+    /// the old process has a closed store that can still be read.
+    fn is_cut_off(&self) -> bool {
+        let status = self.store.replica_status();
+        self.store.has_failed() || status.is_some_and(|status| status.isolated.is_some())
+    }
+
+    async fn write(&self, txn: Txn) -> Option<TxnResult> {
+        // The etcd listener refuses writes during this alarm, and this path bypasses it.
+        if self.store.has_corrupt_alarm() {
+            return None;
+        }
+        let Some(status) = self.store.replica_status() else {
+            return self.store.txn(txn).await.ok();
+        };
+        // The write would wait for a leader that an apiserver may be able to reach.
+        if status.unready_reason().is_some() {
+            return None;
+        }
+        // It may open the connection to the leader, which must outlive the client's runtime.
+        let store = self.store.clone();
+        let writing = self.runtime.spawn(async move { store.txn(txn).await });
+        AbortOnDropHandle::new(writing).await.ok()?.ok()
+    }
+
     async fn read(&self, keys: KeyRange) -> Option<Vec<StoredValue>> {
-        let found = self.0.read(&Range::of(keys)).await.ok()?;
+        if self.is_cut_off() {
+            return None;
+        }
+        let found = self.store.read(&Range::of(keys)).await.ok()?;
         let value = |it: &Record| {
             StoredValue::new(it.key_bytes(), it.value_bytes(), it.mod_revision().get())
         };
@@ -37,25 +76,33 @@ impl LocalStore {
 }
 
 impl Metastore for LocalStore {
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { !self.is_cut_off() && self.store.barrier().await.is_ok() })
+    }
+
     fn revision(&self) -> u64 {
-        self.0.revision().get()
+        self.store.revision().get()
     }
 
     fn mod_revision(&self, key: &str) -> Option<u64> {
         let mut query = Range::of(KeyRange::Key(key.to_owned().into()));
         query.projection = Projection::KeysOnly;
-        let found = self.0.range(&query).ok()?;
+        let found = self.store.range(&query).ok()?;
         found.records.first().map(|it| it.mod_revision().get())
     }
 
     fn changes(&self, prefix: &str, after: u64) -> Option<PrefixChanges> {
-        let current = self.0.revision();
+        // A replica stops when its history is no longer the engine's.
+        if self.store.has_failed() {
+            return None;
+        }
+        let current = self.store.revision();
         let watch = Watch {
             range: KeyRange::prefix(prefix.as_bytes()),
             start: Some(Revision::new(after).next()),
             want_previous: false,
         };
-        let (mut watcher, mut newest) = (self.0.watch(watch).ok()?, None);
+        let (mut watcher, mut newest) = (self.store.watch(watch).ok()?, None);
         for _ in 0..BATCHES_MAX {
             let batch = watcher.poll_now().ok()?;
             let last = batch.and_then(|mut it| it.events.pop());
@@ -98,11 +145,7 @@ impl Metastore for LocalStore {
             failure: Vec::new(),
         };
         Box::pin(async move {
-            // The etcd listener refuses writes during this alarm, and this path bypasses it.
-            if self.0.has_corrupt_alarm() {
-                return None;
-            }
-            let result = self.0.txn(txn).await.ok()?;
+            let result = self.write(txn).await?;
             Some(result.succeeded.then(|| result.revision.get()))
         })
     }
@@ -227,4 +270,23 @@ fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {
         })
     });
     readings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::store::{StoreSpec, open};
+
+    #[tokio::test]
+    async fn a_store_that_was_closed_for_an_upgrade_proves_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&StoreSpec::new(dir.path().join("data"), 8 << 20)).unwrap();
+        let local = LocalStore::new(store.clone());
+        assert!(local.catch_up().await);
+        assert!(local.changes("/registry/", 1).is_some());
+        store.close().await;
+        assert!(!local.catch_up().await);
+        assert!(local.changes("/registry/", 1).is_none());
+        assert!(local.list("/registry/").await.is_none());
+    }
 }

@@ -1,5 +1,7 @@
 //! Three replicas under faults, with clients on all of them, verified by the history checker.
 
+mod gateways;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 

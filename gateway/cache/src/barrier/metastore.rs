@@ -1,11 +1,16 @@
 //! The barrier for apiservers that store in this process's metastore.
 //!
 //! The store says which revision last changed the resource's keys, so no upstream call is needed.
+//! A replica catches up first. While it cannot do so quickly, the feed uses probes instead.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use crate::contents::Contents;
 use crate::feed::FeedKey;
@@ -13,8 +18,21 @@ use crate::feed::FeedKey;
 /// Objects whose keys are looked up to find the prefix. Some may have just changed.
 const SAMPLES: usize = 16;
 
-/// The in-process store. Reads must reflect every write that it has acknowledged.
+/// Catching up takes one request to the engine. After this long, an apiserver is likely faster.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The pause before a store that did not catch up is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The in-process store. Reads show only durable writes, but may lack the newest ones unless
+/// [`Metastore::catch_up`] comes first.
 pub trait Metastore: Send + Sync {
+    /// Waits until reads show every write that any process acknowledged before this call. False if
+    /// the store cannot prove that. The default suits a store that is the only writer.
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
     /// The current revision.
     fn revision(&self) -> u64;
 
@@ -82,9 +100,42 @@ impl PrefixChanges {
     }
 }
 
+/// Remembers that the store did not catch up in time, so that later reads do not wait for it.
+#[derive(Default)]
+pub(super) struct StoreHealth {
+    is_suspended: AtomicBool,
+    suspended: Notify,
+}
+
+impl StoreHealth {
+    pub(super) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn catch_up(&self, store: &dyn Metastore) -> bool {
+        let is_current = timeout(CATCH_UP_TIMEOUT, store.catch_up()).await == Ok(true);
+        if !is_current && !self.is_suspended.swap(true, Ordering::Relaxed) {
+            self.suspended.notify_one();
+        }
+        is_current
+    }
+
+    pub(super) async fn suspended(&self) {
+        self.suspended.notified().await;
+    }
+
+    /// Ends the suspension once the store catches up in time.
+    pub(super) async fn recover(&self, store: &dyn Metastore) {
+        while !self.catch_up(store).await {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.is_suspended.store(false, Ordering::Relaxed);
+    }
+}
+
 /// Where a resource has been confirmed to be stored.
 pub(super) struct Location {
-    store: Arc<dyn Metastore>,
+    pub(super) store: Arc<dyn Metastore>,
     /// The policy's prefix.
     pub(super) root: String,
     prefix: String,
@@ -142,12 +193,11 @@ impl Location {
         })
     }
 
-    /// The revision that the feed must reach, and the one that it may then claim.
-    pub(super) fn targets(&self, contents: &Contents) -> Option<(u64, u64)> {
-        let cached = contents.revision();
+    /// The revision that a feed at `cached` must reach, and the one that it may then claim.
+    pub(super) fn targets(&self, cached: u64) -> Option<(u64, u64)> {
         let is_redefined =
             |(key, revision): &(String, u64)| self.store.mod_revision(key) != Some(*revision);
-        // A feed that is ahead of the store is fed by another one.
+        // The store has not caught up, or the feed comes from another one.
         if cached > self.store.revision() || self.definition.as_ref().is_some_and(is_redefined) {
             return None;
         }

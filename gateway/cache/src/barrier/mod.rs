@@ -20,7 +20,7 @@ use crate::cache::Shared;
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::feed::Feed;
-use metastore::Location;
+use metastore::{Location, StoreHealth};
 use probe::Prober;
 
 pub use metastore::{Metastore, PrefixChanges, StoredValue};
@@ -69,6 +69,7 @@ pub(crate) struct Barrier {
     shared: Arc<Shared>,
     prober: Prober,
     location: ArcSwapOption<Location>,
+    store_health: StoreHealth,
     check_requested: Notify,
     /// Set while checks fail. Requests then do not wait for a proof.
     lag: Mutex<Option<Lag>>,
@@ -83,6 +84,7 @@ impl Barrier {
             shared,
             prober: Prober::default(),
             location: ArcSwapOption::empty(),
+            store_health: StoreHealth::default(),
             check_requested: Notify::new(),
             lag: Mutex::default(),
             is_stalled: AtomicBool::new(false),
@@ -98,7 +100,7 @@ impl Barrier {
     }
 
     pub(crate) fn uses_metastore(&self) -> bool {
-        self.location().is_some()
+        !self.store_health.is_suspended() && self.location().is_some()
     }
 
     pub(crate) fn lag(&self) -> Option<Lag> {
@@ -122,7 +124,16 @@ impl Barrier {
 
     /// Waits up to `wait` for proof from the metastore. `None` if the metastore cannot give one.
     pub(crate) async fn pass_locally(&self, contents: &Contents, wait: Duration) -> Option<bool> {
-        let (needed, through) = self.location()?.targets(contents)?;
+        let location = self
+            .location()
+            .filter(|_| !self.store_health.is_suspended())?;
+        // Read first: later events can put the feed ahead of a replica that has caught up.
+        let (began, cached) = (clock::now(), contents.revision());
+        if !self.store_health.catch_up(&*location.store).await {
+            return Some(false);
+        }
+        let (needed, through) = location.targets(cached)?;
+        let wait = wait.saturating_sub(clock::since(began));
         if contents.revision() < needed && timeout(wait, contents.reached(needed)).await.is_err() {
             self.check_soon();
             return Some(false);
@@ -174,7 +185,9 @@ impl Barrier {
     /// others. Returns whether it moved.
     pub(crate) fn skip_unchanged(&self, contents: &Contents) -> bool {
         let cached = contents.revision();
-        let targets = self.location().and_then(|it| it.targets(contents));
+        let targets = self
+            .location()
+            .and_then(|location| location.targets(cached));
         if let Some((_, through)) = targets.filter(|(needed, _)| *needed <= cached) {
             contents.advance(through);
         }
@@ -187,6 +200,18 @@ impl Barrier {
             why = self.prober.send_probes(feed, contents) => why,
             why = self.prober.draw_bookmarks(feed, contents) => why,
             why = self.check_periodically(feed, contents) => why,
+            why = self.recover_metastore() => why,
+        }
+    }
+
+    async fn recover_metastore(&self) -> Malformed {
+        loop {
+            self.store_health.suspended().await;
+            if let Some(store) = self.shared.metastore.get() {
+                self.store_health.recover(&**store).await;
+                // The checks could not confirm the location meanwhile.
+                self.check_soon();
+            }
         }
     }
 
@@ -213,6 +238,12 @@ impl Barrier {
                 continue;
             }
             let is_routine = !is_requested && now == seen;
+            let uses_metastore = self.uses_metastore();
+            if is_routine && failures == 0 && feed.may_skip_check(CHECK_EVERY, uses_metastore) {
+                self.skip_unchanged(contents);
+                continue;
+            }
+            feed.note_check();
             (seen, is_requested) = (now, false);
             let passed = tokio::select! {
                 biased;
@@ -227,10 +258,13 @@ impl Barrier {
             let forwards_small = self.shared.settings.load().forward_below > 0;
             let is_wanted = self.is_quiet_wanted.swap(false, Ordering::Relaxed) || !is_routine;
             let is_unknown = !self.prober.is_quiet() && !self.uses_metastore();
-            if passed && forwards_small && is_wanted && is_unknown {
+            if passed && forwards_small && is_wanted && is_unknown && feed.gains_from_quiet() {
                 self.prober.current_revision().await;
             }
             failures = if passed { 0 } else { failures + 1 };
+            if failures == 1 {
+                feed.note_first_failure();
+            }
             let pause = if passed {
                 CHECK_EVERY
             } else {
@@ -252,7 +286,8 @@ impl Barrier {
         let own = feed.endpoint();
         let cause = match self.prober.current_revision().await {
             Some(revision) => {
-                self.confirm_metastore(feed, contents, (store_before, revision), warned);
+                self.confirm_metastore(feed, contents, (store_before, revision), warned)
+                    .await;
                 self.skip_unchanged(contents);
                 let proof = timeout(CHECK_TIMEOUT, contents.reached(revision)).await;
                 proof.err().map(|_| LagCause::Behind)
@@ -297,18 +332,25 @@ impl Barrier {
     }
 
     /// The store is the apiservers' if it was at the probed revision while the probe ran.
-    fn confirm_metastore(
+    async fn confirm_metastore(
         &self,
         feed: &Feed,
         contents: &Contents,
         (before, probed): (Option<u64>, u64),
         warned: &mut bool,
     ) {
-        let settings = self.shared.settings.load();
+        let settings = self.shared.settings.load_full();
         let Some(root) = &settings.metastore_prefix else {
             return self.location.store(None);
         };
         let store = self.shared.metastore.get().zip(before);
+        if let Some((store, _)) = store
+            && store.revision() < probed
+            && !self.store_health.catch_up(&**store).await
+        {
+            // A store that is behind neither confirms nor refutes the declaration.
+            return;
+        }
         let store = store.filter(|(store, before)| (*before..=store.revision()).contains(&probed));
         let known = self.location.load_full();
         let location = store.and_then(|(store, _)| {
@@ -320,7 +362,7 @@ impl Barrier {
             tracing::warn!(
                 cluster,
                 resource,
-                "the resource was not found under {root} in this process's single-node metastore, so consistent reads use probes; check metastorePrefix"
+                "the resource was not found under {root} in this process's metastore, so consistent reads use probes; check metastorePrefix"
             );
         }
         *warned = is_refuted;

@@ -1,6 +1,6 @@
 //! Finds the admission webhooks and policies that could match the update of a Lease.
 //!
-//! It reads them from the store, which needs no permission and cannot lag behind the apiservers.
+//! It reads them from the store, which needs no permission, once that has caught up.
 //! Selectors, bindings and all conditions but the guards' own are ignored, so it errs toward
 //! forwarding.
 
@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use sluice_objects::protobuf::Fault;
 use sluice_objects::protobuf::wire::{self, Fields};
 
-use super::Reason;
+use super::{Reason, catch_up};
 use crate::barrier::Metastore;
 
 /// How long a result is used. The apiservers also learn of a new webhook with a delay.
@@ -37,6 +37,8 @@ type Matcher = fn(&[u8]) -> Result<bool, Fault>;
 #[derive(Default)]
 struct State {
     valid_until: Option<Instant>,
+    /// The store did not catch up, so that the renewals in the queue do not each wait for it.
+    failed_until: Option<Instant>,
     /// The key of an object that may match.
     matching: Option<String>,
 }
@@ -48,7 +50,12 @@ pub(super) struct Admission(tokio::sync::Mutex<State>);
 impl Admission {
     pub(super) async fn check(&self, store: &dyn Metastore, root: &str) -> Result<(), Reason> {
         let (mut state, now) = (self.0.lock().await, clock::now());
+        if state.failed_until.is_some_and(|until| now < until) {
+            return Err(Reason::Store);
+        }
         if state.valid_until.is_none_or(|it| it <= now) {
+            let caught_up = catch_up(store).await;
+            caught_up.inspect_err(|_| state.failed_until = Some(clock::now() + VALID_FOR))?;
             let matching = search(store, root).await?;
             if matching != state.matching {
                 match &matching {

@@ -3,9 +3,13 @@
 //! A renewal changes only `spec.renewTime`. One is forwarded every minute, and the following ones
 //! are written here only if an apiserver stored for it exactly what this module would have. Every
 //! other request is forwarded, so all errors are an apiserver's own.
+//!
+//! A replica may read an old Lease. That is safe, because its leader decides the compare-and-swap.
 
 mod admission;
 mod encoding;
+#[cfg(test)]
+mod tests;
 mod verified;
 
 use std::sync::Arc;
@@ -26,7 +30,7 @@ use sluice_kube::Encoding;
 use tokio::time::timeout;
 
 use crate::access::{is_decided_upstream, node_name};
-use crate::barrier::Metastore;
+use crate::barrier::{Metastore, StoredValue};
 use crate::cache::Cache;
 use admission::Admission;
 use verified::{Caller, Verified};
@@ -40,6 +44,9 @@ const BODY_BYTES_MAX: usize = 4096;
 
 /// Half of the kubelet's timeout, which leaves time to forward the request.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longer than a read waits: a kubelet has time, and forwarding would add to a busy store's load.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The write has succeeded by then, so a slow store must not keep its response from the node.
 const VERIFY_TIMEOUT: Duration = Duration::from_millis(100);
@@ -78,6 +85,7 @@ pub(crate) struct Leases {
 }
 
 /// A node's update of its own Lease.
+#[derive(Clone)]
 pub struct Renewal {
     cache: Arc<Cache>,
     store: Arc<dyn Metastore>,
@@ -156,7 +164,8 @@ impl Renewal {
     async fn try_write(&mut self, body: &[u8]) -> Result<Vec<u8>, Reason> {
         let leases = &self.cache.leases;
         let verified = leases.verified.take(&self.key, self.caller, clock::now());
-        let stored = self.store.get(&self.key).await.ok_or(Reason::Store)?;
+        let known = verified.map(|entry| entry.revision);
+        let stored = self.read(|stored| Some(stored.revision) >= known).await?;
         let stored = stored.filter(|it| encoding::is_renewal(body, &it.value, it.revision));
         let stored = stored.ok_or(Reason::Changed)?;
         self.changes_only_time = true;
@@ -183,14 +192,38 @@ impl Renewal {
         if !self.changes_only_time || status != StatusCode::OK || !is_plain {
             return;
         }
-        let reading = timeout(VERIFY_TIMEOUT, self.store.get(&self.key)).await;
-        if let Ok(Some(Some(stored))) = reading
-            && encoding::is_stored_form(body, &stored.value)
+        // It goes on after the response, or a busy follower would forward every renewal.
+        let confirming = timeout(STORE_TIMEOUT, self.clone().confirm(body.to_vec()));
+        drop(timeout(VERIFY_TIMEOUT, tokio::spawn(confirming)).await);
+    }
+
+    async fn confirm(self, body: Vec<u8>) {
+        let is_expected = |stored: &StoredValue| encoding::is_stored_form(&body, &stored.value);
+        if let Ok(Some(stored)) = self.read(is_expected).await
+            && is_expected(&stored)
         {
             let verified = &self.cache.leases.verified;
             verified.confirm(&self.key, self.caller, stored.revision, clock::now());
         }
     }
+
+    /// The stored Lease. The store catches up only if it has another version than expected.
+    async fn read(
+        &self,
+        is_expected: impl Fn(&StoredValue) -> bool,
+    ) -> Result<Option<StoredValue>, Reason> {
+        let stored = self.store.get(&self.key).await.ok_or(Reason::Store)?;
+        if stored.as_ref().is_none_or(is_expected) {
+            return Ok(stored);
+        }
+        catch_up(&*self.store).await?;
+        self.store.get(&self.key).await.ok_or(Reason::Store)
+    }
+}
+
+async fn catch_up(store: &dyn Metastore) -> Result<(), Reason> {
+    let is_current = timeout(CATCH_UP_TIMEOUT, store.catch_up()).await == Ok(true);
+    is_current.then_some(()).ok_or(Reason::Store)
 }
 
 /// The Node authorizer and NodeRestriction allow this from the request alone.

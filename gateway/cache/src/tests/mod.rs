@@ -2,12 +2,15 @@
 
 mod access;
 mod apiserver;
+mod automatic;
 mod contract;
 mod failover;
 mod model;
 mod reads;
+mod replica;
 mod restart;
 mod state;
+mod waits;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
