@@ -36,7 +36,14 @@ pub struct CachePolicySpec {
     #[serde(default)]
     pub mode: Mode,
     /// The resources to cache, each as `plural` or `plural.group`.
+    #[serde(default)]
     pub resources: Located<Vec<Located<String>>>,
+    /// Also caches any other resource, while that saves the apiservers more than it costs.
+    #[serde(default)]
+    pub automatic: bool,
+    /// The resources that `automatic` never caches.
+    #[serde(default)]
+    pub exclude: Vec<Located<String>>,
     /// The memory limit of this cluster's cache.
     #[serde(default = "default_memory_limit")]
     pub memory_limit: Located<ByteSize>,

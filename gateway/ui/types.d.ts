@@ -209,6 +209,7 @@ export interface Feed {
   state: string;
   error?: string;
   objects: number;
+  reason?: string;
   heldBytes: number;
   historyBytes: number;
   compressedBytes: number;

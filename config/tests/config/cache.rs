@@ -36,10 +36,18 @@ fn a_policy_needs_only_a_cluster_and_resources() {
 }
 
 #[test]
+fn an_automatic_policy_needs_no_resources() {
+    let rules = load(&["cluster: prod, automatic: true, exclude: [secret]"]).unwrap();
+    assert_eq!(rules.warnings[0].help.as_deref(), Some("write `secrets`"));
+}
+
+#[test]
 fn errors_name_the_line_and_the_cause() {
     let valid = "cluster: prod, resources: [pods]";
     for (specs, expected) in [
         (&["cluster: prod, resources: []"][..], "no resources"),
+        (&["cluster: prod"], "no resources"),
+        (&[&format!("{valid}, exclude: [pods.]")], "is excluded"),
         (
             &["cluster: prod, resources: [pods/log]"],
             "not a single resource",

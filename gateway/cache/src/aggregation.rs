@@ -161,7 +161,7 @@ impl Aggregation {
         let mut pause = RETRY_MIN;
         loop {
             let began = clock::now();
-            if shared.settings.load().resources.is_empty() {
+            if shared.settings.load().is_off() {
                 self.origins.store(Arc::default());
                 pause = RETRY_MIN;
             } else {

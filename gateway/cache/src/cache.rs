@@ -8,7 +8,7 @@ use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access::{Access, AuthorizationStatus};
@@ -18,16 +18,20 @@ use crate::budget::{Budget, Charge, Use};
 use crate::codec::Encoding;
 use crate::comparisons::Comparisons;
 use crate::contents::Responses;
-use crate::feed::{Feed, FeedKey, Phase};
+use crate::demand::Demands;
+use crate::feed::{Feed, FeedKey, Phase, Usage};
 use crate::leases::Leases;
-use crate::serve::Sampler;
+use crate::serve::{OverlappingLists, Sampler};
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
 use crate::upstream::Upstream;
 use crate::view::View;
 
 /// More than the resources of a large cluster in both encodings.
-const FEEDS_MAX: usize = 1024;
+pub(crate) const FEEDS_MAX: usize = 1024;
+
+/// Beyond so many feeds, only the policy and guards start further ones.
+const AUTOMATIC_FEEDS_MAX: usize = 256;
 
 /// At most so many pages of built-in resources are read at once, and as many of others.
 const PAGES_MAX: u32 = 4;
@@ -44,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     pub(crate) stop: CancellationToken,
     pub(crate) responses: Responses,
+    pub(crate) demands: Demands,
     /// Each has half of the memory for pages, in equal parts. They are apart because a conversion
     /// webhook that hangs keeps a custom resource's permit for a minute.
     built_in_pages: Semaphore,
@@ -87,6 +92,11 @@ pub struct Cache {
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
     resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
+    /// The same for the resources that have an automatic feed.
+    automatic_resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
+    pub(crate) overlapping_lists: Arc<OverlappingLists>,
+    /// Notified when a feed begins to take reads.
+    pub(crate) feed_started: Arc<Notify>,
     /// Copied on change, so that requests take no lock.
     pub(crate) feeds: ArcSwap<Vec<Arc<Feed>>>,
     pub(crate) changing_feeds: Mutex<()>,
@@ -115,6 +125,9 @@ impl Cache {
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
             sampler: Sampler::default(),
             resources: ArcSwap::default(),
+            automatic_resources: ArcSwap::default(),
+            overlapping_lists: Arc::default(),
+            feed_started: Arc::default(),
             feeds: ArcSwap::default(),
             changing_feeds: Mutex::default(),
             _stop: stop.clone().drop_guard(),
@@ -122,6 +135,7 @@ impl Cache {
                 cluster,
                 settings: ArcSwap::from_pointee(settings),
                 responses: Responses::new(&budget),
+                demands: Demands::default(),
                 built_in_pages: Semaphore::new(PAGES_MAX as usize),
                 custom_pages: Semaphore::new(PAGES_MAX as usize),
                 cache: Weak::clone(cache),
@@ -165,6 +179,10 @@ impl Cache {
         }
         self.shared.settings.store(Arc::new(settings));
         self.access.apply(&self.shared);
+        if self.shared.settings.load().is_automatic {
+            // Otherwise the first reads of custom resources would wait for the APIServices.
+            self.aggregation.start(&self.shared);
+        }
         self.remove_unused_feeds();
         if is_observing {
             // Their clients resume, and are forwarded.
@@ -219,7 +237,7 @@ impl Cache {
     #[must_use]
     pub fn mode(&self) -> Mode {
         let settings = self.shared.settings.load();
-        match settings.resources.is_empty() {
+        match settings.is_off() {
             true => Mode::Off,
             false => settings.mode,
         }
@@ -237,21 +255,41 @@ impl Cache {
         self.access.status(&self.shared.cluster.name())
     }
 
-    /// The reads of each resource of the policy, by result.
+    /// The reads of each resource that the policy names or that has an automatic feed, by result.
     #[must_use]
     pub fn request_counts(&self) -> Vec<RequestCount> {
-        let resources = self.resources.load();
-        resources
+        let (named, automatic) = (self.resources.load(), self.automatic_resources.load());
+        named
             .iter()
+            .chain(automatic.iter())
             .flat_map(|(resource, counts)| counts.report(resource.name()))
             .collect()
     }
 
-    /// The counters of a resource, if the policy names it.
+    /// The counters of a resource, if the policy names it or it has an automatic feed.
     pub(crate) fn counts(&self, group: &str, resource: &str) -> Option<Arc<ReadCounts>> {
-        let resources = self.resources.load();
-        let found = resources.iter().find(|(it, _)| it.matches(group, resource));
+        let (named, automatic) = (self.resources.load(), self.automatic_resources.load());
+        let found = named
+            .iter()
+            .chain(automatic.iter())
+            .find(|(it, _)| it.matches(group, resource));
         found.map(|(_, counts)| Arc::clone(counts))
+    }
+
+    pub(crate) fn is_named(&self, group: &str, resource: &str) -> bool {
+        self.shared.settings.load().names(group, resource)
+    }
+
+    /// As [`Cache::feed`], if that takes clients' new reads.
+    pub(crate) fn serving_feed(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+        encoding: Encoding,
+    ) -> Option<Arc<Feed>> {
+        let feed = self.feed(group, version, resource, encoding);
+        feed.filter(|feed| feed.is_serving(clock::now()))
     }
 
     pub(crate) fn feed(
@@ -274,35 +312,75 @@ impl Cache {
 
     pub(crate) fn start_feed(&self, key: FeedKey, is_viewed: bool) -> Option<Arc<Feed>> {
         let _changing = self.changing_feeds.lock();
+        let feed = self.find_or_spawn(key, FEEDS_MAX)?;
+        if is_viewed {
+            feed.usage.note_view(clock::now());
+        }
+        Some(feed)
+    }
+
+    /// Also puts a running feed into service. `note_reason` must leave it in demand.
+    pub(crate) fn start_automatic_feed(
+        &self,
+        key: FeedKey,
+        note_reason: impl FnOnce(&Usage),
+    ) -> Option<Arc<Feed>> {
+        let _changing = self.changing_feeds.lock();
+        if !self
+            .shared
+            .settings
+            .load()
+            .is_automatic_for(&key.group, &key.resource)
+        {
+            return None;
+        }
+        let feed = self.find_or_spawn(key, AUTOMATIC_FEEDS_MAX)?;
+        note_reason(&feed.usage);
+        let (group, plural) = (&feed.key.group, &feed.key.resource);
+        if self.counts(group, plural).is_none() {
+            let mut counted = Vec::clone(&self.automatic_resources.load());
+            counted.push((
+                CachedResource::new(&format!("{plural}.{group}")),
+                Arc::default(),
+            ));
+            self.automatic_resources.store(Arc::new(counted));
+        }
+        self.feed_started.notify_waiters();
+        Some(feed)
+    }
+
+    /// The caller holds `changing_feeds`.
+    fn find_or_spawn(&self, key: FeedKey, feeds_max: usize) -> Option<Arc<Feed>> {
         let mut feeds = Vec::clone(&self.feeds.load());
         feeds.retain(|it| !it.stop.is_cancelled());
         if let Some(running) = feeds.iter().find(|it| it.key == key) {
             return Some(Arc::clone(running));
         }
-        if feeds.len() >= FEEDS_MAX || !FeedKey::is_supported(&key.group, &key.resource) {
+        if feeds.len() >= feeds_max || !FeedKey::is_supported(&key.group, &key.resource) {
             return None;
         }
         let feed = Feed::spawn(key, &self.shared);
-        if is_viewed {
-            feed.usage.note_view(clock::now());
-        }
         feeds.push(Arc::clone(&feed));
         self.feeds.store(Arc::new(feeds));
+        self.feed_started.notify_waiters();
         Some(feed)
     }
 
     fn remove_unused_feeds(&self) {
         let _changing = self.changing_feeds.lock();
         let (mut feeds, now) = (Vec::clone(&self.feeds.load()), clock::now());
-        let stale_for = self.shared.settings.load().stale_for;
+        let settings = self.shared.settings.load();
+        let is_automatic = |key: &FeedKey| settings.is_automatic_for(&key.group, &key.resource);
         feeds.retain(|feed| {
             feed.usage.update_uses(now);
             let (key, link) = (&feed.key, feed.link.borrow().clone());
             let origin = self.aggregation.origin(&key.group, &key.version);
             let watched = feed.contents().filter(|it| it.sizes().watchers > 0);
-            let is_served = origin != Origin::Aggregated
-                && self.counts(&key.group, &key.resource).is_some()
-                && (feed.usage.is_requested(now) || link.serves_stale(stale_for));
+            let is_read = feed.is_serving(now)
+                && (feed.usage.is_requested(now) || link.serves_stale(settings.stale_for));
+            // A watch that is closed early may have too old a version to resume at an apiserver.
+            let is_draining = watched.is_some() && is_automatic(key);
+            let is_served = origin != Origin::Aggregated && (is_read || is_draining);
             // An extension server has taken the resource over.
             if let Some(contents) = watched.filter(|_| origin == Origin::Aggregated) {
                 contents.mark_wrong();
@@ -312,6 +390,12 @@ impl Cache {
             }
             !feed.stop.is_cancelled()
         });
+        let mut counted = Vec::clone(&self.automatic_resources.load());
+        counted.retain(|(resource, _)| {
+            let mut keys = feeds.iter().map(|feed| &feed.key);
+            keys.any(|key| resource.matches(&key.group, &key.resource) && is_automatic(key))
+        });
+        self.automatic_resources.store(Arc::new(counted));
         self.feeds.store(Arc::new(feeds));
     }
 }
@@ -320,6 +404,7 @@ async fn maintain(cache: Weak<Cache>) {
     loop {
         tokio::time::sleep_until(clock::next_second().into()).await;
         let Some(cache) = cache.upgrade() else { return };
+        cache.review_demand(clock::now());
         cache.remove_unused_feeds();
         let cluster = &*cache.shared.cluster;
         if cache.shared.settings.load().stale_for.is_some() && cluster.is_ready() {

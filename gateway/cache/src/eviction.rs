@@ -1,4 +1,4 @@
-//! Decides which feeds stay when their objects do not all fit: those with the most use per byte.
+//! Ranks feeds by use per byte. That decides which ones pay, and which stay when not all fit.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use sluice_core::runtime::clock;
 
 use crate::cache::{Cache, Shared};
-use crate::feed::Feed;
+use crate::feed::{Feed, Reason};
 
 /// A feed that is not loaded displaces only those with half its use per byte, so that two similar
 /// ones do not take turns.
@@ -14,6 +14,12 @@ const NEWCOMER_FACTOR: f64 = 0.5;
 
 /// A feed that did not fit is loaded again only with room to grow by an eighth.
 const HEADROOM_DIVISOR: u64 = 8;
+
+/// Sending so many bytes costs an apiserver about as much as a small read.
+pub(crate) const BYTES_PER_USE: u64 = 16 << 10;
+
+/// A feed's own watch and checks, and the reviews of its reads, weigh as much as four watches.
+const OVERHEAD_USES: u64 = 400;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -26,30 +32,31 @@ pub(crate) struct NoRoom {
 /// Feeds of a lower rank give way.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 struct Rank {
-    /// Guards read it.
-    is_viewed: bool,
+    reason: Reason,
     uses_per_byte: f64,
 }
 
 impl Rank {
-    fn new(is_viewed: bool, uses: f64, bytes: u64, is_loaded: bool) -> Self {
+    fn new(reason: Reason, uses: f64, bytes: u64, is_loaded: bool) -> Self {
         let factor = if is_loaded { 1.0 } else { NEWCOMER_FACTOR };
         Rank {
-            is_viewed,
+            reason,
             uses_per_byte: factor * uses / bytes.max(1) as f64,
         }
     }
 
     fn of(feed: &Feed, now: Instant) -> Self {
-        let watchers = feed.contents().map(|it| it.sizes().watchers);
-        let uses = feed.usage.uses(watchers.unwrap_or(0), now);
-        Rank::new(
-            feed.usage.is_viewed(now),
-            uses,
-            feed.bytes(),
-            watchers.is_some(),
-        )
+        let is_loaded = feed.contents().is_some();
+        Rank::new(feed.reason(now), feed.uses(now), feed.bytes(), is_loaded)
     }
+}
+
+/// Whether a feed outranks one that only breaks even. In the time that `uses` covers, a feed reads
+/// its `bytes` about once.
+pub(crate) fn pays(uses: f64, bytes: u64, has_feed: bool) -> bool {
+    let cost = bytes.saturating_add(OVERHEAD_USES * BYTES_PER_USE);
+    let break_even = Rank::new(Reason::Demand, 1.0, BYTES_PER_USE, true);
+    Rank::new(Reason::Demand, uses, cost, has_feed) > break_even
 }
 
 /// The lowest of the `loaded` feeds, with their bytes, that together free `excess` for one of this
@@ -57,7 +64,7 @@ impl Rank {
 fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Option<Vec<T>> {
     loaded.retain(|(other, bytes, _)| *other < rank && *bytes > 0);
     loaded.sort_by(|(a, ..), (b, ..)| {
-        (a.is_viewed.cmp(&b.is_viewed)).then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
+        (a.reason.cmp(&b.reason)).then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
     });
     let (mut lowest, mut chosen) = (loaded.into_iter(), Vec::new());
     while excess > 0 {
@@ -143,7 +150,7 @@ mod tests {
     use super::*;
 
     fn loaded(uses: f64, bytes: u64, name: &str) -> (Rank, u64, &str) {
-        (Rank::new(false, uses, bytes, true), bytes, name)
+        (Rank::new(Reason::Policy, uses, bytes, true), bytes, name)
     }
 
     #[test]
@@ -165,7 +172,7 @@ mod tests {
     fn a_newcomer_needs_twice_the_use_per_byte() {
         let displaces = |uses| {
             choose(
-                Rank::new(false, uses, 10, false),
+                Rank::new(Reason::Policy, uses, 10, false),
                 vec![loaded(100.0, 10, "old")],
                 5,
             )
@@ -175,9 +182,23 @@ mod tests {
     }
 
     #[test]
+    fn an_automatic_feed_never_displaces_one_of_the_policy() {
+        let busy = Rank::new(Reason::Demand, 1e6, 1, true);
+        assert_eq!(choose(busy, vec![loaded(1.0, 50, "pods")], 1), None);
+    }
+
+    #[test]
+    fn a_larger_resource_needs_more_readers() {
+        let watches =
+            |bytes, has_feed| (1..999).find(|n| pays(f64::from(n * 100), bytes, has_feed));
+        assert_eq!([watches(0, false), watches(0, true)], [Some(9), Some(5)]);
+        assert_eq!(watches(100 << 20, false), Some(137));
+    }
+
+    #[test]
     fn what_guards_read_outranks_all_else() {
         let (viewed, busy) = (
-            (Rank::new(true, 0.0, 50, true), 50, "viewed"),
+            (Rank::new(Reason::Guards, 0.0, 50, true), 50, "viewed"),
             loaded(1e6, 1, "busy"),
         );
         assert_eq!(choose(busy.0, vec![viewed], 1), None);

@@ -21,6 +21,7 @@ mod cache;
 mod codec;
 mod comparisons;
 mod contents;
+mod demand;
 mod eviction;
 #[cfg(feature = "injected-faults")]
 pub mod faults;
@@ -49,7 +50,7 @@ pub use comparisons::{Comparisons, ObservingStatus};
 pub use contents::Change;
 pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;
-pub use serve::{Forwarding, Observation, Outcome, Relay};
+pub use serve::{Admission, Forwarding, Observation, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
 pub use sizes::estimate_sizes;
 pub use status::{FeedStatus, RequestCount};

@@ -57,6 +57,13 @@ pub(crate) struct WatchOptions {
     pub(crate) timeout: Option<Duration>,
 }
 
+impl WatchOptions {
+    /// Whether its events show where the cache could take it over.
+    pub(crate) fn shows_progress(self) -> bool {
+        self.sends_bookmarks || self.after.is_some()
+    }
+}
+
 /// A read that the cache can serve once it has the data.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Read<'a> {
@@ -82,6 +89,12 @@ impl<'a> Read<'a> {
             _ => info.namespace(),
         };
         if info.is_upgrade() || !has_plain_path(info, namespace) || !has_known_query(info) {
+            return Err(Miss::Parameters);
+        }
+        // The only namespaced kind for which an apiserver rejects this selector.
+        if info.resource() == "podcertificaterequests"
+            && info.field_selector().contains("metadata.namespace")
+        {
             return Err(Miss::Parameters);
         }
         let (operation, version) = operation(info).ok_or(Miss::Parameters)?;

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use sluice_core::mode::Mode;
+use sluice_core::net::dns_names::is_label;
 
 use crate::budget::Budget;
+use crate::feed::FeedKey;
 
 /// The cache settings of one cluster. The default caches nothing for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +16,10 @@ pub struct Settings {
     pub mode: Mode,
     /// The resources whose reads are served.
     pub resources: Vec<CachedResource>,
+    /// Any other resource is served while that saves the apiservers more than it costs.
+    pub is_automatic: bool,
+    /// The resources that are never served automatically.
+    pub excluded: Vec<CachedResource>,
     /// Bytes for everything that the cache holds or keeps alive.
     pub memory_limit: u64,
     /// How long reads are served while no apiserver is reachable.
@@ -40,6 +46,8 @@ impl Default for Settings {
         Settings {
             mode: Mode::Enforce,
             resources: Vec::new(),
+            is_automatic: false,
+            excluded: Vec::new(),
             memory_limit: 1 << 30,
             stale_for: None,
             verify_every: Duration::from_secs(600),
@@ -54,6 +62,28 @@ impl Default for Settings {
 }
 
 impl Settings {
+    pub(crate) fn is_off(&self) -> bool {
+        self.resources.is_empty() && !self.is_automatic
+    }
+
+    pub(crate) fn names(&self, group: &str, plural: &str) -> bool {
+        self.resources
+            .iter()
+            .any(|named| named.matches(group, plural))
+    }
+
+    /// Whether demand decides if this resource has a feed.
+    pub(crate) fn is_automatic_for(&self, group: &str, plural: &str) -> bool {
+        self.is_automatic
+            && !self.names(group, plural)
+            && FeedKey::is_supported(group, plural)
+            && is_label(plural)
+            && !self
+                .excluded
+                .iter()
+                .any(|excluded| excluded.matches(group, plural))
+    }
+
     /// The part of the memory limit that objects may take.
     #[must_use]
     pub fn object_limit(&self) -> u64 {

@@ -23,6 +23,8 @@ pub(crate) enum Miss {
     Small,
     /// In observe mode, the apiserver returned an error.
     Failed,
+    /// It has too few readers to pay for an automatic feed.
+    Uncached,
     /// The caller's rights are unknown. It is reported as [`Miss::Access`].
     Unreviewed,
 }
@@ -39,7 +41,7 @@ pub(crate) enum ReadResult {
 }
 
 /// Metric label values and audit annotations, in the order of [`ReadResult::index`].
-const NAMES: [&str; 19] = [
+const NAMES: [&str; 20] = [
     "hit",
     "stale",
     "rejected",
@@ -59,6 +61,7 @@ const NAMES: [&str; 19] = [
     "aggregated",
     "small",
     "failed",
+    "uncached",
 ];
 
 impl ReadResult {
@@ -129,6 +132,9 @@ pub struct FeedStatus {
     pub encoding: String,
     /// `ready`, `loading`, `reconnecting`, `lagging`, `tooLarge` or `unavailable`.
     pub state: String,
+    /// Why it exists: `guards`, `policy`, `demand`, `restart` or `draining`.
+    #[serde(default)]
+    pub reason: String,
     /// Why it is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

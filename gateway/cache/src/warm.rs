@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use tokio::time::sleep;
 
-use crate::cache::Cache;
+use crate::cache::{Cache, FEEDS_MAX};
 use crate::codec::Encoding;
 use crate::feed::{FeedKey, Phase};
 
@@ -53,24 +53,35 @@ impl Cache {
             let phase = feed.link.borrow().phase;
             !matches!(phase, Phase::TooLarge | Phase::Unavailable)
                 && feed.usage.is_requested(clock::now())
+                && feed.is_serving(clock::now())
         });
         let mut names: Vec<_> = used.map(|feed| FeedName::of(&feed.key)).collect();
         let mut loaded = feeds.iter().filter_map(|feed| feed.contents());
         if loaded.all(|contents| contents.sizes().watchers == 0) {
             names.extend_from_slice(before);
         }
-        names.retain(|name| self.counts(&name.group, &name.resource).is_some());
+        let settings = self.shared.settings.load();
+        names.retain(
+            |FeedName {
+                 group, resource, ..
+             }| {
+                settings.names(group, resource) || settings.is_automatic_for(group, resource)
+            },
+        );
+        names.truncate(FEEDS_MAX);
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    /// Starts those of the feeds that the policy still names.
+    /// Starts those of the feeds that the policy still allows.
     pub fn start_feeds(&self, names: &[FeedName]) {
         for key in names.iter().filter_map(FeedName::key) {
-            if self.counts(&key.group, &key.resource).is_some() {
+            if self.is_named(&key.group, &key.resource) {
                 self.aggregation.start(&self.shared);
                 self.start_feed(key, false);
+            } else {
+                self.start_automatic_feed(key, |usage| usage.note_remembered(clock::now()));
             }
         }
     }

@@ -446,6 +446,7 @@ components:
         version: *string
         encoding: { enum: [json, protobuf] }
         state: { enum: [ready, loading, reconnecting, lagging, tooLarge, unavailable] }
+        reason: { enum: [guards, policy, demand, restart, draining] }
         error: *string
         endpoint: *string
         objects: *integer

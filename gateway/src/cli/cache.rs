@@ -22,7 +22,7 @@ pub(super) struct CacheArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum CacheCommand {
-    /// Show the objects, memory, lag, watchers and hit rate of each cached resource.
+    /// Show the objects, memory, lag, watchers and hit rate of each cached resource, and why it is cached.
     Status,
 }
 
@@ -51,12 +51,12 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
 
 fn render(feeds: &[FeedStatus], reads: &[ResourceReads]) -> String {
     if feeds.is_empty() {
-        return "nothing is cached yet; a resource in a CachePolicy is loaded at its first read\n"
+        return "nothing is cached yet; a resource in a CachePolicy is loaded at its first read, and with `automatic` any other once it has many readers\n"
             .to_owned();
     }
     let head = [
         "CLUSTER", "RESOURCE", "VERSION", "ENCODING", "STATE", "OBJECTS", "MEMORY", "LAG",
-        "WATCHERS", "HIT RATE",
+        "WATCHERS", "HIT RATE", "REASON",
     ];
     let rows: Vec<_> = feeds.iter().map(|it| cells(it, reads)).collect();
     let errors = feeds.iter().filter_map(|feed| {
@@ -86,7 +86,7 @@ fn observing_line(status: &ObservingStatus) -> String {
     )
 }
 
-fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 10] {
+fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 11] {
     // A policy may name a resource without its group.
     let plural = feed.resource.split('.').next().unwrap_or_default();
     let is_own = |it: &&ResourceReads| {
@@ -109,5 +109,6 @@ fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 10] {
         format!("{}s", feed.lag_seconds),
         feed.watchers.to_string(),
         percent.map_or_else(|| "-".to_owned(), |it| format!("{it}%")),
+        feed.reason.clone(),
     ]
 }

@@ -11,7 +11,8 @@ use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, 
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
-use super::lower::{file_or_inline, lower_cache, lower_cluster, lower_guards};
+use super::cache_memory::fitted_cache;
+use super::lower::{file_or_inline, lower_cluster, lower_guards};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::client_cas::ClientCaFiles;
@@ -216,7 +217,7 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
             && plan.upstream.identity != IdentityMode::PassThrough,
         authorizes_locally: caches
             .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
-        cache: lower_cache(rules, &plan.name),
+        cache: fitted_cache(config, rules, &plan.name),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
             certificate: file_or_inline(&config.listen.tls.cert_file),
@@ -260,7 +261,10 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     let mut caches = rules.caches.iter();
     if let Some(cache) = caches.find(|it| it.spec.cluster.as_str() == name) {
         let resources = cache.spec.resources.iter();
-        roles.push(Role::cache(resources.map(|it| it.as_str())));
+        if !cache.spec.resources.is_empty() {
+            roles.push(Role::cache(resources.map(|it| it.as_str())));
+        }
+        roles.extend(cache.spec.automatic.then(Role::automatic_cache));
         roles.push(Role::api_services());
         if cache.spec.authorization.local {
             roles.extend([Role::local_authorization(), Role::flags()]);

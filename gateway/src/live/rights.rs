@@ -19,6 +19,8 @@ const IMPERSONATED: [&str; 2] = [
     "userextras/authentication.kubernetes.io/credential-id",
 ];
 
+const AUTOMATIC_CACHE: &str = "sluice-cache-automatic";
+
 /// The user whose bindings have no suffix.
 const USUAL_USER: &str = "sluice-gateway";
 
@@ -164,6 +166,15 @@ impl Role {
             rule(&["list", "watch"], group, plural)
         });
         Role::new("sluice-cache", "the watch cache", rules.collect())
+    }
+
+    /// Only a wildcard covers resources that are installed later. Narrower grants work too.
+    pub(crate) fn automatic_cache() -> Self {
+        let rules = vec![rule(&["list", "watch"], "*", "*")];
+        Role {
+            is_required: false,
+            ..Role::new(AUTOMATIC_CACHE, "caching any busy resource", rules)
+        }
     }
 
     /// Without it the cache still serves the built-in groups.
@@ -427,6 +438,9 @@ pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, serde_saphy
         let mut comment = format!("# For {}.\n", role.purpose);
         if role.rules.iter().any(Rule::gets_everything) {
             comment += "# RBAC cannot exclude subresources, so this also allows nodes/proxy and pods/exec.\n";
+        }
+        if role.name == AUTOMATIC_CACHE {
+            comment += "# RBAC has no exceptions, so this covers Secrets even if the policy excludes them.\n";
         }
         objects.push((comment, object));
         objects.push((String::new(), binding));

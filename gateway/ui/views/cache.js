@@ -45,7 +45,7 @@ function feeds(items, reads = items.map((it) => ({ ...it, total: it.hits + it.mi
     ])}
     <${Card} title="Feeds" note="one per resource, version and encoding; hit rate and reads are of the whole resource">
       ${table(items, (it) => `${it.cluster} ${it.resource} ${it.version} ${it.encoding}`, [
-        { title: 'Resource', cell: (it) => twoLines(it.resource, [it.version, it.encoding, it.error].filter(Boolean).join(' · ')), sort: (it) => it.resource },
+        { title: 'Resource', cell: (it) => twoLines(it.resource, [it.version, it.encoding, it.reason, it.error].filter(Boolean).join(' · ')), sort: (it) => it.resource },
         { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
         { title: 'State', cell: state, sort: (it) => it.state },
         { title: 'Hit rate', cell: (it) => bar(of(it).hits / of(it).total, percent(of(it).hits, of(it).total), 'good'), sort: (it) => of(it).hits / of(it).total },

@@ -11,6 +11,7 @@
 )]
 
 mod authorization;
+mod automatic;
 mod barrier;
 mod busy;
 mod cluster;
@@ -30,6 +31,7 @@ mod quiet;
 mod recovery;
 mod relay;
 mod scripted;
+mod services;
 mod warm;
 mod wire;
 
@@ -161,6 +163,7 @@ async fn change_rights_and_policy(checks: &Checks, c: &Cluster) {
         .await;
     checks.run("deleted CRD", operations::deleted_crd(c)).await;
     checks.run("reload", operations::reload(c)).await;
+    checks.run("ExternalName", services::external_name(c)).await;
     checks.run("small reads", forwarding::small_reads(c)).await;
     checks.run("memory", operations::memory_limit(c)).await;
     checks
@@ -180,6 +183,9 @@ async fn change_rights_and_policy(checks: &Checks, c: &Cluster) {
             "memory: oversized resource",
             memory::oversized_resource_evicts_nothing(c),
         )
+        .await;
+    checks
+        .run("automatic", automatic::feeds_follow_demand(c))
         .await;
     checks.run("other store", barrier::other_store(c)).await;
 }

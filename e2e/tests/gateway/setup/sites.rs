@@ -25,11 +25,23 @@ async fn init_fits_the_cluster_that_it_finds() {
     let apiserver = format!("--apiserver https://127.0.0.1:{}", plane.apiserver.port);
     let options = format!("{apiserver} {SERVER_CA} {CLIENT_CA} --san gateway.example");
 
+    let node = |name| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});
+    fs::write(
+        plane.path("nodes.json"),
+        format!("{}{}", node("a"), node("b")),
+    )
+    .unwrap();
+    plane.kubectl(&format!("create -f {}", plane.path("nodes.json").display()));
+
     mistakes_write_nothing(&plane, &options);
     let (first, printed) = plane.set_up("first", &options).await;
     contains(
         &printed,
         &["impersonates certificate", "--no-cache-secrets"],
+    );
+    contains(
+        &printed,
+        &["each replica 2Gi", "about 1Mi", "node count of 2\n"],
     );
     features_are_on(&plane);
     identities_are_exact(&plane, &first, &token).await;
@@ -39,6 +51,7 @@ async fn init_fits_the_cluster_that_it_finds() {
     managed(&plane, &token).await;
     // Neither of the later sites has taken a permission from the first.
     plane.check("first", 0).await;
+    a_small_process_shrinks_its_cache(&plane).await;
 
     renewal_keeps_names_and_rules(&plane, &first).await;
     an_untrusted_certificate_is_reported(&plane).await;
@@ -60,6 +73,13 @@ fn mistakes_write_nothing(plane: &K3sLikeCluster, options: &str) {
         contains(&plane.sluice(&format!("init {options}"), 1), &[error]);
         assert!(!plane.path("site").exists());
     }
+}
+
+async fn a_small_process_shrinks_its_cache(plane: &K3sLikeCluster) {
+    let config = plane.read("second/sluice.yaml") + "memoryLimit: 1Gi\n";
+    fs::write(plane.path("second/sluice.yaml"), config).unwrap();
+    // Objects get three quarters of the cache's half.
+    contains(&plane.check("second", 0).await, &["of 384.00 MiB"]);
 }
 
 fn features_are_on(plane: &K3sLikeCluster) {
@@ -122,7 +142,9 @@ async fn front_proxy(plane: &K3sLikeCluster, options: &str) -> RunningGateway {
         &printed,
         &["front-proxy headers, with a certificate issued"],
     );
-    assert!(!plane.read("second/rules/cache.yaml").contains("secrets"));
+    let cache = plane.read("second/rules/cache.yaml");
+    contains(&cache, &["automatic: true", "exclude: [secrets]"]);
+    assert!(!cache.contains("- secrets"));
     let renewed = plane.sluice(&format!("init --renew --out second {SERVER_CA}"), 0);
     contains(&renewed, &["Renewed second/tls/gateway.crt"]);
     a_renewal_adds_the_missing_probe(plane).await;

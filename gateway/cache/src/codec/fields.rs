@@ -29,6 +29,15 @@ const RESOURCE_SLICE: &[Field] = &[
     Field::text("spec.driver", &[2, 1]),
 ];
 
+/// Whether [`of`] has any for this resource.
+pub(crate) fn has_fields(group: &str, resource: &str) -> bool {
+    matches!(
+        (group, resource),
+        ("", "pods" | "nodes" | "services" | "secrets" | "namespaces")
+            | ("resource.k8s.io", "resourceslices")
+    )
+}
+
 pub(super) fn of(api_version: &str, kind: &str) -> &'static [Field] {
     match (api_version, kind) {
         ("v1", "Pod") => POD,

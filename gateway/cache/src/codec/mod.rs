@@ -5,6 +5,7 @@ mod fields;
 pub mod fuzzing;
 mod json;
 mod protobuf;
+mod service;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -17,7 +18,7 @@ use sluice_objects::raw::{self, Field};
 
 use crate::object::{Object, parse_revision};
 
-pub(crate) use fields::NODE_NAME;
+pub(crate) use fields::{NODE_NAME, has_fields};
 pub(crate) use protobuf::write_field;
 pub(crate) use raw::Encoding;
 
@@ -168,6 +169,13 @@ impl Codec {
 
     pub(crate) fn decode_item(&self, item: &[u8]) -> Result<Arc<Object>, Malformed> {
         Object::new(item, &raw::item(self.encoding, item, self.fields)?)
+    }
+
+    /// An event's object as an apiserver would list it; `None` if that is the same.
+    pub(crate) fn as_listed(&self, object: &Object) -> Option<Arc<Object>> {
+        (self.kind == "Service" && self.api_version == "v1").then_some(())?;
+        let item = service::as_listed(self.encoding, &object.bytes)?;
+        self.decode_item(&item).ok()
     }
 
     pub(crate) fn decode_event(&self, event: &raw::Event) -> Result<Event, Malformed> {

@@ -5,10 +5,12 @@
 //! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
 mod backfill;
+mod checks;
 mod concurrent;
 mod follow;
 mod gap;
 mod load;
+mod reason;
 mod resume;
 mod source;
 mod usage;
@@ -33,13 +35,15 @@ use crate::sizes::extrapolate;
 use crate::status::FeedStatus;
 use crate::upstream::back_off;
 use backfill::Backfill;
+use checks::Check;
 use gap::Gap;
 use load::Loaded;
-use usage::Usage;
 
 pub(crate) use backfill::History;
 pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
+pub(crate) use reason::Reason;
 pub(crate) use source::{FeedKey, Source, SourceError};
+pub(crate) use usage::Usage;
 
 /// The timeout of the upstream watch.
 const WATCH_SECONDS: u64 = 1800;
@@ -167,6 +171,7 @@ pub(crate) struct Feed {
     was_wrong: Mutex<Option<(u64, Instant)>>,
     /// Set if the previous contents were right, but could not be resumed.
     gap: Mutex<Option<Arc<Gap>>>,
+    last_check: Mutex<Option<Check>>,
 }
 
 impl Feed {
@@ -194,6 +199,7 @@ impl Feed {
             avoided: Mutex::default(),
             was_wrong: Mutex::default(),
             gap: Mutex::default(),
+            last_check: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -207,6 +213,8 @@ impl Feed {
     pub(crate) fn shut_down(&self) {
         self.stop.cancel();
         self.retire(Phase::Unavailable);
+        // Relayed watches then wait for its successor.
+        self.backfill.note_progress();
     }
 
     pub(crate) fn contents(&self) -> Option<Arc<Contents>> {
@@ -531,6 +539,7 @@ impl Feed {
             version: self.key.version.clone(),
             encoding: self.key.encoding.name().to_owned(),
             state: state.to_owned(),
+            reason: self.reason(clock::now()).name().to_owned(),
             error: (self.error.lock().clone()).or_else(|| Some(lag?.cause.to_string())),
             endpoint: self.endpoint().map(|it| it.to_string()),
             objects: sizes.objects,

@@ -65,8 +65,12 @@ impl FeedKey {
     }
 
     /// Events share resource versions when they expire, and their watches send no bookmarks.
+    /// ComponentStatuses are computed for each read.
     pub(crate) fn is_supported(group: &str, resource: &str) -> bool {
-        !matches!((group, resource), ("" | "events.k8s.io", "events"))
+        !matches!(
+            (group, resource),
+            ("" | "events.k8s.io", "events") | ("", "componentstatuses")
+        )
     }
 }
 

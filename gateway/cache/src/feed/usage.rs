@@ -1,6 +1,6 @@
 //! How much a feed is needed. That decides whether it is checked, stopped or evicted.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -21,6 +21,9 @@ const UNREQUESTED_MAX: Duration = Duration::from_secs(600);
 /// A feed that the gateway itself reads stops after this long without a view.
 const UNVIEWED_MAX: Duration = Duration::from_secs(3600);
 
+/// An automatic feed outlasts its demand by this long, which covers a restart of its readers.
+const UNPAID_MAX: Duration = Duration::from_secs(300);
+
 /// A time in seconds since the feed's start, plus one. Zero means never.
 #[derive(Default)]
 struct Stamp(AtomicU64);
@@ -31,8 +34,11 @@ pub(crate) struct Usage {
     requested: Stamp,
     read: Stamp,
     viewed: Stamp,
+    paid: Stamp,
+    /// When it was started because the previous process had it in use.
+    remembered: Stamp,
     /// Not yet part of `uses`, so that requests take no lock.
-    new_uses: AtomicU32,
+    new_uses: AtomicU64,
     /// Recent reads, each weighted by its age at that time.
     uses: Mutex<(Instant, f64)>,
 }
@@ -44,7 +50,9 @@ impl Usage {
             requested: Stamp::default(),
             read: Stamp::default(),
             viewed: Stamp::default(),
-            new_uses: AtomicU32::new(0),
+            paid: Stamp::default(),
+            remembered: Stamp::default(),
+            new_uses: AtomicU64::new(0),
             uses: Mutex::new((now, 0.0)),
         };
         usage.note_read(now);
@@ -82,9 +90,25 @@ impl Usage {
         self.note(&self.viewed, now);
     }
 
+    pub(crate) fn note_paying(&self, now: Instant) {
+        self.note(&self.paid, now);
+    }
+
+    pub(crate) fn forget_paying(&self) {
+        self.paid.0.store(0, Relaxed);
+    }
+
+    pub(crate) fn note_remembered(&self, now: Instant) {
+        self.note(&self.remembered, now);
+    }
+
     /// Counts a read that the feed served, or would have served if it were loaded.
     pub(crate) fn note_use(&self, is_watch: bool) {
         let uses = if is_watch { USES_PER_WATCH } else { 1 };
+        self.add_uses(uses.into());
+    }
+
+    pub(crate) fn add_uses(&self, uses: u64) {
         self.new_uses.fetch_add(uses, Relaxed);
     }
 
@@ -94,7 +118,7 @@ impl Usage {
         let halvings = now
             .saturating_duration_since(*at)
             .div_duration_f64(USES_HALF_LIFE);
-        *uses = *uses / halvings.exp2() + f64::from(self.new_uses.swap(0, Relaxed));
+        *uses = *uses / halvings.exp2() + self.new_uses.swap(0, Relaxed) as f64;
         *at = now.max(*at);
         *uses
     }
@@ -110,6 +134,15 @@ impl Usage {
 
     pub(crate) fn is_requested(&self, now: Instant) -> bool {
         self.is_within(&self.requested, UNREQUESTED_MAX, now)
+    }
+
+    pub(crate) fn has_paid(&self, now: Instant) -> bool {
+        self.is_within(&self.paid, UNPAID_MAX, now)
+    }
+
+    /// Whether it has paid lately, or its readers may yet return after a restart.
+    pub(crate) fn is_in_demand(&self, now: Instant) -> bool {
+        self.has_paid(now) || self.is_within(&self.remembered, UNREQUESTED_MAX, now)
     }
 
     pub(crate) fn is_viewed(&self, now: Instant) -> bool {

@@ -72,7 +72,7 @@ impl Attempt<'_> {
         let info = self.info;
         let find = |encoding| {
             self.cache
-                .feed(info.group(), info.version(), info.resource(), encoding)
+                .serving_feed(info.group(), info.version(), info.resource(), encoding)
         };
         let is_custom = |feed: &Arc<Feed>| {
             let link = feed.link.borrow();

@@ -13,6 +13,7 @@ use sluice_core::body::{Body, BodyError};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::automatic::Meter;
 use super::relay::Relay;
 use super::wait::count_until_sent;
 use crate::cache::Cache;
@@ -35,6 +36,7 @@ pub struct Forwarding {
     /// The feed that is missing.
     pub(super) start: Option<(Arc<Cache>, FeedKey)>,
     pub(super) relay: Option<Box<Relay>>,
+    pub(super) meter: Option<Box<Meter>>,
 }
 
 impl Forwarding {
@@ -47,6 +49,7 @@ impl Forwarding {
             is_watch,
             start: None,
             relay: None,
+            meter: None,
         }
     }
 
@@ -57,9 +60,12 @@ impl Forwarding {
 
     /// Takes note of the apiserver's response and returns it.
     #[must_use]
-    pub fn finish(self, response: Response<Body>) -> Response<Body> {
+    pub fn finish(self, mut response: Response<Body>) -> Response<Body> {
         if response.status() != StatusCode::OK {
             return response;
+        }
+        if let Some(meter) = self.meter {
+            meter.finish(Some(self.miss), &mut response);
         }
         // Only a successful read starts a feed, so that no client can start feeds for resources that
         // do not exist or that it may not read. Custom resources fall back to JSON.

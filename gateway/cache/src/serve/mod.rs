@@ -2,29 +2,27 @@
 
 mod attempt;
 mod authorize;
+mod automatic;
 mod forward;
 mod list;
 mod observe;
+mod overlap;
 mod plan;
+mod queue;
 mod relay;
 mod respond;
 mod wait;
 mod watch;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, Response};
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::mode::Mode;
 use sluice_core::request::{RequestInfo, Verb};
-use sluice_core::runtime::clock;
-use sluice_core::status::{Refusal, Stage};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
+use sluice_core::status::Refusal;
 
 use crate::access::{AccessRequest, is_anonymous};
 use crate::aggregation::Origin;
@@ -34,12 +32,16 @@ use crate::feed::{CountedRead, Feed, FeedKey};
 use crate::read::{Read, Version, client_timeout};
 use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
-use attempt::{Attempt, Served};
+use attempt::Attempt;
+use automatic::Meter;
+use queue::CapacityOnly;
 use wait::{Wait, count_until_sent};
 
 pub use forward::Forwarding;
 pub use observe::Observation;
 pub(crate) use observe::Sampler;
+pub(crate) use overlap::OverlappingLists;
+pub use queue::Admission;
 pub use relay::Relay;
 
 /// The size of one piece of a body. A response in flight holds about two.
@@ -47,13 +49,6 @@ const FRAME_BYTES: usize = 64 * 1024;
 
 /// A page of at most so many items is not a large list. kubectl and client-go ask for this size.
 const PAGE_ITEMS: u64 = 500;
-
-/// No list of a resource of this size is large.
-const SMALL_RESOURCE_BYTES: u64 = 1 << 20;
-
-/// How long a large list waits for a permit, and how often it tries the cache meanwhile.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
-const QUEUE_RETRY: Duration = Duration::from_millis(250);
 
 /// What became of a read of a cached resource.
 #[non_exhaustive]
@@ -83,20 +78,24 @@ impl Outcome {
     }
 }
 
-enum Queued {
-    Served(Served),
-    Permitted(OwnedSemaphorePermit),
-    TimedOut,
-}
-
 impl Cache {
-    /// Whether a request reads a resource that the policy names.
+    /// Whether a request reads a resource that the policy names, or lets it cache automatically.
     #[must_use]
     pub fn covers(&self, info: &RequestInfo) -> bool {
         matches!(info.verb(), Verb::Get | Verb::List | Verb::Watch)
             && info.is_resource()
             && info.subresource().is_empty()
-            && self.counts(info.group(), info.resource()).is_some()
+            && self.covers_resource(info)
+    }
+
+    fn covers_resource(&self, info: &RequestInfo) -> bool {
+        let settings = self.shared.settings.load();
+        // Consistent gets are frequent, and no feed would serve them.
+        let is_always_forwarded = info.verb() == Verb::Get
+            && info.resource_version().is_empty()
+            && settings.metastore_prefix.is_none();
+        settings.names(info.group(), info.resource())
+            || (!is_always_forwarded && settings.is_automatic_for(info.group(), info.resource()))
     }
 
     /// How a request that it covers would probably end, as [`Outcome::name`] says it. This starts no
@@ -104,7 +103,7 @@ impl Cache {
     #[must_use]
     pub fn predict(&self, info: &RequestInfo) -> &'static str {
         let is_ready = |encoding| {
-            let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
+            let feed = self.serving_feed(info.group(), info.version(), info.resource(), encoding);
             feed.is_some_and(|it| it.is_ready())
         };
         let miss = match Read::parse(info, &HeaderMap::new()) {
@@ -119,7 +118,8 @@ impl Cache {
                     Mode::Enforce | Mode::Off => ReadResult::Hit.name(),
                 };
             }
-            Ok(_) => Miss::Cold,
+            Ok(_) if self.is_named(info.group(), info.resource()) => Miss::Cold,
+            Ok(_) => Miss::Uncached,
         };
         ReadResult::Forwarded(miss).name()
     }
@@ -143,9 +143,19 @@ impl Cache {
         headers: &HeaderMap,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> Outcome {
-        let outcome = self
-            .decide(context, info, headers, is_short_of_capacity)
-            .await;
+        let admission = &mut CapacityOnly(is_short_of_capacity);
+        self.read_under(context, info, headers, admission).await
+    }
+
+    /// As [`Cache::read`], in front of overload protection.
+    pub async fn read_under(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+        admission: &mut impl Admission,
+    ) -> Outcome {
+        let outcome = self.decide(context, info, headers, admission).await;
         if let Some(counts) = self.counts(info.group(), info.resource()) {
             counts.add(outcome.result());
         }
@@ -157,7 +167,7 @@ impl Cache {
         context: &RequestContext,
         info: &RequestInfo,
         headers: &HeaderMap,
-        is_short_of_capacity: impl Fn() -> bool,
+        admission: &mut impl Admission,
     ) -> Outcome {
         let (group, version) = (info.group(), info.version());
         if !self
@@ -168,9 +178,21 @@ impl Cache {
             return Outcome::Forward(Forwarding::new(Miss::Aggregated, info.is_watch()));
         }
         let mut attempt = self.attempt(context, info, headers);
+        let mut meter = None;
+        if let Ok(attempt) = &mut attempt {
+            meter = Meter::new(self, attempt, || admission.is_short_of_capacity());
+            if let Some(meter) = &mut meter
+                && Box::pin(meter.wait_in_burst(attempt)).await
+            {
+                attempt.wait = Wait::InBurst;
+            }
+        }
         let feed = attempt.as_ref().ok().and_then(Attempt::feed);
         let mut counted = None;
-        if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed) {
+        if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed)
+            && attempt.wait != Wait::InBurst
+        {
+            let is_short_of_capacity = || admission.is_short_of_capacity();
             (attempt.wait, counted) = attempt.choose_wait(feed, is_short_of_capacity);
         }
         let mut outcome = match (&attempt, &feed) {
@@ -181,25 +203,10 @@ impl Cache {
             (Ok(_), None) => Outcome::Forward(Forwarding::new(Miss::Cold, info.is_watch())),
             (Err(miss), _) => Outcome::Forward(Forwarding::new(*miss, info.is_watch())),
         };
-        let attempt = attempt.ok().map(Attempt::for_queue);
-        // A caller without rights must not occupy the queue.
-        if let Outcome::Forward(forwarding) = &mut outcome
-            && !matches!(forwarding.miss, Miss::Access | Miss::Small)
-            && self.is_large_list(info)
-        {
-            let waiting = self.queue(
-                attempt.as_ref(),
-                forwarding.miss,
-                queue_deadline(context, info),
-            );
-            match Box::pin(waiting).await {
-                Queued::Served((response, is_stale)) => {
-                    outcome = Outcome::Served(response, is_stale)
-                }
-                Queued::Permitted(permit) => forwarding.permit = Some(permit),
-                Queued::TimedOut => outcome = Outcome::Rejected(queue_timeout(context, info)),
-            }
-        }
+        let is_fair = matches!(outcome, Outcome::Forward(_)) && admission.has_fair_queue();
+        let attempt = attempt.ok().map(|attempt| attempt.for_queue(is_fair));
+        self.queue((context, info), attempt.as_ref(), admission, &mut outcome)
+            .await;
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
             && !matches!(
                 forwarding.miss,
@@ -208,11 +215,17 @@ impl Cache {
         {
             forwarding.relay = Relay::new(self, attempt);
         }
+        if let Some(meter) = meter {
+            meter.attach(&mut outcome);
+        }
         match (feed, attempt) {
             (Some(feed), Some(attempt)) => account(feed, &attempt, counted, outcome),
             (None, Some(attempt)) if attempt.could_be_served() => {
                 if let Outcome::Forward(forwarding) = &mut outcome {
-                    forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
+                    match self.is_named(group, info.resource()) {
+                        true => forwarding.start = Some((Arc::clone(self), attempt.feed_key())),
+                        false => forwarding.miss = Miss::Uncached,
+                    }
                 }
                 outcome
             }
@@ -246,59 +259,6 @@ impl Cache {
             timeout: client_timeout(info),
         })
     }
-
-    fn is_large_list(&self, info: &RequestInfo) -> bool {
-        // An apiserver ignores the limit of a list at version 0.
-        let is_page =
-            info.resource_version() != "0" && info.limit().is_some_and(|it| it.get() <= PAGE_ITEMS);
-        let is_streaming = info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
-        let is_small = |encoding| {
-            let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
-            let contents = feed.and_then(|it| it.contents());
-            contents.is_some_and(|it| it.sizes().raw_bytes < SMALL_RESOURCE_BYTES)
-        };
-        (if info.is_watch() {
-            is_streaming
-        } else {
-            info.is_list() && !is_page
-        }) && !is_narrow(info.field_selector())
-            && ![Encoding::Json, Encoding::Protobuf]
-                .into_iter()
-                .any(is_small)
-    }
-
-    /// Waits for a permit. If the cause of the miss goes away first, the cache serves it after all.
-    async fn queue(
-        &self,
-        attempt: Option<&Attempt<'_>>,
-        mut miss: Miss,
-        deadline: Instant,
-    ) -> Queued {
-        let mut acquiring = pin!(self.forwarded_lists.load_full().acquire_owned());
-        loop {
-            let wait = QUEUE_RETRY.min(deadline.saturating_duration_since(clock::now()));
-            let permit = timeout(wait, &mut acquiring)
-                .await
-                .ok()
-                .and_then(Result::ok);
-            // A list that has its permit does not wait for another review or proof.
-            let is_retried = matches!(miss, Miss::Cold | Miss::Lagging)
-                || (matches!(miss, Miss::Unreviewed | Miss::Barrier) && permit.is_none());
-            if let Some(attempt) = attempt.filter(|_| is_retried)
-                && let Some(feed) = attempt.feed().filter(|it| it.is_ready())
-            {
-                match attempt.serve(&feed).await {
-                    Ok(served) => return Queued::Served(served),
-                    Err(again) => miss = again,
-                }
-            }
-            match permit {
-                Some(permit) => return Queued::Permitted(permit),
-                None if clock::now() >= deadline => return Queued::TimedOut,
-                None => {}
-            }
-        }
-    }
 }
 
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
@@ -330,26 +290,4 @@ fn account(
         forwarding.missed = would_be_saved.then_some(feed);
     }
     outcome
-}
-
-/// A client with a timeout gets its 429 in time to retry.
-fn queue_deadline(context: &RequestContext, info: &RequestInfo) -> Instant {
-    let latest = clock::now() + QUEUE_TIMEOUT;
-    client_timeout(info).map_or(latest, |it| latest.min(context.received + it / 2))
-}
-
-fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {
-    let message = format!(
-        "too many large lists of {} cannot be served from the cache; try again later, or list in pages of {PAGE_ITEMS}",
-        info.resource()
-    );
-    let mut refusal = Refusal::new(
-        Stage::Limit,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        message,
-    );
-    // Request ids are consecutive, which spreads the retries.
-    refusal.retry_after = u32::try_from(context.id.0 % 5 + 1).ok();
-    refusal
 }

@@ -134,7 +134,7 @@ impl Relay {
         let Operation::Watch(options) = read.operation else {
             return None;
         };
-        (options.sends_bookmarks || options.after.is_some()).then(|| {
+        options.shows_progress().then(|| {
             Box::new(Relay {
                 cache: Arc::downgrade(cache),
                 key: attempt.feed_key(),
@@ -223,10 +223,14 @@ impl Follower {
         Ok(None)
     }
 
-    /// Tries to take over between events. Otherwise the feed's progress wakes the task.
+    /// Tries to take over between events. Otherwise the feed's start or progress wakes the task.
     fn take_over_idle(&mut self, cx: &mut Context<'_>) -> Option<Body> {
-        let (seen, (_, feed)) = (self.seen?, self.feed()?);
-        let progressed = self.progressed.insert(Box::pin(feed.backfill.progressed()));
+        let (seen, cache) = (self.seen?, self.relay.cache.upgrade()?);
+        let started = Arc::clone(&cache.feed_started).notified_owned();
+        let progressed = self
+            .feed()
+            .map_or(started, |(_, feed)| feed.backfill.progressed());
+        let progressed = self.progressed.insert(Box::pin(progressed));
         if progressed.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
@@ -235,8 +239,7 @@ impl Follower {
 
     fn feed(&self) -> Option<(Arc<Cache>, Arc<Feed>)> {
         let (cache, key) = (self.relay.cache.upgrade()?, &self.relay.key);
-        cache.counts(&key.group, &key.resource)?;
-        let feed = cache.feed(&key.group, &key.version, &key.resource, key.encoding)?;
+        let feed = cache.serving_feed(&key.group, &key.version, &key.resource, key.encoding)?;
         (cache.mode() == Mode::Enforce).then_some((cache, feed))
     }
 

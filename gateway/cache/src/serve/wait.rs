@@ -1,7 +1,7 @@
 //! Decides whether a consistent read waits for proof that the cache is current.
 //!
 //! A proof can take a second. The read waits only if an apiserver would take as long to send the
-//! result, if many reads share the proof, or if the apiservers are short of capacity.
+//! result, if many clients share the proof, or if the apiservers are short of capacity.
 
 use http::Response;
 use sluice_core::body::Body;
@@ -9,6 +9,7 @@ use sluice_core::runtime::clock;
 
 use super::PAGE_ITEMS;
 use super::attempt::{Attempt, NAMED_WAIT};
+use super::queue::SMALL_RESOURCE_BYTES;
 use crate::contents::Contents;
 use crate::feed::{BURST_SIZE, CountedRead, Feed, History, Phase};
 use crate::read::{Operation, Version};
@@ -21,6 +22,8 @@ pub(super) enum Wait {
     Allowed,
     /// A watch that lets others gather for the proof, or that waits for the history to resume from.
     InBurst,
+    /// As `Allowed`, and it outwaits a slow review, because its turn in the fair queue ends any wait.
+    InFairQueue,
 }
 
 impl Wait {
@@ -46,9 +49,13 @@ impl Attempt<'_> {
     }
 
     /// A list in the queue waits anyway, so it may as well wait for a proof.
-    pub(super) fn for_queue(mut self) -> Self {
-        if self.wait == Wait::Never {
-            self.wait = Wait::Allowed;
+    pub(super) fn for_queue(mut self, is_fair: bool) -> Self {
+        if self.wait != Wait::InBurst {
+            self.wait = if is_fair {
+                Wait::InFairQueue
+            } else {
+                Wait::Allowed
+            };
         }
         self
     }
@@ -92,10 +99,23 @@ impl Attempt<'_> {
             // It is not counted, or the wave's wait would make other reads a burst.
             return (Wait::InBurst, None);
         }
-        let counted = is_counted.then(|| feed.concurrent_reads.join(caller, now));
-        let readers = feed.concurrent_reads.size(caller, now).max(1);
-        let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
-        let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
+        let (reads, is_watch) = (&feed.concurrent_reads, self.info.is_watch());
+        let counted = is_counted.then(|| reads.join(caller, self.context.client.ip(), now));
+        let readers = reads.size(caller, now).max(1);
+        // A watch waits once, but a client's workers would wait again for each list.
+        let burst = if is_watch {
+            readers
+        } else {
+            reads.clients(caller)
+        };
+        // A proof for one small list spares even a busy apiserver nothing.
+        let is_small = |contents: &Contents| contents.sizes().raw_bytes < SMALL_RESOURCE_BYTES;
+        let is_trivial = || !is_watch && readers == 1 && contents.is_some_and(is_small);
+        let pays_alone = || {
+            let readers = readers.max(feed.shared.demands.recent_lists(&feed.key, now));
+            self.is_slow_to_forward(contents, readers) || (is_short_of_capacity() && !is_trivial())
+        };
+        let wait = Wait::of(burst, is_watch, self.is_narrow, pays_alone);
         (wait, counted)
     }
 

@@ -164,7 +164,7 @@ impl ApiServer {
                 self.review(&serde_json::from_slice(&body).unwrap()).await
             }
             (_, "/flagz") => respond(StatusCode::NOT_FOUND, Body::default()),
-            (_, "/api/v1") => ok(
+            ("", path) if path.starts_with("/api/v") => ok(
                 json!({"resources": [{"name": "configmaps", "kind": "ConfigMap", "namespaced": true}]}),
             ),
             (_, "/version") => ok("{}"),
@@ -284,7 +284,8 @@ impl OpenWatch {
                 if !is_stuck && let Some((revision, line)) = state.next_event(&self.info, self.sent)
                 {
                     self.sent = revision;
-                    return Some(line);
+                    // ConfigMaps exist in any version, so that a test can have many feeds.
+                    return Some(line.replace("\"v1\"", &json!(self.info.version()).to_string()));
                 }
                 if now >= self.next_bookmark {
                     self.next_bookmark = now + BOOKMARK_EVERY;

@@ -84,6 +84,7 @@ audit: {{path: state/audit.log}}
 
 # Keeps a restart to about a second. Set it to false when you add a replica.
 singleGateway: {is_single}
+drainTimeout: 50s    # a replica that stops moves its watches to the others over this time
 
 # Replicas share deletion counts, latches and overrides through a Lease in kube-system.
 sharedGuardState: {{}}
@@ -212,22 +213,28 @@ fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => "",
         false => "  - secrets    # held unencrypted in the gateway's memory\n",
     };
+    let exclude = match args.no_cache_secrets {
+        true => "  exclude: [secrets]\n",
+        false => "",
+    };
     let cidrs = match survey.has_service_cidrs {
         true => "  - servicecidrs.networking.k8s.io\n",
         false => "",
     };
     let mode = with_modes("POLICY_MODE\n", args);
+    let limit = survey.size.cache_limit();
     let is_local = survey.has_only_node_and_rbac;
     format!(
         "\
-# Serves lists and watches of these resources from memory. After adding one, grant the gateway
-# access to it: sluice check --config sluice.yaml --print-rbac {name} | kubectl apply -f -
+# Serves lists and watches from memory. After a change, grant the gateway the rights that it
+# needs: sluice check --config sluice.yaml --print-rbac {name} | kubectl apply -f -
 apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
 metadata: {{name: default}}
 spec:
   cluster: {name}
-{mode}  resources:    # what kubelets and kube-proxy watch, and namespaces
+{mode}  automatic: true    # any resource, while that saves the apiservers more than it costs
+{exclude}  resources:    # from their first read: what kubelets and kube-proxy watch, and namespaces
   - pods
   - nodes
   - namespaces
@@ -236,7 +243,7 @@ spec:
   - endpointslices.discovery.k8s.io
   - csidrivers.storage.k8s.io
   - runtimeclasses.node.k8s.io
-{cidrs}  memoryLimit: 1Gi    # a resource that does not fit is forwarded
+{cidrs}  memoryLimit: {limit}    # raise it as the cluster grows: a resource that does not fit is forwarded
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
   # each read, and is suspended while an apiserver's /flagz shows another authorizer.

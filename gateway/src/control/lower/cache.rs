@@ -20,6 +20,9 @@ pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Setting
             .map(|it| CachedResource::new(it))
             .collect();
         settings.memory_limit = spec.memory_limit.bytes();
+        settings.is_automatic = spec.automatic;
+        let excluded = spec.exclude.iter();
+        settings.excluded = excluded.map(|name| CachedResource::new(name)).collect();
         settings.stale_for = spec.stale_for.as_ref().map(|it| it.get());
         settings.verify_every = spec.verify_every.get();
         settings.max_forwarded_lists = spec.max_forwarded_lists.get().get() as usize;

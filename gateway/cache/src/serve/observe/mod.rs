@@ -7,6 +7,7 @@
 mod copy;
 mod results;
 mod sample;
+mod takeovers;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
 use super::attempt::Attempt;
+use super::automatic::Meter;
 use super::plan::Plan;
 use super::wait::count_until_sent;
 use crate::access::AccessRequest;
@@ -27,6 +29,7 @@ use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::comparisons::ObservingStatus;
 use crate::feed::{CountedRead, Feed, FeedKey};
+use crate::read::Operation;
 use crate::status::{Miss, ReadResult};
 use results::Expected;
 
@@ -41,7 +44,10 @@ pub struct Observation {
     feed: Option<Arc<Feed>>,
     /// The feed that is missing.
     start: Option<FeedKey>,
+    meter: Option<Box<Meter>>,
     counted: Option<CountedRead>,
+    /// For a watch, the feed that could take it over after an apiserver has started it.
+    takeover: Option<FeedKey>,
     /// Set if a result may be compared next.
     expected: Option<Box<Expected>>,
 }
@@ -54,6 +60,17 @@ impl Cache {
             cluster: self.shared.cluster.name(),
             comparisons: self.comparisons(),
         })
+    }
+
+    /// The open watches that observe mode did not count as `would_hit`, but that a feed would have
+    /// taken over.
+    #[must_use]
+    pub fn observed_takeovers(&self) -> u64 {
+        let feeds = self.feeds.load();
+        let ready = feeds.iter().filter(|feed| feed.is_ready());
+        ready
+            .map(|feed| self.sampler.takeovers.count(&feed.key))
+            .sum()
     }
 
     /// Takes the place of [`Cache::read_with`] in observe mode.
@@ -71,7 +88,9 @@ impl Cache {
             access_request: None,
             feed: None,
             start: None,
+            meter: None,
             counted: None,
+            takeover: None,
             expected: None,
         };
         let is_local = (self.aggregation).is_local(&self.shared, info.group(), info.version());
@@ -85,6 +104,14 @@ impl Cache {
     }
 }
 
+impl Attempt<'_> {
+    fn could_be_taken_over(&self) -> bool {
+        let contents = || self.feed()?.contents();
+        matches!(self.read.operation, Operation::Watch(options) if options.shows_progress())
+            && contents().is_none_or(|contents| self.selector(&contents).is_some())
+    }
+}
+
 impl Observation {
     fn predict(
         &mut self,
@@ -94,8 +121,14 @@ impl Observation {
         if !attempt.could_be_served() {
             return Err(Miss::Narrow);
         }
+        self.takeover = attempt.could_be_taken_over().then(|| attempt.feed_key());
         self.access_request = Some(Arc::clone(&attempt.access_request));
+        self.meter = Meter::new(&self.cache, &attempt, &is_short_of_capacity);
         let Some(feed) = attempt.feed() else {
+            let info = attempt.info;
+            if !self.cache.is_named(info.group(), info.resource()) {
+                return Err(Miss::Uncached);
+            }
             self.start = Some(attempt.feed_key());
             return Err(Miss::Cold);
         };
@@ -134,12 +167,19 @@ impl Observation {
             sample::compare_decision(&cache, access_request, info, status);
         }
         if status == StatusCode::OK {
+            if let Some(meter) = self.meter {
+                meter.finish(miss, response);
+            }
             // As when enforcing, only a successful read starts a feed.
             let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
             let started = (self.start.zip(encoding))
                 .and_then(|(key, encoding)| cache.start_feed(FeedKey { encoding, ..key }, false));
             if let Some(feed) = started.or(self.feed) {
                 feed.usage.note_use(info.is_watch());
+            }
+            if let Some((key, encoding)) = self.takeover.zip(encoding).filter(|_| miss.is_some()) {
+                let takeover = cache.sampler.takeovers.add(FeedKey { encoding, ..key });
+                *response = std::mem::take(response).map(|body| body.watched(takeover));
             }
             if let Some(expected) = self.expected {
                 sample::compare_result(&cache, *expected, response);

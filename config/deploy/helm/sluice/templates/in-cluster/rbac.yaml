@@ -29,6 +29,9 @@ rules:
 {{- $parts := splitn "." 2 . }}
 - { apiGroups: [{{ $parts._1 | default "" | quote }}], resources: [{{ quote $parts._0 }}], verbs: [list, watch] }
 {{- end }}
+{{- if dig "spec" "automatic" false . }}
+- { apiGroups: ["*"], resources: ["*"], verbs: [list, watch] }
+{{- end }}
 {{- if dig "spec" "authorization" "local" false . }}
 - { apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings, clusterroles, clusterrolebindings], verbs: [list, watch] }
 - { nonResourceURLs: [/flagz], verbs: [get] }

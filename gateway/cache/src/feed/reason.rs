@@ -1,0 +1,64 @@
+//! Why a feed exists.
+
+use std::time::Instant;
+
+use super::Feed;
+
+/// When memory is short, earlier ones give way to later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    /// It takes no new reads, and stops when its watches have ended by themselves.
+    Draining,
+    /// The previous process had it in use.
+    Restart,
+    Demand,
+    Policy,
+    Guards,
+}
+
+impl Reason {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Reason::Draining => "draining",
+            Reason::Restart => "restart",
+            Reason::Demand => "demand",
+            Reason::Policy => "policy",
+            Reason::Guards => "guards",
+        }
+    }
+}
+
+impl Feed {
+    /// The greatest reason that applies.
+    pub(crate) fn reason(&self, now: Instant) -> Reason {
+        let settings = self.shared.settings.load();
+        if self.usage.is_viewed(now) {
+            Reason::Guards
+        } else if settings.names(&self.key.group, &self.key.resource) {
+            Reason::Policy
+        } else if self.usage.has_paid(now) {
+            Reason::Demand
+        } else if self.usage.is_in_demand(now) {
+            Reason::Restart
+        } else {
+            Reason::Draining
+        }
+    }
+
+    /// Whether it takes clients' new reads.
+    pub(crate) fn is_serving(&self, now: Instant) -> bool {
+        let (settings, key) = (self.shared.settings.load(), &self.key);
+        settings.names(&key.group, &key.resource)
+            || (self.usage.is_in_demand(now)
+                && settings.is_automatic_for(&key.group, &key.resource))
+    }
+
+    /// Its recent reads and open watches.
+    pub(crate) fn uses(&self, now: Instant) -> f64 {
+        if let Some(demand) = self.shared.demands.get(&self.key) {
+            return demand.uses(now);
+        }
+        let watchers = self.contents().map(|contents| contents.sizes().watchers);
+        self.usage.uses(watchers.unwrap_or(0), now)
+    }
+}

@@ -1,0 +1,222 @@
+//! Where a list waits until it may be forwarded: in the caller's fair queue if there is one, and
+//! otherwise for one of `maxForwardedLists` permits. The cache may still serve it meanwhile.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use sluice_core::context::RequestContext;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::{Refusal, Stage};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use super::attempt::{Attempt, Served};
+use super::{Outcome, PAGE_ITEMS};
+use crate::cache::Cache;
+use crate::codec::Encoding;
+use crate::read::client_timeout;
+use crate::selector::is_narrow;
+use crate::status::Miss;
+
+/// No list of a resource of this size is large.
+pub(super) const SMALL_RESOURCE_BYTES: u64 = 1 << 20;
+
+/// How long a large list waits for a permit, and how often it tries the cache meanwhile.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
+const QUEUE_RETRY: Duration = Duration::from_millis(250);
+
+/// The overload protection that one read has to pass if it is forwarded.
+pub trait Admission {
+    /// While this holds, consistent reads wait for the cache although forwarding might be quicker.
+    fn is_short_of_capacity(&self) -> bool;
+
+    /// Whether it queues lists itself, which replaces the cache's limit on them.
+    fn has_fair_queue(&self) -> bool {
+        false
+    }
+
+    /// Returns when the fair queue has admitted or shed the read; the caller acts on that after an
+    /// [`Outcome::Forward`]. Dropping the future leaves the queue. A read can also be forwarded
+    /// without having finished this wait.
+    fn wait_for_seats(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
+    /// The read begins to wait in the cache's own queue.
+    fn note_queued(&mut self) {}
+}
+
+/// Tells only whether the apiservers are short of capacity.
+pub(super) struct CapacityOnly<F>(pub(super) F);
+
+impl<F: Fn() -> bool> Admission for CapacityOnly<F> {
+    fn is_short_of_capacity(&self) -> bool {
+        (self.0)()
+    }
+}
+
+enum Queued {
+    Served(Served),
+    Permitted(OwnedSemaphorePermit),
+    TimedOut,
+}
+
+impl Cache {
+    /// Holds back a list that is to be forwarded, and changes its outcome if it is served or rejected.
+    pub(super) async fn queue(
+        &self,
+        (context, info): (&RequestContext, &RequestInfo),
+        attempt: Option<&Attempt<'_>>,
+        admission: &mut impl Admission,
+        outcome: &mut Outcome,
+    ) {
+        let Outcome::Forward(forwarding) = outcome else {
+            return;
+        };
+        let miss = forwarding.miss;
+        if admission.has_fair_queue() {
+            if let Some(attempt) =
+                attempt.filter(|_| is_transient(miss) && info.list_shape().is_some())
+                && let Some((response, is_stale)) =
+                    Box::pin(serve_while_queued(attempt, miss, admission)).await
+            {
+                *outcome = Outcome::Served(response, is_stale);
+            }
+            return;
+        }
+        // A caller without rights must not occupy the queue.
+        if !matches!(miss, Miss::Access | Miss::Small)
+            && self.is_named(info.group(), info.resource())
+            && self.is_large_list(info)
+        {
+            if self.forwarded_lists.load().available_permits() == 0 {
+                admission.note_queued();
+            }
+            let deadline = queue_deadline(context, info);
+            match Box::pin(self.wait_for_permit(attempt, miss, deadline)).await {
+                Queued::Served((response, is_stale)) => {
+                    *outcome = Outcome::Served(response, is_stale)
+                }
+                Queued::Permitted(permit) => forwarding.permit = Some(permit),
+                Queued::TimedOut => *outcome = Outcome::Rejected(queue_timeout(context, info)),
+            }
+        }
+    }
+
+    fn is_large_list(&self, info: &RequestInfo) -> bool {
+        // An apiserver ignores the limit of a list at version 0.
+        let is_page =
+            info.resource_version() != "0" && info.limit().is_some_and(|it| it.get() <= PAGE_ITEMS);
+        let is_streaming = info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
+        let is_small = |encoding| {
+            let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
+            let contents = feed.and_then(|it| it.contents());
+            contents.is_some_and(|it| it.sizes().raw_bytes < SMALL_RESOURCE_BYTES)
+        };
+        (if info.is_watch() {
+            is_streaming
+        } else {
+            info.is_list() && !is_page
+        }) && !is_narrow(info.field_selector())
+            && ![Encoding::Json, Encoding::Protobuf]
+                .into_iter()
+                .any(is_small)
+    }
+
+    /// Waits for a permit. If the cause of the miss goes away first, the cache serves it after all.
+    async fn wait_for_permit(
+        &self,
+        attempt: Option<&Attempt<'_>>,
+        mut miss: Miss,
+        deadline: Instant,
+    ) -> Queued {
+        let mut acquiring = pin!(self.forwarded_lists.load_full().acquire_owned());
+        loop {
+            let wait = QUEUE_RETRY.min(deadline.saturating_duration_since(clock::now()));
+            let permit = timeout(wait, &mut acquiring)
+                .await
+                .ok()
+                .and_then(Result::ok);
+            // A list that has its permit does not wait for another review or proof.
+            let is_retried = matches!(miss, Miss::Cold | Miss::Lagging)
+                || (matches!(miss, Miss::Unreviewed | Miss::Barrier) && permit.is_none());
+            if let Some(attempt) = attempt.filter(|_| is_retried)
+                && let Some(feed) = attempt.feed().filter(|it| it.is_ready())
+            {
+                match attempt.serve(&feed).await {
+                    Ok(served) => return Queued::Served(served),
+                    Err(again) => miss = again,
+                }
+            }
+            match permit {
+                Some(permit) => return Queued::Permitted(permit),
+                None if clock::now() >= deadline => return Queued::TimedOut,
+                None => {}
+            }
+        }
+    }
+}
+
+/// Whether the cache may serve the read after all, given more time.
+fn is_transient(miss: Miss) -> bool {
+    matches!(
+        miss,
+        Miss::Uncached
+            | Miss::Cold
+            | Miss::Lagging
+            | Miss::Small
+            | Miss::Unreviewed
+            | Miss::Barrier
+    )
+}
+
+/// Waits in the fair queue, and returns the cache's response if that is ready first.
+async fn serve_while_queued(
+    attempt: &Attempt<'_>,
+    mut miss: Miss,
+    admission: &mut impl Admission,
+) -> Option<Served> {
+    let mut seats = pin!(admission.wait_for_seats());
+    while is_transient(miss) {
+        if timeout(QUEUE_RETRY, &mut seats).await.is_ok() {
+            return None;
+        }
+        let Some(feed) = attempt.feed().filter(|feed| feed.current().is_some()) else {
+            continue;
+        };
+        tokio::select! {
+            biased;
+            result = attempt.serve(&feed) => match result {
+                Ok(served) => return Some(served),
+                Err(again) => miss = again,
+            },
+            () = &mut seats => return None,
+        }
+    }
+    seats.await;
+    None
+}
+
+/// A client with a timeout gets its 429 in time to retry.
+fn queue_deadline(context: &RequestContext, info: &RequestInfo) -> Instant {
+    let latest = clock::now() + QUEUE_TIMEOUT;
+    client_timeout(info).map_or(latest, |it| latest.min(context.received + it / 2))
+}
+
+fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {
+    let message = format!(
+        "too many large lists of {} cannot be served from the cache; try again later, or list in pages of {PAGE_ITEMS}",
+        info.resource()
+    );
+    let mut refusal = Refusal::new(
+        Stage::Limit,
+        StatusCode::TOO_MANY_REQUESTS,
+        "TooManyRequests",
+        message,
+    );
+    // Request ids are consecutive, which spreads the retries.
+    refusal.retry_after = u32::try_from(context.id.0 % 5 + 1).ok();
+    refusal
+}
