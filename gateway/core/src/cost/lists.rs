@@ -59,6 +59,8 @@ struct Tables {
     similar: Sizes,
     /// Whole collections, by resource and namespace.
     collections: Sizes,
+    /// The watch cache's resources. Unlike a response, which may be a table, they bound every list.
+    cached: Sizes,
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +71,12 @@ struct Size {
     key: u64,
     bytes: u64,
     at: Instant,
+}
+
+impl Size {
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.at) <= FRESH
+    }
 }
 
 impl Sizes {
@@ -91,6 +99,7 @@ struct Query {
     exact: u64,
     similar: u64,
     collection: u64,
+    resource: u64,
     is_whole: bool,
     /// It reads the objects of one node from the apiserver's cache.
     is_of_one_node: bool,
@@ -103,6 +112,8 @@ struct Query {
 #[derive(Clone, Copy, Debug)]
 struct Estimate {
     returned: u64,
+    /// `returned` without the margin for uncertainty.
+    likely: u64,
     known: Option<u64>,
     scan_bytes: u64,
 }
@@ -110,6 +121,10 @@ struct Estimate {
 impl Estimate {
     fn units(self) -> u64 {
         of_bytes(self.returned + self.scan_bytes)
+    }
+
+    fn likely_units(self) -> u64 {
+        of_bytes(self.likely + self.scan_bytes)
     }
 }
 
@@ -120,16 +135,23 @@ impl Tables {
             .exact
             .get(query.exact)
             .or(whole.filter(|_| query.is_whole));
-        let is_fresh = same.is_some_and(|it| now.saturating_duration_since(it.at) <= FRESH);
-        let returned = match same.or_else(|| self.similar.get(query.similar)) {
+        let is_fresh = same.is_some_and(|size| size.is_fresh(now));
+        let cached = self
+            .cached
+            .get(query.resource)
+            .filter(|size| size.is_fresh(now));
+        let bound = cached.map_or(query.full_page, |size| size.bytes.min(query.full_page));
+        let seen = same.or_else(|| self.similar.get(query.similar));
+        let returned = match seen {
             Some(size) if is_fresh || query.is_of_one_node => size.bytes,
-            Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(query.full_page)),
-            None if query.is_of_one_node => UNSEEN_NODE_BYTES.min(query.full_page),
-            None => UNSEEN_BYTES.min(query.full_page),
+            Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(bound)),
+            None if query.is_of_one_node => UNSEEN_NODE_BYTES.min(bound),
+            None => UNSEEN_BYTES.min(bound),
         };
         let scanned = whole.zip(query.scan_divisor);
         Estimate {
             returned,
+            likely: seen.or(whole).map_or(0, |size| size.bytes.min(returned)),
             known: same.map(|it| it.bytes),
             scan_bytes: scanned.map_or(0, |(size, divisor)| size.bytes / divisor),
         }
@@ -162,6 +184,7 @@ impl CostModel {
             exact: self.hash((resource, info.namespace(), selectors, page)),
             similar: self.hash((resource, shape.is_cluster_wide, kind, is_of_one_node, page)),
             collection: self.hash((resource, info.namespace())),
+            resource: self.hash((resource, "")),
             is_whole: shape.has_no_selector && shape.is_unpaged,
             is_of_one_node,
             full_page: page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES)),
@@ -177,7 +200,9 @@ impl CostModel {
     /// Takes the size of a resource in all namespaces from the watch cache.
     pub fn set_size(&self, cluster: &str, group: &str, resource: &str, bytes: u64, now: Instant) {
         let key = self.hash(((cluster, group, resource), ""));
-        self.tables.lock().collections.record(key, bytes, now);
+        let mut tables = self.tables.lock();
+        tables.collections.record(key, bytes, now);
+        tables.cached.record(key, bytes, now);
     }
 
     fn hash(&self, key: impl Hash) -> u64 {
@@ -211,6 +236,20 @@ impl ListCost {
     #[must_use]
     pub fn revised_units(&self, now: Instant) -> u64 {
         self.model.tables.lock().estimate(&self.query, now).units()
+    }
+
+    /// The cost by the last known sizes, however old. [`ListCost::units`] adds a margin to it, in case
+    /// the list has grown or was never seen.
+    #[must_use]
+    pub fn likely_units(&self) -> u64 {
+        self.estimate.likely_units()
+    }
+
+    /// The same with what has been learned since the estimate was made.
+    #[must_use]
+    pub fn revised_likely_units(&self, now: Instant) -> u64 {
+        let tables = self.model.tables.lock();
+        tables.estimate(&self.query, now).likely_units()
     }
 
     /// The expected size of the response before compression.
@@ -304,6 +343,16 @@ mod tests {
         unseen.record(30_000_000, now);
         unseen.record(500, now);
         assert_eq!(estimate(&model, pods, now).units(), 226);
+    }
+
+    #[test]
+    fn an_unknown_list_is_no_larger_than_its_cached_resource() {
+        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
+        model.set_size("prod", "", "pods", 250_000, now);
+        let selected = "/api/v1/namespaces/a/pods?labelSelector=app";
+        assert_eq!(estimate(&model, selected, now).units(), 3);
+        // The feed has stopped.
+        assert_eq!(estimate(&model, selected, now + 2 * FRESH).units(), 101);
     }
 
     #[test]

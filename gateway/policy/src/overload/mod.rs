@@ -21,6 +21,7 @@ mod queue;
 pub(crate) mod scanner;
 mod status;
 mod transfers;
+mod uncertain;
 
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,7 @@ use super::limit::LIMIT_MIN;
 use super::observe::WouldQueue;
 use super::queue::{FairQueue, Position};
 use super::transfers::Transfer;
+use super::uncertain::{Overlap, UncertainLists};
 use super::{ByLane, SEATS_MAX};
 
 /// Requests waiting in one lane. Each keeps its headers, some KiB.
@@ -79,6 +80,14 @@ pub(super) enum Joined {
     WouldWait(WouldQueue),
 }
 
+/// How a request stands in [`UncertainLists`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Sizing {
+    /// Set if it is counted there.
+    resource: Option<u64>,
+    is_trial: bool,
+}
+
 #[derive(Debug)]
 struct Request {
     flow: u64,
@@ -87,6 +96,7 @@ struct Request {
     cost: u64,
     /// To estimate a list again, since the first response of a herd tells the size of the rest.
     list: Option<Box<ListCost>>,
+    sizing: Sizing,
     /// Its group in [`WaitingLists`], if it is a large list that can be made to wait.
     group: Option<u64>,
     /// The seats that it holds, or waits for.
@@ -107,9 +117,11 @@ impl Request {
 
     /// The cost by what is known now. `cost` stays what the fair queue was charged.
     fn revised_cost(&self, now: Instant) -> u64 {
-        self.list
-            .as_ref()
-            .map_or(self.cost, |it| it.revised_units(now))
+        match &self.list {
+            Some(list) if self.sizing.is_trial => list.revised_likely_units(now),
+            Some(list) => list.revised_units(now),
+            None => self.cost,
+        }
     }
 }
 
@@ -177,6 +189,7 @@ pub(super) struct Pool {
     pub(super) max_wait: Duration,
     requests: HashMap<u64, Request>,
     waiting_lists: WaitingLists,
+    uncertain_lists: UncertainLists,
     next_id: u64,
     /// When a request last waited for half of `max_wait`.
     long_wait_at: Option<Instant>,
@@ -205,6 +218,13 @@ impl StartRate {
     }
 }
 
+/// The group in [`WaitingLists`]. A trial has one too, because it may be large.
+fn group_of(arrival: &Arrival<'_>, lane: Lane) -> Option<u64> {
+    let cost = arrival.list.map_or(arrival.cost, ListCost::units);
+    (cost > SMALL_SEATS_MAX && lane != Lane::Critical && !arrival.is_exempt)
+        .then_some(arrival.resource << 2 | lane as u64)
+}
+
 fn flow_of(client: u64, lane: Lane, class: Class) -> u64 {
     client << 4 | (lane as u64) << 2 | class as u64
 }
@@ -219,6 +239,7 @@ impl Pool {
             max_wait,
             requests: HashMap::default(),
             waiting_lists: WaitingLists::default(),
+            uncertain_lists: UncertainLists::default(),
             next_id: 0,
             long_wait_at: None,
             starts: StartRate {
@@ -269,25 +290,70 @@ impl Pool {
         self.endpoints.with_reserve(class).filter(|_| is_light)
     }
 
+    /// Counts a list of uncertain size, and lowers its cost if it can be a trial.
+    fn size_up(&mut self, id: u64, arrival: &mut Arrival<'_>, now: Instant) -> Sizing {
+        let uncertain = arrival
+            .list
+            .filter(|list| list.likely_units() < list.units());
+        // Without a group, it is small even with the margin, or never waits.
+        let (Some(list), Some(group)) = (uncertain, group_of(arrival, arrival.lane)) else {
+            return Sizing::default();
+        };
+        let is_trial = match self.uncertain_lists.add(arrival.resource, id) {
+            Overlap::Alone => {
+                let can_take_risk = || !self.has_shown_shortage(now) && !self.is_overloaded(now);
+                !self.waiting_lists.is_full(group)
+                    && (list.known_bytes().is_some() || can_take_risk())
+            }
+            Overlap::Few => false,
+            Overlap::Storm { first } => {
+                self.end_trial(first, now);
+                false
+            }
+        };
+        if is_trial {
+            arrival.cost = list.likely_units();
+        }
+        Sizing {
+            resource: Some(arrival.resource),
+            is_trial,
+        }
+    }
+
+    /// Adds the margin at once, since a storm arrives within one tick.
+    fn end_trial(&mut self, id: u64, now: Instant) {
+        if let Some(request) = self.requests.get_mut(&id)
+            && std::mem::take(&mut request.sizing.is_trial)
+            && let State::Running { endpoint, .. } = request.state
+            && let Some(flow) = self.flows.get_mut(&request.flow)
+        {
+            let seats = request.revised_cost(now).min(SEATS_MAX).max(request.seats);
+            self.endpoints
+                .resize(endpoint, request.lane, request.class, request.seats, seats);
+            flow.running_seats += seats - request.seats;
+            request.seats = seats;
+        }
+    }
+
     /// Starts or queues a request, and returns its id. It may be shed at once.
     pub(super) fn join(
         &mut self,
-        arrival: Arrival<'_>,
+        mut arrival: Arrival<'_>,
         ranks: impl FnOnce() -> Ranks,
         now: Instant,
     ) -> (u64, Joined) {
+        let id = self.next_id;
+        self.next_id += 1;
+        let sizing = self.size_up(id, &mut arrival, now);
         let seats = arrival.cost.min(SEATS_MAX);
         let class = Class::of(arrival.cost, arrival.list.is_some());
         let lane = self.lane_of(&arrival, class);
         let flow = flow_of(arrival.client, lane, class);
-        let group = (class == Class::LargeList && lane != Lane::Critical && !arrival.is_exempt)
-            .then_some(arrival.resource << 2 | lane as u64);
+        let group = group_of(&arrival, lane);
         let is_held_back = group.is_some_and(|it| self.waiting_lists.is_full(it));
         let room = self.room_for(&arrival, lane, class);
         let endpoint = room.filter(|_| !is_held_back);
 
-        let id = self.next_id;
-        self.next_id += 1;
         let entry = self.flows.entry(flow);
         let entry = entry.or_insert_with(|| Flow::new(arrival.user, lane));
         entry.requests += 1;
@@ -297,6 +363,7 @@ impl Pool {
             class,
             cost: arrival.cost,
             list: arrival.list.cloned().map(Box::new),
+            sizing,
             group,
             seats,
             since: now,
@@ -458,6 +525,9 @@ impl Pool {
             seats,
             ..
         } = request;
+        if let Some(resource) = request.sizing.resource {
+            self.uncertain_lists.remove(resource);
+        }
         let is_running = matches!(request.state, State::Running { .. });
         if let Some(entry) = self.flows.get_mut(&flow) {
             entry.requests -= 1;
@@ -550,10 +620,14 @@ impl Pool {
         self.queues.system.len() + self.queues.workload.len()
     }
 
+    fn has_shown_shortage(&self, now: Instant) -> bool {
+        let mut usable = self.endpoints.usable();
+        usable.all(|endpoint| endpoint.limit.is_short_of_capacity(now))
+    }
+
     /// Whether every endpoint has shown a shortage, or a storm has begun that they have not felt yet.
     pub(super) fn is_short_of_capacity(&self, now: Instant) -> bool {
-        let mut usable = self.endpoints.usable();
-        usable.all(|it| it.limit.is_short_of_capacity(now))
+        self.has_shown_shortage(now)
             || (self.waiting() >= STORM_QUEUE && self.endpoints.with_room(Lane::Workload).is_none())
     }
 

@@ -3,6 +3,7 @@
 mod capacity;
 mod observing;
 mod reserve;
+mod trials;
 
 use std::net::Ipv4Addr;
 
@@ -299,7 +300,7 @@ async fn a_list_holds_its_seats_until_it_is_sent_and_teaches_its_size() {
         let info = request(Method::GET, uri);
         let (response, price) =
             permit.respond(&info, Some("a"), response.body(body).unwrap(), clock::now());
-        assert_eq!(in_use(&overload), SEATS_MAX);
+        assert_eq!(in_use(&overload), 1);
         let sent = response
             .into_body()
             .collect_up_to(1 << 20)
@@ -493,7 +494,7 @@ fn requests_to_aggregated_apis_take_no_seats() {
     assert_eq!(in_use(&overload), 0);
     let custom_resources = enter(&overload, "/apis/example.com/v2/reports", clock::now());
     assert!(!custom_resources.is_queued());
-    assert_eq!(in_use(&overload), SEATS_MAX);
+    assert_eq!(in_use(&overload), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -67,7 +67,8 @@ impl Traffic {
         };
         let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
         let verbs = ["get", "list", "watch"];
-        let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs});
+        let resources = ["configmaps", "events"];
+        let rule = json!({"apiGroups": [""], "resources": resources, "verbs": verbs});
         let role = json!({"metadata": {"name": "reader"}, "rules": [rule]});
         traffic.create(&format!("{rbac}/roles"), &role).await;
         let binding = json!({
@@ -131,10 +132,11 @@ impl Traffic {
                 own += u64::from(self.read(read).await);
             }
         }
-        // Consistent lists whose size is unknown, so that each takes many seats.
+        // No feed knows the size of Events, so each of these lists takes many seats.
         let storm = (0..STORM_LISTS).map(async |n| {
-            let query = format!("?labelSelector=client!%3D{n}");
-            u64::from(self.read((&query, JSON)).await)
+            let path = format!("/api/v1/namespaces/default/events?labelSelector=client!%3D{n}");
+            let response = self.connection.send("GET", &path, "").await.unwrap();
+            u64::from(response.headers.contains_key(ORIGIN))
         });
         own + join_all(storm).await.iter().sum::<u64>()
     }

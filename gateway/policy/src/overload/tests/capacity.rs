@@ -243,6 +243,7 @@ async fn a_list_takes_its_seats_again_when_its_data_comes() {
 
     let (overload, uri) = (overload(Settings::new("default", MAX_WAIT)), "/api/v1/pods");
     let (mut now, (sender, chunks)) = (clock::now(), tokio::sync::mpsc::unbounded_channel());
+    overload.costs.set_size("prod", "", "pods", 10_000_000, now);
     let permit = overload.wait(enter(&overload, uri, now)).await.unwrap();
     let response = Response::new(Body::boxed(Chunks(chunks)));
     let (response, _) = permit.respond(&request(Method::GET, uri), Some("a"), response, now);
@@ -272,6 +273,7 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
         ("application/json", LIMIT_INITIAL),
     ] {
         let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
+        overload.costs.set_size("prod", "", "pods", 10_000_000, now);
         let _load = [(); 2].map(|()| enter(&overload, "/api/v1/pods", now));
         for tick in 1..=10 {
             let response = Response::builder()
