@@ -8,9 +8,6 @@ use crate::codec::{Encoding, Form};
 /// Go sorts up to this many clauses by insertion. The order of more is not predictable.
 const CLAUSES_MAX: usize = 12;
 
-/// Parameters that change the response, or make an apiserver skip the clause. It ignores others.
-const TRANSFORMS: [&str; 5] = ["sv", "stream", "export", "pretty", "profile"];
-
 struct Clause<'a> {
     media_type: (&'a str, &'a str),
     quality: f32,
@@ -34,7 +31,7 @@ impl<'a> Clause<'a> {
         };
         let (mut quality, mut is_plain) = (1.0, true);
         let (mut group, mut version, mut kind) = (None, None, None);
-        for (key, value) in parts.filter_map(|it| it.split_once('=')) {
+        for (key, value) in parts.map(|part| part.split_once('=').unwrap_or((part, ""))) {
             match (trim(key), value) {
                 ("q", _) if value.bytes().all(|it| it.is_ascii_digit() || it == b'.') => {
                     quality = value.parse().ok()?;
@@ -44,7 +41,9 @@ impl<'a> Clause<'a> {
                 ("g", _) => group = Some(value),
                 ("v", _) => version = Some(value),
                 ("as", _) => kind = Some(value),
-                (key, _) => is_plain &= !TRANSFORMS.contains(&key),
+                ("charset" | "", _) => {}
+                // It may change the response, if not today then in a later release.
+                _ => is_plain = false,
             }
         }
         Some(Some(Clause {
@@ -141,6 +140,10 @@ mod tests {
                 None,
             ),
             ("application/json;pretty=1", None),
+            ("PROTOBUF;drop=metadata.managedFields,*/*", None),
+            ("application/json;compact", None),
+            ("application/json;", json),
+            ("application/json,application/yaml;unknown=1", json),
             ("application/json;q=0x1p0", None),
             ("text/html", None),
             (&["application/json"; 13].join(","), None),

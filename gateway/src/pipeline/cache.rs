@@ -4,13 +4,18 @@ use std::convert::Infallible;
 
 use futures_util::future::Either;
 use http::{Method, Response};
-use sluice_cache::{Observation, Outcome};
+use sluice_cache::{Admission, Observation, Outcome};
 use sluice_core::body::Body;
-use sluice_policy::overload::Overload;
+use sluice_core::mode::Mode;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_policy::overload::{Caller, Overload, Permit};
 use tower::{ServiceExt as _, service_fn};
 
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
+use super::overload::{QueueWait, caller_of};
 
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
@@ -40,11 +45,21 @@ async fn read(
     };
     let context = exchange.context();
     let (info, headers) = (exchange.info.get(), exchange.request.headers());
-    let overload = exchange.overload.as_deref();
-    let is_short_of_capacity = || overload.is_some_and(Overload::is_short_of_capacity);
+    let mut admission = ReadAdmission {
+        overload: exchange.overload.as_deref(),
+        info,
+        caller: caller_of(exchange.caller.get(), exchange.client, &exchange.admission),
+        wait: QueueWait {
+            trace: &mut exchange.trace,
+            since: None,
+        },
+        seats: None,
+    };
     let outcome = cache
-        .read_with(&context, info, headers, is_short_of_capacity)
+        .read_under(&context, info, headers, &mut admission)
         .await;
+    let seats = admission.seats.take();
+    drop(admission);
     if let Outcome::Served(_, is_stale) = outcome
         && !super::confirm::may_serve(&mut exchange, is_stale).await
     {
@@ -56,10 +71,48 @@ async fn read(
         Outcome::Served(response, _) => Ok(exchange.respond(response)),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
         Outcome::Forward(mut forwarding) => {
+            match seats.transpose() {
+                Ok(seats) => exchange.seats = seats,
+                Err(refusal) => return Ok(exchange.reject(refusal)),
+            }
             exchange.relay = forwarding.take_relay();
             Ok(forwarding.finish(Box::pin(upstream.oneshot(exchange)).await?))
         }
         _ => Box::pin(upstream.oneshot(exchange)).await,
+    }
+}
+
+/// Lets a list wait in the overload policy's queue while the cache may still serve it.
+struct ReadAdmission<'a> {
+    overload: Option<&'a Overload>,
+    info: &'a RequestInfo,
+    caller: Caller<'a>,
+    wait: QueueWait<'a>,
+    seats: Option<Result<Box<Permit>, Refusal>>,
+}
+
+impl Admission for ReadAdmission<'_> {
+    fn is_short_of_capacity(&self) -> bool {
+        self.overload.is_some_and(Overload::is_short_of_capacity)
+    }
+
+    fn has_fair_queue(&self) -> bool {
+        self.overload
+            .is_some_and(|overload| overload.settings().mode == Mode::Enforce)
+    }
+
+    async fn wait_for_seats(&mut self) {
+        if let Some(overload) = self.overload {
+            let entry = overload.enter(self.info, self.caller, clock::now());
+            if entry.is_queued() {
+                self.note_queued();
+            }
+            self.seats = Some(overload.wait(entry).await.map(Box::new));
+        }
+    }
+
+    fn note_queued(&mut self) {
+        self.wait.since = Some(clock::now());
     }
 }
 

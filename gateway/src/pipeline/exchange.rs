@@ -15,7 +15,7 @@ use sluice_core::runtime::log_limit::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::{Caller, Credential};
-use sluice_policy::overload::Overload;
+use sluice_policy::overload::{Overload, Permit};
 use sluice_policy::rules::Admission;
 
 use super::confirm::Unconfirmed;
@@ -53,6 +53,8 @@ pub(super) struct Exchange {
     pub(super) bin: Option<Arc<Bin>>,
     /// Set by the route stage for a cluster that has an `OverloadPolicy`.
     pub(super) overload: Option<Arc<Overload>>,
+    /// Set by the cache for a list that has already passed the overload policy's queue.
+    pub(super) seats: Option<Box<Permit>>,
     /// Set by the authenticate stage.
     pub(super) caller: Filled<Caller>,
     /// Set by the authenticate stage if the apiserver gets the caller's own credential.
@@ -115,6 +117,7 @@ impl Exchange {
             guards: None,
             bin: None,
             overload: None,
+            seats: None,
             caller: Filled(None),
             passed_credential: None,
             unconfirmed: None,

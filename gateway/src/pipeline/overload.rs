@@ -3,9 +3,9 @@
 //! Seats are held for one request to an apiserver. A guard that sends several queues for each, and
 //! holds none in between, so it cannot wait for itself.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, Response, Uri};
@@ -17,11 +17,39 @@ use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue;
 use sluice_kube::ResponseFuture;
 use sluice_policy::overload::{Caller, Overload};
+use sluice_policy::{authn, rules};
 use sluice_proxy::forward::PreferredEndpoint;
 
 use super::backend::Backend;
 use super::exchange::Exchange;
 use super::held_write;
+use super::trace::Trace;
+
+/// Records a wait in a queue when it is dropped, and so also if the client gives up.
+pub(super) struct QueueWait<'a> {
+    pub(super) trace: &'a mut Trace,
+    pub(super) since: Option<Instant>,
+}
+
+impl Drop for QueueWait<'_> {
+    fn drop(&mut self) {
+        if let Some(since) = self.since {
+            self.trace.record_wait(since);
+        }
+    }
+}
+
+pub(super) fn caller_of<'a>(
+    verdict: &'a authn::Caller,
+    client: SocketAddr,
+    rules: &'a rules::Admission,
+) -> Caller<'a> {
+    let mut caller = Caller::new(&verdict.user, client.ip());
+    caller.impersonator = verdict.impersonator.as_ref();
+    caller.subset = rules.subset();
+    caller.is_exempt = rules.is_exempt();
+    caller
+}
 
 /// Calls the inner backend once the apiservers have capacity for the request.
 #[derive(Clone, Copy)]
@@ -31,21 +59,21 @@ impl<B: Backend> Backend for Queued<B> {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
         let (overload, mut permit) = (exchange.overload.as_ref(), None);
         if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
-            let (verdict, arrived) = (exchange.caller.get(), clock::now());
-            let mut caller = Caller::new(&verdict.user, exchange.client.ip());
-            caller.impersonator = verdict.impersonator.as_ref();
-            caller.subset = exchange.admission.subset();
-            caller.is_exempt = exchange.admission.is_exempt();
-            let entry = overload.enter(exchange.info.get(), caller, arrived);
-            if let Some(would_queue) = entry.would_queue() {
-                (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
-            }
-            let waits = entry.is_queued();
-            let admitted = overload.wait(entry).await;
-            if waits {
-                exchange.trace.record_wait(arrived);
-            }
-            let admitted = admitted?;
+            let arrived = clock::now();
+            let mut caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
+            let admitted = if let Some(seats) = exchange.seats.take() {
+                *seats
+            } else {
+                let entry = overload.enter(exchange.info.get(), caller, arrived);
+                if let Some(would_queue) = entry.would_queue() {
+                    (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
+                }
+                let _wait = QueueWait {
+                    trace: &mut exchange.trace,
+                    since: entry.is_queued().then_some(arrived),
+                };
+                overload.wait(entry).await?
+            };
             if let Some(url) = admitted.preferred_endpoint() {
                 let preferred = PreferredEndpoint::new(url.clone());
                 exchange.request.extensions_mut().insert(preferred);

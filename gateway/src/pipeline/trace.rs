@@ -355,7 +355,7 @@ impl Trace {
 
     /// Records a wait in a queue since `began`.
     pub(super) fn record_wait(&mut self, began: Instant) {
-        self.event_mut().facts.waited = Some(clock::now().saturating_duration_since(began));
+        *self.event_mut().facts.waited.get_or_insert_default() += clock::since(began);
         self.end_span(span::LIMIT_WAIT, Some(began));
     }
 

@@ -2,6 +2,7 @@
 //! and the callers that have just started a watch.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,8 +11,8 @@ use parking_lot::Mutex;
 use sluice_core::body::BodyObserver;
 use sluice_core::identity::UserInfo;
 
-/// So many reads of one feed share a proof, whatever their size. No command-line tool sends so many,
-/// and proofs cost an apiserver fewer than half as many requests a second.
+/// So many watches of one feed, or lists of so many clients, share a proof whatever their size.
+/// Proofs cost an apiserver fewer than half as many requests a second.
 pub(crate) const BURST_SIZE: usize = 8;
 
 /// The callers of a wave. Its watches wait although the apiservers may be idle, so it takes more than
@@ -25,24 +26,35 @@ const WAVE_WITHIN: Duration = Duration::from_secs(1);
 /// as a read waits for a proof.
 const COUNTED_FOR: Duration = Duration::from_secs(3);
 
+/// The number of one caller's arrivals.
+#[derive(Default)]
+struct CallerReads {
+    all: usize,
+    by_source: HashMap<IpAddr, usize>,
+}
+
 #[derive(Default)]
 struct State {
     next_id: u64,
     /// When each read in progress arrived, and whose it is. Older ones have lower ids.
-    arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>)>,
-    /// The number of each caller's arrivals.
-    callers: HashMap<Arc<UserInfo>, usize>,
+    arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>, IpAddr)>,
+    callers: HashMap<Arc<UserInfo>, CallerReads>,
     /// The last [`WAVE_SIZE`] callers that started a watch, newest first.
     wave: VecDeque<(Instant, Arc<UserInfo>)>,
 }
 
 impl State {
     fn remove(&mut self, id: u64) {
-        if let Some((_, caller)) = self.arrivals.remove(&id)
+        if let Some((_, caller, source)) = self.arrivals.remove(&id)
             && let Some(reads) = self.callers.get_mut(&caller)
+            && let Some(of_source) = reads.by_source.get_mut(&source)
         {
-            *reads -= 1;
-            if *reads == 0 {
+            *of_source -= 1;
+            if *of_source == 0 {
+                reads.by_source.remove(&source);
+            }
+            reads.all -= 1;
+            if reads.all == 0 {
                 self.callers.remove(&caller);
             }
         }
@@ -59,13 +71,20 @@ pub(crate) struct CountedRead {
 }
 
 impl ConcurrentReads {
-    pub(crate) fn join(self: &Arc<Self>, caller: &Arc<UserInfo>, now: Instant) -> CountedRead {
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        caller: &Arc<UserInfo>,
+        source: IpAddr,
+        now: Instant,
+    ) -> CountedRead {
         let state = &mut *self.0.lock();
         state.next_id += 1;
         state
             .arrivals
-            .insert(state.next_id, (now, Arc::clone(caller)));
-        *state.callers.entry(Arc::clone(caller)).or_default() += 1;
+            .insert(state.next_id, (now, Arc::clone(caller), source));
+        let reads = state.callers.entry(Arc::clone(caller)).or_default();
+        reads.all += 1;
+        *reads.by_source.entry(source).or_default() += 1;
         CountedRead {
             concurrent: Arc::clone(self),
             id: state.next_id,
@@ -86,12 +105,20 @@ impl ConcurrentReads {
     /// The caller's own reads, and one for each other caller, so that no client makes others wait.
     pub(crate) fn size(&self, caller: &UserInfo, now: Instant) -> usize {
         let state = &mut *self.0.lock();
-        while let Some((&oldest, (arrived, _))) = state.arrivals.first_key_value()
+        while let Some((&oldest, (arrived, ..))) = state.arrivals.first_key_value()
             && now > *arrived + COUNTED_FOR
         {
             state.remove(oldest);
         }
-        state.callers.len() + state.callers.get(caller).map_or(0, |reads| reads - 1)
+        state.callers.len() + state.callers.get(caller).map_or(0, |reads| reads.all - 1)
+    }
+
+    /// As the last [`ConcurrentReads::size`], but the caller's own reads count once for each address:
+    /// a program's workers are one client, and agents that share a credential are many.
+    pub(crate) fn clients(&self, caller: &UserInfo) -> usize {
+        let state = self.0.lock();
+        let own = state.callers.get(caller);
+        state.callers.len() + own.map_or(0, |reads| reads.by_source.len() - 1)
     }
 }
 
@@ -121,6 +148,8 @@ mod tests {
 
     use super::*;
 
+    const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
     fn user(name: &str) -> Arc<UserInfo> {
         Arc::new(UserInfo {
             name: name.into(),
@@ -136,13 +165,13 @@ mod tests {
             user("ann"),
         );
         for _ in 0..100 {
-            let _alone = concurrent.join(&ann, now);
+            let _alone = concurrent.join(&ann, HOST, now);
             assert_eq!(concurrent.size(&ann, now), 1);
         }
-        let _stalled: Vec<_> = (0..20).map(|_| concurrent.join(&ann, now)).collect();
+        let _stalled: Vec<_> = (0..20).map(|_| concurrent.join(&ann, HOST, now)).collect();
         assert_eq!(concurrent.size(&ann, now + COUNTED_FOR), 20);
         let later = now + COUNTED_FOR * 2;
-        let _alone = concurrent.join(&ann, later);
+        let _alone = concurrent.join(&ann, HOST, later);
         assert_eq!(concurrent.size(&ann, later), 1);
     }
 
@@ -161,14 +190,21 @@ mod tests {
     fn each_other_caller_counts_once() {
         let (concurrent, now) = (Arc::new(ConcurrentReads::default()), clock::now());
         let (busy, ann) = (user("busy"), user("ann"));
-        let loops: Vec<_> = (0..20).map(|_| concurrent.join(&busy, now)).collect();
-        let _lone = concurrent.join(&ann, now);
+        let loops: Vec<_> = (0..20).map(|_| concurrent.join(&busy, HOST, now)).collect();
+        let _lone = concurrent.join(&ann, HOST, now);
         assert_eq!(
             (concurrent.size(&ann, now), concurrent.size(&busy, now)),
             (2, 21)
         );
+        let elsewhere = concurrent.join(&busy, [127, 0, 0, 2].into(), now);
+        assert_eq!(
+            (concurrent.clients(&ann), concurrent.clients(&busy)),
+            (2, 3)
+        );
+        drop(elsewhere);
+        assert_eq!(concurrent.clients(&busy), 2);
         drop(loops);
-        let nodes = (0..10).map(|n| concurrent.join(&user(&format!("node-{n}")), now));
+        let nodes = (0..10).map(|n| concurrent.join(&user(&format!("node-{n}")), HOST, now));
         let _nodes: Vec<_> = nodes.collect();
         assert_eq!(concurrent.size(&ann, now), 11);
     }

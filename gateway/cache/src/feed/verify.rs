@@ -45,7 +45,7 @@ impl Digest {
     }
 }
 
-/// Returns at the first difference.
+/// Returns at the first difference in keys or versions.
 pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Stop {
     let mut last = clock::now();
     loop {
@@ -91,7 +91,64 @@ async fn verify(feed: &Feed, contents: &Contents) -> Result<Option<Malformed>, S
             Err(error) => tracing::debug!(%other, %error, "cannot verify the cache there"),
         }
     }
-    compare(feed, contents, &own, false).await
+    match compare(feed, contents, &own, false).await? {
+        Some(_) => refresh(feed, contents, &own).await,
+        None => Ok(None),
+    }
+}
+
+/// Returns a difference in keys or versions. Objects that differ only in their bytes are replaced:
+/// an apiserver changes some when it lists them, and its own watchers get no event for that either.
+async fn refresh(
+    feed: &Feed,
+    contents: &Contents,
+    endpoint: &str,
+) -> Result<Option<Malformed>, SourceError> {
+    let (ours, revision) = contents.objects().ok_or(SourceError::Expired)?;
+    let mut pages = feed.source(endpoint).pages(Some(revision));
+    let (mut listed, mut replaced) = (0, 0_u64);
+    loop {
+        let permit = feed.reserve_page().await;
+        let Some(page) = pages.next(&permit).await? else {
+            break;
+        };
+        let codec = Arc::clone(&contents.codec);
+        let decode = move || {
+            page.items
+                .iter()
+                .map(|item| codec.decode_item(item))
+                .collect()
+        };
+        let theirs: Vec<Arc<Object>> = blocking(decode).await?;
+        listed += theirs.len();
+        for object in &theirs {
+            if version_of(&ours, object) != Some(object.resource_version()) {
+                let why = format!("{} has another version at {endpoint}", object.key);
+                return difference(contents, revision, why);
+            }
+            if ours
+                .get(&*object.key)
+                .is_some_and(|held| held.bytes != object.bytes)
+            {
+                contents.refresh(object);
+                replaced += 1;
+            }
+        }
+    }
+    if listed != ours.len() {
+        let why = format!("it has {} objects, and {endpoint} {listed}", ours.len());
+        return difference(contents, revision, why);
+    }
+    if replaced > 0 {
+        let (cluster, resource) = (feed.shared.cluster.name(), feed.key.name());
+        tracing::warn!(
+            cluster,
+            resource,
+            objects = replaced,
+            "replaced cached objects that the apiserver lists differently at the same version"
+        );
+    }
+    Ok(None)
 }
 
 /// Finds objects on whose version `other` disagrees. Returns one on which etcd disagrees too.

@@ -21,7 +21,7 @@ impl Attempt<'_> {
         let is_resumed = is_relist || self.resumes_from().is_some();
         let decision = if access.decide_at_once(&self.access_request) {
             Some(Decision::Allowed)
-        } else if is_resumed || self.wait == Wait::InBurst {
+        } else if is_resumed || matches!(self.wait, Wait::InBurst | Wait::InFairQueue) {
             let deciding = access.decide(cluster, &self.access_request, is_resumed);
             self.in_time(deciding).await
         } else {

@@ -3,7 +3,7 @@
 use super::state::ReviewFault;
 use super::*;
 
-const STREAMING: &str =
+pub(super) const STREAMING: &str =
     "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
 
 /// A proof would take a second, because another resource has just changed.
@@ -62,17 +62,19 @@ async fn callers_without_rights_make_no_watch_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_callers_burst_shares_a_proof_and_makes_no_other_caller_wait() {
+async fn one_callers_watches_share_a_proof_and_make_no_other_caller_wait() {
     let (gateway, apiserver) = Gateway::start(1).await;
     sleep(10 * SECOND).await;
     apiserver.write_other();
-    let burst = join_all((0..24).map(|_| gateway.send("busy", request(""))));
+    let (context, info) = (gateway.context("busy"), request(STREAMING));
+    let headers = HeaderMap::new();
+    let burst = join_all((0..24).map(|_| gateway.cache.read(&context, &info, &headers)));
     let meanwhile = async {
         sleep(SECOND / 2).await;
         assert_forwarded_at_once(&gateway, "").await;
     };
     let (lists, ()) = tokio::join!(burst, meanwhile);
-    let hits = lists.iter().flatten().filter(|list| list.result == "hit");
+    let hits = lists.iter().filter(|list| list.name() == "hit");
     assert_eq!(hits.count(), 17);
 }
 

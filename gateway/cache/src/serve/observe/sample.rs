@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::copy;
 use super::results::Expected;
+use super::takeovers::Takeovers;
 use crate::access::{AccessRequest, Agreement, Suspects};
 use crate::cache::Cache;
 use crate::feed::Feed;
@@ -37,6 +38,7 @@ pub(crate) struct Sampler {
     denied: Arc<Semaphore>,
     probes: Arc<Semaphore>,
     suspects: Suspects,
+    pub(super) takeovers: Arc<Takeovers>,
     are_reviews_failing: AtomicBool,
 }
 
@@ -49,6 +51,7 @@ impl Default for Sampler {
             denied: permits(1),
             probes: permits(PROBES_MAX),
             suspects: Suspects::default(),
+            takeovers: Arc::default(),
             are_reviews_failing: AtomicBool::new(false),
         }
     }

@@ -1,0 +1,144 @@
+//! Lists that must not wait, watches that must not end, and what observe mode counts.
+
+use super::reads::STREAMING;
+use super::state::Write;
+use super::*;
+use crate::Admission;
+
+/// A fair queue that admits a list after this time, in front of busy apiservers.
+struct FairQueue(Duration);
+
+impl Admission for FairQueue {
+    fn is_short_of_capacity(&self) -> bool {
+        true
+    }
+
+    fn has_fair_queue(&self) -> bool {
+        true
+    }
+
+    async fn wait_for_seats(&mut self) {
+        sleep(self.0).await;
+    }
+}
+
+async fn read_queued(gateway: &Gateway, query: &str, wait: Duration) -> Outcome {
+    let (context, info, headers) = (gateway.context("ann"), request(query), HeaderMap::new());
+    let queue = &mut FairQueue(wait);
+    Box::pin(gateway.cache.read_under(&context, &info, &headers, queue)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fair_queue_replaces_the_limit_on_forwarded_lists() {
+    let (gateway, began) = (Gateway::cold(&ApiServer::new(1)), Instant::now());
+    for query in [ANY_VERSION, "pretty=true"] {
+        let lists = join_all((0..64).map(|_| read_queued(&gateway, query, Duration::ZERO))).await;
+        assert!(lists.iter().all(|list| matches!(list, Outcome::Forward(_))));
+    }
+    assert!(began.elapsed() < SECOND / 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_in_the_fair_queue_is_served_once_its_feed_has_loaded() {
+    for delay in [Duration::ZERO, SECOND] {
+        let apiserver = ApiServer::new(1);
+        apiserver.write("a", Some("red"));
+        apiserver.change(|state| state.delay = delay);
+        let (gateway, began) = (Gateway::cold(&apiserver), Instant::now());
+        let lists =
+            [ANY_VERSION, "", "limit=500"].map(|query| read_queued(&gateway, query, 10 * SECOND));
+        let first_response = async {
+            sleep(SECOND).await;
+            gateway.cache.start_feeds(&[feed_name("configmaps")]);
+        };
+        let (lists, ()) = tokio::join!(join_all(lists), first_response);
+        assert!(lists.iter().all(|list| list.name() == "hit"));
+        assert!(began.elapsed() < 10 * SECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_review_does_not_hold_a_list_beyond_its_turn() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    apiserver.change(|state| state.delay = 30 * SECOND);
+    let began = Instant::now();
+    let list = read_queued(&gateway, ANY_VERSION, SECOND).await;
+    assert!(matches!(list, Outcome::Forward(_)) && began.elapsed() < 2 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_callers_lists_wait_only_if_they_are_large_together() {
+    for (callers, forward_below, waits) in
+        [(1, 1 << 20, false), (1, 1000, true), (16, 1 << 20, true)]
+    {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        gateway.configure(|settings| settings.forward_below = forward_below);
+        sleep(10 * SECOND).await;
+        apiserver.write_other();
+        let users: Vec<_> = (0..16).map(|n| format!("user-{}", n % callers)).collect();
+        let began = Instant::now();
+        let lists = join_all(users.iter().map(|user| gateway.send(user, request("")))).await;
+        assert_eq!(
+            lists.iter().flatten().any(|list| list.result == "hit"),
+            waits
+        );
+        assert!(waits || began.elapsed() < SECOND / 10);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_shortage_small_lists_wait_only_if_they_overlap() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    sleep(10 * SECOND).await;
+    apiserver.write_other();
+    let first = read_queued(&gateway, "", Duration::ZERO).await;
+    let second = read_queued(&gateway, "", Duration::ZERO).await;
+    assert_eq!([first.name(), second.name()], ["small", "hit"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn observe_mode_counts_the_open_watches_that_it_would_have_taken_over() {
+    let apiserver = ApiServer::new(1);
+    let (gateway, mut open) = (Gateway::cold(&apiserver), Vec::new());
+    gateway.configure(|settings| settings.mode = sluice_core::mode::Mode::Observe);
+    for (query, result, takeovers) in [
+        (STREAMING, "cold", 1),
+        (&*format!("{STREAMING}&{NAMED_A}"), "narrow", 2),
+        (&*format!("watch=1&{NAMED_A}"), "narrow", 2),
+        ("watch=1&resourceVersion=1", "would_hit", 2),
+    ] {
+        let (context, info) = (gateway.context("ann"), request(query));
+        let observation = (gateway.cache).observe(&context, &info, &HeaderMap::new(), || false);
+        let mut response = apiserver.handle(info.clone(), Bytes::new()).await.unwrap();
+        assert_eq!(observation.finish(&info, &mut response), result);
+        open.push(response);
+        sleep(10 * SECOND).await;
+        assert_eq!(gateway.cache.observed_takeovers(), takeovers, "{query}");
+    }
+    drop(open);
+    assert_eq!(gateway.cache.observed_takeovers(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn verification_ends_watches_only_for_other_keys_or_versions() {
+    let other_bytes: fn(&mut Write) = |write| write.colors[1] = Some("blue");
+    for (change, rebuilds) in [
+        (other_bytes, false),
+        (|write| write.revision -= 1, true),
+        (|write| write.name.push('2'), true),
+        (|write| write.colors[1] = None, true),
+    ] {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        gateway.configure(|settings| settings.verify_every = 5 * SECOND);
+        let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
+        apiserver.change(|state| change(&mut state.writes[0]));
+        let lines = watch.read_for(20 * SECOND).await;
+        assert_eq!(lines.concat().contains("410"), rebuilds, "{lines:?}");
+        assert_eq!(gateway.cache.status()[0].relists, u64::from(rebuilds));
+
+        let info = request(ANY_VERSION);
+        let listed = apiserver.state.borrow().items(&info, u64::MAX).to_string();
+        let mut list = gateway.send("ann", info).await.unwrap();
+        assert!(list.result == "hit" && list.next().await.unwrap().contains(&listed));
+    }
+}
