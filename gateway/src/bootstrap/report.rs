@@ -105,6 +105,7 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
         let differences = it.result_differences + it.decision_differences;
         readings.add(Counter::Differences, cluster, differences);
         readings.add_cached_watches(cache.status().iter().map(|it| it.watchers).sum());
+        readings.add_observed_takeovers(cache.observed_takeovers());
     }
     // Use the guards' own counters: they include webhook decisions, which have no audit events.
     for (cluster, guards) in snapshot.all_guards() {

@@ -29,6 +29,8 @@ pub struct Collector(Arc<Mutex<State>>);
 struct State {
     hours: Hours,
     watches: Share,
+    /// The open watches that a cache would have served from their start.
+    would_hit_watches: u64,
     last: Readings,
     last_at: Duration,
     name_buffer: String,
@@ -39,6 +41,7 @@ struct State {
 pub struct Readings {
     totals: BTreeMap<(Counter, String), u64>,
     cached_watches: u64,
+    observed_takeovers: u64,
     usage: Usage,
 }
 
@@ -63,6 +66,11 @@ impl Readings {
     pub fn add_cached_watches(&mut self, count: u64) {
         self.cached_watches += count;
     }
+
+    /// Adds open watches that a cache in observe mode would have taken over.
+    pub fn add_observed_takeovers(&mut self, count: u64) {
+        self.observed_takeovers += count;
+    }
 }
 
 impl Collector {
@@ -80,6 +88,8 @@ impl Collector {
     pub(super) fn record(&self, readings: Readings, now: Duration) {
         let state = &mut *self.0.lock();
         state.watches.served = readings.cached_watches.min(state.watches.total);
+        let would_serve = state.would_hit_watches + readings.observed_takeovers;
+        state.watches.would_serve = would_serve.min(state.watches.total - state.watches.served);
         let elapsed = millis(now.saturating_sub(state.last_at).min(READING_GAP_MAX));
         let counts = hour(&mut state.hours, now);
         for (key, total) in &readings.totals {
@@ -149,12 +159,10 @@ impl Sink for Collector {
             reads::count(counts, &sample, source, could_gain);
             sample.track_watch(&mut state.watches.total);
             if source == Source::WouldBeCache {
-                sample.track_watch(&mut state.watches.would_serve);
+                sample.track_watch(&mut state.would_hit_watches);
             }
         }
-        if let Some(latency) = details
-            .before_forwarding
-            .filter(|_| sample.phase != Phase::End)
+        if let Some(latency) = added_latency(event, details).filter(|_| sample.phase != Phase::End)
         {
             counts.add_latency(latency);
         }
@@ -172,6 +180,17 @@ impl Sink for Collector {
     fn admin(&mut self, _change: &AdminChange) {}
 
     fn flush(&mut self) {}
+}
+
+/// How long the gateway held a request before it forwarded it, responded, or lost its client.
+///
+/// Immediate rejections are left out, because a flood of them would hide everybody else's waits.
+fn added_latency(event: &Event, details: &Details) -> Option<Duration> {
+    let is_cached = matches!(details.cache, Some("hit" | "stale"));
+    details.before_forwarding.or(match event.code {
+        0 => Some(event.took),
+        _ => (is_cached || event.facts.waited.is_some()).then_some(event.head_took),
+    })
 }
 
 /// `None` unless it is a read that an apiserver served, or the cache in its place.

@@ -194,7 +194,7 @@ pub struct Cost {
     pub peak_memory_bytes: u64,
     /// Its own requests to the apiservers.
     pub own_requests: u64,
-    /// The median and the 99th percentile of the time before a request was forwarded.
+    /// The median and the 99th percentile of the time that requests waited in the gateway.
     pub added_latency_seconds: Option<[f64; 2]>,
 }
 

@@ -213,6 +213,43 @@ fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
 }
 
 #[test]
+fn every_wait_counts_as_added_latency() {
+    let wait = Duration::from_micros(1 << 20);
+    // Served after a proof, shed from a queue, given up by its client, and rejected at once.
+    for (code, cache, waited, counts) in [
+        (200, Some("hit"), None, true),
+        (429, None, Some(wait), true),
+        (0, None, None, true),
+        (429, None, None, false),
+    ] {
+        let gateway = Gateway::start(None);
+        gateway.send("a", PODS, |event, details| {
+            (event.code, details.cache, event.facts.waited) = (code, cache, waited);
+            (event.head_took, event.took) = (wait, wait);
+        });
+        let found = gateway.report(1).cost.added_latency_seconds;
+        assert_eq!(found, counts.then_some([1.048_576; 2]), "{code}");
+    }
+}
+
+#[test]
+fn watches_that_would_have_been_taken_over_count_as_would_serve() {
+    let gateway = Gateway::start(None);
+    for result in ["would_hit", "cold", "format"] {
+        gateway.send("jane", "/api/v1/pods?watch=1", |event, details| {
+            (event.stage, details.is_open) = (EventStage::Started, true);
+            details.cache = Some(result);
+        });
+    }
+    let mut readings = Readings::default();
+    readings.add_observed_takeovers(1);
+    gateway
+        .collector
+        .record(readings, Duration::from_secs(START));
+    assert_eq!(gateway.collector.open_watches(), share(3, 0, 2));
+}
+
+#[test]
 fn a_file_of_each_version_opens_whole_and_is_added_to() {
     opens_whole("2026-03-02.v1.json", include_str!("day-v1.json"));
     opens_whole(FILE, FIXTURE);
