@@ -10,6 +10,7 @@
 mod blocks;
 mod events;
 mod history;
+mod key_set;
 mod ring;
 mod snapshot;
 mod store;
@@ -207,6 +208,7 @@ impl Contents {
         };
         let revision = object.resource_version();
         let batch_for = batch_for.filter(|it| self.may_batch(*it, now) == Some(true));
+        let listed = self.codec.as_listed(&object);
         let mut wakeups = Wakeups::default();
         {
             let state = &mut *self.state.write();
@@ -224,7 +226,8 @@ impl Contents {
                 let old = old.ok_or_else(|| Malformed::new("an unknown object was deleted"))?;
                 (Some(old), None)
             } else {
-                (state.store.put(&self.codec, &object), Some(object))
+                let stored = listed.as_ref().unwrap_or(&object);
+                (state.store.put(&self.codec, stored), Some(object))
             };
             let change = Change {
                 old,
@@ -249,6 +252,16 @@ impl Contents {
         self.publish(revision);
         wakeups.wake(batch_for, now);
         Ok(())
+    }
+
+    /// Takes other bytes for the same version of an object, unless that has been replaced since.
+    pub(crate) fn refresh(&self, object: &Arc<Object>) {
+        let state = &mut *self.state.write();
+        if state.shows(object, false)
+            && let Some(old) = state.store.put(&self.codec, object)
+        {
+            old.charge_as_retained(&self.budget);
+        }
     }
 
     /// Not after a pause, and not if the ring is so short that it could overtake a waiting watcher.

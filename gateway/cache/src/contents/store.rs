@@ -1,10 +1,10 @@
 //! The current objects in key order, with an index by label and node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
 
+use super::key_set::KeySet;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::Codec;
 use crate::object::Object;
@@ -16,13 +16,13 @@ pub(crate) type Objects = imbl::OrdMap<Arc<str>, Arc<Object>>;
 /// Index lookups hold the lock. With more candidates, a scan of a snapshot is used instead.
 const CANDIDATES_MAX: usize = 4096;
 
-/// The memory of one key in a set, and of a set with one node.
+/// The memory of one key in a set, and of a set's slot in the index.
 const ENTRY_BYTES: u64 = 28;
-const SET_BYTES: u64 = 240;
+const SET_BYTES: u64 = 80;
 
 pub(crate) struct Store {
     objects: Objects,
-    index: HashMap<Term, BTreeSet<Arc<str>>>,
+    index: HashMap<Term, KeySet>,
     raw_bytes: u64,
     charge: Charge,
 }
@@ -122,10 +122,10 @@ impl Store {
             return None;
         }
         let sets = selector.index_terms().map(|term| self.index.get(&term));
-        let Some(smallest) = sets.min_by_key(|set| set.map_or(0, BTreeSet::len))? else {
+        let Some(smallest) = sets.min_by_key(|set| set.map_or(0, KeySet::len))? else {
             return Some(Vec::new());
         };
-        let in_range = || smallest.range::<str, _>(keys.bounds());
+        let in_range = || smallest.range(keys.bounds());
         if in_range().nth(CANDIDATES_MAX).is_some() {
             return None;
         }
