@@ -31,7 +31,7 @@ spec:
       capabilities: { drop: [ALL] }
     resources:
       requests: { cpu: 250m, memory: 512Mi }
-      # Sluice sheds load before it reaches this. The watch cache takes up to 1Gi by default.
+      # Sluice sheds load before it reaches this. Set it to what `sluice init` printed.
       limits: { memory: 2Gi }
     startupProbe:
       httpGet: { scheme: HTTPS, host: 127.0.0.1, port: 9443, path: /livez }

@@ -22,10 +22,11 @@ use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSo
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 use super::authenticator::{self, AuthenticatorError};
+use super::cache_memory::fitted_cache;
 use super::digest::Digest;
 use super::guards::GuardStores;
 use super::lower::{
-    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_bin, lower_cache, lower_cluster,
+    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_bin, lower_cluster,
     lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
@@ -180,7 +181,7 @@ impl Assembler {
         // This compares against the old authenticators' endpoints, so it precedes their removal.
         self.caches = prepared
             .iter()
-            .map(|next| (next.plan.name.clone(), self.cache(next, rules)))
+            .map(|next| (next.plan.name.clone(), self.cache(next, config, rules)))
             .collect();
         self.overloads = overloads
             .into_iter()
@@ -251,7 +252,7 @@ impl Assembler {
     }
 
     /// A cluster's cache with its new settings. It keeps its contents while the cluster is the same.
-    fn cache(&self, next: &PreparedCluster, rules: &RuleSet) -> Arc<Cache> {
+    fn cache(&self, next: &PreparedCluster, config: &GatewayConfig, rules: &RuleSet) -> Arc<Cache> {
         let name = &next.plan.name;
         let previous = self.authenticators.get(name);
         let is_same =
@@ -259,7 +260,7 @@ impl Assembler {
         let cache = self.caches.get(name).filter(|_| is_same).cloned();
         let cache = cache
             .unwrap_or_else(|| Cache::new(Arc::clone(&next.cluster), Arc::clone(&self.metastore)));
-        cache.apply(lower_cache(rules, name));
+        cache.apply(fitted_cache(config, rules, name));
         cache
     }
 

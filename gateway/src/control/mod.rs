@@ -10,6 +10,7 @@
 mod active_rules;
 mod assemble;
 mod authenticator;
+mod cache_memory;
 mod certificates;
 mod digest;
 mod expiry;
@@ -54,6 +55,7 @@ pub use self::authenticator::AuthenticatorError;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryError;
 pub use self::state::{ConfigError, ConfigState, ConfigView};
+pub(crate) use cache_memory::replica_bytes;
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::{RateError, lower_bin, lower_replicas};
@@ -455,6 +457,7 @@ fn referenced_files(config: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
 /// Logs warnings about settings that are valid but probably unintended.
 fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
     let messages = looping(config, rules).into_iter();
+    let messages = messages.chain(cache_memory::warning(config, rules));
     for message in messages.chain(volatile_latches(config, rules)) {
         tracing::warn!("{message}");
     }

@@ -29,7 +29,9 @@ pub(super) async fn check(api: &Api, settings: &Settings, subject: &str, report:
     if total <= settings.object_limit() {
         report.passed.push(format!("{subject}: {summary}"));
     } else {
-        let fix = format!("raise memoryLimit in the CachePolicy, or remove {largest} from it");
+        let fix = format!(
+            "raise memoryLimit in the CachePolicy and the process's memory with it, or remove {largest} from the policy"
+        );
         report
             .findings
             .push(Finding::warning(subject, summary, fix));

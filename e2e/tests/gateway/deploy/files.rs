@@ -191,6 +191,29 @@ fn helm_gives_each_replica_its_own_state_or_warns() {
     assert_renderings(dir.path(), &cases);
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn helm_says_how_much_memory_a_replica_needs() {
+    let dir = tempfile::tempdir().unwrap();
+    let policy = "kind: CachePolicy\nspec: {resources: [pods], memoryLimit: 1.5GiB}";
+    std::fs::write(dir.path().join("cache.yaml"), policy).unwrap();
+    let warning = "the cache gets less";
+    let cases: [(&str, &[&str], &[&str]); 3] = [
+        ("--set=mode=inCluster", &["each replica 2048Mi"], &[warning]),
+        (
+            "--set-file=rules.cache=cache.yaml",
+            &[warning, "resources.limits.memory=2816Mi"],
+            &[],
+        ),
+        (
+            "--set-file=rules.cache=cache.yaml --set=resources.limits.memory=3G",
+            &["each replica 2816Mi"],
+            &[warning],
+        ),
+    ];
+    assert_renderings(dir.path(), &cases);
+}
+
 /// Each case has Helm's flags, and what the objects and notes must and must not contain.
 #[track_caller]
 fn assert_renderings(dir: &Path, cases: &[(&str, &[&str], &[&str])]) {

@@ -12,6 +12,7 @@ mod pki;
 mod render;
 mod renew;
 mod site;
+mod sizing;
 mod survey;
 
 use std::path::{Path, PathBuf};
@@ -208,6 +209,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
     let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
+    notes.push(survey.size.note());
     let (mut objects, policy) = (rbac, path("admission.yaml"));
     match survey.has_admission_policies {
         true => objects += &format!(" -f {policy}"),

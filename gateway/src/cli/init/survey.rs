@@ -21,6 +21,7 @@ use tokio_rustls::TlsConnector;
 use super::InitArgs;
 use super::authorizers::are_node_and_rbac;
 use super::pki::names_in;
+use super::sizing::ClusterSize;
 use crate::cli::kubeconfig::{Target, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
@@ -90,6 +91,7 @@ pub(super) struct Survey {
     pub(super) has_only_node_and_rbac: bool,
     pub(super) has_service_cidrs: bool,
     pub(super) has_admission_policies: bool,
+    pub(super) size: ClusterSize,
     /// The apiservers that respond, with the administrator's credential.
     pub(super) reached: Option<ClusterSpec>,
     pub(super) notes: Vec<String>,
@@ -197,6 +199,7 @@ impl Survey {
         survey.reached = Some(reached.clone());
         reached.credentials = CredentialsSpec::default();
         survey.read_anonymous(reached).await?;
+        survey.size = Box::pin(ClusterSize::measure(args, &api)).await;
         Ok(survey)
     }
 

@@ -1,0 +1,132 @@
+//! Chooses the cache's memory limit from the size of the cluster.
+
+use sluice_cache::{CachedResource, Settings, estimate_sizes};
+use sluice_kube::{Collection, Encoding, Pages, Path};
+
+use super::InitArgs;
+use crate::control::replica_bytes;
+use crate::direct_api::Api;
+
+/// The resources of the policy that grow with a cluster.
+const MEASURED: [&str; 7] = [
+    "pods",
+    "nodes",
+    "namespaces",
+    "configmaps",
+    "secrets",
+    "services",
+    "endpointslices.discovery.k8s.io",
+];
+
+/// Objects get three quarters of the limit and take a fifth more than their bytes, so one copy needs
+/// 1.6. The rest is for the larger copy that JSON clients need, other resources, or growth.
+const LIMIT_PER_BYTE: u64 = 4;
+
+/// The policy's default. A new cluster is nearly empty, and unused memory costs nothing.
+const LIMIT_MIN: u64 = 1 << 30;
+
+/// Only a nonsensical count of objects reaches this.
+const LIMIT_MAX: u64 = 1 << 40;
+
+const LIMIT_STEP: u64 = 512 << 20;
+
+#[derive(Default)]
+pub(super) struct ClusterSize {
+    /// Of the measured resources, in protobuf.
+    bytes: u64,
+    nodes: u64,
+    unreadable: Vec<&'static str>,
+}
+
+impl ClusterSize {
+    /// Samples each resource. One that cannot be listed is no reason for `init` to fail.
+    pub(super) async fn measure(args: &InitArgs, api: &Api) -> Self {
+        let mut names = MEASURED.to_vec();
+        names.retain(|name| *name != "secrets" || !args.no_cache_secrets);
+        let mut settings = Settings::default();
+        settings.resources = names.iter().copied().map(CachedResource::new).collect();
+        let sizes = estimate_sizes(api.transport(), &settings).await;
+        let sizes = sizes.unwrap_or_default();
+        names.retain(|name| !sizes.iter().any(|(measured, _)| measured == name));
+        let nodes = count_nodes(api).await;
+        if nodes.is_none() && !names.contains(&"nodes") {
+            names.push("nodes");
+        }
+        let bytes = sizes.iter().map(|(_, bytes)| *bytes);
+        ClusterSize {
+            bytes: bytes.fold(0, u64::saturating_add),
+            nodes: nodes.unwrap_or(0),
+            unreadable: names,
+        }
+    }
+
+    fn cache_bytes(&self) -> u64 {
+        let wanted = self.bytes.saturating_mul(LIMIT_PER_BYTE);
+        wanted
+            .clamp(LIMIT_MIN, LIMIT_MAX)
+            .next_multiple_of(LIMIT_STEP)
+    }
+
+    /// The value of the policy's `memoryLimit`.
+    pub(super) fn cache_limit(&self) -> String {
+        quantity(self.cache_bytes())
+    }
+
+    /// What a replica needs, and why.
+    pub(super) fn note(&self) -> String {
+        let mut note = format!(
+            "give each replica {} of memory: the watch cache may take {}, for about {}Mi of objects and a node count of {}",
+            quantity(replica_bytes(self.cache_bytes(), self.nodes)),
+            self.cache_limit(),
+            self.bytes.div_ceil(1 << 20),
+            self.nodes,
+        );
+        if !self.unreadable.is_empty() {
+            note += &format!(
+                "; this leaves out {}, which could not be listed, so compare it with `sluice check --live`",
+                self.unreadable.join(", ")
+            );
+        }
+        note
+    }
+}
+
+async fn count_nodes(api: &Api) -> Option<u64> {
+    let nodes = Collection::new(Path::fixed("/api/v1/nodes"), Encoding::Protobuf);
+    let list = Pages::new(nodes).next(api.client(), 1).await.ok()??.list;
+    Some(list.remaining.saturating_add(list.items.len() as u64))
+}
+
+/// In the form of a container's limit.
+fn quantity(bytes: u64) -> String {
+    match bytes.is_multiple_of(1 << 30) {
+        true => format!("{}Gi", bytes >> 30),
+        false => format!("{}Mi", bytes.div_ceil(1 << 20)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_and_the_replica_grow_with_the_cluster() {
+        for (bytes, nodes, cache, replica) in [
+            (0, 0, "1Gi", "2Gi"),
+            (150_000_000, 500, "1Gi", "2Gi"),
+            (300_000_000, 1000, "1536Mi", "2816Mi"),
+            (1_500_000_000, 5000, "6Gi", "11776Mi"),
+            (u64::MAX, 2000, "1024Gi", "1537Gi"),
+        ] {
+            let size = ClusterSize {
+                bytes,
+                nodes,
+                unreadable: vec!["secrets"],
+            };
+            let note = size.note();
+            assert_eq!(size.cache_limit(), cache);
+            assert!(note.contains(&format!("replica {replica} ")), "{note}");
+            assert!(note.contains("leaves out secrets"), "{note}");
+        }
+    }
+}
