@@ -101,6 +101,12 @@ pub enum Error {
     /// Another replica forwarded the request, and this one does not lead. Nothing was done.
     #[error("this replica is not the leader")]
     NotLeader,
+    /// This replica cannot take writes, but another one may. Nothing was done.
+    #[error("this replica is cut off: {reason}")]
+    CutOff {
+        /// What happened.
+        reason: String,
+    },
     /// What is on disk cannot be read or trusted.
     #[error("stored data is damaged: {reason}")]
     Corrupt {
@@ -140,7 +146,9 @@ impl Error {
             Error::LeaseExists => ErrorKind::Exists,
             Error::NoSpace | Error::Overloaded => ErrorKind::Exhausted,
             Error::Uncertain { .. } => ErrorKind::Uncertain,
-            Error::Stopped { .. } | Error::NotLeader | Error::Io { .. } => ErrorKind::Unavailable,
+            Error::Stopped { .. } | Error::NotLeader | Error::CutOff { .. } | Error::Io { .. } => {
+                ErrorKind::Unavailable
+            }
             Error::Corrupt { .. } => ErrorKind::Corrupt,
         }
     }

@@ -15,13 +15,8 @@ pub(crate) struct Backoff {
 impl Backoff {
     /// Pauses before the next retry.
     pub(crate) async fn wait(&mut self) {
-        tokio::time::sleep(self.pause()).await;
-    }
-
-    /// The pause before the next retry, for a caller that has work to do meanwhile.
-    pub(crate) fn pause(&mut self) -> Duration {
         let [random, ..] = uuid::Uuid::new_v4().into_bytes();
-        self.next(random)
+        tokio::time::sleep(self.next(random)).await;
     }
 
     /// Up to a quarter is taken off, so that replicas do not retry in step.

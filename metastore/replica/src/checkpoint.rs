@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 
 use crate::error::damaged;
 use crate::format::{
-    Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, only, part_key,
-    piece_key,
+    Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, only, piece_key,
 };
 use crate::history::ELECTIONS_KEPT;
 use crate::journal::Journal;
 use crate::node::Node;
 use crate::pace::Pace;
+use crate::trim::Trim;
 use crate::{ReplicaError, log};
 
 /// Pieces per read.
@@ -40,7 +40,8 @@ pub(crate) async fn take(
     let head = node.swap_as_leader(epoch, None).await?;
     let mut journal = Journal::bulk(&node.options.engine);
     let id = new_id(&head);
-    if let Err(error) = clean_up(&mut journal, head.checkpoint.as_ref(), &id).await {
+    let previous = head.checkpoint.clone().unwrap_or_default();
+    if let Err(error) = clean_up(&node, &mut journal, &previous, &id).await {
         tracing::warn!(%error, "cannot delete what earlier checkpoints have left behind");
     }
     if let Some(oldest) = epoch.checked_sub(ELECTIONS_KEPT) {
@@ -49,47 +50,54 @@ pub(crate) async fn take(
             .await?;
     }
     let at = mark_at(&mut journal, &head, position).await?;
-    let pace = Pace::new(node.free_bytes());
-    let pause_after = |took: Duration, uploaded: u64| pace.pause(took, uploaded, node.free_bytes());
-    let checkpoint = write(&mut journal, id.clone(), at, chunks, pause_after).await?;
+    let checkpoint = write(&mut journal, id, at, chunks, paced(&node)).await?;
     let bytes = checkpoint.bytes;
-    let replaced = head.sizes().0 + at.bytes - head.checkpoint.map_or(0, |it| it.at.bytes);
+    let replaced = previous.bytes + at.bytes - previous.at.bytes;
     node.swap_as_leader(epoch, Some(checkpoint)).await?;
     // The quota must not count on space that the engine has not freed yet.
     node.untrimmed
         .store(replaced.saturating_sub(bytes), Ordering::Relaxed);
     tracing::info!(position, bytes, "wrote a checkpoint to the engine");
     tokio::time::sleep(TRIM_DELAY).await;
-    if let Err(error) = trim(&mut journal, &id, position).await {
+    if let Err(error) = trim(&node, &mut journal, &previous, at).await {
         tracing::warn!(%error, "cannot trim the log; the next checkpoint will try again");
     }
     node.untrimmed.store(0, Ordering::Relaxed);
     Ok(())
 }
 
-/// Deletes the pieces of attempts between `current` and `next`, and finishes an interrupted trim.
-async fn clean_up(
-    journal: &mut Journal,
-    current: Option<&Checkpoint>,
-    next: &str,
-) -> Result<(), ReplicaError> {
-    let (id, position) = current.map_or(("", 0), |it| (it.id.as_str(), it.at.position));
-    journal
-        .delete(piece_key(id, u64::MAX)..piece_key(next, 0))
-        .await?;
-    trim(journal, id, position).await
+/// The pauses of an upload or a trim that begins now.
+fn paced(node: &Node) -> impl Fn(Duration, u64) -> Duration {
+    let pace = Pace::new(node.free_bytes());
+    move |took, done| pace.pause(took, done, node.free_bytes())
 }
 
-async fn trim(journal: &mut Journal, id: &str, position: u64) -> Result<(), ReplicaError> {
-    journal
-        .delete(entry_key(0)..entry_key(position + 1))
+/// Deletes the pieces of attempts between `current` and `next`, and finishes an interrupted trim.
+async fn clean_up(
+    node: &Node,
+    journal: &mut Journal,
+    current: &Checkpoint,
+    next: &str,
+) -> Result<(), ReplicaError> {
+    let mut trim = Trim::new(journal, paced(node));
+    trim.range("checkpoint/".to_owned()..piece_key(&current.id, 0))
         .await?;
-    journal
-        .delete(part_key(0, 0, 0)..part_key(position + 1, 0, 0))
+    trim.range(piece_key(&current.id, u64::MAX)..piece_key(next, 0))
         .await?;
-    journal
-        .delete("checkpoint/".to_owned()..piece_key(id, 0))
-        .await?;
+    trim.log(current.at).await?;
+    journal.reclaim().await
+}
+
+/// Deletes what the checkpoint at `at` has replaced.
+async fn trim(
+    node: &Node,
+    journal: &mut Journal,
+    previous: &Checkpoint,
+    at: Mark,
+) -> Result<(), ReplicaError> {
+    let mut trim = Trim::new(journal, paced(node));
+    trim.checkpoint(previous).await?;
+    trim.log(at).await?;
     journal.reclaim().await
 }
 

@@ -11,6 +11,7 @@ mod driver;
 mod error;
 mod format;
 mod forward;
+mod head_check;
 mod history;
 mod import;
 pub mod journal;
@@ -22,6 +23,7 @@ mod open;
 mod options;
 mod pace;
 mod remove;
+mod trim;
 
 pub use error::ReplicaError;
 pub use import::import;

@@ -13,20 +13,28 @@ const TICK: Duration = Duration::from_secs(2);
 const REFRESH: u64 = 10;
 /// A record of this age, in seconds, belongs to a replica that has stopped.
 const EXPIRY: u64 = 60;
-/// Heartbeats alone make etcd's history grow.
+/// The longest time between two compactions of the engine.
 const RECLAIM_EVERY: Duration = Duration::from_secs(300);
+/// etcd keeps every heartbeat until it is compacted, and the store's size does not count them. At
+/// under 1 KiB each, one for this much quota keeps them below a sixteenth of it.
+const QUOTA_PER_HEARTBEAT: u64 = 16 << 10;
+const HEARTBEATS_KEPT_MAX: u64 = 1024;
 
 pub(crate) async fn run(node: Arc<Node>) {
     let mut journal = Journal::bulk(&node.options.engine);
     let mut reclaimed = Instant::now();
+    // The count is the store's, so leaders that never last until the timer ends compact too.
+    let heartbeats_kept = (node.quota / QUOTA_PER_HEARTBEAT).clamp(1, HEARTBEATS_KEPT_MAX);
+    let mut reclaimed_round = node.view.lock().heartbeats / heartbeats_kept;
     loop {
         // The driver reports an engine that is unavailable.
         if let Err(error) = refresh(&node, &mut journal).await {
             tracing::debug!(%error, "cannot refresh the member list");
         }
         let is_leader = *node.route.borrow() == Route::Local;
-        if is_leader && reclaimed.elapsed() >= RECLAIM_EVERY {
-            reclaimed = Instant::now();
+        let round = node.view.lock().heartbeats / heartbeats_kept;
+        if is_leader && (round != reclaimed_round || reclaimed.elapsed() >= RECLAIM_EVERY) {
+            (reclaimed, reclaimed_round) = (Instant::now(), round);
             if let Err(error) = journal.reclaim().await {
                 tracing::warn!(%error, "cannot compact the engine");
             }
@@ -59,6 +67,7 @@ async fn refresh(node: &Node, journal: &mut Journal) -> Result<(), ReplicaError>
         }
     }
     members.sort();
+    node.view.lock().is_only_member = members.len() == 1;
     node.view.lock().members = members;
     if !is_current {
         journal.put((member_key(&own.url), encode(&own))).await?;

@@ -87,6 +87,8 @@ pub(crate) struct View {
     pub(crate) epoch: u64,
     pub(crate) marker: Marker,
     pub(crate) members: Vec<(String, String)>,
+    /// False until the member list has been read.
+    pub(crate) is_only_member: bool,
     pub(crate) counts: ReplicaCounts,
     pub(crate) leader: Reachability,
     slow_warning: Option<Instant>,
@@ -135,6 +137,7 @@ impl Node {
                 epoch: head.epoch,
                 marker: Marker::of(head),
                 members: vec![(options.name.clone(), options.url.clone())],
+                is_only_member: false,
                 counts: ReplicaCounts::default(),
                 leader: Reachability::default(),
                 slow_warning: None,
@@ -234,7 +237,7 @@ impl Node {
     pub(crate) fn cut_off(&self) -> Option<String> {
         let reason = self.outage()?;
         let view = self.view.lock();
-        (view.members.len() > 1 && !view.is_outage_shared).then_some(reason)
+        (!view.is_only_member && !view.is_outage_shared).then_some(reason)
     }
 
     pub(crate) fn set_route(&self, route: Route) {

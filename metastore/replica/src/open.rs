@@ -11,7 +11,7 @@ use crate::format::{Head, encode};
 use crate::journal::Journal;
 use crate::marker::{self, Marker};
 use crate::node::Node;
-use crate::{ReplicaError, ReplicaOptions, forward, history, members};
+use crate::{ReplicaError, ReplicaOptions, forward, head_check, history, members};
 
 /// The engine must hold two checkpoints and the log at once, with its own overhead.
 pub(crate) const ENGINE_QUOTA_SHARE: u64 = 3;
@@ -51,6 +51,7 @@ async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store
     let (node, queues) = Node::new(options, &head, store.quota_bytes);
     node.save_marker().await?;
     let (store, replicator) = Store::open_replica(Arc::clone(&node) as _, store)?;
+    let checking = Box::pin(head_check::run(Arc::clone(&node), replicator.clone()));
     let mut driver = Driver::new(Arc::clone(&node), queues, replicator, journal, head);
     let is_elected = loop {
         match driver.step(true).await {
@@ -67,6 +68,10 @@ async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store
     tokio::spawn(closed().run_until_cancelled_owned(Box::pin(driver.run(is_elected))));
     tokio::spawn(closed().run_until_cancelled_owned(members::run(Arc::clone(&node))));
     tokio::spawn(closed().run_until_cancelled_owned(forward::probe(Arc::clone(&node))));
+    tokio::spawn(closed().run_until_cancelled_owned(checking));
+    tokio::spawn(
+        closed().run_until_cancelled_owned(forward::compare_with_peers(Arc::clone(&node))),
+    );
     Ok(store)
 }
 

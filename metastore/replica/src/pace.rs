@@ -1,19 +1,22 @@
-//! Paces the upload of a checkpoint.
+//! Paces the upload of a checkpoint, and the trim after it.
 //!
-//! Its pieces share the engine's write-ahead log and disk with the appends, which stall behind an
-//! unbroken series of large commits. But the log is trimmed only after the upload, so the pauses
-//! stop when the log has grown too much.
+//! Both share the engine's write-ahead log and disk with the appends, which stall behind an unbroken
+//! series of large commits. But space is freed only at the end, so the pauses stop when the log has
+//! grown too much.
 
 use std::time::Duration;
 
 /// The pause as a multiple of the last commit's duration, so a busy engine gets longer pauses.
 const PAUSE_FACTOR: u32 = 2;
+/// A fast commit still leaves pages for the engine to write later. With steps of 256 KiB, this keeps
+/// those below 50 MiB per second.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// A commit that would earn a longer pause was waiting for the engine, not keeping it busy.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The pauses of one upload. The caller measures times and sizes.
+/// The pauses of one upload or trim. The caller measures times and sizes.
 pub(crate) struct Pace {
-    /// The unused quota when the upload began.
+    /// The unused quota when it began.
     free_at_start: u64,
 }
 
@@ -24,16 +27,17 @@ impl Pace {
         }
     }
 
-    /// The pause after a piece whose commit `took` this long. `uploaded` counts all pieces so far,
+    /// The pause after a step whose commit `took` this long. `done` counts the bytes of all steps so far,
     /// and `free_bytes` is the unused quota now.
-    pub(crate) fn pause(&self, took: Duration, uploaded: u64, free_bytes: u64) -> Duration {
+    pub(crate) fn pause(&self, took: Duration, done: u64, free_bytes: u64) -> Duration {
         let appended = self.free_at_start.saturating_sub(free_bytes);
-        // The upload must outpace the log, and leave quota for the appends until it ends.
-        let appended_max = (uploaded / 2).min(self.free_at_start / 4);
+        // The work must outpace the log, and leave quota for the appends until it ends.
+        let appended_max = (done / 2).min(self.free_at_start / 4);
         if appended == 0 || appended > appended_max {
             return Duration::ZERO;
         }
-        took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)
+        took.saturating_mul(PAUSE_FACTOR)
+            .clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }
 
@@ -54,8 +58,10 @@ mod tests {
     }
 
     #[test]
-    fn upload_leaves_two_thirds_of_the_time_to_appends() {
-        assert_eq!(upload(1 << 30, 10).0, 2000);
+    fn upload_leaves_at_least_two_thirds_of_the_time_to_appends() {
+        assert_eq!(upload(1 << 30, 10).0, 5000);
+        let pause = Pace::new(100).pause(Duration::from_millis(10), 100, 99);
+        assert_eq!(pause, Duration::from_millis(20));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::format::{Head, REMOVED, decode, encode, only};
 use crate::journal::{HEAD, Journal};
+use crate::trim::Trim;
 use crate::{EngineOptions, ReplicaError};
 
 /// Added to the lease, for a running follower to win the election.
@@ -32,6 +33,11 @@ pub async fn remove(engine: &EngineOptions) -> Result<bool, ReplicaError> {
     };
     if !journal.swap(stored.clone(), encode(&removed), None).await? {
         return Err(in_use());
+    }
+    if let Some(Ok(head)) = stored.clone().map(Head::parse) {
+        // Other stores may use the engine, so they get half of its time.
+        let mut trim = Trim::new(&mut journal, |took, _deleted| took);
+        trim.log(head.end).await?;
     }
     // The head goes last, so that an interrupted removal leaves no store that opens.
     let head = only(HEAD.to_owned());

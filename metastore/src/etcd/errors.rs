@@ -45,6 +45,9 @@ const USER_EMPTY: &str = "etcdserver: user name is empty";
 const USER_NOT_FOUND: &str = "etcdserver: user name not found";
 const ROLE_EMPTY: &str = "etcdserver: role name is empty";
 const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
+/// etcd's client sends a write to its next endpoint after this message, so it is only for a request
+/// that was certainly not executed. See `isSafeRetryMutableRPC` there.
+const NOT_SENT: &str = "there is no connection available";
 /// Reasons for rejecting a watch, which the client library returns unchanged.
 pub(crate) const WATCH_ID_TAKEN: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 /// See [`WATCH_ID_TAKEN`].
@@ -75,6 +78,7 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::Stopped { .. } | Error::Io { .. } | Error::Import { .. } => {
             (Code::Unavailable, STOPPED)
         }
+        Error::CutOff { .. } => (Code::Unavailable, NOT_SENT),
         Error::NotLeader => return Refusal::NotLeader.status(),
         Error::Corrupt { .. } => (Code::DataLoss, CORRUPT),
     };

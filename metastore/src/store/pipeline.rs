@@ -73,7 +73,9 @@ impl Pipeline {
         };
         let is_read_only = is_read_only(&txn);
         if shared.replication.is_some()
-            && (is_read_only || !shared.is_leading.load(Ordering::Relaxed))
+            && (is_read_only
+                || !shared.is_leading.load(Ordering::Relaxed)
+                || self.store.has_failed())
         {
             return Submitted::Ready(Ok(Outcome::WouldBlock(txn)));
         }

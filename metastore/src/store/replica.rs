@@ -88,7 +88,9 @@ impl Store {
         let Some(replication) = &self.shared().replication else {
             return Ok(None);
         };
-        self.shared().check_running()?;
+        if let Some(reason) = self.shared().failure.get().cloned() {
+            return Err(Error::CutOff { reason });
+        }
         if IS_FORWARDED.try_with(|it| *it).unwrap_or(false) {
             // The sender finds the next leader itself, so no request travels twice.
             let is_leading = self.shared().is_leading.load(Ordering::Acquire);
@@ -214,12 +216,18 @@ impl Replicator {
         self.run(Command::Resign).await
     }
 
+    /// Whether the batch at `position` is visible. This call may overlap with others.
+    #[must_use]
+    pub fn shows(&self, position: u64) -> bool {
+        self.shared.view.load().position >= position
+    }
+
     /// Waits until the batch at `position`, which was reported as durable, is visible.
     ///
     /// # Errors
     /// `Stopped`.
     pub async fn flush(&self, position: u64) -> Result<(), Error> {
-        if self.shared.view.load().position >= position {
+        if self.shows(position) {
             return Ok(());
         }
         self.run(Command::Flush).await

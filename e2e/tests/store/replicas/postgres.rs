@@ -52,6 +52,7 @@ async fn postgres_statements_stay_bounded() {
     postgres.start().await;
     a_long_transaction_does_not_slow_down_the_head(&postgres).await;
     a_trim_deletes_in_small_statements(&postgres).await;
+    a_reload_makes_commits_stricter_but_never_weaker(&postgres).await;
     a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(&postgres).await;
 }
 
@@ -99,6 +100,49 @@ async fn a_trim_deletes_in_small_statements(postgres: &Postgres) {
         postgres.sql("SELECT key FROM sluice_journal WHERE store = 'trim'"),
         "log0"
     );
+}
+
+fn configure(postgres: &Postgres, setting: &str) {
+    postgres.sql(&format!("ALTER SYSTEM SET {setting}"));
+    postgres.sql("SELECT pg_reload_conf()");
+}
+
+/// A deferred trigger records the server's value, and the one with which each write commits.
+async fn a_reload_makes_commits_stricter_but_never_weaker(postgres: &Postgres) {
+    postgres.sql(
+        "CREATE TABLE commits (server text, used text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+            INSERT INTO commits SELECT reset_val, setting FROM pg_settings WHERE name = 'synchronous_commit';
+            RETURN NULL; END$$;
+        CREATE CONSTRAINT TRIGGER note AFTER INSERT OR UPDATE OR DELETE ON sluice_journal
+            INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note()",
+    );
+    let session = tokio::sync::Mutex::new(journal(postgres, "reload", LIMIT));
+    session.lock().await.read(None).await.unwrap();
+    configure(postgres, "search_path = elsewhere");
+    for (server, used) in [
+        ("off", "on"),
+        ("remote_apply", "remote_apply"),
+        ("local", "on"),
+    ] {
+        configure(postgres, &format!("synchronous_commit = {server}"));
+        let seen = eventually("the session to see the reload", LIMIT, || async {
+            let mut session = session.lock().await;
+            assert!(session.swap(None, head(0), None).await.unwrap());
+            assert!(session.swap(Some(head(0)), head(1), None).await.unwrap());
+            session.put(("row".to_owned(), head(2))).await.unwrap();
+            session.delete(String::new().."~".to_owned()).await.unwrap();
+            let seen = postgres.sql(&format!(
+                "SELECT DISTINCT used FROM public.commits WHERE server = '{server}'"
+            ));
+            (!seen.is_empty()).then_some(seen).ok_or(String::new())
+        })
+        .await;
+        assert_eq!(seen, used, "the server has {server}");
+    }
+    // The server stays at `local`, with which the next scenario's commits would not wait.
+    configure(postgres, "search_path = public");
+    postgres.sql("DROP TRIGGER note ON public.sluice_journal");
 }
 
 async fn a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(postgres: &Postgres) {
@@ -232,4 +276,18 @@ async fn postgres_copies_stay_separate_and_a_read_only_one_serves_reads() {
 
     set_read_only("off");
     put(&original.url, "key", "again").await;
+    reads_pass_the_commits_that_wait_for_a_standby(postgres, &original.url).await;
+}
+
+async fn reads_pass_the_commits_that_wait_for_a_standby(postgres: &Postgres, url: &str) {
+    configure(postgres, "synchronous_standby_names = 'away'");
+    unready(url, "no leader").await;
+    let errors_before = engine_errors(url).await;
+    for _ in 0..10 {
+        assert_eq!(get(url, "key").await, "again");
+    }
+    let elections = engine_errors(url).await - errors_before;
+    assert!(elections < 9, "{elections} elections during 10 reads");
+    configure(postgres, "synchronous_standby_names = ''");
+    put(url, "key", "back").await;
 }

@@ -29,22 +29,22 @@ pub(super) async fn all(engine: &Engine) {
 }
 
 /// The replica is never served, so there must be no second one that forwards to it.
-async fn open(engine: &Engine, store: &str, dir: &Path) -> Result<Store, ReplicaError> {
+pub(super) async fn open(engine: &Engine, store: &str, dir: &Path) -> Result<Store, ReplicaError> {
     sluice_replica::open(options(engine, store, dir), StoreOptions::default()).await
 }
 
-fn options(engine: &Engine, store: &str, dir: &Path) -> ReplicaOptions {
+pub(super) fn options(engine: &Engine, store: &str, dir: &Path) -> ReplicaOptions {
     let engine = engine_options(engine, store);
     let mut options = ReplicaOptions::new(engine, dir.to_owned(), "http://127.0.0.1:1");
     options.lease = Duration::from_secs(60);
     options
 }
 
-fn journal(engine: &Engine, store: &str) -> Journal {
+pub(super) fn journal(engine: &Engine, store: &str) -> Journal {
     Journal::new(&engine_options(engine, store), LIMIT)
 }
 
-async fn put(store: &Store, key: &str, value: impl Into<Bytes>) -> Result<(), Error> {
+pub(super) async fn put(store: &Store, key: &str, value: impl Into<Bytes>) -> Result<(), Error> {
     let put = Put {
         key: key.to_owned().into(),
         value: Some(value.into()),
@@ -87,8 +87,8 @@ async fn large_values_survive_a_checkpoint_and_the_loss_of_every_disk(engine: &E
     assert_eq!(keys(&mut journal, "part").await, [""; 0]);
     assert_eq!(
         keys(&mut journal, "checkpoint").await.len(),
-        4,
-        "a header and 2.8 MB"
+        5,
+        "a header, and two pieces for each version"
     );
     let (lease, _) = store.lease_grant(LeaseId::NONE, LIMIT).await.unwrap();
     put(&store, "after", large(7)).await.unwrap();

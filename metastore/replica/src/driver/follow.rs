@@ -41,11 +41,6 @@ impl Driver {
                 Ok(false) if self.applied != self.head.end => continue,
                 Ok(false) => {}
                 Err(error @ ReplicaError::Fatal(_)) => return Err(error),
-                Err(error @ ReplicaError::Full(_)) => {
-                    self.note_failure(&error);
-                    self.serve_reads_for(backoff.pause()).await?;
-                    continue;
-                }
                 Err(error) => {
                     self.note_failure(&error);
                     backoff.wait().await;
@@ -63,31 +58,11 @@ impl Driver {
         }
     }
 
-    /// Pauses between two elections in a full or read-only engine, which still serves reads.
-    async fn serve_reads_for(&mut self, pause: Duration) -> Result<(), ReplicaError> {
-        let deadline = tokio::time::Instant::now() + pause;
-        loop {
-            tokio::select! {
-                biased;
-                () = tokio::time::sleep_until(deadline) => return Ok(()),
-                Some(barrier) = self.queues.barriers.recv() => self.waiting.push(barrier),
-            }
-            match self.sync().await {
-                Ok(()) => {}
-                Err(error @ ReplicaError::Fatal(_)) => return Err(error),
-                Err(error) => {
-                    self.note_failure(&error);
-                    tokio::time::sleep_until(deadline).await;
-                }
-            }
-        }
-    }
-
     /// Catches up, and releases the reads that were waiting for that.
     async fn sync(&mut self) -> Result<(), ReplicaError> {
         self.collect_barriers();
         self.catch_up().await?;
-        self.node.synced(&self.head);
+        self.node.synced(&self.head, &self.stored);
         self.release_barriers().await
     }
 

@@ -42,7 +42,7 @@ impl Driver {
     pub(super) async fn lead(&mut self) -> Result<(), ReplicaError> {
         let epoch = self.head.epoch;
         self.store.lead(Epoch(epoch)).await?;
-        self.node.synced(&self.head);
+        self.node.synced(&self.head, &self.stored);
         self.node.set_route(Route::Local);
         tracing::info!(epoch, "this replica is the leader");
         let end = loop {
@@ -180,7 +180,7 @@ impl Driver {
             is_clean = again.map_err(|end| End::Uncertain(end.reason()))?;
         }
         self.node.committed(started.elapsed());
-        self.node.synced(&self.head);
+        self.node.synced(&self.head, &self.stored);
         self.node.succeeded();
         self.release_barriers().await.map_err(End::Stopped)
     }

@@ -123,7 +123,7 @@ pub(super) async fn link(node: &Node, leader: &Remote) -> Result<Link, Undeliver
     })
 }
 
-async fn dial(url: &str, tls: &TlsFiles) -> Result<Channel, Undelivered> {
+pub(super) async fn dial(url: &str, tls: &TlsFiles) -> Result<Channel, Undelivered> {
     fn failed(error: impl std::fmt::Display) -> Undelivered {
         Undelivered::NoConnection(error.to_string())
     }

@@ -161,11 +161,15 @@ impl Journal {
     pub async fn delete(&mut self, keys: Range<String>) -> Outcome<()> {
         let mut next = Some(keys.start);
         while let Some(start) = next {
-            let rest = start..keys.end.clone();
-            let delete = |it: Arc<dyn Session>| async move { it.delete(rest).await };
-            next = self.call(Kind::Write, delete).await?;
+            next = self.delete_step(start..keys.end.clone()).await?;
         }
         Ok(())
+    }
+
+    /// One request of [`Journal::delete`]. Returns the key to continue from if rows may remain.
+    pub(crate) async fn delete_step(&mut self, keys: Range<String>) -> Outcome<Option<String>> {
+        let delete = |session: Arc<dyn Session>| async move { session.delete(keys).await };
+        self.call(Kind::Write, delete).await
     }
 
     /// Lets the engine reuse the space of deleted and overwritten values.
