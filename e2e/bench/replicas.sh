@@ -2,7 +2,8 @@
 #   cpu       a three-member etcd used directly, then as the engine of one and of three replicas
 #   failover  the time until a write succeeds after the leader's death, and after a handover
 #   scale     the write rate and data of large clusters, with one replica on PostgreSQL;
-#             each row lasts SCALE_SECONDS and includes a checkpoint; the largest holds over 5 GiB
+#             each size has a row of SCALE_SECONDS without a checkpoint, and one that lasts at
+#             least as long and covers a whole checkpoint with its trim; the largest holds over 5 GiB
 # Nothing is pinned. CPU is the sum over all server processes, engines included.
 # shellcheck shell=bash
 
@@ -11,7 +12,7 @@ REPLICA_SETUPS=${REPLICA_SETUPS:-direct one three follower}
 REPLICA_SHAPES=${REPLICA_SHAPES:-create update delete mixed}
 # Nodes, stored pods and writes per second.
 REPLICA_SCALES=${REPLICA_SCALES:-1000:40000:240 10000:400000:2400 50000:2000000:12000}
-SCALE_SECONDS=${SCALE_SECONDS:-60}
+SCALE_SECONDS=${SCALE_SECONDS:-30}
 ENGINE_PIDS=() ENGINE_URLS=() ENGINE_FLAGS=() REPLICA_PIDS=() REPLICA_URLS=()
 
 # await COMMAND...: retries for a minute.
@@ -50,7 +51,8 @@ start_postgres() {
         chown 65534 "$dir/pg"
     fi
     (cd "$dir" && "${user[@]}" initdb -D pg -U sluice -A trust --no-sync --no-locale >pg.log)
-    (cd "$dir" && exec "${user[@]}" postgres -D pg -p "$port" -k '' -c listen_addresses=127.0.0.1 >>pg.log 2>&1) &
+    (cd "$dir" && exec "${user[@]}" postgres -D pg -p "$port" -k '' -c listen_addresses=127.0.0.1 \
+        -c min_wal_size=1GB >>pg.log 2>&1) &
     ENGINE_PIDS=($!) PIDS+=($!)
     await pg_isready -h 127.0.0.1 -p "$port"
     ENGINE_FLAGS=(--engine postgres --engine-endpoints "postgres://sluice@127.0.0.1:$port/postgres")
@@ -106,29 +108,20 @@ append_times() {
 }
 
 # measure_total LABEL CASE URL OPTION...: one row. A run of no length measures what the load
-# generator's own setup costs the servers, which is subtracted. With CHECKPOINT_AFTER, a checkpoint
-# starts that many seconds into the row. append_p99_ms and append_max_ms are upper bounds of
-# histogram buckets, and null beyond the last one. A stall is a single append, so only the latter
-# shows it.
+# generator's own setup costs the servers, which is subtracted. append_p99_ms and append_max_ms are
+# upper bounds of histogram buckets, and null beyond the last one. A stall is a single append, so
+# only the latter shows it.
 measure_total() {
     local load=("$OUT/store-load" --label "$1" --case "$2" --endpoint "$3" "${@:4}") row before after
-    local engine=() replicas=() checkpoint=''
+    local engine=() replicas=()
     sample_cpu() { engine+=("$(cpu_us "${ENGINE_PIDS[@]}")") replicas+=("$(cpu_us "${REPLICA_PIDS[@]}")"); }
     sample_cpu
     "${load[@]}" --seconds 0 >/dev/null
     before=$(append_times "${REPLICA_URLS[0]:-}")
     sample_cpu
-    if [ -n "${CHECKPOINT_AFTER:-}" ]; then
-        timed_checkpoint "$3" >"$OUT/checkpoint" &
-        checkpoint=$!
-    fi
     row=$("${load[@]}" --seconds "$SECONDS_EACH")
     sample_cpu
     after=$(append_times "${REPLICA_URLS[0]:-}")
-    if [ -n "$checkpoint" ]; then
-        wait "$checkpoint"
-        row=$(jq -c --argjson seconds "$(cat "$OUT/checkpoint")" '.checkpoint_s = $seconds' <<<"$row")
-    fi
     jq -c --argjson engine $((engine[2] - 2 * engine[1] + engine[0])) \
         --argjson replicas $((replicas[2] - 2 * replicas[1] + replicas[0])) \
         --argjson before "$before" --argjson after "$after" '
@@ -143,14 +136,6 @@ measure_total() {
         | .engine_cpu_us = ($engine / .ops * 10 | round / 10)
         | .replica_cpu_us = ($replicas / .ops * 10 | round / 10)
         | .cpu_us = (.engine_cpu_us + .replica_cpu_us)' <<<"$row" | tee -a "$ROWS"
-}
-
-# timed_checkpoint URL: prints the seconds that it took, which may reach past the end of the row.
-timed_checkpoint() {
-    sleep "$CHECKPOINT_AFTER"
-    local began=$SECONDS
-    "$ETCDCTL" --endpoints "$1" --command-timeout 20m defrag >&2
-    echo $((SECONDS - began))
 }
 
 preload() {
@@ -195,24 +180,26 @@ replicas_failover() {
 
 # Three watches stand for three apiservers.
 replicas_scale() {
-    local dir=$OUT/replicas scale nodes pods rate
+    local dir=$OUT/replicas scale nodes pods rate checkpoint
     mkdir "$dir"
     start_postgres "$dir" || { rm -rf "$dir" && return; }
-    ENGINE_FLAGS+=(--quota-backend-bytes $((32 << 30)))
+    # No checkpoint starts by itself.
+    ENGINE_FLAGS+=(--quota-backend-bytes $((32 << 30)) --replica-checkpoint-bytes $((16 << 30)))
     start_replicas "$dir" 1
     for scale in $REPLICA_SCALES; do
         IFS=: read -r nodes pods rate <<<"$scale"
         local data=(--keys "$pods" --value-size 2048)
         preload "${REPLICA_URLS[0]}" "${data[@]}"
-        # Waits for a checkpoint that the preload has started, and takes one of the full store.
+        # The measured checkpoint then has one of the full store to delete.
         "$ETCDCTL" --endpoints "${REPLICA_URLS[0]}" --command-timeout 10m defrag >&2
         # Otherwise PostgreSQL cleans up after the preload during the measurement.
         psql -q "${ENGINE_FLAGS[3]}" -c VACUUM -c CHECKPOINT >&2
         sync
-        # The log of one minute is too short to trigger a checkpoint by itself.
-        SECONDS_EACH=$SCALE_SECONDS CHECKPOINT_AFTER=$((SCALE_SECONDS / 6)) \
-            measure_total postgres "$nodes nodes" "${REPLICA_URLS[0]}" --shape watch --watchers 3 --watch-streams 3 \
-            --clients 300 --connections 3 --rate "$rate" --pid "${REPLICA_PIDS[0]}" "${data[@]}"
+        for checkpoint in '' --checkpoint; do
+            SECONDS_EACH=$SCALE_SECONDS measure_total postgres "$nodes nodes${checkpoint:+, checkpoint}" "${REPLICA_URLS[0]}" \
+                --shape watch --watchers 3 --watch-streams 3 --clients 300 --connections 3 --rate "$rate" \
+                ${checkpoint:+"$checkpoint"} --pid "${REPLICA_PIDS[0]}" "${data[@]}"
+        done
     done
     stop_all "$dir"
 }
@@ -239,4 +226,6 @@ bench_replicas() {
         | group_by(.label)[] | select(.[0].label != "direct")
         | "\(.[0].case), \(.[0].label): etcd used directly takes \($direct / (map(.cpu_us) | median) * 10 | round / 10)x the CPU"' "$ROWS" >&2
     jq -r 'select(.checkpoint_s) | "\(.case): write p99 \(.p99_ms) ms; append mean \(.append_mean_ms) ms, p99 at most \(.append_p99_ms) ms, slowest \(.append_max_ms | if . then "at most \(.)" else "over 8192" end) ms; checkpoint \(.checkpoint_s) s"' "$ROWS" >&2
+    jq -rs 'map(select(.label == "postgres")) | group_by(.keys)[] | sort_by(.checkpoint_s) as [$without, $with]
+        | "\($without.case): write p99 with a checkpoint is \($with.p99_ms / $without.p99_ms * 100 | round / 100)x that without (limit 3, goal 1.5)"' "$ROWS" >&2
 }

@@ -49,6 +49,7 @@ var (
 	dir         = flag.String("dir", ".", "sync: where to write")
 	versions    = flag.Int("versions", 1000000, "versions: how many, over all keys")
 	compact     = flag.Bool("compact", false, "compact to the newest revision as the measured part begins")
+	checkpoint  = flag.Bool("checkpoint", false, "defragment as the measured part begins, and measure at least until that ends")
 )
 
 type kv struct {
@@ -438,6 +439,17 @@ func compactNow(cli *clientv3.Client) float64 {
 	return time.Since(begun).Seconds() * 1000
 }
 
+// checkpointNow returns the seconds that a defragmentation took. A replica takes a checkpoint and trims its log.
+func checkpointNow(cli *clientv3.Client) float64 {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Minute)
+	defer cancel()
+	begun := time.Now()
+	if _, err := cli.Defragment(ctx, *endpoint); err != nil {
+		fatal(fmt.Errorf("taking a checkpoint: %w", err))
+	}
+	return time.Since(begun).Seconds()
+}
+
 func main() {
 	flag.Parse()
 	if *shape == "sync" {
@@ -558,7 +570,17 @@ func main() {
 	end := start.Add(time.Duration(*seconds * float64(time.Second)))
 	var ticket int64 = -1
 	var wg sync.WaitGroup
-	var compactMs float64
+	var compactMs, checkpointSeconds float64
+	var checkpointing atomic.Bool
+	if *checkpoint && *seconds > 0 {
+		checkpointing.Store(true)
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			checkpointSeconds = checkpointNow(conns[0])
+			checkpointing.Store(false)
+		}()
+	}
 	if *compact {
 		wg.Add(1)
 		go func() {
@@ -575,12 +597,12 @@ func main() {
 				if *rate > 0 {
 					n := atomic.AddInt64(&ticket, 1)
 					t0 = start.Add(time.Duration(float64(n) / *rate * float64(time.Second)))
-					if t0.After(end) {
+					if t0.After(end) && !checkpointing.Load() {
 						return
 					}
 					time.Sleep(time.Until(t0))
 				}
-				if time.Now().After(end) {
+				if time.Now().After(end) && !checkpointing.Load() {
 					return
 				}
 				ctx, cancel := context.WithTimeout(context.Background(), *timeout)
@@ -609,6 +631,10 @@ func main() {
 	}
 	wg.Wait()
 	el := time.Since(start).Seconds()
+	if checkpointSeconds > 0 {
+		// Callers sleep until their turn before they see that the checkpoint has ended.
+		el = max(*seconds, checkpointSeconds)
+	}
 	if *shape == "watch" {
 		time.Sleep(*drain) // what is delivered late costs as well
 	}
@@ -639,6 +665,9 @@ func main() {
 	out["p50_ms"], out["p99_ms"] = pct(lat, 0.5), pct(lat, 0.99)
 	if *compact {
 		out["compact_ms"] = float64(int64(compactMs*1000+0.5)) / 1000
+	}
+	if *checkpoint {
+		out["checkpoint_s"] = r1(checkpointSeconds)
 	}
 	out["errors"], out["compare_failed"] = errs, lost
 	if items > 0 {
