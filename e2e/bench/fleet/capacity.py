@@ -48,9 +48,17 @@ def missed_while_pods_start(cluster: Cluster, nodes: Nodes, timed: Nodes, interv
 
 
 def missed_after_kill(cluster: Cluster, nodes: Nodes, servers: list[str], seconds: float) -> list[str]:
+    leader = cluster.replicas.leader() if cluster.replicas and "gateway" in servers else None
+
+    def kill() -> None:
+        if leader:
+            # It stays down, or it would take the lead again before its lease expires.
+            cluster.plane.processes[leader].kill()
+        cluster.plane.kill_and_start([server for server in servers if not (leader and server == "gateway")])
+
     # Watches that the gateway keeps open would otherwise count as a recovery without an apiserver.
     row = cluster.measure(f"kill {'+'.join(servers)}", nodes, seconds, 2 * RECOVERY_SECONDS_MAX,
-                          lambda: cluster.plane.kill_and_start(servers), lambda: cluster.plane.call(cluster.api, "GET", "/readyz"))
+                          kill, lambda: cluster.plane.call(cluster.api, "GET", "/readyz"))
     missed = []
     if row["settled_after"] is None:
         missed.append(f"no recovery within {row['seconds']} s")
@@ -62,6 +70,8 @@ def missed_after_kill(cluster: Cluster, nodes: Nodes, servers: list[str], second
         missed.append("the events could not be listed")
     elif events:
         missed.append(f"{events} NotReady events")
+    if cluster.replicas and leader and not missed:
+        cluster.replicas.restart(leader)
     return missed
 
 

@@ -10,9 +10,10 @@ from collections.abc import Callable
 from typing import Any
 
 from plane import RBAC, Plane, PlaneError, part
+from replicated import GATEWAYS, Replicas
 
-SERVERS = ["etcd", "apiserver", "apiserver-2", "gateway"]
-SETUPS = ["direct", "front", "full", "leases"]
+SERVERS = ["etcd", "apiserver", "apiserver-2", *GATEWAYS]
+SETUPS = ["direct", "front", "full", "leases", "replicated"]
 WATCHES_PER_NODE, WATCHES_PER_AGENT = 9, 5
 PODS_PER_DEPLOYMENT = 20
 SAMPLE_SECONDS = 2
@@ -74,12 +75,16 @@ class Cluster:
         setup = label["setup"]
         has_metastore = setup in ("full", "leases")
         store = plane.start_store(has_metastore)
-        self.apiservers = {name: plane.start_apiserver(name, store) for name in SERVERS[1:1 + apiservers]}
+        self.replicas = Replicas(plane, store) if setup == "replicated" else None
+        stores = list(self.replicas.store_ports.values()) if self.replicas else [store]
+        self.apiservers = {name: plane.start_apiserver(name, stores) for name in SERVERS[1:1 + apiservers]}
         self.api = self.apiservers["apiserver"]
         # Where the nodes connect.
         self.ports = list(self.apiservers.values())
         self.grant_agents()
-        if setup != "direct":
+        if self.replicas:
+            self.ports = self.replicas.start_gateways(self.ports)
+        elif setup != "direct":
             self.ports = [plane.start_gateway(self.ports, store if has_metastore else None, renews_leases=setup == "leases")]
         plane.start_controllers(self.api, node_grace_seconds)
 

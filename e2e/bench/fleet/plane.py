@@ -204,9 +204,10 @@ class Plane:
                        "--watch-progress-notify-interval=5s", "--quota-backend-bytes=8589934592")
         return port
 
-    def start_apiserver(self, name: str, store: int, *flags: str) -> int:
+    def start_apiserver(self, name: str, store: int | list[int], *flags: str) -> int:
         port = free_port()
-        self.start(name, part("kube-apiserver"), f"--etcd-servers=http://127.0.0.1:{store}", f"--secure-port={port}", *APISERVER_FLAGS, *flags)
+        servers = ",".join(f"http://127.0.0.1:{member}" for member in (store if isinstance(store, list) else [store]))
+        self.start(name, part("kube-apiserver"), f"--etcd-servers={servers}", f"--secure-port={port}", *APISERVER_FLAGS, *flags)
         self.wait_ready(name, port)
         return port
 
@@ -216,6 +217,12 @@ class Plane:
                  "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{admin_port}",
                  *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
         self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml")
+
+    def declare_metastore(self, renews_leases: bool) -> None:
+        with open(self.dir / "site/rules/cache.yaml", "a") as policy:
+            policy.write("  metastorePrefix: /registry\n")
+            if renews_leases:
+                policy.write("  nodeLeases: {local: true}\n")
 
     def tune_site(self) -> None:
         if tune := os.environ.get("TUNE"):
@@ -228,10 +235,7 @@ class Plane:
         if metastore:
             with open(self.dir / "site/sluice.yaml", "a") as config:
                 config.write(f'metastore:\n  dataDir: ../store.data\n  etcd: {{address: "127.0.0.1:{metastore}", insecureLoopback: true}}\n')
-            with open(self.dir / "site/rules/cache.yaml", "a") as policy:
-                policy.write("  metastorePrefix: /registry\n")
-                if renews_leases:
-                    policy.write("  nodeLeases: {local: true}\n")
+            self.declare_metastore(renews_leases)
             self.processes["etcd"].kill()
             self.processes.pop("etcd").wait()
         self.tune_site()
