@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-parts=(test-long test-node faults robustness compat conformance test-control test-observe rollout test-tikv)
+parts=(test-long test-node faults robustness compat conformance replicated test-control test-observe rollout test-tikv)
 [ $# -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || { echo "unknown part '$part': use ${parts[*]}" >&2 && exit 2; }
@@ -23,10 +23,13 @@ for part; do
     echo "==> $part"
     rm -f "$out/$part.result"
     began=$SECONDS result=passed
+    case $part in
+    conformance) arguments=(conformance INIT=1) ;;
+    replicated) arguments=(conformance REPLICATED=1 COMPONENTS=gateway) ;;
+    *) arguments=("$part") ;;
+    esac
     # The part's own make must not inherit the selection, which is also a variable of `conformance`.
-    variables=(PART=)
-    [ "$part" != conformance ] || variables+=(INIT=1)
-    if ! "${MAKE:-make}" --no-print-directory "$part" "${variables[@]}" 2>&1 | tee "$out/$part.log"; then
+    if ! "${MAKE:-make}" --no-print-directory "${arguments[@]}" PART= 2>&1 | tee "$out/$part.log"; then
         result=FAILED status=1
     elif grep -qE '^skipping |SKIPPED' "$out/$part.log"; then
         result=INCOMPLETE status=1

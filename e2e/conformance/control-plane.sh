@@ -1,11 +1,13 @@
 # A control plane of one apiserver, and the gateway in front of it, for suites that are to find no
 # difference between the two. Sourced by their drivers; not a program. All is written below DIR; what
 # was started is in STARTED. ETCD APISERVER CONTROLLERS KUBECTL SLUICE are paths.
-# INIT, RULES and COMPONENTS are described in run.sh.
+# INIT, RULES, REPLICATED and COMPONENTS are described in run.sh.
 # shellcheck shell=bash
 
 STARTED=() APISERVER_FLAGS=() CONTROLLER_FLAGS=()
 DOCUMENTS=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../docs" && pwd)
+# shellcheck source=e2e/conformance/replicas.sh
+. "$(dirname "${BASH_SOURCE[0]}")/replicas.sh"
 
 # wait_for NAME PID URL: until it answers a user whom the apiserver knows, or its process has ended.
 wait_for() {
@@ -94,11 +96,13 @@ control_plane() {
         --listen-peer-urls "http://127.0.0.1:$((port + 1))" \
         --initial-advertise-peer-urls "http://127.0.0.1:$((port + 1))" \
         --initial-cluster "default=http://127.0.0.1:$((port + 1))" || return 1
+    STORAGE=http://127.0.0.1:$port
+    [ -z "${REPLICATED:-}" ] || start_replicas "$port" || return 1
     # The advertised address has to be none of the loopback, and nobody calls it.
     start apiserver "https://127.0.0.1:$((port + 2))/readyz" \
         env KUBE_CACHE_MUTATION_DETECTOR=true KUBE_PANIC_WATCH_DECODE_ERROR=true "$APISERVER" \
         --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --secure-port=$((port + 2)) \
-        --etcd-servers="http://127.0.0.1:$port" --service-cluster-ip-range=10.0.0.0/24 \
+        --etcd-servers="$STORAGE" --service-cluster-ip-range=10.0.0.0/24 \
         --service-account-key-file="$DIR/sa.key" --service-account-signing-key-file="$DIR/sa.key" \
         --service-account-lookup=true --service-account-issuer=https://kubernetes.default.svc \
         --cert-dir="$DIR/certs" --tls-cert-file="$DIR/apiserver.crt" --tls-private-key-file="$DIR/apiserver.key" \
@@ -171,7 +175,11 @@ gateway_of_init() {
         --apiserver "https://127.0.0.1:$((port + 2))" --listen "127.0.0.1:$((port + 4))" \
         --admin-listen "127.0.0.1:$((port + 7))" >"$DIR/init.log" || return 1
     administer apply -f "$DIR/site/rbac.yaml" >/dev/null && ln -s site/state/audit.log "$DIR/audit.log" || return 1
-    start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/site/sluice.yaml"
+    if [ -n "${REPLICATED:-}" ]; then
+        gateways_with_replicas "$port"
+    else
+        start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/site/sluice.yaml"
+    fi
 }
 
 # extra_rules: adds RULES, the rights that a CachePolicy or Guards in it need, and an audit log.
@@ -212,6 +220,8 @@ ready() {
     *) "gateway${INIT:+_of_init}" "$ca" "$port" && FRONT=$((port + 4)) || return 1 ;;
     esac
     [ "${COMPONENTS:-direct}" = direct ] || components=$FRONT
+    # The tests then read what was written through another gateway.
+    [ -z "${REPLICATED:-}" ] || [ "$components" != $((port + 4)) ] || components=$((port + 14))
     kubeconfig "$DIR/components.json" "$components" '{"token": "admin-token"}'
     controllers "$ca" "$port" || return 1
     user=$(client_of "$way" "$ca") && kubeconfig "$DIR/client.json" "$FRONT" "$user"

@@ -133,7 +133,7 @@ each_way() {
                 cut -f1,2 "$results/results.tsv" | sort -k2
             } >"$baseline"
         fi
-        judge "$suite-$way" "$results/results.tsv" "$baseline" || [ $worst = 2 ] || worst=1
+        judge "$suite-$way${REPLICATED:+-replicated}" "$results/results.tsv" "$baseline" || [ $worst = 2 ] || worst=1
     done
     return $worst
 }

@@ -12,7 +12,7 @@
 #         e2e           Kubernetes' e2e tests 1.36.2 that need no kubelet, through the gateway
 #         plane         whole control planes 1.36.2, 1.35.4 and 1.37.2, with kwok's nodes
 #
-# SLUICE=PATH  the binary to test (built for release otherwise)    JOBS=2   tests at once
+# SLUICE=PATH  the binary to test (built for release otherwise)    JOBS=2   tests at once (e2e: 1)
 # RUN=REGEX    only tests whose name matches                       OUT=DIR  results and logs
 # ROUNDS=3 SECONDS_EACH=20 SEED=1  of etcd-robustness
 # WAYS="token certificate"         by what credential, of kubectl and e2e
@@ -20,6 +20,9 @@
 # RULES=FILE                       more rule documents for their gateway, whose cluster is "main". With
 #                                  e2e/conformance/cache.yaml, prints the share of reads from the cache
 # COMPONENTS=gateway               their controller manager, scheduler and kwok use the gateway too
+# REPLICATED=1                     the store is three replicas on an etcd: alone in k8s-storage, and in e2e
+#                                  inside three gateways of INIT=1, with metastorePrefix and nodeLeases.local
+# VERSIONS="0.36.2 0.37.2"         of k8s-storage
 #
 # Exit: 0 all that passes without us passed, or is excepted with a reason; 1 something did not; 2 a
 # suite could not run although this machine has Go.
@@ -28,7 +31,15 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(k8s-storage etcd-robustness etcd-common etcd-e2e etcd-integration kubectl e2e plane)
+if [ -n "${REPLICATED:-}" ]; then
+    [ $# -gt 0 ] || suites=(k8s-storage e2e)
+    for suite in "${suites[@]}"; do
+        [[ $suite =~ ^(k8s-storage|e2e)$ ]] || { say "REPLICATED applies to k8s-storage and e2e, not to $suite" && exit 2; }
+    done
+    [ -z "${RULES:-}${WRITE_BASELINE:-}" ] || { say "REPLICATED excludes RULES and WRITE_BASELINE" && exit 2; }
+    export INIT=1
+fi
+[ ${#suites[@]} -gt 0 ] || suites=(k8s-storage etcd-robustness etcd-common etcd-e2e etcd-integration kubectl e2e plane)
 for suite in "${suites[@]}"; do
     case $suite in
     k8s-storage | etcd-robustness | etcd-common | etcd-e2e | etcd-integration | kubectl | e2e | plane) ;;

@@ -7,7 +7,7 @@
 # usage: build.sh PART...
 # parts: kube-apiserver kubectl kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl
 #        benchmark kubectl-convert kubemark
-#        e2e.test (Kubernetes' e2e tests, one program)
+#        e2e.test (Kubernetes' e2e tests, one program) ginkgo (runs them in parallel)
 #        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
 #        fleet (the API traffic of many nodes, from e2e/bench/fleet)
@@ -152,6 +152,7 @@ for part in "$@"; do
     kube-apiserver | kubectl | kubectl-convert | kube-controller-manager | kube-scheduler | kubemark)
         build_part "$part" "$K8S_VERSION" kubernetes_module "k8s.io/kubernetes/cmd/$part" "$(k8s_ldflags)" ;;
     e2e.test) build_part "$part" "$K8S_VERSION" kubernetes_module k8s.io/kubernetes/test/e2e "$(k8s_ldflags)" ;;
+    ginkgo) build_part ginkgo "$K8S_VERSION" kubernetes_module github.com/onsi/ginkgo/v2/ginkgo "" ;;
     etcd) build_part etcd "$ETCD_VERSION" etcd_module go.etcd.io/etcd/server/v3 "" ;;
     etcdctl) build_part etcdctl "$ETCD_VERSION" etcd_module go.etcd.io/etcd/etcdctl/v3 "" ;;
     etcdutl) build_part etcdutl "$ETCD_VERSION" etcd_module go.etcd.io/etcd/etcdutl/v3 "" ;;

@@ -7,9 +7,9 @@
 #      apiserver, and whether through the gateway
 # DIR: results.tsv (verdict, test, seconds, what failed) and logs
 #
-# E2E KUBECTL ETCD APISERVER CONTROLLERS SCHEDULER KWOK SLUICE   paths
+# E2E GINKGO KUBECTL ETCD APISERVER CONTROLLERS SCHEDULER KWOK SLUICE   paths
 # FOCUS, SKIP          regular expressions over the tests' names, see suite.sh
-# PORT=25200           the first of eight free ports
+# PORT=25200           the first of eight free ports, or of 29 with REPLICATED
 # Exit: 0 all ran, whatever they did; 2 the stack cannot be had, or the tests came to no end.
 set -o nounset -o pipefail
 
@@ -55,10 +55,10 @@ for ((n = 0; n < 240; n++)); do
     sleep 0.5
 done
 
-env -i PATH="$PATH" HOME="$OUT" "$E2E" --kubeconfig="$DIR/client.json" --kubectl-path="$KUBECTL" \
-    --provider=skeleton --allowed-not-ready-nodes=-1 --minStartupPods=-1 --disable-log-dump \
-    --ginkgo.focus="$FOCUS" --ginkgo.skip="$SKIP" --ginkgo.timeout=3h --ginkgo.no-color --ginkgo.v \
-    --ginkgo.json-report="$OUT/report.json" >"$OUT/e2e.log" 2>&1 </dev/null
+env -i PATH="$PATH" HOME="$OUT" GOGC="${GOGC:-100}" "$GINKGO" --procs="${JOBS:-1}" --focus="$FOCUS" --skip="$SKIP" --timeout=3h \
+    --no-color -v --silence-skips --output-dir="$OUT" --json-report=report.json "$E2E" -- \
+    --kubeconfig="$DIR/client.json" --kubectl-path="$KUBECTL" --provider=skeleton --allowed-not-ready-nodes=-1 \
+    --minStartupPods=-1 --disable-log-dump >"$OUT/e2e.log" 2>&1 </dev/null
 [ -s "$OUT/report.json" ] || {
     echo "the tests left no report; the end of $OUT/e2e.log:" >&2
     tail -n 20 "$OUT/e2e.log" >&2

@@ -5,6 +5,7 @@
 #
 # WAYS="token certificate"   direct-token and direct-certificate are without the gateway
 # RUN=REGEX                  only tests that match, in place of all of [sig-api-machinery]
+# JOBS=1                     tests at once; those marked [Serial] run alone, at the end
 # WRITE_BASELINE=1           runs without the gateway and writes what passes there
 set -uo pipefail
 # shellcheck source=e2e/conformance/lib.sh
@@ -13,7 +14,7 @@ set -uo pipefail
 
 KUBERNETES=1.36.2
 BASELINE=$HERE/e2e/direct-$KUBERNETES.tsv
-MORE_PARTS=(E2E=e2e.test SCHEDULER=kube-scheduler KWOK=kwok)
+MORE_PARTS=(E2E=e2e.test SCHEDULER=kube-scheduler KWOK=kwok GINKGO=ginkgo)
 behind_the_gateway e2e || exit 0
 
 # Left out: what reaches into a node or a container (webhooks and aggregated apiservers run in pods

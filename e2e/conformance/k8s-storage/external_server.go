@@ -8,6 +8,7 @@
 //
 //	STORE_START       command, with {DIR} {CPORT} {PPORT} and, optionally, {PROGRESS}
 //	STORE_START_TLS   the same with {CERT} {KEY} {CA}; without it TLS tests skip
+//	STORE_ENGINE      optional command for an engine; three servers then start, with its URL as {ENGINE}
 //	STORE_LOGS        folder for the servers' own output
 //	STORE_USED        file that gets one line per server started
 package testserver
@@ -22,6 +23,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -63,17 +65,22 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 		t.Fatal("STORE_START is not set")
 	}
 
-	client, peer := freePort(t), freePort(t)
+	count := 1
+	if start := os.Getenv("STORE_ENGINE"); start != "" {
+		engine := launch(t, start, filepath.Join(cfg.Dir, "engine"))
+		engine.awaitListener(t)
+		count, command = 3, strings.ReplaceAll(command, "{ENGINE}", "http://127.0.0.1:"+engine.port)
+	}
 	command = strings.NewReplacer(
-		"{DIR}", cfg.Dir,
-		"{CPORT}", strconv.Itoa(client),
-		"{PPORT}", strconv.Itoa(peer),
 		"{PROGRESS}", cfg.WatchProgressNotifyInterval.String(),
 		"{CERT}", cfg.ClientTLSInfo.CertFile,
 		"{KEY}", cfg.ClientTLSInfo.KeyFile,
 		"{CA}", cfg.ClientTLSInfo.TrustedCAFile,
 	).Replace(command)
-	srv := launch(t, command)
+	servers := make([]*server, count)
+	for i := range servers {
+		servers[i] = launch(t, command, filepath.Join(cfg.Dir, strconv.Itoa(i)))
+	}
 
 	tlsConfig, err := cfg.ClientTLSInfo.ClientConfig()
 	if err != nil {
@@ -82,12 +89,17 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	if !withTLS {
 		tlsConfig = nil
 	}
-	c := srv.connect(t, clientv3.Config{
-		Endpoints:   []string{fmt.Sprintf("%s://%s:%d", scheme, host, client)},
-		TLS:         tlsConfig,
-		DialTimeout: 10 * time.Second,
-		Logger:      zap.NewNop(),
-	})
+	// The client takes turns among all servers, as a kube-apiserver does.
+	all := clientv3.Config{TLS: tlsConfig, DialTimeout: 10 * time.Second, Logger: zap.NewNop()}
+	for _, srv := range servers {
+		srv.awaitListener(t)
+		one := all
+		one.Endpoints = []string{fmt.Sprintf("%s://%s:%s", scheme, host, srv.port)}
+		srv.connect(t, one).Close()
+		all.Endpoints = append(all.Endpoints, one.Endpoints...)
+	}
+	c := servers[0].connect(t, all)
+	t.Cleanup(func() { c.Close() })
 	record(t, c)
 	return c
 }
@@ -110,6 +122,7 @@ func record(t testing.TB, c *kubernetes.Client) {
 
 type server struct {
 	cmd      *exec.Cmd
+	port     string
 	log      string
 	gone     chan struct{} // closed once the process has been waited for
 	stopping atomic.Bool
@@ -117,9 +130,11 @@ type server struct {
 
 var launched atomic.Int64
 
-func launch(t testing.TB, command string) *server {
+func launch(t testing.TB, command, dir string) *server {
 	name := fmt.Sprintf("%d-%d", os.Getpid(), launched.Add(1))
 	s := &server{log: filepath.Join(os.Getenv("STORE_LOGS"), name+".log"), gone: make(chan struct{})}
+	s.port = strconv.Itoa(freePort(t))
+	command = strings.NewReplacer("{DIR}", dir, "{CPORT}", s.port, "{PPORT}", strconv.Itoa(freePort(t))).Replace(command)
 	out, err := os.Create(s.log)
 	if err != nil {
 		t.Fatal(err)
@@ -165,41 +180,65 @@ func launch(t testing.TB, command string) *server {
 	return s
 }
 
-// connect waits until a linearizable read is answered.
-func (s *server) connect(t testing.TB, cc clientv3.Config) *kubernetes.Client {
+// await repeats attempt until it succeeds.
+func (s *server) await(t testing.TB, attempt func() error) {
 	const limit = 60 * time.Second
-	c, err := kubernetes.New(cc)
-	if err != nil {
-		t.Fatalf("client: %v", err)
-	}
 	for end := time.Now().Add(limit); ; {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		_, err := c.Client.Get(ctx, "\x00ready")
-		cancel()
+		err := attempt()
 		if err == nil {
-			break
+			return
 		}
 		select {
 		case <-s.gone:
-			c.Close()
 			t.Fatalf("the server ended before it was ready; its log: %s", s.log)
 		case <-time.After(20 * time.Millisecond):
 		}
 		if time.Now().After(end) {
-			c.Close()
-			t.Fatalf("no answer from the server within %v (%v); its log: %s", limit, err, s.log)
+			t.Fatalf("no response from the server within %v (%v); its log: %s", limit, err, s.log)
 		}
 	}
-	t.Cleanup(func() { c.Close() })
+}
+
+// awaitListener saves the second that gRPC pauses after a refused connection.
+func (s *server) awaitListener(t testing.TB) {
+	s.await(t, func() error {
+		connection, err := net.Dial("tcp", "127.0.0.1:"+s.port)
+		if err != nil {
+			return err
+		}
+		return connection.Close()
+	})
+}
+
+// connect waits until a write succeeds. Deleting an absent key takes no revision.
+func (s *server) connect(t testing.TB, cc clientv3.Config) *kubernetes.Client {
+	c, err := kubernetes.New(cc)
+	if err != nil {
+		t.Fatalf("client: %v", err)
+	}
+	s.await(t, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_, err := c.Client.Delete(ctx, "\x00ready")
+		return err
+	})
 	return c
 }
 
+// usedPorts includes those of servers that have yet to listen.
+var usedPorts sync.Map
+
 // freePort is a port that nobody listened on a moment ago.
 func freePort(t testing.TB) int {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+	for {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		port := l.Addr().(*net.TCPAddr).Port
+		l.Close()
+		if _, isUsed := usedPorts.LoadOrStore(port, true); !isUsed {
+			return port
+		}
 	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port
 }

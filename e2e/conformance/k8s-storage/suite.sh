@@ -8,13 +8,23 @@ set -uo pipefail
 : "${SLUICE:?run by run.sh}" "${RUNNER:?}" "${OUT:?}" "${SUMMARY:?}"
 
 serve="exec $(quoted "$SLUICE") metastore serve --data-dir {DIR}/d --watch-progress-notify-interval {PROGRESS} --log-level warn"
+if [ -n "${REPLICATED:-}" ]; then
+    etcd=$("$ROOT/e2e/parts/build.sh" etcd | cut -f2)
+    [ -x "$etcd" ] || { skip k8s-storage-replicated "etcd cannot be built" && exit 2; }
+    # Every store gets its own engine, whose start would otherwise wait up to a second for an election.
+    STORE_ENGINE="exec $(quoted "$etcd") --data-dir {DIR} --unsafe-no-fsync --log-level error"
+    STORE_ENGINE+=" --heartbeat-interval 10 --election-timeout 50 --listen-peer-urls http://127.0.0.1:{PPORT}"
+    STORE_ENGINE+=" --listen-client-urls http://127.0.0.1:{CPORT} --advertise-client-urls http://127.0.0.1:{CPORT}"
+    export STORE_ENGINE
+    serve+=" --engine etcd --engine-endpoints {ENGINE}"
+fi
 export STORE_START="$serve --insecure-loopback --listen-client-urls http://127.0.0.1:{CPORT}"
 export STORE_START_TLS="$serve --listen-client-urls https://127.0.0.1:{CPORT} --cert-file {CERT} --key-file {KEY} --trusted-ca-file {CA}"
 
 worst=0
 for version in ${VERSIONS:-0.36.2 0.37.2}; do
     kept=$CACHE/apiserver-$version
-    name=k8s-storage-$version
+    name=k8s-storage-$version${REPLICATED:+-replicated}
     if ! module_copy k8s.io/apiserver "$version" "$kept/src" >&2; then
         skip "$name" "the module k8s.io/apiserver v$version cannot be had"
         continue
@@ -24,7 +34,8 @@ for version in ${VERSIONS:-0.36.2 0.37.2}; do
     for package in pkg/storage/etcd3 pkg/storage/cacher; do
         short=$name/${package##*/}
         binary=$kept/bin/${package##*/}.test
-        if ! test_binary "$kept/src" "$package" "$binary" >&2; then
+        # With the settings of the parts, Go reuses the packages that it compiled for kube-apiserver.
+        if ! CGO_ENABLED=0 test_binary "$kept/src" "$package" "$binary" -trimpath >&2; then
             skip "$short" "its tests cannot be built"
             worst=2
             continue
