@@ -186,6 +186,10 @@ all)
     has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
     include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
     include_with a_few_groups_of_kubernetes_own_kubectl_suite go jq openssl curl script tput
+    include_with three_gateways_on_etcd openssl curl
+    if [ -n "${SLUICE_LONG:-}" ] && has openssl curl; then
+        optional+=" | (test(three_gateways_on_postgres) - ($unrunnable))"
+    fi
     has_tools 'the JSON Schemas' check-jsonschema && include deploy::files::schemas
     has_tools 'the Helm chart' helm && include deploy::files::helm
     has_tools 'the alert rules' promtool && include deploy::files::promtool

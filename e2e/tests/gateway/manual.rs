@@ -4,6 +4,7 @@
 //! pages make.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod high_availability;
 mod incident;
 mod roll_out;
 

@@ -247,26 +247,32 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         progress.at(done, 0);
     })?;
     progress.end();
-    let (target, flags) = match &engine {
-        None => (data_dir.display().to_string(), ""),
+    let (target, next_step) = match &engine {
+        None => (
+            data_dir.display().to_string(),
+            format!("sluice metastore serve --data-dir {}", data_dir.display()),
+        ),
         Some(engine) => {
             runtime()?.block_on(Box::pin(sluice_replica::import(engine, dir)))?;
             (
                 format!("the engine's store {}", engine.store),
-                " and the same engine flags",
+                format!(
+                    "start each replica with an empty data directory, and with {} as \
+                     --engine-store or metastore.engine.store",
+                    engine.store
+                ),
             )
         }
     };
     let mut text = format!(
-        "restored {} into {target}: revision {}, {}, {} keys, {} leases, digest {}\nserve it: sluice \
-         metastore serve --data-dir {}{flags}",
+        "restored {} into {target}: revision {}, {}, {} keys, {} leases, digest {}\nserve it: \
+         {next_step}",
         file.file.display(),
         restored.revision,
         history(restored.compacted),
         restored.made.keys,
         restored.made.leases,
         restored.made.digest.get(),
-        data_dir.display(),
     );
     if contents.summary().has_users {
         text += "\nthe original server used users and passwords, which were not restored: Sluice \
