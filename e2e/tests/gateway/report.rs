@@ -311,7 +311,7 @@ fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     // All reads but those of other resources.
-    let rate = format!("  {}%\n", 200 / (seen.reads - 12));
+    let rate = format!("  {}%  ", 200 / (seen.reads - 12));
     let status = it.text("cache status");
     assert!(status.contains(&rate), "{rate} is not in {status}");
 }
