@@ -21,7 +21,8 @@ use sluice_e2e::threshold::at_most;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-const ADDRESSES: [&str; 2] = ["198.51.100.1", "198.51.100.2"];
+/// The kernel refuses TCP to a multicast address, so no probe leaves the machine.
+const ADDRESSES: [&str; 2] = ["233.252.0.1", "233.252.0.2"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn added_and_removed_apiservers_are_discovered_by_a_watch() {
@@ -181,13 +182,13 @@ async fn wait_for_discovery(stack: &Stack, addresses: &[&str]) -> Duration {
         let urls = endpoints(stack).await;
         let found: Vec<&str> = urls
             .iter()
-            .filter_map(|(url, _)| url.strip_prefix("https://198.51"))
+            .filter_map(|(url, _)| url.strip_prefix("https://233.252"))
             .collect();
         let expected: Vec<String> = addresses
             .iter()
             .map(|it| {
                 let port = stack.apiservers[0].port;
-                format!("{}:{port}", it.strip_prefix("198.51").unwrap())
+                format!("{}:{port}", it.strip_prefix("233.252").unwrap())
             })
             .collect();
         if found == expected {
