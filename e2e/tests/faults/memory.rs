@@ -268,7 +268,8 @@ async fn configured_memory_limit_sheds_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cgroup v1 memory controller; `make test` runs it where there is one"]
 async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
-    let limit_mib = smoke_or_full(64, 512);
+    // Usage settles at about nine tenths of the limit. The rest must last through a late sample.
+    let limit_mib = smoke_or_full(128, 512);
     let cgroup = MemoryCgroup::of(limit_mib << 20).expect("the right to create a memory cgroup");
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
@@ -278,7 +279,7 @@ async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     front.gateway.ready().await;
     // Each round takes several seconds, so the full run lasts about ten minutes.
     for _ in 0..smoke_or_full(1, 60) {
-        overload(&mut front, limit_mib, smoke_or_full(20, 200)).await;
+        overload(&mut front, limit_mib, smoke_or_full(40, 200)).await;
     }
     let killed = cgroup.read("memory.oom_control");
     let is_none = !killed.contains("oom_kill ") || killed.contains("oom_kill 0");

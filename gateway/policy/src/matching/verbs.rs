@@ -1,7 +1,7 @@
 //! The verbs under which a request is matched.
 //!
 //! Most requests have one. A streaming list is both `list` and `watch`, and an upgrade on exec,
-//! attach, portforward or proxy is both `create` and `get`. The first matching rule is found for each
+//! attach, portforward or proxy is both `create` and `get`. The applicable rules are found for each
 //! verb separately and the request must pass all of them, so a lenient rule for one verb cannot hide
 //! a strict rule for the other.
 
