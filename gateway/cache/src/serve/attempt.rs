@@ -146,7 +146,9 @@ impl Attempt<'_> {
 
     pub(super) async fn serve(&self, feed: &Arc<Feed>) -> Result<Served, Miss> {
         // Lone consistent lists are mostly forwarded, so they do not keep the feed's checks running.
-        match self.wait == Wait::Never && !self.is_narrow {
+        // With a metastore they do, since it serves them once a check has confirmed it.
+        let has_metastore = || self.cache.shared.settings.load().metastore_prefix.is_some();
+        match self.wait == Wait::Never && !self.is_narrow && !has_metastore() {
             true => feed.usage.note_request(clock::now()),
             false => feed.usage.note_read(clock::now()),
         }

@@ -116,3 +116,16 @@ async fn a_replica_that_starts_cut_off_is_used_as_soon_as_it_recovers() {
     sleep(SECOND).await;
     assert_eq!(gateway.result("ann", NAMED_A).await, "hit");
 }
+
+#[tokio::test(start_paused = true)]
+async fn consistent_lists_alone_get_a_late_replica_confirmed() {
+    let (gateway, replica) = start(None).await;
+    replica.source.write_other();
+    gateway.result("ann", ALL).await;
+    sleep(120 * SECOND).await;
+    *replica.delay.lock() = Some(FAST);
+    gateway.result("ann", ALL).await;
+    sleep(3 * SECOND).await;
+    replica.source.write_other();
+    assert_eq!(gateway.result("ann", ALL).await, "hit");
+}
