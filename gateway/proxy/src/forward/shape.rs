@@ -87,8 +87,8 @@ pub(super) fn is_bulk(info: &RequestInfo) -> bool {
     }
 }
 
-/// An apiserver updates a Lease only at the version in the request, so a repeated update cannot be
-/// applied twice.
+/// An apiserver updates a Lease only at the version in the request, so a repeated update overwrites
+/// nothing. Only one without a UID could create a Lease again that was deleted in between.
 pub(super) fn is_lease_update(info: &RequestInfo) -> bool {
     let target = (info.group(), info.resource(), info.subresource());
     info.verb() == Verb::Update && target == ("coordination.k8s.io", "leases", "")
