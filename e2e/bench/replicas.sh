@@ -52,7 +52,7 @@ start_postgres() {
     fi
     (cd "$dir" && "${user[@]}" initdb -D pg -U sluice -A trust --no-sync --no-locale >pg.log)
     (cd "$dir" && exec "${user[@]}" postgres -D pg -p "$port" -k '' -c listen_addresses=127.0.0.1 \
-        -c min_wal_size=1GB >>pg.log 2>&1) &
+        -c min_wal_size=1GB -c backend_flush_after=256kB >>pg.log 2>&1) &
     ENGINE_PIDS=($!) PIDS+=($!)
     await pg_isready -h 127.0.0.1 -p "$port"
     ENGINE_FLAGS=(--engine postgres --engine-endpoints "postgres://sluice@127.0.0.1:$port/postgres")

@@ -7,9 +7,10 @@ import signal
 import sys
 import time
 
+from balanced import sum_by
 from capacity import JOINS_PER_SECOND, RESTART_SECONDS, missed_after_kill
 from cluster import Cluster, Nodes
-from plane import Plane, PlaneError, part
+from plane import Plane, PlaneError, part, until
 
 SETUPS = ["front", "replicated"]
 # Every node renews its Lease four times.
@@ -17,6 +18,22 @@ REST_SECONDS = 40
 # A node's first renewal, ten seconds after its start, is always forwarded.
 SETTLE_SECONDS = 12
 APISERVER_SHARE_MAX = 0.5
+# A node reports its status this often.
+STATUS_SECONDS = 300
+
+
+def wait_for_controllers(cluster: Cluster, count: int) -> None:
+    """They go on removing taints, annotating nodes and recording events long after the nodes have joined."""
+    def requests() -> int:
+        totals = sum_by(cluster.plane.call(cluster.api, "GET", "/metrics").decode(), "apiserver_request_total", "resource")
+        return totals["nodes"] + totals["events"]
+
+    def is_quiet() -> bool:
+        before = requests()
+        time.sleep(SETTLE_SECONDS)
+        return requests() - before <= 10 + 2 * count * SETTLE_SECONDS / STATUS_SECONDS
+
+    until("the controllers finish with the new nodes", is_quiet, 300)
 
 
 def measure_rest(cluster: Cluster, count: int, scale: float) -> Nodes:
@@ -24,7 +41,7 @@ def measure_rest(cluster: Cluster, count: int, scale: float) -> Nodes:
     nodes = Nodes(cluster.plane, "nodes", cluster.ports, range(count), spread)
     if cluster.measure("join", nodes, spread, spread + 120)["settled_after"] is None:
         raise PlaneError("the nodes did not join in time: use fewer --nodes")
-    time.sleep(SETTLE_SECONDS)
+    wait_for_controllers(cluster, count)
     nodes.report()
     before = cluster.replicas.renewals() if cluster.replicas else {}
     cluster.measure("rest", nodes, REST_SECONDS * scale, REST_SECONDS * scale)
