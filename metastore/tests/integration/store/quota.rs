@@ -208,7 +208,10 @@ async fn full_of_history() -> Store {
         quota_bytes: QUOTA,
         ..StoreOptions::default()
     });
-    while store.txn(txn(vec![], of(1), vec![])).await.is_ok() {}
+    // Large values first, because the sweep pauses after every few writes.
+    for bytes in [2000, 200, 1] {
+        while store.txn(txn(vec![], of(bytes), vec![])).await.is_ok() {}
+    }
     assert!(store.is_full());
     store
 }
