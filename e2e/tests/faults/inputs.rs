@@ -11,7 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, smoke_or_full};
 
-/// A request with a million headers is rejected early, and a very large body is streamed.
+/// A request with a million headers is rejected early. `make faults` also checks that the body is
+/// not buffered.
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_headers_are_refused_and_a_large_body_is_forwarded() {
     let mut front = Front::ready(1).await;

@@ -117,8 +117,8 @@ async fn shutdown_fails_readiness_and_then_drains_gradually() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn second_signal_exits_immediately() {
-    let fixture = Fixture::of("shutdownDelay: 60s\n").await;
+async fn second_signal_exits_without_the_shutdown_delay() {
+    let fixture = Fixture::of("shutdownDelay: 10h\n").await;
     for (second, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
         let mut gateway = fixture.site.gateway();
         gateway.start();

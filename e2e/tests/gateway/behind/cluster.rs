@@ -14,7 +14,7 @@ use sluice_e2e::stack::{GATEWAY, Stack, StackOptions, Store};
 /// The timeout of every wait.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 /// The Kubernetes default. A leader steps down if it cannot renew for 4/5 of this.
-pub(crate) const LEASE: Duration = Duration::from_secs(15);
+const LEASE: Duration = Duration::from_secs(15);
 /// The client rate limit of the controller manager and the scheduler. The default of 20 per second
 /// would dominate a rollout of 200 pods.
 const QPS: u32 = 200;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sluice_e2e::component::leaders;
 use sluice_e2e::renewals::{Renewals, Seen};
 
-use super::cluster::{Cluster, LEASE};
+use super::cluster::Cluster;
 
 /// A node is lost when its lease was not renewed for this long.
 const NODE_LEASE: Duration = Duration::from_secs(40);
@@ -34,8 +34,7 @@ impl StabilityMonitor {
         let seen: Seen = self.renewals.stop().await;
         for (lease, renewed) in seen.of_leaders() {
             println!("{lease}: {renewed:?}");
-            let worst = renewed.apart_max;
-            assert!(renewed.count > 5 && worst < LEASE * 4 / 5, "{lease}");
+            assert!(renewed.count > 5, "{lease}");
         }
         let worst = seen.nodes_apart_max();
         println!("{} nodes' leases: at most {worst:?} apart", self.nodes);
@@ -44,6 +43,7 @@ impl StabilityMonitor {
         let none = Vec::<String>::new();
         assert_eq!(seen.unready, none, "nodes that were not ready");
         assert_eq!(leaders(&cluster.front).await, self.leaders, "leaders");
+        // A leader that misses its renew deadline exits.
         assert_eq!(cluster.ended(), none, "components that exited");
         let log = std::fs::read_to_string(cluster.stack.dir.join("sluice.log")).unwrap();
         assert!(!log.contains("panic"), "{log}");

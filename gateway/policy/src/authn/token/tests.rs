@@ -545,6 +545,22 @@ async fn confirmation_needs_a_newer_review_than_authentication() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hanging_reviewer_delays_only_the_first_confirmation() {
+    let cluster = Arc::new(FakeCluster::default());
+    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    assert_eq!(status_of(&authn, &client, "good").await, OK);
+    advance(Duration::from_secs(5)).await;
+    FakeCluster::set(&cluster.hangs, true);
+    let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
+    for wait in [REVIEW_WAIT, Duration::ZERO] {
+        let started = Instant::now();
+        let confirming = authn.confirm_token(digest, &headers, UNIX_NOW, ReviewWait::Short);
+        assert_eq!(confirming.await.unwrap(), Confirmation::Unavailable);
+        assert_eq!(started.elapsed(), wait);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn upstream_401_forces_a_new_review() {
     let cluster = Arc::new(FakeCluster::default());
     let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
