@@ -43,7 +43,7 @@ mod replica;
 pub use crate::compat::StoreAhead;
 pub use crate::options::StoreOptions;
 pub use ahead::PreloadedStore;
-pub(crate) use pipeline::{InlineDelivery, Outcome, Pipeline, Submitted};
+pub(crate) use pipeline::{InlineDelivery, Pipeline, SubmitOutcome, Submitted};
 pub use replica::{Loader, Replicator};
 
 /// The longest time to live of a lease, as etcd has it.

@@ -7,7 +7,7 @@ use crate::reader::Selection;
 
 /// One object, or a collection.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct DeletionTarget {
     pub(crate) resource: Resource,
     /// Empty for a cluster-scoped resource, also for a namespace itself.
     pub(crate) namespace: String,
@@ -16,7 +16,7 @@ pub(crate) struct Target {
     pub(crate) selection: Selection,
 }
 
-impl Target {
+impl DeletionTarget {
     pub(crate) fn path(&self) -> Path {
         let collection = self.resource.collection(&self.namespace);
         match self.name.as_str() {

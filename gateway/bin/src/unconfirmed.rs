@@ -13,7 +13,7 @@ use crate::disk::{Name, Saved, Store, Ticket};
 use crate::object::Head;
 use crate::reader::{List, READ_TIMEOUT, Reader};
 use crate::recent::Key;
-use crate::target::Target;
+use crate::target::DeletionTarget;
 
 /// An apiserver abandons a request after a minute, so by then a deletion has happened or never will.
 const SETTLED_AFTER: Duration = Duration::from_secs(65);
@@ -28,13 +28,13 @@ pub(crate) struct UnconfirmedDeletion {
     /// Until it is listed.
     unlisted: Option<Saved>,
     listed: Option<(Name, Arc<Ticket>)>,
-    target: Target,
+    target: DeletionTarget,
     uids: HashSet<Key>,
 }
 
 impl UnconfirmedDeletion {
     /// It is not listed until something is seen to be gone.
-    pub(crate) fn new(saved: Saved, target: Target, uids: HashSet<Key>) -> Self {
+    pub(crate) fn new(saved: Saved, target: DeletionTarget, uids: HashSet<Key>) -> Self {
         UnconfirmedDeletion {
             due: Instant::now(),
             settled: Instant::now() + SETTLED_AFTER,
@@ -79,7 +79,7 @@ impl Drop for UnconfirmedDeletion {
 /// Whether every saved target is known to exist and not to be terminating.
 pub(crate) async fn all_remain(
     cluster: &dyn Transport,
-    target: &Target,
+    target: &DeletionTarget,
     uids: &HashSet<Key>,
 ) -> bool {
     let remains = |json: &&bytes::Bytes| {

@@ -21,7 +21,7 @@ use crate::object::{Head, Resource};
 use crate::reader::{Items, Selection};
 use crate::save::{Deletion, save};
 use crate::scope::{DERIVED, Scope, TRANSIENT};
-use crate::target::Target;
+use crate::target::DeletionTarget;
 use crate::{Bin, Bins};
 
 /// The apiserver's timeout, and the part of it for reading contents.
@@ -106,7 +106,7 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
         return None;
     }
     let deletion = Deletion {
-        target: Target {
+        target: DeletionTarget {
             resource: request.resource.clone(),
             namespace: object.namespace,
             name: object.name,

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dns_names_are_told_from_others() {
+    fn only_dns_names_are_accepted_as_such() {
         for good in ["a", "a-b.c", "0", "a.0.b"] {
             assert!(is_subdomain(good), "{good}");
         }

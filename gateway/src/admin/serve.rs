@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 
 use super::access::Peer;
 use super::handles::Source;
-use super::places::{Place, Places};
+use super::slots::{ConnectionSlot, ConnectionSlots};
 
 /// Connections at once: operators, dashboards, scrapers and probes.
 const CONNECTIONS_MAX: usize = 256;
@@ -43,7 +43,7 @@ pub async fn serve(
     router: Router,
     drain: CancellationToken,
 ) {
-    let mut places = Places::new(CONNECTIONS_MAX);
+    let mut slots = ConnectionSlots::new(CONNECTIONS_MAX);
     let graceful = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
@@ -53,7 +53,7 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, address)) => {
-                let Some(place) = drain.run_until_cancelled(places.take()).await else {
+                let Some(slot) = drain.run_until_cancelled(slots.take()).await else {
                     break;
                 };
                 let acceptor = TlsAcceptor::from(tls());
@@ -61,7 +61,7 @@ pub async fn serve(
                     stream,
                     address,
                     router: router.clone(),
-                    place,
+                    slot,
                 };
                 tokio::spawn(connection.run(acceptor, graceful.watcher()));
             }
@@ -78,7 +78,7 @@ struct Connection {
     stream: TcpStream,
     address: std::net::SocketAddr,
     router: Router,
-    place: Place,
+    slot: ConnectionSlot,
 }
 
 impl Connection {
@@ -87,16 +87,16 @@ impl Connection {
             stream,
             address,
             router,
-            mut place,
+            mut slot,
         } = self;
         let handshake = tokio::time::timeout(HEADERS_TIMEOUT, acceptor.accept(stream));
-        let Some(Ok(Ok(stream))) = place.while_held(handshake).await else {
+        let Some(Ok(Ok(stream))) = slot.while_held(handshake).await else {
             tracing::debug!(peer = %address, "admin handshake failed");
             return;
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         if !chain.is_empty() {
-            place.keep();
+            slot.keep();
         }
         let peer = Peer::of_verified_chain(address, chain);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
@@ -113,7 +113,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .max_concurrent_streams(32);
         let serving = builder.serve_connection(TokioIo::new(stream), service);
-        if let Some(Err(fault)) = place.while_held(watcher.watch(serving)).await {
+        if let Some(Err(fault)) = slot.while_held(watcher.watch(serving)).await {
             tracing::debug!(peer = %address, error = fault, "admin connection failed");
         }
     }

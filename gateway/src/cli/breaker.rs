@@ -32,7 +32,7 @@ enum BreakerCommand {
     /// Open a breaker: reject matching requests, or drain an endpoint.
     Trip {
         #[command(flatten)]
-        target: Target,
+        target: ScopeArgs,
         /// Reason, returned to rejected clients.
         #[arg(long)]
         reason: String,
@@ -45,7 +45,7 @@ enum BreakerCommand {
     /// Close a breaker: admit all requests immediately.
     Reset {
         #[command(flatten)]
-        target: Target,
+        target: ScopeArgs,
         /// Reason, recorded in the audit log.
         #[arg(long, default_value = "")]
         reason: String,
@@ -53,7 +53,7 @@ enum BreakerCommand {
     /// Close a breaker gradually: admit a growing percentage of requests.
     Ramp {
         #[command(flatten)]
-        target: Target,
+        target: ScopeArgs,
         /// Percentage of requests admitted at the start.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(0..=100))]
         from: u8,
@@ -132,7 +132,7 @@ impl FilterArgs {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-struct Target {
+struct ScopeArgs {
     /// Scope of the breaker.
     #[arg(value_enum)]
     scope: ScopeArg,
@@ -255,7 +255,7 @@ pub(super) fn span(seconds: u64) -> String {
         .map_or_else(|_| format!("{span:?}"), |it| format!("{it:#}"))
 }
 
-fn target_body(target: &Target, reason: &str) -> Value {
+fn target_body(target: &ScopeArgs, reason: &str) -> Value {
     json!({ "scope": target.scope.as_str(), "name": target.name, "reason": reason })
 }
 

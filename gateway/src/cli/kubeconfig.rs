@@ -18,7 +18,7 @@ use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
 pub(super) use self::connection::Connection;
-pub(super) use self::target::{Target, TargetError};
+pub(super) use self::target::{KubeconfigTarget, TargetError};
 
 /// The context that admin commands use unless another is named.
 pub(super) const ADMIN_CONTEXT: &str = "sluice-admin";
@@ -120,13 +120,13 @@ pub(super) struct Context {
     pub(super) token: Option<Source>,
     /// The error to report unless flags give other credentials.
     pub(super) unsupported_login: Option<AdminClientError>,
-    /// The user's exec plugin and the file that names it. Only [`Target`] runs it.
+    /// The user's exec plugin and the file that names it. Only [`KubeconfigTarget`] runs it.
     plugin: Option<(PathBuf, Plugin)>,
     plugin_config: Option<serde_json::Value>,
-    /// Only [`Target`] follows these two.
+    /// Only [`KubeconfigTarget`] follows these two.
     proxy: Option<String>,
     impersonation: Vec<(String, String)>,
-    /// A setting of the user that [`Target`] cannot follow.
+    /// A setting of the user that [`KubeconfigTarget`] cannot follow.
     unsupported_key: Option<&'static str>,
 }
 

@@ -195,7 +195,7 @@ spec:
     }
 
     #[test]
-    fn lint_counts_rules_and_tells_what_is_open() {
+    fn lint_counts_rules_and_reports_what_is_open() {
         let dir = tempfile::tempdir().unwrap();
         let text = "\
 apiVersion: sluice.io/v1alpha1

@@ -635,7 +635,7 @@ async fn own_calls_carry_the_gateways_credential_and_fail_over() {
 }
 
 #[tokio::test]
-async fn served_is_told_to_the_pipeline() {
+async fn served_is_reported_to_the_pipeline() {
     use sluice_gateway::context::{Connection, RequestContext, RequestId};
     let fake = Fake::start(Options::default(), fine()).await;
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
@@ -735,7 +735,7 @@ async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
 }
 
 #[tokio::test]
-async fn a_write_whose_answer_breaks_behind_its_head_is_told_504() {
+async fn a_write_whose_response_breaks_after_its_headers_gets_504() {
     let dying = script(|mut exchange| async move {
         content(&mut exchange.request).await;
         let head = Response::builder().status(201).body(()).unwrap();

@@ -81,7 +81,7 @@ async fn status(client: &mut Client, bearer: Option<&'static str>) -> StatusCode
 }
 
 #[tokio::test]
-async fn a_strangers_certificate_is_401_and_a_token_beside_it_counts() {
+async fn an_untrusted_certificate_is_401_and_a_token_beside_it_counts() {
     let (clients, stranger) = (Authority::new(), Authority::new());
     let (_fake, whole) = front(fine(), &clients).await;
     let stream = whole.rig.tls_by(showing(&whole, &stranger)).await;
@@ -98,7 +98,7 @@ async fn a_strangers_certificate_is_401_and_a_token_beside_it_counts() {
 }
 
 #[tokio::test]
-async fn a_resumed_session_is_judged_anew_and_ends_with_its_authorities() {
+async fn a_resumed_session_is_verified_again_and_ends_with_its_authorities() {
     let (old, new) = (Authority::new(), Authority::new());
     let (_fake, whole) = front(fine(), &old).await;
     let jane = showing(&whole, &old);

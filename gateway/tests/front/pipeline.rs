@@ -427,7 +427,7 @@ async fn a_content_that_trickles_reaches_no_apiserver_and_is_audited() {
 }
 
 #[tokio::test]
-async fn strangers_cannot_grow_the_metrics() {
+async fn unauthenticated_clients_cannot_grow_the_metrics() {
     let fake = Fake::start(Options::default(), fine()).await;
     let whole = Whole::new(&fake, false, None).await;
     let mut client = whole.rig.http2().await;

@@ -103,7 +103,7 @@ async fn certificate_is_shown_except_beside_a_callers_token() {
 }
 
 #[tokio::test]
-async fn stranger_and_wrong_name_are_refused() {
+async fn untrusted_certificate_and_wrong_name_are_refused() {
     let upstream = Upstream::start().await;
     let mut stranger = upstream.spec(IdentityMode::Impersonate);
     stranger.tls.ca_file = upstream.path("other.pem");

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trimmed_log_is_judged_by_the_epoch_in_which_it_was_seen() {
+    fn a_trimmed_log_is_checked_against_the_epoch_in_which_it_was_seen() {
         use Verdict::{Continues, Forked, Unknown};
         // The replica saw position 10 in epoch 3.
         for (seen_id, (epoch, epoch_id), next, expected) in [

@@ -36,11 +36,11 @@ pub(crate) enum Submitted {
     /// [`Pipeline::completed`] will yield its result under this ticket.
     Queued(u64),
     /// It was decided without the sequencer.
-    Ready(Result<Outcome, Error>),
+    Ready(Result<SubmitOutcome, Error>),
 }
 
 /// The result of a transaction that did not fail.
-pub(crate) enum Outcome {
+pub(crate) enum SubmitOutcome {
     /// It ran.
     Done(TxnResult),
     /// Nothing was done: the queue is full, a value must be read from disk, or a replica must
@@ -77,21 +77,21 @@ impl Pipeline {
                 || !shared.is_leading.load(Ordering::Relaxed)
                 || self.store.has_failed())
         {
-            return Submitted::Ready(Ok(Outcome::WouldBlock(txn)));
+            return Submitted::Ready(Ok(SubmitOutcome::WouldBlock(txn)));
         }
         if is_read_only {
             let mut state = State::clone(&shared.view());
             return Submitted::Ready(match evaluate(&mut state, &txn) {
-                Ok(outcome) => Ok(Outcome::Done(outcome.answer)),
+                Ok(outcome) => Ok(SubmitOutcome::Done(outcome.answer)),
                 Err(Refusal::Error(error)) => Err(error),
-                Err(Refusal::Cold(_)) => Ok(Outcome::WouldBlock(txn)),
+                Err(Refusal::Cold(_)) => Ok(SubmitOutcome::WouldBlock(txn)),
             });
         }
         if let Err(error) = shared.check_running() {
             return Submitted::Ready(Err(error));
         }
         let Some(permit) = shared.inbox.try_reserve(bytes) else {
-            return Submitted::Ready(Ok(Outcome::WouldBlock(txn)));
+            return Submitted::Ready(Ok(SubmitOutcome::WouldBlock(txn)));
         };
         self.last_ticket += 1;
         let reply = TxnReply::Post(CompletionSender::new(&self.mailbox, self.last_ticket));
@@ -122,12 +122,12 @@ impl Pipeline {
     pub(crate) fn completed(
         &mut self,
         cx: &Context<'_>,
-    ) -> impl Iterator<Item = (u64, Result<Outcome, Error>)> + use<'_> {
+    ) -> impl Iterator<Item = (u64, Result<SubmitOutcome, Error>)> + use<'_> {
         self.mailbox.take(cx, &mut self.incoming);
         self.incoming.drain(..).map(|completion| {
             let outcome = completion.outcome.map(|result| match result {
-                TxnAttempt::Done(answer) => Outcome::Done(answer),
-                TxnAttempt::Cold(txn, _) => Outcome::WouldBlock(txn),
+                TxnAttempt::Done(answer) => SubmitOutcome::Done(answer),
+                TxnAttempt::Cold(txn, _) => SubmitOutcome::WouldBlock(txn),
             });
             (completion.ticket, outcome)
         })

@@ -20,7 +20,7 @@ use crate::{Error, KeyRange, LeaseId, Record, Revision};
 
 /// The result of a transaction.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct TxnEvaluation {
     pub(crate) answer: TxnResult,
     /// Its changes, in write order. They share one revision.
     pub(crate) events: Vec<ChangeEvent>,
@@ -52,7 +52,7 @@ impl From<Error> for Refusal {
 /// # Errors
 /// `LeaseNotFound`, `KeyNotFound`, `TooLarge`, the error of one of its reads, or the evicted values
 /// that it needs.
-pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal> {
+pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<TxnEvaluation, Refusal> {
     let mut run = Run {
         revision: state.revision.next(),
         events: Vec::new(),
@@ -104,7 +104,7 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
     }
     let mut answer = answer;
     stamp(&mut answer, state.revision);
-    Ok(Outcome {
+    Ok(TxnEvaluation {
         answer,
         events,
         puts,

@@ -728,7 +728,7 @@ fn in_directory(dir: &std::path::Path) -> Arc<Embedded> {
 }
 
 #[test]
-fn a_second_holder_is_told_who_has_the_directory() {
+fn a_second_open_names_who_has_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let first = in_directory(dir.path());
     let epoch = first.acquire("node-a").unwrap();

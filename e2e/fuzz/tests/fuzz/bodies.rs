@@ -6,7 +6,7 @@
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 pub(crate) use self::server::Server;
@@ -67,9 +67,9 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 4000,
 };
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let server = Server::start();
-    Target {
+    FuzzTarget {
         name: "bodies",
         format: FORMAT,
         seeds: Vec::new(),

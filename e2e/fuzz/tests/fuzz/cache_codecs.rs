@@ -14,7 +14,7 @@ use sluice_objects::protobuf::wire;
 use sluice_objects::raw;
 
 use crate::corpus;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 /// Longer than the resource versions of the seeds, so that replacing them changes every length.
@@ -37,12 +37,12 @@ const WORDS: &[&str] = &[
     " ",
 ];
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let pod = std::fs::read(corpus::repository(
         "gateway/objects/fixtures/protobuf/pod.pb",
     ));
     let pod = pod.unwrap();
-    Target {
+    FuzzTarget {
         name: "cache_codecs",
         format: InputFormat {
             separators: b"{}[]:,",

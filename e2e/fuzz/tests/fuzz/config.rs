@@ -8,7 +8,7 @@ use sluice_config::{Diagnostic, Diagnostics, load, load_rules};
 use sluice_gateway::control;
 
 use crate::corpus::repository;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const FORMAT: InputFormat = InputFormat {
@@ -50,12 +50,12 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 4000,
 };
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let dir = tempfile::tempdir().unwrap();
     let examples = repository("config/examples");
     let mut seeds = Vec::new();
     prepare(&examples, dir.path(), &mut seeds);
-    Target {
+    FuzzTarget {
         name: "config",
         format: FORMAT,
         seeds,

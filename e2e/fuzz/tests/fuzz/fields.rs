@@ -9,7 +9,7 @@ use sluice_gateway::api::resource::{Registry, ResourceKind};
 use sluice_gateway::api::selectors::FieldSelector;
 use sluice_gateway::request::RequestInfo;
 
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const FORMAT: InputFormat = InputFormat {
@@ -38,9 +38,9 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 300,
 };
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let pods = Registry::new().resolve("", "v1", "pods").unwrap();
-    Target {
+    FuzzTarget {
         name: "fields",
         format: FORMAT,
         seeds: Vec::new(),

@@ -24,7 +24,7 @@ use sluice_guard::{ClusterGuards, GuardSpec, Guards, ReadQueue, RuleSpec, ScopeS
 use sluice_kube::ResponseFuture;
 
 use crate::bodies::Server;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const JSON: &str = "application/json";
@@ -65,11 +65,11 @@ const WORDS: &[&str] = &[
     "?dryRun=All", "&dryRun=", "null", "true", "0", "3", "-1", "1e0", "{}", "[]", "&a ", "*a", "<<",
 ];
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     target_in(Mode::Enforce)
 }
 
-fn target_in(mode: Mode) -> Target {
+fn target_in(mode: Mode) -> FuzzTarget {
     let server = Server::start();
     // Guards need a cluster, but `Local` serves all their reads. Only health checks come here.
     let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -77,7 +77,7 @@ fn target_in(mode: Mode) -> Target {
     for path in [PROTECTED, UNPROTECTED, WORKLOAD] {
         server.block_on(Local(&server).reset(path));
     }
-    Target {
+    FuzzTarget {
         name: "guard_bodies",
         format: InputFormat {
             separators: b"{}[]:,\n",

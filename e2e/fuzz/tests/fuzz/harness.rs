@@ -34,7 +34,7 @@ pub(crate) enum Verdict {
 type Check = Box<dyn FnMut(&[u8]) -> Result<Verdict, String>>;
 
 /// A fuzz target.
-pub(crate) struct Target {
+pub(crate) struct FuzzTarget {
     /// The name of its corpus directory.
     pub(crate) name: &'static str,
     pub(crate) format: InputFormat,
@@ -79,10 +79,10 @@ struct Progress {
 
 /// Builds and runs a target. On failure, panics with the smallest failing input that it finds.
 /// Choose a `count` of random inputs that takes about a second.
-pub(crate) fn run(make: fn() -> Target, count: u64) {
+pub(crate) fn run(make: fn() -> FuzzTarget, count: u64) {
     count_panics();
     IS_CHECKING.set(true);
-    let Target {
+    let FuzzTarget {
         name,
         format,
         seeds,

@@ -7,11 +7,11 @@ use sluice_gateway::api::resource::Registry;
 use sluice_metastore::KeyRange;
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
-pub(crate) fn target() -> Target {
-    Target {
+pub(crate) fn target() -> FuzzTarget {
+    FuzzTarget {
         name: "keys",
         format: InputFormat::program(64),
         seeds: vec![Vec::new()],

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use sluice_gateway::api::selectors::LabelSelector;
 
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const FORMAT: InputFormat = InputFormat {
@@ -35,8 +35,8 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 300,
 };
 
-pub(crate) fn target() -> Target {
-    Target {
+pub(crate) fn target() -> FuzzTarget {
+    FuzzTarget {
         name: "labels",
         format: FORMAT,
         seeds: Vec::new(),

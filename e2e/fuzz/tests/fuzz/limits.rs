@@ -8,11 +8,11 @@ use std::time::Duration;
 use sluice_ratelimit::{Bucket, Decision, InFlight, Moment, Permit, Quota, Reason, decide};
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
-pub(crate) fn target() -> Target {
-    Target {
+pub(crate) fn target() -> FuzzTarget {
+    FuzzTarget {
         name: "limits",
         format: InputFormat::program(300),
         seeds: vec![Vec::new()],

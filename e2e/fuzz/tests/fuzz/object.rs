@@ -10,7 +10,7 @@ use sluice_gateway::api::object::{self, JsonPrefix};
 use sluice_gateway::api::resource::{Registry, ResourceKind};
 use sluice_metastore::Revision;
 
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const FORMAT: InputFormat = InputFormat {
@@ -45,11 +45,11 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 1000,
 };
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let kind = Registry::new()
         .resolve("apps", "v1", "deployments")
         .unwrap();
-    Target {
+    FuzzTarget {
         name: "object",
         format: FORMAT,
         seeds: Vec::new(),

@@ -8,15 +8,15 @@ use serde_json::{Map, Value, json};
 
 use crate::bodies::{Server, verdict};
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const URI: &str = "/api/v1/namespaces/default/configmaps?dryRun=All";
 const MEDIA: &str = "application/vnd.kubernetes.protobuf";
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let server = Server::start();
-    Target {
+    FuzzTarget {
         name: "protobuf",
         format: InputFormat::program(120),
         seeds: vec![Vec::new()],

@@ -16,11 +16,11 @@ use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
 use sluice_metastore::{Error, ErrorKind, Revision};
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
-pub(crate) fn target() -> Target {
-    Target {
+pub(crate) fn target() -> FuzzTarget {
+    FuzzTarget {
         name: "recovery",
         format: InputFormat::program(200),
         seeds: vec![Vec::new()],

@@ -19,16 +19,16 @@ use sluice_metastore::{Error, ErrorKind, KeyRange, LeaseId, Revision, Store, Sto
 use tokio::runtime::{Builder, Runtime};
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let recorded = runtime.block_on(record());
     let unaltered = open(&recorded).unwrap();
     let state = state(&unaltered).unwrap();
     assert!(state.len() > 10, "the recorded store is almost empty");
-    Target {
+    FuzzTarget {
         name: "replay",
         format: InputFormat::program(64),
         seeds: vec![Vec::new()],

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 /// A hundred times what a start takes on a busy machine.
@@ -32,10 +32,10 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 const MARKER: &str = "sluice.replica";
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     let stores = [false, true].map(|has_checkpoint| runtime.block_on(record(has_checkpoint)));
-    Target {
+    FuzzTarget {
         name: "replica_format",
         format: InputFormat::program(16),
         seeds: vec![vec![0], vec![1], vec![2], vec![3]],

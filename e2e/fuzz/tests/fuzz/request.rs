@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use sluice_gateway::request::{RequestInfo, Verb};
 
 use crate::corpus::repository;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 const FORMAT: InputFormat = InputFormat {
@@ -56,12 +56,12 @@ const FORMAT: InputFormat = InputFormat {
     max_bytes: 400,
 };
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let table = repository("gateway/core/src/request/paths.txt");
     let table = std::fs::read_to_string(table).unwrap();
     let rows = table.lines().filter(|row| !row.starts_with('#'));
     let seeds = rows.filter_map(|row| Some(row.split_once(" | ")?.0.as_bytes().to_vec()));
-    Target {
+    FuzzTarget {
         name: "request",
         format: FORMAT,
         seeds: seeds.collect(),

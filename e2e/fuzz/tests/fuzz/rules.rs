@@ -9,11 +9,11 @@ use sluice_gateway::identity::UserInfo;
 use sluice_gateway::request::RequestInfo;
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
-pub(crate) fn target() -> Target {
-    Target {
+pub(crate) fn target() -> FuzzTarget {
+    FuzzTarget {
         name: "rules",
         format: InputFormat::program(400),
         seeds: vec![Vec::new()],

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 /// The length of the trailing SHA-256 checksum.
@@ -29,11 +29,11 @@ const CHECKSUM_BYTES: usize = 32;
 /// The page size of the snapshot's B+tree.
 const PAGE_BYTES: usize = 4096;
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let (file, records) = runtime.block_on(take_snapshot());
     let dir = tempfile::tempdir().unwrap();
-    Target {
+    FuzzTarget {
         name: "snapshot",
         format: InputFormat::program(80),
         seeds: vec![Vec::new()],

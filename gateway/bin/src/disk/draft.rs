@@ -59,7 +59,7 @@ impl Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        if self.ticket.phase() != Phase::Kept {
+        if self.ticket.phase() != Phase::Saved {
             self.store.retract(self.name, &self.ticket);
         }
     }
@@ -211,7 +211,7 @@ impl Saved {
     /// Lists the deletion. Only now does it evict others, so a failed one never does.
     pub(crate) fn keep(self, now: Duration) -> (Name, Arc<Ticket>) {
         let (store, name, ticket) = (&self.output.store, self.output.name, &self.output.ticket);
-        *ticket.phase.lock() = Phase::Kept;
+        *ticket.phase.lock() = Phase::Saved;
         store.saved_objects.fetch_add(self.summary.objects, Relaxed);
         // The pause before the user's next deletion starts now, however long this one took.
         let origin = &self.header.origin;

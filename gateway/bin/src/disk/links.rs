@@ -35,7 +35,7 @@ pub(crate) enum Phase {
     Writing,
     /// On disk, and the request is on its way.
     Sent,
-    Kept,
+    Saved,
     Discarded,
 }
 

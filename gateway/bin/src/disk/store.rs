@@ -236,7 +236,7 @@ impl Store {
             self.links.lock().touch(origin, name.batch, time, now);
         }
         let mut link = Link {
-            ticket: Ticket::new(name.batch, class, Phase::Kept),
+            ticket: Ticket::new(name.batch, class, Phase::Saved),
             version: Key::of(()),
             is_content: false,
         };

@@ -30,7 +30,7 @@ use crate::error::SaveError;
 use crate::object::Head;
 use crate::reader::{READ_TIMEOUT, Reader};
 use crate::recent::Key;
-use crate::save::{Deletion, Outcome, save};
+use crate::save::{Deletion, SaveOutcome, save};
 
 /// The names of the Secrets or ConfigMaps in which Helm records a release.
 const RELEASE_PREFIX: &str = "sh.helm.release.v1.";
@@ -85,7 +85,7 @@ enum Step {
     Nothing,
     /// The review denied the caller or failed, so nothing was read.
     Unconfirmed,
-    Saved(Box<Outcome>),
+    Saved(Box<SaveOutcome>),
     Uninstall {
         uid: Key,
         record: Bytes,
@@ -233,7 +233,7 @@ impl<'a> Call<'a> {
     /// Returns why the deletion, if it happened, is not complete in the bin.
     async fn settle(
         &self,
-        outcome: Outcome,
+        outcome: SaveOutcome,
         status: StatusCode,
         has_response: bool,
     ) -> Option<SaveError> {

@@ -8,7 +8,7 @@ use sluice_objects::protobuf::{self, TypeMeta};
 
 use crate::object::{NAMESPACES, Resource};
 use crate::reader::Selection;
-use crate::target::Target;
+use crate::target::DeletionTarget;
 
 /// Real DeleteOptions take a few hundred bytes. A tree of this size needs no share of the budget.
 const OPTIONS_BYTES_MAX: usize = 16 << 10;
@@ -21,7 +21,7 @@ pub(super) fn name(info: &RequestInfo) -> &str {
     }
 }
 
-pub(super) fn target(info: &RequestInfo) -> Target {
+pub(super) fn target(info: &RequestInfo) -> DeletionTarget {
     let resource = Resource::new(info.group(), info.version(), info.resource());
     let namespace = match resource.id() {
         NAMESPACES => "",
@@ -38,7 +38,7 @@ pub(super) fn target(info: &RequestInfo) -> Target {
         continue_token: info.continue_token().to_owned(),
         limit: limit.and_then(|it| it.get().try_into().ok()),
     };
-    Target {
+    DeletionTarget {
         resource,
         namespace: namespace.to_owned(),
         name: name(info).to_owned(),

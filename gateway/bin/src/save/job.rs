@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use super::contents::Container;
 use super::search::{self, Owners};
-use super::{Deletion, Outcome};
+use super::{Deletion, SaveOutcome};
 use crate::Bin;
 use crate::disk::format::Entry;
 use crate::disk::{Draft, Link, Phase, Subject, Ticket};
@@ -167,7 +167,7 @@ impl<'a> Job<'a> {
         let is_review = self.deletion.reviewed.is_some();
         match link.ticket.phase() {
             Phase::Sent => is_cleanup || is_review,
-            Phase::Kept => {
+            Phase::Saved => {
                 is_cleanup || (is_review && link.version == Key::of(&object.resource_version))
             }
             Phase::Writing | Phase::Discarded => false,
@@ -364,9 +364,9 @@ impl<'a> Job<'a> {
         true
     }
 
-    pub(super) async fn finish(self) -> Outcome {
+    pub(super) async fn finish(self) -> SaveOutcome {
         let state = self.state.into_inner();
-        let mut outcome = Outcome::new(self.bin, self.deletion.target.clone(), state.targets);
+        let mut outcome = SaveOutcome::new(self.bin, self.deletion.target.clone(), state.targets);
         outcome.failure = state.failure;
         outcome.retained = state.retained;
         // An apiserver has authorized a request that it sends for review, and reports no result.

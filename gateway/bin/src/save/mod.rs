@@ -18,16 +18,16 @@ use crate::disk::format::Origin;
 use crate::error::SaveError;
 use crate::reader::{Items, List, READ_TIMEOUT, Reader};
 use crate::scope::Class;
-use crate::target::Target;
+use crate::target::DeletionTarget;
 use job::{Job, Role};
-pub(crate) use outcome::Outcome;
+pub(crate) use outcome::SaveOutcome;
 
 /// The apiserver abandons a webhook after ten seconds, and then nothing would be saved.
 const WEBHOOK_VOLUMES_WAIT: Duration = Duration::from_secs(2);
 
 /// An authorized request to delete.
 pub(crate) struct Deletion<'a> {
-    pub(crate) target: Target,
+    pub(crate) target: DeletionTarget,
     pub(crate) user: &'a UserInfo,
     pub(crate) origin: Origin,
     /// When the request arrived, and the same as a time since the Unix epoch.
@@ -57,7 +57,7 @@ pub(crate) async fn save(
     transport: &dyn Transport,
     queue_wait: Duration,
     max_wait: Duration,
-) -> Outcome {
+) -> SaveOutcome {
     let budget = match deletion.target.is_large() {
         true => max_wait,
         // It may own whole namespaces.

@@ -11,7 +11,7 @@ use crate::bin::Live;
 use crate::disk::{Saved, Store};
 use crate::error::SaveError;
 use crate::recent::Key;
-use crate::target::Target;
+use crate::target::DeletionTarget;
 use crate::unconfirmed::{UnconfirmedDeletion, all_remain};
 use crate::volumes::Retained;
 
@@ -20,7 +20,7 @@ const UNCONFIRMED_MAX: usize = 20_000;
 
 /// The result of saving. If it is dropped, as when the client goes away, the deletion may still
 /// happen: it is kept and verified later.
-pub(crate) struct Outcome {
+pub(crate) struct SaveOutcome {
     pub(crate) failure: Option<SaveError>,
     pub(crate) has_seen_target: bool,
     pub(super) saved: Option<Saved>,
@@ -28,16 +28,16 @@ pub(crate) struct Outcome {
     pub(super) retained: Vec<Retained>,
     /// Whether it is listed even before it is verified.
     pub(super) is_likely: bool,
-    target: Target,
+    target: DeletionTarget,
     uids: HashSet<Key>,
     store: Arc<Store>,
     cluster: Arc<dyn Transport + Send>,
     live: Arc<Live>,
 }
 
-impl Outcome {
-    pub(super) fn new(bin: &Bin, target: Target, uids: HashSet<Key>) -> Self {
-        Outcome {
+impl SaveOutcome {
+    pub(super) fn new(bin: &Bin, target: DeletionTarget, uids: HashSet<Key>) -> Self {
+        SaveOutcome {
             failure: None,
             has_seen_target: false,
             saved: None,
@@ -78,7 +78,7 @@ impl Outcome {
     }
 }
 
-impl Drop for Outcome {
+impl Drop for SaveOutcome {
     fn drop(&mut self) {
         let Some(saved) = self.saved.take() else {
             return;

@@ -20,7 +20,7 @@ const METADATA: &str =
 /// An object of the 3 MiB that an apiserver accepts, with its managed fields.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
-enum Outcome {
+enum UpdateOutcome {
     Unprotected,
     Decided(Decision),
     /// The dry run failed, and the body does not show that the update is harmless.
@@ -34,19 +34,19 @@ pub(super) async fn run(
     op.is_dry_run = call.query.is_dry_run();
     let (op, guards, original) = (&op, call.guards, call.original());
     match check(call, op).await {
-        Ok(Outcome::Unprotected) => {
+        Ok(UpdateOutcome::Unprotected) => {
             let response = call.send(&original).await?;
             if response.status().is_success() {
                 guards.follow(op.resource);
             }
             Ok(response)
         }
-        Ok(Outcome::Decided(decision)) => call.execute(op, decision, &original).await,
-        Ok(Outcome::Rejected(_)) if !guards.table.enforces(op) => call.send(&original).await,
-        Ok(Outcome::Rejected(_)) if guards.table.has_override(op, guards.now()) => {
+        Ok(UpdateOutcome::Decided(decision)) => call.execute(op, decision, &original).await,
+        Ok(UpdateOutcome::Rejected(_)) if !guards.table.enforces(op) => call.send(&original).await,
+        Ok(UpdateOutcome::Rejected(_)) if guards.table.has_override(op, guards.now()) => {
             call.unverified(op, "its dry run failed").await
         }
-        Ok(Outcome::Rejected(response)) => call.rejected(op, response).await,
+        Ok(UpdateOutcome::Rejected(response)) => call.rejected(op, response).await,
         Err(ReadError::Shed(refusal)) if guards.table.enforces(op) => Err(*refusal),
         Err(why) => call.unverified(op, &why.to_string()).await,
     }
@@ -64,7 +64,7 @@ fn keeps_labels(call: &Call<'_>) -> bool {
             .is_some_and(|it| estimate::keeps_labels(&it))
 }
 
-async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadError> {
+async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome, ReadError> {
     let (guards, manager) = (call.guards, call.field_manager());
     let table = &guards.table;
     let only_labels = table.checks_only_labels(op);
@@ -73,11 +73,11 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadE
     loop {
         attempts += 1;
         let Some(old) = read_protected(call, op, accept).await? else {
-            return Ok(Outcome::Unprotected);
+            return Ok(UpdateOutcome::Unprotected);
         };
         // A dry run would wait for the admission webhooks.
         if only_labels && let Some(decision) = decide_by_body(call, op, &old).await? {
-            return Ok(Outcome::Decided(decision));
+            return Ok(UpdateOutcome::Decided(decision));
         }
         let share = Share::default();
         if !call.reader(&share).honours_dry_runs(op.resource).await? {
@@ -92,9 +92,9 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadE
             if table.checks_only_labels_and_replicas(op)
                 && let Some(decision) = decide_by_body(call, op, &old).await?
             {
-                return Ok(Outcome::Decided(decision));
+                return Ok(UpdateOutcome::Decided(decision));
             }
-            return Ok(Outcome::Rejected(Response::from_parts(head, result)));
+            return Ok(UpdateOutcome::Rejected(Response::from_parts(head, result)));
         }
         let old = call.reader(&share).decode(op.object(), &old).await?;
         let new = share.read(&result).await?.map_err(|_| ReadError::DryRun)?;
@@ -102,7 +102,7 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadE
         // Another writer's change between the read and the dry run is not the caller's.
         let is_stale = text(&new, VERSION) != text(&old, VERSION);
         if !is_stale || !case.has_findings() || attempts == ATTEMPTS {
-            return Ok(Outcome::Decided(call.decide(case).await?));
+            return Ok(UpdateOutcome::Decided(call.decide(case).await?));
         }
     }
 }
@@ -132,10 +132,10 @@ async fn decide_by_body(
 async fn decide_by_prediction(
     call: &mut Call<'_>,
     op: &Operation<'_>,
-) -> Result<Outcome, ReadError> {
+) -> Result<UpdateOutcome, ReadError> {
     let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
     let Some(old) = call.reader(&share).get(op.object()).await? else {
-        return Ok(Outcome::Unprotected);
+        return Ok(UpdateOutcome::Unprotected);
     };
     let (media_type, bytes) = (call.media_type(), &call.body);
     let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
@@ -143,7 +143,7 @@ async fn decide_by_prediction(
     let new = body.and_then(|body| predict::result(&media_type, body, &old, &manager));
     let new = new.ok_or(ReadError::Unpredictable)?;
     let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
-    Ok(Outcome::Decided(call.decide(case).await?))
+    Ok(UpdateOutcome::Decided(call.decide(case).await?))
 }
 
 /// The object if it is protected. It stays encoded, because a dry run may follow.

@@ -24,8 +24,8 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// A request needs microseconds for its turn, unless its thread is stuck.
 const TURNS_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Outcome = Result<Written, Failure>;
-type Waiter = oneshot::Sender<Outcome>;
+type WriteResult = Result<Written, Failure>;
+type Waiter = oneshot::Sender<WriteResult>;
 /// The state, and who has decided on it.
 type Draft = (SharedState, Vec<Waiter>);
 pub(super) type Offer = Result<Turn, Failure>;
@@ -51,7 +51,7 @@ impl Turn {
     pub(super) fn take<T>(
         self,
         apply: impl FnOnce(&mut SharedState, Duration) -> T,
-    ) -> Option<(T, oneshot::Receiver<Outcome>)> {
+    ) -> Option<(T, oneshot::Receiver<WriteResult>)> {
         let mut draft = self.draft.lock();
         let (state, waiters) = draft.as_mut()?;
         let (waiter, outcome) = oneshot::channel();
@@ -201,7 +201,7 @@ async fn offer(state: SharedState, tickets: Vec<Ticket>, now: Duration) -> Draft
     taken.expect("only the writer takes the draft")
 }
 
-fn notify(waiters: Vec<Waiter>, outcome: &Outcome) {
+fn notify(waiters: Vec<Waiter>, outcome: &WriteResult) {
     for waiter in waiters {
         // The request may have timed out.
         let _ = waiter.send(outcome.clone());

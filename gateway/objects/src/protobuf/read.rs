@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 use sluice_core::json::Budget;
 
-use super::table::{Field, Form, MessageId, Place, Table};
+use super::table::{Field, Form, MessageId, Occurrence, Table};
 use super::wire::{self, Content, Fields};
 use super::{Fault, TOO_LARGE};
 use crate::object::Object;
@@ -75,22 +75,23 @@ impl<'t> Reader<'t> {
 
     /// Puts a field's content in its place.
     fn field(self, field: Field, content: Content<'_>, into: &mut Object) -> Result<(), Fault> {
-        match (field.place, field.form) {
-            (Place::Inline, Form::Message(id)) => self.fields(content.bytes()?, id, into),
-            (Place::List, form) => {
+        match (field.occurrence, field.form) {
+            (Occurrence::Inline, Form::Message(id)) => self.fields(content.bytes()?, id, into),
+            (Occurrence::List, form) => {
                 match self.container(into, field.name, Value::Array(Vec::new()))? {
                     Some(Value::Array(list)) => self.inner()?.element(form, content, list),
                     _ => Ok(()),
                 }
             }
-            (Place::Map, form) => match self.container(into, field.name, Map::new().into())? {
+            (Occurrence::Map, form) => match self.container(into, field.name, Map::new().into())? {
                 Some(Value::Object(map)) => self.inner()?.entry(form, content, map),
                 _ => Ok(()),
             },
-            (place, form) => {
+            (occurrence, form) => {
                 let before = into.remove(field.name);
                 let value = self.value(form, content, before)?;
-                let is_left_out = value.is_null() || (place == Place::Plain && is_empty(&value));
+                let is_left_out =
+                    value.is_null() || (occurrence == Occurrence::Plain && is_empty(&value));
                 if !is_left_out {
                     self.budget.insert(into, field.name.to_owned(), value)?;
                 }

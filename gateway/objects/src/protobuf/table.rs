@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 
 /// How often a field occurs, and what JSON does with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Occurrence {
     /// At most once, left out when empty.
     Plain,
     /// At most once, written even if empty.
-    Kept,
+    Always,
     /// Any number of times.
     List,
     /// Any number of times, each with a text as its key.
@@ -50,7 +50,7 @@ pub(super) struct MessageId(usize);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
     pub(super) name: &'static str,
-    pub(super) place: Place,
+    pub(super) occurrence: Occurrence,
     pub(super) form: Form,
 }
 
@@ -118,16 +118,16 @@ fn field(word: &'static str, ids: &HashMap<&'static str, MessageId>) -> Option<(
     let number = parts.next()?.parse().ok()?;
     let name = parts.next()?;
     let word = parts.next()?;
-    let places = [
-        ('!', Place::Kept),
-        ('*', Place::List),
-        ('%', Place::Map),
-        ('^', Place::Inline),
+    let marks = [
+        ('!', Occurrence::Always),
+        ('*', Occurrence::List),
+        ('%', Occurrence::Map),
+        ('^', Occurrence::Inline),
     ];
-    let (place, word) = places
+    let (occurrence, word) = marks
         .iter()
-        .find_map(|(mark, place)| Some((*place, word.strip_prefix(*mark)?)))
-        .unwrap_or((Place::Plain, word));
+        .find_map(|(mark, occurrence)| Some((*occurrence, word.strip_prefix(*mark)?)))
+        .unwrap_or((Occurrence::Plain, word));
     let form = match word {
         "s" => Form::Text,
         "b" => Form::Flag,
@@ -146,5 +146,12 @@ fn field(word: &'static str, ids: &HashMap<&'static str, MessageId>) -> Option<(
             None => Form::Message(*ids.get(word)?),
         },
     };
-    Some((number, Field { name, place, form }))
+    Some((
+        number,
+        Field {
+            name,
+            occurrence,
+            form,
+        },
+    ))
 }

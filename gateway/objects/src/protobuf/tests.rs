@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::table::{Form, Place, TABLE};
+use super::table::{Form, Occurrence, TABLE};
 use super::{DEPTH_MAX, Fault, TypeMeta, decode};
 
 /// For envelopes that say themselves what they hold.
@@ -94,7 +94,7 @@ fn every_field_reads_as_the_json_of_go() {
 fn these_messages_lie_within_others_in_json() {
     let inlined: BTreeSet<_> = TABLE
         .fields()
-        .filter(|field| field.place == Place::Inline)
+        .filter(|field| field.occurrence == Occurrence::Inline)
         .inspect(|field| assert!(matches!(field.form, Form::Message(_)), "{field:?}"))
         .map(|field| field.name)
         .collect();

@@ -29,13 +29,13 @@ pub struct FieldSelector {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Term {
     label: String,
-    place: Place,
+    source: FieldSource,
     value: String,
     is_negated: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+enum FieldSource {
     Name,
     Namespace,
     Path(Vec<String>),
@@ -59,7 +59,7 @@ impl FieldSelector {
         }
         let sought = terms
             .iter()
-            .filter(|term| matches!(term.place, Place::Path(_)));
+            .filter(|term| matches!(term.source, FieldSource::Path(_)));
         if sought.count() > SOUGHT_MAX {
             return Err(FieldError::TooManyTerms);
         }
@@ -90,14 +90,14 @@ impl FieldSelector {
         Some(&term.value)
     }
 
-    /// Whether a stored object is selected; `place` is its namespace and name.
+    /// Whether a stored object is selected; `key` is its namespace and name.
     #[must_use]
-    pub fn select(&self, place: (&str, &str), stored: &[u8]) -> bool {
+    pub fn select(&self, key: (&str, &str), stored: &[u8]) -> bool {
         self.terms.iter().all(|term| {
-            let equal = match &term.place {
-                Place::Namespace => place.0 == term.value,
-                Place::Name => place.1 == term.value,
-                Place::Path(path) => json_path::text(stored, path) == term.value,
+            let equal = match &term.source {
+                FieldSource::Namespace => key.0 == term.value,
+                FieldSource::Name => key.1 == term.value,
+                FieldSource::Path(path) => json_path::text(stored, path) == term.value,
             };
             equal != term.is_negated
         })
@@ -122,7 +122,7 @@ fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, Field
     let (label, value, is_negated) = split_term(term).ok_or_else(invalid)?;
     Ok(Term {
         label: label.to_owned(),
-        place: place_of(kind, label)?,
+        source: source_of(kind, label)?,
         value,
         is_negated,
     })
@@ -140,16 +140,16 @@ fn split_term(term: &str) -> Option<(&str, String, bool)> {
     })
 }
 
-fn place_of(kind: &ResourceKind, label: &str) -> Result<Place, FieldError> {
+fn source_of(kind: &ResourceKind, label: &str) -> Result<FieldSource, FieldError> {
     if label == "metadata.name" {
-        return Ok(Place::Name);
+        return Ok(FieldSource::Name);
     }
     if label == "metadata.namespace" && kind.is_namespaced() {
-        return Ok(Place::Namespace);
+        return Ok(FieldSource::Namespace);
     }
     let known = kind.field_labels.iter().find(|known| known.label == label);
     match known {
-        Some(known) => Ok(Place::Path(json_path::path(&known.path))),
+        Some(known) => Ok(FieldSource::Path(json_path::path(&known.path))),
         None if kind.is_custom => Err(FieldError::UnsupportedOnCustomResource(label.to_owned())),
         None => Err(FieldError::Unsupported {
             label: label.to_owned(),

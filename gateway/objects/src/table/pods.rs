@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_tell_when_the_last_was() {
+    fn restarts_show_the_time_of_the_last() {
         let containers = json!([
             {"restartCount": 2, "ready": true, "state": {"running": {}},
              "lastState": {"terminated": {"finishedAt": "2026-01-01T00:00:00Z"}}},

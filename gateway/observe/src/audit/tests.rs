@@ -221,7 +221,7 @@ fn long_uris_do_not_fill_the_memory_behind_a_stuck_disk() {
 }
 
 #[test]
-fn strangers_rotate_no_history_away() {
+fn unauthenticated_clients_rotate_no_history_away() {
     let dir = tempfile::tempdir().unwrap();
     let recorder = spawn(vec![file(dir.path(), 20 << 20, 1)]).unwrap();
     let agent = |text: &str| Some(text.parse().unwrap());

@@ -569,7 +569,7 @@ fn a_stopped_client_does_not_get_by_as_somebody_else() {
 }
 
 #[test]
-fn a_clusters_breaker_spares_heartbeats_unless_told() {
+fn a_clusters_breaker_spares_heartbeats_by_default() {
     let gateway = Gateway::new(Vec::new());
     let breakers = gateway.live.breakers();
     let node = user("system:node:a", &["system:nodes"]);

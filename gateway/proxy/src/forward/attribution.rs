@@ -7,12 +7,12 @@ use http::StatusCode;
 
 use super::failure::Failure;
 use super::shape::Shape;
-use crate::upstream::{ConnectError, Outcome, PoolKind, is_connection_error};
+use crate::upstream::{AttemptOutcome, ConnectError, PoolKind, is_connection_error};
 
 /// The outcome of a response's status.
-pub(super) fn of_response(shape: &Shape, status: StatusCode) -> Outcome {
+pub(super) fn of_response(shape: &Shape, status: StatusCode) -> AttemptOutcome {
     match status {
-        _ if !status.is_server_error() => Outcome::Success,
+        _ if !status.is_server_error() => AttemptOutcome::Success,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => {
             failure_if(shape.is_telling && !shape.sets_terms)
         }
@@ -21,7 +21,7 @@ pub(super) fn of_response(shape: &Shape, status: StatusCode) -> Outcome {
 }
 
 /// The outcome of an attempt without a response. A graceful shutdown is not a failure.
-pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
+pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> AttemptOutcome {
     failure_if(match failure {
         // Clients can fill a pool, and those of other endpoints can use up the descriptors.
         Failure::Connect(ConnectError::Full(_)) => false,
@@ -44,14 +44,14 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
 
 /// The outcome of a response body that broke. A stream reset is neutral: an apiserver sends one
 /// when a client reads too slowly or a pod hangs up.
-pub(super) fn of_body_error(pool_kind: PoolKind, error: &hyper::Error) -> Outcome {
+pub(super) fn of_body_error(pool_kind: PoolKind, error: &hyper::Error) -> AttemptOutcome {
     failure_if(is_connection_error(error) && pool_kind == PoolKind::Ordinary)
 }
 
-fn failure_if(is_failure: bool) -> Outcome {
+fn failure_if(is_failure: bool) -> AttemptOutcome {
     if is_failure {
-        Outcome::Failure
+        AttemptOutcome::Failure
     } else {
-        Outcome::Neutral
+        AttemptOutcome::Neutral
     }
 }

@@ -25,7 +25,7 @@ use super::framing::{Framer, Framing};
 use super::min_watch_duration::MinWatchDuration;
 use super::prefetch::UpstreamBody;
 use super::shape::Shape;
-use crate::upstream::{Lease, Outcome, PoolKind, Ticket, View, WatchHandle};
+use crate::upstream::{AttemptOutcome, Lease, PoolKind, Ticket, View, WatchHandle};
 
 /// The upstream resources that a response occupies; released on drop.
 pub(super) struct InFlight {
@@ -244,7 +244,7 @@ impl Plain {
             let (request, trace_id) = (in_flight.names.id, in_flight.names.trace_id());
             tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "response aborted");
             if in_flight.is_own {
-                endpoint.observe(Outcome::Failure, &in_flight.view.spec, clock::now());
+                endpoint.observe(AttemptOutcome::Failure, &in_flight.view.spec, clock::now());
             }
         }
         BodyError::Cut(why)

@@ -58,7 +58,7 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    AccessKind, Cluster, IdentityMode, Lease, LoadClass, Outcome, PickCriteria, PoolKind,
+    AccessKind, AttemptOutcome, Cluster, IdentityMode, Lease, LoadClass, PickCriteria, PoolKind,
     ReplayBuffer, SendBody, SendFailure, Ticket, Tried, View,
 };
 use attempts::AttemptRecorder;
@@ -607,7 +607,7 @@ impl Outgoing {
         if status == StatusCode::TOO_MANY_REQUESTS {
             let outcome = self
                 .suspect
-                .resolve(false, Outcome::Success, (cluster, view));
+                .resolve(false, AttemptOutcome::Success, (cluster, view));
             ticket.endpoint.observe(outcome, &view.spec, clock::now());
             return self.should_retry_throttled(
                 cluster,
@@ -623,11 +623,11 @@ impl Outgoing {
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         );
         let attributed = attribution::of_response(&self.shape, status);
-        let is_endpoint_failure = is_unavailable && attributed == Outcome::Failure;
+        let is_endpoint_failure = is_unavailable && attributed == AttemptOutcome::Failure;
         let will_retry = is_failure
             && (is_unavailable || is_500)
             && self.may_retry_read(cluster, view, criteria, is_endpoint_failure);
-        if will_retry && is_500 && attributed == Outcome::Failure {
+        if will_retry && is_500 && attributed == AttemptOutcome::Failure {
             self.suspect.set(ticket);
             return true;
         }
@@ -646,7 +646,7 @@ impl Outgoing {
     ) -> bool {
         let outcome = self
             .suspect
-            .resolve(false, Outcome::Neutral, (cluster, view));
+            .resolve(false, AttemptOutcome::Neutral, (cluster, view));
         ticket.endpoint.observe(outcome, &view.spec, clock::now());
         ticket.endpoint.request_probe();
         self.is_safe() && self.may_retry_read(cluster, view, criteria, self.shape.is_own)

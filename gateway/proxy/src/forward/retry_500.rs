@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use sluice_core::runtime::clock;
 
-use crate::upstream::{Cluster, Endpoint, Outcome, Ticket, View};
+use crate::upstream::{AttemptOutcome, Cluster, Endpoint, Ticket, View};
 
 /// The endpoint that returned 500, while the retry is in progress.
 #[derive(Default)]
@@ -25,15 +25,15 @@ impl Suspect {
     pub(super) fn resolve(
         &mut self,
         is_500: bool,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         (cluster, view): (&Cluster, &View),
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         match self.0.take() {
             None => outcome,
-            Some(_) if is_500 => Outcome::Neutral,
+            Some(_) if is_500 => AttemptOutcome::Neutral,
             Some(first) => {
                 cluster.speculative_budget.refund();
-                first.observe(Outcome::Failure, &view.spec, clock::now());
+                first.observe(AttemptOutcome::Failure, &view.spec, clock::now());
                 outcome
             }
         }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_a_cache_and_resumed_watches_are_told_apart() {
+    fn reads_of_a_cache_differ_from_resumed_watches() {
         let cases = [
             ("/api/v1/nodes/n?resourceVersion=0", true, false),
             ("/api/v1/nodes/n", false, false),

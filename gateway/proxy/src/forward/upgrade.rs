@@ -32,7 +32,7 @@ use super::tunnel::{Tunnel, TunnelPermit};
 use super::tunnel_frames::FrameTracker;
 use super::{Served, Shape, TunnelGuard, failure, headers};
 use crate::upstream::{
-    Cluster, Http1, IdentityMode, LoadClass, Outcome, PickCriteria, Ticket, Tried, View,
+    AttemptOutcome, Cluster, Http1, IdentityMode, LoadClass, PickCriteria, Ticket, Tried, View,
 };
 
 /// Long enough for a kubelet to start the process in the container.
@@ -213,7 +213,7 @@ async fn connect(
             Err(error) => {
                 ticket
                     .endpoint
-                    .observe(Outcome::Failure, &view.spec, clock::now());
+                    .observe(AttemptOutcome::Failure, &view.spec, clock::now());
                 let failure = Failure::Connect(error);
                 recorder.record_failure(&ticket.endpoint.id, &failure);
                 failure.log(&ticket.endpoint.id, names);

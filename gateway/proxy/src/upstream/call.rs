@@ -20,7 +20,7 @@ use super::balance::criteria::PickCriteria;
 use super::balance::pick::Tried;
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
-use super::health::outlier::Outcome;
+use super::health::outlier::AttemptOutcome;
 use super::pool::Lease;
 use super::pool::connect::ConnectError;
 use super::pool::send::{SendBody, SendFailure, is_connection_error};
@@ -264,13 +264,13 @@ pub(super) enum AttemptError {
 
 impl AttemptError {
     /// Only a failed connection counts against the endpoint.
-    fn outcome(&self) -> Outcome {
+    fn outcome(&self) -> AttemptOutcome {
         match self {
-            AttemptError::Connect(_) => Outcome::Failure,
+            AttemptError::Connect(_) => AttemptOutcome::Failure,
             AttemptError::Send(SendFailure::Broken(error)) if is_connection_error(error) => {
-                Outcome::Failure
+                AttemptOutcome::Failure
             }
-            AttemptError::Send(_) | AttemptError::Body(_) => Outcome::Neutral,
+            AttemptError::Send(_) | AttemptError::Body(_) => AttemptOutcome::Neutral,
         }
     }
 }
@@ -292,9 +292,9 @@ impl View {
         let called = self.call(ticket, call).await;
         let outcome = match &called {
             // A client must not be able to eject an endpoint.
-            _ if call.has_client_token() => Outcome::Neutral,
-            Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
-            Ok(_) => Outcome::Success,
+            _ if call.has_client_token() => AttemptOutcome::Neutral,
+            Ok(opened) if opened.status.is_server_error() => AttemptOutcome::Neutral,
+            Ok(_) => AttemptOutcome::Success,
             Err(error) => error.outcome(),
         };
         endpoint.observe(outcome, &self.spec, clock::now());

@@ -15,7 +15,7 @@ use super::balance::schedule::Schedule;
 use super::balance::throttled::ThrottledCallers;
 use super::balance::watch_registry::WatchRegistry;
 use super::health::divert::{Class, Outcomes};
-use super::health::outlier::{Outcome, OutlierDetector, State};
+use super::health::outlier::{AttemptOutcome, OutlierDetector, State};
 use super::health::probe::{ProbeState, ProbeStatus};
 use super::pool::connect::Address;
 use super::pool::dial::Dialer;
@@ -272,8 +272,8 @@ impl Endpoint {
     }
 
     /// Records the outcome of a request.
-    pub(crate) fn observe(&self, outcome: Outcome, spec: &ClusterSpec, now: Instant) {
-        if outcome == Outcome::Failure {
+    pub(crate) fn observe(&self, outcome: AttemptOutcome, spec: &ClusterSpec, now: Instant) {
+        if outcome == AttemptOutcome::Failure {
             self.failed.fetch_add(1, Ordering::Relaxed);
             self.request_probe();
         }

@@ -53,7 +53,7 @@ pub(crate) use balance::pick::Tried;
 pub(crate) use balance::watch_registry::WatchHandle;
 pub(crate) use endpoint::{Endpoint, LoadClass, PoolKind, Ticket};
 pub(crate) use health::divert::Access as AccessKind;
-pub(crate) use health::outlier::Outcome;
+pub(crate) use health::outlier::AttemptOutcome;
 pub(crate) use pool::Lease;
 pub(crate) use pool::connect::Http1;
 pub(crate) use pool::replay::ReplayBuffer;

@@ -28,7 +28,7 @@ fn event(user: &str, uri: &str, code: u16) -> Event {
         sent: 0,
         taken: 0,
         broken: false,
-        facts: audit::Facts::default(),
+        facts: audit::AuditAnnotations::default(),
     }
 }
 

@@ -8,7 +8,7 @@ use sluice_core::identity::service_account;
 
 use super::plan::{CRD, NAMESPACE, Plan, Step};
 use super::prepare::is_terminating;
-use super::report::{Failure, Outcome, Report};
+use super::report::{Failure, Report, RestoreOutcome};
 use super::session::Session;
 use super::step::CONCURRENCY;
 
@@ -62,9 +62,9 @@ pub(super) async fn check_repeats(session: &Session<'_>, plan: &Plan, report: &m
     while let Some((key, user, live)) = reads.next().await {
         if live.is_ok_and(|live| live.as_ref().is_none_or(is_terminating))
             && let Some(item) = report.items.get_mut(key)
-            && matches!(item.outcome, Outcome::Restored)
+            && matches!(item.outcome, RestoreOutcome::Restored)
         {
-            item.outcome = Outcome::Failed(Failure::DeletedAgain(user.to_owned()));
+            item.outcome = RestoreOutcome::Failed(Failure::DeletedAgain(user.to_owned()));
         }
     }
 }

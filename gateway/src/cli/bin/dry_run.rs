@@ -8,7 +8,7 @@ use sluice_kube::{Path, Request};
 
 use super::batch::Entry;
 use super::plan::{ACCOUNT, CRD, NAMESPACE, Step};
-use super::report::{Failure, Note, Outcome};
+use super::report::{Failure, Note, RestoreOutcome};
 use super::session::is_conflict;
 use super::step::Run;
 
@@ -23,7 +23,7 @@ impl Run<'_> {
         let needs = step.needs.iter();
         let needs = needs.filter(|it| kinds.contains(&it.group_kind()));
         let mut items = needs.filter_map(|it| self.report.items.get(it));
-        items.any(|it| matches!(it.outcome, Outcome::Restored))
+        items.any(|it| matches!(it.outcome, RestoreOutcome::Restored))
     }
 
     /// Fails as the real run would, as far as an apiserver can tell now.

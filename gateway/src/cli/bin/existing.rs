@@ -7,7 +7,7 @@ use super::compare::{Change, changes};
 use super::owners::adoption;
 use super::plan::{ACCOUNT, CLAIM, SECRET, Step};
 use super::prepare::{self, Skip, is_controlled, is_terminating};
-use super::report::{Failure, Note, Outcome};
+use super::report::{Failure, Note, RestoreOutcome};
 use super::step::{Run, State, uid};
 use super::{helm, service};
 use crate::direct_api::{items, strings, text};
@@ -70,7 +70,7 @@ impl Run<'_> {
         saved: &Value,
         live: &Value,
         state: &mut State,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<RestoreOutcome, Failure> {
         let entry = &step.entry;
         state.uid = Some(uid(live).to_owned());
         let is_replacement = uid(live) != uid(saved);
@@ -84,7 +84,7 @@ impl Run<'_> {
                 self.restore_managers(entry, saved, live, &[]).await?;
             }
             state.notes.push(Note::AccountFilled);
-            return Ok(Outcome::Restored);
+            return Ok(RestoreOutcome::Restored);
         }
         if is_replacement {
             state.notes.extend(self.difference(entry, saved, live));
@@ -103,7 +103,7 @@ impl Run<'_> {
             }
         }
         self.until_established(entry).await?;
-        Ok(Outcome::Skipped(Skip::Exists))
+        Ok(RestoreOutcome::Skipped(Skip::Exists))
     }
 
     fn difference(&self, Entry { key, .. }: &Entry, saved: &Value, live: &Value) -> Option<Note> {

@@ -11,7 +11,7 @@ use sluice_kube::{Error, METADATA_LIST, Path, Request, Resource, is_metrics_grou
 use super::batch::Key;
 use super::plan::CRD;
 use super::prepare::{is_scale_down, set};
-use super::report::{Failure, Item, Note, Outcome};
+use super::report::{Failure, Item, Note, RestoreOutcome};
 use super::step::{CONCURRENCY, Run};
 use crate::direct_api::{items, strings, text};
 
@@ -218,7 +218,7 @@ impl Run<'_> {
 }
 
 fn is_repairable(item: &Item) -> bool {
-    matches!(&item.outcome, Outcome::Failed(why) if !matches!(why, Failure::NotSaved(_)))
+    matches!(&item.outcome, RestoreOutcome::Failed(why) if !matches!(why, Failure::NotSaved(_)))
 }
 
 /// The patch that replaces old UIDs in an object's references, if it has any.

@@ -204,7 +204,7 @@ impl Failure {
 }
 
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum RestoreOutcome {
     Restored,
     Skipped(Skip),
     Failed(Failure),
@@ -213,7 +213,7 @@ pub(super) enum Outcome {
 /// The result for one object.
 #[derive(Debug)]
 pub(super) struct Item {
-    pub(super) outcome: Outcome,
+    pub(super) outcome: RestoreOutcome,
     /// The UID that the object has now, if it exists.
     pub(super) uid: Option<String>,
     pub(super) notes: Vec<Note>,
@@ -222,26 +222,26 @@ pub(super) struct Item {
 impl Item {
     pub(super) fn failure(&self) -> Option<&Failure> {
         match &self.outcome {
-            Outcome::Failed(failure) => Some(failure),
+            RestoreOutcome::Failed(failure) => Some(failure),
             _ => None,
         }
     }
 
     /// Whether the restore has created it, even if that is not complete.
     pub(super) fn is_written(&self) -> bool {
-        self.uid.is_some() && !matches!(self.outcome, Outcome::Skipped(_))
+        self.uid.is_some() && !matches!(self.outcome, RestoreOutcome::Skipped(_))
     }
 
     pub(super) fn needs_attention(&self) -> bool {
-        matches!(self.outcome, Outcome::Skipped(Skip::Reclaimed))
+        matches!(self.outcome, RestoreOutcome::Skipped(Skip::Reclaimed))
             || self.notes.iter().any(Note::needs_attention)
     }
 
     fn result(&self) -> (&'static str, Option<String>) {
         match &self.outcome {
-            Outcome::Restored => ("restored", None),
-            Outcome::Skipped(why) => ("skipped", Some(why.to_string())),
-            Outcome::Failed(why) => ("failed", Some(why.to_string())),
+            RestoreOutcome::Restored => ("restored", None),
+            RestoreOutcome::Skipped(why) => ("skipped", Some(why.to_string())),
+            RestoreOutcome::Failed(why) => ("failed", Some(why.to_string())),
         }
     }
 }
@@ -293,13 +293,15 @@ impl Report {
         let mut all = Sections::default();
         for (key, item) in &self.items {
             let (groups, title) = match &item.outcome {
-                Outcome::Restored => (&mut all.restored, String::new()),
-                Outcome::Skipped(why @ Skip::Reclaimed) => (&mut all.attention, why.to_string()),
-                Outcome::Skipped(
+                RestoreOutcome::Restored => (&mut all.restored, String::new()),
+                RestoreOutcome::Skipped(why @ Skip::Reclaimed) => {
+                    (&mut all.attention, why.to_string())
+                }
+                RestoreOutcome::Skipped(
                     why @ (Skip::Finished | Skip::LooksFinished | Skip::OwnerDeclined),
                 ) => (&mut all.finished, why.to_string()),
-                Outcome::Skipped(why) => (&mut all.skipped, why.to_string()),
-                Outcome::Failed(why) => (&mut all.failed, why.to_string()),
+                RestoreOutcome::Skipped(why) => (&mut all.skipped, why.to_string()),
+                RestoreOutcome::Failed(why) => (&mut all.failed, why.to_string()),
             };
             groups.entry(title).or_default().push(key);
             for note in &item.notes {

@@ -16,7 +16,7 @@ use super::kinds::Choices;
 use super::owners::Lookups;
 use super::plan::{self, CRD, NAMESPACE, Plan, Step};
 use super::prepare::Skip;
-use super::report::{self, Failure, Item, Note, Outcome, Report};
+use super::report::{self, Failure, Item, Note, Report, RestoreOutcome};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
 use super::{BinError, RestoreArgs, batch, controllers, helm, identity, startup};
@@ -250,7 +250,7 @@ fn record_late_results(
     }
     for (key, uid) in adopted {
         let item = report.items.entry(key).or_insert(Item {
-            outcome: Outcome::Skipped(Skip::Exists),
+            outcome: RestoreOutcome::Skipped(Skip::Exists),
             uid: Some(uid),
             notes: Vec::new(),
         });
@@ -262,7 +262,7 @@ fn record_late_results(
         .filter(|step| step.needs.iter().any(|need| lost.contains(need)))
     {
         let item = Item {
-            outcome: Outcome::Failed(Failure::Vanished),
+            outcome: RestoreOutcome::Failed(Failure::Vanished),
             uid: None,
             notes: Vec::new(),
         };

@@ -12,7 +12,7 @@ use sluice_kube::Resource;
 use super::batch::{Entry, Key};
 use super::plan::{DEPLOYMENT, REPLICA_SET, REVISION, STATEFUL_SET, Step};
 use super::prepare::{is_controlled, is_terminating, remove, set};
-use super::report::{Failure, Note, Outcome};
+use super::report::{Failure, Note, RestoreOutcome};
 use super::step::{Run, is_unfinished};
 use crate::direct_api::text;
 
@@ -154,7 +154,7 @@ impl Run<'_> {
     /// Whether a Deployment exists that this restore has not made. It has revisions of its own.
     pub(super) async fn is_replaced(&self, deployment: &Key) -> Result<bool, Failure> {
         if let Some(item) = self.report.items.get(deployment) {
-            return Ok(matches!(item.outcome, Outcome::Skipped(_)));
+            return Ok(matches!(item.outcome, RestoreOutcome::Skipped(_)));
         }
         let path = DEPLOYMENTS.object(&deployment.namespace, &deployment.name);
         let live = self.session.get(path).await?;

@@ -13,7 +13,7 @@ use sluice_migrate::Report as _;
 use super::Selection;
 use super::batch::Key;
 use super::report::Failure;
-use crate::cli::kubeconfig::{self, Target, TargetError};
+use crate::cli::kubeconfig::{self, KubeconfigTarget, TargetError};
 use crate::cli::output::printable;
 use crate::cli::progress::Progress;
 use crate::direct_api::{items, text};
@@ -51,7 +51,8 @@ struct Connection {
 
 impl Connection {
     async fn open(args: &Selection) -> Result<Self, ConnectError> {
-        let target = Target::load(Some(&args.target), args.target_context.as_deref(), None)?;
+        let target =
+            KubeconfigTarget::load(Some(&args.target), args.target_context.as_deref(), None)?;
         let connection = Connection {
             transport: target.connect()?,
             server: target.server().to_owned(),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::batch::Key;
 use super::plan::{DEPLOYMENT, Plan, REPLICA_SET, STATEFUL_SET, Step};
 use super::prepare::{Skip, is_terminating};
-use super::report::{Item, Note, Outcome, Report};
+use super::report::{Item, Note, Report, RestoreOutcome};
 use super::rollout::{has_pods, has_replicas};
 use super::session::Session;
 use super::step::CONCURRENCY;
@@ -17,7 +17,7 @@ use crate::direct_api::{items, text};
 fn is_back(item: &Item) -> bool {
     matches!(
         item.outcome,
-        Outcome::Restored | Outcome::Skipped(Skip::Exists)
+        RestoreOutcome::Restored | RestoreOutcome::Skipped(Skip::Exists)
     )
 }
 

@@ -12,7 +12,7 @@ use super::dry_run::Permissions;
 use super::owners::Lookups;
 use super::plan::{CLAIM, CRD, NAMESPACE, Plan, REPLICA_SET, SERVICE, Step, VOLUME, is_custom};
 use super::prepare::{self, Skip, has_condition, is_terminating, set};
-use super::report::{Failure, Item, Note, Outcome, Report};
+use super::report::{Failure, Item, Note, Report, RestoreOutcome};
 use super::session::{MANAGER, Rejection, Session, is_conflict};
 use super::{helm, rollout, service};
 use crate::direct_api::{items, text};
@@ -44,9 +44,9 @@ pub(super) struct State {
 }
 
 impl State {
-    fn item(&self, result: Result<Outcome, Failure>) -> Item {
+    fn item(&self, result: Result<RestoreOutcome, Failure>) -> Item {
         Item {
-            outcome: result.unwrap_or_else(Outcome::Failed),
+            outcome: result.unwrap_or_else(RestoreOutcome::Failed),
             uid: self.uid.clone(),
             notes: self.notes.clone(),
         }
@@ -87,7 +87,7 @@ impl Run<'_> {
         if state.is_survivor {
             // The garbage collector may have deleted it by now.
             let (mut item, _) = self.start(step, Vec::new()).await;
-            if item.notes.is_empty() && matches!(item.outcome, Outcome::Skipped(_)) {
+            if item.notes.is_empty() && matches!(item.outcome, RestoreOutcome::Skipped(_)) {
                 item.notes = state.notes;
             }
             return item;
@@ -99,14 +99,14 @@ impl Run<'_> {
             self.finish(entry, &saved, live, &mut state).await
         };
         let result = Box::pin(result).await;
-        state.item(result.map(|()| Outcome::Restored))
+        state.item(result.map(|()| RestoreOutcome::Restored))
     }
 
-    async fn restore(&self, step: &Step, state: &mut State) -> Result<Outcome, Failure> {
+    async fn restore(&self, step: &Step, state: &mut State) -> Result<RestoreOutcome, Failure> {
         let entry = &step.entry;
         let has_volume = entry.key.group_kind() == VOLUME && self.check_volume(entry).await?;
         if let Some(skip) = step.skip.filter(|_| !has_volume) {
-            return Ok(Outcome::Skipped(skip));
+            return Ok(RestoreOutcome::Skipped(skip));
         }
         let Some(saved) = entry.object() else {
             let why = entry.record.not_saved.clone().unwrap_or_default();
@@ -117,7 +117,7 @@ impl Run<'_> {
             let live = self.session.get(entry.path()).await.ok().flatten();
             let live = live.filter(|it| !is_terminating(it));
             state.uid = Some(uid(&live.ok_or(Failure::NotSaved(why))?).to_owned());
-            return Ok(Outcome::Skipped(Skip::Exists));
+            return Ok(RestoreOutcome::Skipped(Skip::Exists));
         };
         self.check_needs(step, &saved)?;
         if self.report.is_dry_run && self.needs_new(step, &[NAMESPACE, CRD]) {
@@ -132,7 +132,7 @@ impl Run<'_> {
                 && !live.as_ref().is_some_and(is_unfinished)
                 && self.is_replaced(deployment).await?
             {
-                return Ok(Outcome::Skipped(Skip::Derived));
+                return Ok(RestoreOutcome::Skipped(Skip::Derived));
             }
             match live {
                 Some(live) if is_unfinished(&live) => break live,
@@ -161,7 +161,7 @@ impl Run<'_> {
             self.until_established(entry).await?;
             Box::pin(self.finish(entry, &saved, live, state)).await?;
         }
-        Ok(Outcome::Restored)
+        Ok(RestoreOutcome::Restored)
     }
 
     fn check_needs(&self, step: &Step, saved: &Value) -> Result<(), Failure> {
@@ -186,10 +186,10 @@ impl Run<'_> {
         step: &Step,
         saved: &Value,
         state: &mut State,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<RestoreOutcome, Failure> {
         Box::pin(self.check_creation(step, saved, &mut state.notes)).await?;
         state.uid = Some(uid(saved).to_owned());
-        Ok(Outcome::Restored)
+        Ok(RestoreOutcome::Restored)
     }
 
     /// The object to create.

@@ -7,7 +7,7 @@ use super::compare::changes;
 use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
-use super::report::{Failure, Item, Note, Outcome, Report};
+use super::report::{Failure, Item, Note, Report, RestoreOutcome};
 use super::{BinError, controllers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
@@ -308,10 +308,18 @@ fn the_report_is_short_and_cannot_control_the_terminal() {
             .items
             .insert(Key::new("", "Service", "n", name), item);
     };
-    add("web", Outcome::Restored, vec![Note::NewPort(30080)]);
-    add("\u{1b}[2J", Outcome::Failed(Failure::Vanished), Vec::new());
+    add("web", RestoreOutcome::Restored, vec![Note::NewPort(30080)]);
+    add(
+        "\u{1b}[2J",
+        RestoreOutcome::Failed(Failure::Vanished),
+        Vec::new(),
+    );
     for n in 0..1000 {
-        add(&format!("s{n}"), Outcome::Skipped(Skip::Exists), Vec::new());
+        add(
+            &format!("s{n}"),
+            RestoreOutcome::Skipped(Skip::Exists),
+            Vec::new(),
+        );
     }
     let text = report.text();
     assert!(

@@ -10,7 +10,7 @@ use sluice_kube::Resource;
 use super::batch::{Entry, Key};
 use super::plan::{CLAIM, Step, VOLUME};
 use super::prepare::{is_terminating, remove};
-use super::report::{Failure, Note, Outcome};
+use super::report::{Failure, Note, RestoreOutcome};
 use super::session::is_conflict;
 use super::step::{ATTEMPTS_MAX, Run};
 use crate::direct_api::text;
@@ -127,7 +127,7 @@ impl Run<'_> {
         remove(claim, ANNOTATIONS, &["pv.kubernetes.io/bind-completed"]);
         let name = text(claim, "/spec/volumeName").to_owned();
         let planned = (self.report.items).get(&Key::new(VOLUME.0, VOLUME.1, "", &name));
-        let is_restored = planned.is_some_and(|it| matches!(it.outcome, Outcome::Restored));
+        let is_restored = planned.is_some_and(|it| matches!(it.outcome, RestoreOutcome::Restored));
         if name.is_empty()
             || (self.report.is_dry_run && is_restored)
             || self.reserve(&name, key, uid).await?

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::merge::{Part, column, list, put, text};
-use super::replica::{self, Outcome, Replica};
+use super::replica::{self, Replica, ReplicaOutcome};
 use super::{Fleet, has_status};
 use crate::cli::admin_client::AdminClientError;
 use crate::cli::audit_files::warn;
@@ -46,12 +46,15 @@ impl Fleet {
             let sent = replicas.iter().map(|it| send(it, path, body));
             (join_all(sent).await, false)
         };
-        let responses: Vec<_> = outcomes.iter().filter_map(Outcome::response).collect();
+        let responses: Vec<_> = outcomes
+            .iter()
+            .filter_map(ReplicaOutcome::response)
+            .collect();
         if responses.is_empty() {
             return Err(replica::failure(outcomes));
         }
         let mut warnings = warnings(&responses);
-        let is_skipped = |it: &&Outcome| it.is_harmless && path == BREAKER_RAMP;
+        let is_skipped = |it: &&ReplicaOutcome| it.is_harmless && path == BREAKER_RAMP;
         let skipped = Vec::from_iter(outcomes.iter().filter(is_skipped).map(|it| &it.replica));
         let closed = |it| format!("the breaker is closed on {it}, and stays closed");
         warnings.extend(skipped.iter().map(closed));
@@ -98,21 +101,21 @@ pub(in crate::cli) fn print_change(
     Ok(())
 }
 
-async fn send(replica: &Replica, path: &str, body: &Value) -> Outcome {
+async fn send(replica: &Replica, path: &str, body: &Value) -> ReplicaOutcome {
     let result = async { replica.client()?.post(path, body).await }.await;
     // Already closed: by an earlier attempt, or through a replica that shares its breakers.
     // A batch of the recycle bin is on one replica only.
     let may_be_missing = [BREAKER_RESET, BIN_PURGE].contains(&path);
     let is_closed = |error| may_be_missing && has_status(error, StatusCode::NOT_FOUND);
-    Outcome {
+    ReplicaOutcome {
         is_harmless: result.as_ref().is_err_and(is_closed),
-        ..Outcome::new(replica, result)
+        ..ReplicaOutcome::new(replica, result)
     }
 }
 
 /// A ramp takes its filters from the open breaker. On a replica that lacks the trip it would reject
 /// what the trip spared, so it goes to all replicas only if the breaker is closed on all.
-async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<Outcome> {
+async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<ReplicaOutcome> {
     let is_target = |row: &Value| {
         ["scope", "name"]
             .iter()
@@ -125,13 +128,13 @@ async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<Outcome> {
     let is_any_unknown = states.iter().any(Result::is_err);
     let sent = replicas.iter().zip(states).map(|(replica, state)| async move {
         match state {
-            Err(error) => Outcome::new(replica, Err(error)),
+            Err(error) => ReplicaOutcome::new(replica, Err(error)),
             Ok(false) if is_any_open || is_any_unknown => {
                 let why = "the breaker is closed here, but may be open on a replica that does not \
                            respond; to ramp all requests, leave that replica out";
-                Outcome {
+                ReplicaOutcome {
                     is_harmless: is_any_open,
-                    ..Outcome::new(replica, Err(replica.unreachable(why)))
+                    ..ReplicaOutcome::new(replica, Err(replica.unreachable(why)))
                 }
             }
             Ok(_) => send(replica, BREAKER_RAMP, body).await,
@@ -143,7 +146,11 @@ async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<Outcome> {
 /// Of the replicas that share the cluster's guard state only one gets the change: three grants
 /// would be three overrides, and a later reset would forget the deletions since the first.
 /// Also returns whether the shared state was changed.
-async fn change_guards(replicas: &[&Replica], path: &str, body: &Value) -> (Vec<Outcome>, bool) {
+async fn change_guards(
+    replicas: &[&Replica],
+    path: &str,
+    body: &Value,
+) -> (Vec<ReplicaOutcome>, bool) {
     let cluster = text(body, "cluster");
     let lists = join_all(replicas.iter().map(|it| it.get(GUARDS))).await;
     let (mut outcomes, mut sharing, mut separate) = (Vec::new(), Vec::new(), Vec::new());
@@ -158,7 +165,7 @@ async fn change_guards(replicas: &[&Replica], path: &str, body: &Value) -> (Vec<
             Ok(_) => separate.push(replica),
             Err(error) => {
                 let error = replica.unreachable(&replica::describe(error));
-                outcomes.push(Outcome::new(replica, Err(error)));
+                outcomes.push(ReplicaOutcome::new(replica, Err(error)));
             }
         }
     }
@@ -170,9 +177,9 @@ async fn change_guards(replicas: &[&Replica], path: &str, body: &Value) -> (Vec<
     let is_shared = !sharing.is_empty() && sent.first().is_some_and(|it| it.result.is_ok());
     let not_sent = |&(replica, error): &(&Replica, Option<&str>)| {
         let why = error.unwrap_or("the shared guard state was not changed");
-        Outcome {
+        ReplicaOutcome {
             is_harmless: is_shared && error.is_none(),
-            ..Outcome::new(replica, Err(replica.unreachable(why)))
+            ..ReplicaOutcome::new(replica, Err(replica.unreachable(why)))
         }
     };
     // Without any change, the error of the replica that was asked says it all.
@@ -214,10 +221,15 @@ fn warnings(responses: &[Part<'_>]) -> Vec<String> {
     distinct(&texts, responses.len())
 }
 
-fn status(outcomes: &[Outcome], responses: &[Part<'_>], skipped: usize, is_shared: bool) -> Value {
+fn status(
+    outcomes: &[ReplicaOutcome],
+    responses: &[Part<'_>],
+    skipped: usize,
+    is_shared: bool,
+) -> Value {
     let messages = responses.iter().map(|it| (it.0, text(it.1, "message")));
     let done = distinct(&messages.collect::<Vec<_>>(), responses.len()).join("; ");
-    let missed = |it: &Outcome| Some(format!("\n  {}: {}", it.replica, it.error()?));
+    let missed = |it: &ReplicaOutcome| Some(format!("\n  {}: {}", it.replica, it.error()?));
     let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
     let done = printable(&done);
     let (all, reached) = (outcomes.len(), outcomes.len() - missed.len() - skipped);

@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::admin_client::{AdminClient, AdminClientError};
 use super::audit_files::warn;
-use replica::Outcome;
+use replica::ReplicaOutcome;
 
 pub(super) use change::{ensure_complete, is_fleet_change, print_change};
 pub(super) use replica::Replica;
@@ -90,7 +90,7 @@ impl Fleet {
         let route = routes::Route::of(path);
         let replicas = self.replicas().await;
         let outcomes = join_all(replicas.iter().map(|it| route.read(it))).await;
-        let responses = outcomes.iter().filter_map(Outcome::response);
+        let responses = outcomes.iter().filter_map(ReplicaOutcome::response);
         let Some(mut merged) = route.merge(&responses.collect::<Vec<_>>()) else {
             return Err(replica::failure(outcomes));
         };
@@ -114,7 +114,7 @@ impl Fleet {
         for replica in replicas {
             match replica.open(path).await {
                 Ok(response) => return Ok(response),
-                Err(error) => outcomes.push(Outcome::new(&replica, Err(error))),
+                Err(error) => outcomes.push(ReplicaOutcome::new(&replica, Err(error))),
             }
         }
         Err(replica::failure(outcomes))

@@ -82,16 +82,16 @@ impl Replica {
     }
 }
 
-pub(super) struct Outcome {
+pub(super) struct ReplicaOutcome {
     pub(super) replica: String,
     pub(super) result: Result<Value, AdminClientError>,
     /// The error only means that this replica has nothing to add, or to change.
     pub(super) is_harmless: bool,
 }
 
-impl Outcome {
+impl ReplicaOutcome {
     pub(super) fn new(replica: &Replica, result: Result<Value, AdminClientError>) -> Self {
-        Outcome {
+        ReplicaOutcome {
             replica: replica.name.clone(),
             result,
             is_harmless: false,
@@ -117,8 +117,8 @@ pub(super) fn describe(error: &AdminClientError) -> String {
 }
 
 /// The field `replicas` of a response.
-pub(super) fn report(outcomes: &[Outcome]) -> Value {
-    let entry = |outcome: &Outcome| {
+pub(super) fn report(outcomes: &[ReplicaOutcome]) -> Value {
+    let entry = |outcome: &ReplicaOutcome| {
         let mut entry = json!({ "name": outcome.replica });
         if let Some(error) = outcome.error() {
             put(&mut entry, "error", error);
@@ -129,7 +129,7 @@ pub(super) fn report(outcomes: &[Outcome]) -> Value {
 }
 
 /// The error of a request that succeeded on no replica.
-pub(super) fn failure(outcomes: Vec<Outcome>) -> AdminClientError {
+pub(super) fn failure(outcomes: Vec<ReplicaOutcome>) -> AdminClientError {
     let errors = outcomes.into_iter();
     let mut errors: Vec<_> = errors
         .filter_map(|it| Some((it.replica, it.result.err()?)))

@@ -14,7 +14,7 @@ use super::merge::Rule::{Any, Custom, Max, Min, Object, OfHighest, Sum, Unless};
 use super::merge::{
     Fields, Order, Part, Rows, Rule, column, elements, field, list, names, object, put, text,
 };
-use super::replica::{Outcome, Replica};
+use super::replica::{Replica, ReplicaOutcome};
 use super::{differences, has_status};
 use crate::admin::clients::{LIMIT_DEFAULT, LIMIT_MAX};
 
@@ -315,8 +315,8 @@ impl Route {
         self.rule.is_some()
     }
 
-    pub(super) async fn read(&self, replica: &Replica) -> Outcome {
-        let mut outcome = Outcome::new(replica, replica.get(&self.path).await);
+    pub(super) async fn read(&self, replica: &Replica) -> ReplicaOutcome {
+        let mut outcome = ReplicaOutcome::new(replica, replica.get(&self.path).await);
         let error = outcome.result.as_ref().err();
         if self.name == "client" && error.is_some_and(|it| has_status(it, StatusCode::NOT_FOUND)) {
             // The client has not used this replica, unless its profiles are disabled.

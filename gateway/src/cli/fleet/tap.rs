@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::Fleet;
 use super::merge::put;
-use super::replica::{self, Outcome, Replica, describe};
+use super::replica::{self, Replica, ReplicaOutcome, describe};
 use crate::cli::admin_client::AdminClientError;
 
 /// Far above the longest entry.
@@ -80,7 +80,8 @@ impl Fleet {
         let is_failure = opened.iter().all(Result::is_err);
         let opened = replicas.into_iter().zip(opened);
         if is_failure {
-            let outcomes = opened.map(|(it, tap)| Outcome::new(&it, tap.map(|_| Value::Null)));
+            let outcomes =
+                opened.map(|(it, tap)| ReplicaOutcome::new(&it, tap.map(|_| Value::Null)));
             return Err(replica::failure(outcomes.collect()));
         }
         let (lines, merged) = mpsc::channel(QUEUE_MAX);

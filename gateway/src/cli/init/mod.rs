@@ -26,7 +26,7 @@ use self::identity::Mode;
 use self::site::{File, Staged};
 use self::survey::Survey;
 use super::check::{block_on, finish, format_diagnostics};
-use super::kubeconfig::Target;
+use super::kubeconfig::KubeconfigTarget;
 use crate::control;
 use crate::live::ca_probe::flow_schema;
 use crate::live::token::Lifetime;
@@ -131,7 +131,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
         return Err(InitError::NoCredential);
     }
     let (files, context) = (args.kubeconfig.as_deref(), args.context.as_deref());
-    let target = Target::load(files, context, args.ca_cert.as_deref())?;
+    let target = KubeconfigTarget::load(files, context, args.ca_cert.as_deref())?;
     let name = args.name.clone();
     let name = name.unwrap_or_else(|| cluster_name(&target.cluster));
     let mut survey = Survey::take(args, target).await?;

@@ -22,7 +22,7 @@ use super::InitArgs;
 use super::authorizers::are_node_and_rbac;
 use super::pki::names_in;
 use super::sizing::ClusterSize;
-use crate::cli::kubeconfig::{Target, TargetError};
+use crate::cli::kubeconfig::{KubeconfigTarget, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
@@ -129,7 +129,7 @@ async fn read(api: &Api, path: &'static str) -> Result<Value, SurveyError> {
     }
 }
 
-fn unusable(target: &Target, problem: String) -> SurveyError {
+fn unusable(target: &KubeconfigTarget, problem: String) -> SurveyError {
     SurveyError::UnusableServer {
         server: target.server().into(),
         file: target.origin.clone(),
@@ -138,7 +138,10 @@ fn unusable(target: &Target, problem: String) -> SurveyError {
 }
 
 /// The kubeconfig's server, if the gateway can use it as an endpoint.
-async fn as_endpoint(args: &InitArgs, target: &Target) -> Result<Option<String>, SurveyError> {
+async fn as_endpoint(
+    args: &InitArgs,
+    target: &KubeconfigTarget,
+) -> Result<Option<String>, SurveyError> {
     if target.spec.endpoints.is_empty() {
         return Ok(None);
     }
@@ -169,7 +172,10 @@ async fn behind(args: &InitArgs, api: &Api, seed: &mut ClusterSpec) -> Result<()
 }
 
 impl Survey {
-    pub(super) async fn take(args: &InitArgs, target: Target) -> Result<Survey, SurveyError> {
+    pub(super) async fn take(
+        args: &InitArgs,
+        target: KubeconfigTarget,
+    ) -> Result<Survey, SurveyError> {
         let (server, api) = (
             as_endpoint(args, &target).await?,
             Api::over(target.connect()?),

@@ -61,7 +61,7 @@ impl From<AdminClientError> for TargetError {
 }
 
 /// The cluster of one context, with its user's credential.
-pub(in crate::cli) struct Target {
+pub(in crate::cli) struct KubeconfigTarget {
     /// The cluster's name in the kubeconfig.
     pub(in crate::cli) cluster: String,
     /// The files that were read, for messages.
@@ -74,7 +74,7 @@ pub(in crate::cli) struct Target {
     route: Route,
 }
 
-impl Target {
+impl KubeconfigTarget {
     /// Reads `files`, which is a file or a list like `KUBECONFIG`; by default, kubectl's files.
     /// `default_ca` applies if the cluster has no CA. Blocks while an exec plugin runs.
     pub(in crate::cli) fn load(
@@ -125,7 +125,7 @@ impl Target {
         spec.tls.ca_file = Some(ca);
         spec.tls.server_name = context.server_name.filter(|it| !it.is_empty());
         spec.health.timeout = Duration::from_secs(5);
-        Ok(Target {
+        Ok(KubeconfigTarget {
             route: Route {
                 server,
                 server_name: spec.tls.server_name.clone(),

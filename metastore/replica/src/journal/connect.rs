@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use super::{Outcome, Session, etcd, postgres};
+use super::{JournalResult, Session, etcd, postgres};
 use crate::{EngineKind, EngineOptions, ReplicaError};
 
 /// The head start of one attempt over the next. A host that drops packets costs no more than this.
@@ -49,7 +49,7 @@ pub(super) async fn connect(
     options: &EngineOptions,
     first: usize,
     timeout: Duration,
-) -> Outcome<Connected> {
+) -> JournalResult<Connected> {
     let names = match options.kind {
         EngineKind::Postgres => postgres::hosts(options)?,
         EngineKind::Etcd | EngineKind::Tikv => {
@@ -94,7 +94,7 @@ async fn attempt(
     index: usize,
     name: String,
     timeout: Duration,
-) -> Outcome<(Connected, Role)> {
+) -> JournalResult<(Connected, Role)> {
     let limit = timeout.clamp(ATTEMPT_MIN, ATTEMPT_MAX);
     let late = |_| {
         Err(ReplicaError::Unavailable(format!(
@@ -115,7 +115,7 @@ async fn open(
     options: &EngineOptions,
     index: usize,
     timeout: Duration,
-) -> Outcome<(Arc<dyn Session>, Role)> {
+) -> JournalResult<(Arc<dyn Session>, Role)> {
     let session: Arc<dyn Session> = match options.kind {
         EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(options, index)).await?),
         EngineKind::Postgres => {

@@ -16,7 +16,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::{HEAD, Outcome, Page, Row, Session};
+use super::{HEAD, JournalResult, Page, Row, Session};
 use crate::{EngineOptions, ReplicaError};
 
 /// etcd's default quota. Versions before 3.6 do not report theirs.
@@ -32,7 +32,7 @@ pub(super) struct Etcd {
     token: Option<AsciiMetadataValue>,
 }
 
-pub(super) fn validate(options: &EngineOptions) -> Outcome<()> {
+pub(super) fn validate(options: &EngineOptions) -> JournalResult<()> {
     let invalid = |text: &str| Err(ReplicaError::Invalid(text.to_owned()));
     let addresses = options.access().addresses()?;
     if options.tls.cacert.is_none() && addresses.iter().any(|it| it.url.starts_with("https")) {
@@ -69,7 +69,7 @@ pub(super) async fn find_leader(options: &EngineOptions) -> Option<usize> {
     tokio::time::timeout(LEADER_SEARCH, search).await.ok()?
 }
 
-pub(super) async fn connect(options: &EngineOptions, index: usize) -> Outcome<Etcd> {
+pub(super) async fn connect(options: &EngineOptions, index: usize) -> JournalResult<Etcd> {
     let all = options.access().addresses()?;
     let address = all.get(index).expect("the index of an endpoint");
     let channel = sluice_metastore_client::connect(address, options.tls.client(&all)?).await;
@@ -122,7 +122,11 @@ impl Etcd {
         pb::kv_client::KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    async fn txn(&self, compare: Option<pb::Compare>, ops: Vec<Op>) -> Outcome<pb::TxnResponse> {
+    async fn txn(
+        &self,
+        compare: Option<pb::Compare>,
+        ops: Vec<Op>,
+    ) -> JournalResult<pb::TxnResponse> {
         let op = |op| pb::RequestOp { request: Some(op) };
         let request = self.authorized(Request::new(pb::TxnRequest {
             compare: compare.into_iter().collect(),
@@ -149,7 +153,7 @@ impl Etcd {
         })
     }
 
-    async fn status(&self) -> Outcome<pb::StatusResponse> {
+    async fn status(&self) -> JournalResult<pb::StatusResponse> {
         let mut client = pb::maintenance_client::MaintenanceClient::new(self.channel.clone());
         let request = self.authorized(Request::new(pb::StatusRequest {}));
         let response = client.status(request).await;
@@ -159,7 +163,7 @@ impl Etcd {
 
 #[tonic::async_trait]
 impl Session for Etcd {
-    async fn read(&self, keys: Option<Range<String>>) -> Outcome<Page> {
+    async fn read(&self, keys: Option<Range<String>>) -> JournalResult<Page> {
         let mut ops = vec![self.range_op(HEAD, None)];
         ops.extend(keys.map(|keys| self.range_op(&keys.start, Some(&keys.end))));
         let mut page = Page::default();
@@ -178,7 +182,12 @@ impl Session for Etcd {
         Ok(page)
     }
 
-    async fn swap(&self, expected: Option<Bytes>, head: Bytes, row: Option<Row>) -> Outcome<bool> {
+    async fn swap(
+        &self,
+        expected: Option<Bytes>,
+        head: Bytes,
+        row: Option<Row>,
+    ) -> JournalResult<bool> {
         let (target, value) = match expected {
             Some(value) => (CompareTarget::Value, TargetUnion::Value(value)),
             None => (CompareTarget::Version, TargetUnion::Version(0)),
@@ -195,13 +204,13 @@ impl Session for Etcd {
         Ok(self.txn(Some(compare), ops).await?.succeeded)
     }
 
-    async fn put(&self, (key, value): Row) -> Outcome<()> {
+    async fn put(&self, (key, value): Row) -> JournalResult<()> {
         self.txn(None, vec![self.put_op(&key, value)])
             .await
             .map(drop)
     }
 
-    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>> {
+    async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>> {
         let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
             key: self.key(&keys.start),
             range_end: self.key(&keys.end),
@@ -211,7 +220,7 @@ impl Session for Etcd {
     }
 
     /// Compacts the whole etcd: it has no compaction of a prefix.
-    async fn reclaim(&self) -> Outcome<()> {
+    async fn reclaim(&self) -> JournalResult<()> {
         let now = self.txn(None, vec![self.range_op(HEAD, None)]).await?;
         let request = self.authorized(Request::new(pb::CompactionRequest {
             revision: now.header.map_or(0, |header| header.revision),
@@ -230,7 +239,7 @@ impl Session for Etcd {
         }
     }
 
-    async fn inspect(&self) -> Outcome<Option<u64>> {
+    async fn inspect(&self) -> JournalResult<Option<u64>> {
         match self.status().await {
             Ok(status) if status.db_size_quota != 0 => Ok(u64::try_from(status.db_size_quota).ok()),
             // With authentication, some versions show the status only to root.
@@ -239,7 +248,7 @@ impl Session for Etcd {
         }
     }
 
-    async fn listen(&self, changed: &Notify) -> Outcome<()> {
+    async fn listen(&self, changed: &Notify) -> JournalResult<()> {
         let request = self.authorized(one_watch(pb::WatchCreateRequest {
             key: self.key(HEAD),
             ..Default::default()

@@ -33,7 +33,7 @@ use crate::{EngineKind, EngineOptions, ReplicaError};
 /// The key of the head. No range that is read contains it.
 pub(crate) const HEAD: &str = "head";
 
-type Outcome<T> = Result<T, ReplicaError>;
+type JournalResult<T> = Result<T, ReplicaError>;
 
 /// A key and its value.
 pub type Row = (String, Bytes);
@@ -51,17 +51,22 @@ pub struct Page {
 /// One connection to an engine. See [`Journal`] for the methods.
 #[tonic::async_trait]
 trait Session: Send + Sync {
-    async fn read(&self, keys: Option<Range<String>>) -> Outcome<Page>;
-    async fn swap(&self, expected: Option<Bytes>, head: Bytes, row: Option<Row>) -> Outcome<bool>;
-    async fn put(&self, row: Row) -> Outcome<()>;
+    async fn read(&self, keys: Option<Range<String>>) -> JournalResult<Page>;
+    async fn swap(
+        &self,
+        expected: Option<Bytes>,
+        head: Bytes,
+        row: Option<Row>,
+    ) -> JournalResult<bool>;
+    async fn put(&self, row: Row) -> JournalResult<()>;
     /// Deletes the first rows or all of them, and returns the key to continue from if some may remain.
-    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>>;
-    async fn reclaim(&self) -> Outcome<()>;
-    async fn inspect(&self) -> Outcome<Option<u64>>;
-    async fn listen(&self, changed: &Notify) -> Outcome<()>;
+    async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>>;
+    async fn reclaim(&self) -> JournalResult<()>;
+    async fn inspect(&self) -> JournalResult<Option<u64>>;
+    async fn listen(&self, changed: &Notify) -> JournalResult<()>;
 }
 
-pub(crate) fn validate(options: &EngineOptions) -> Outcome<()> {
+pub(crate) fn validate(options: &EngineOptions) -> JournalResult<()> {
     match options.kind {
         EngineKind::Etcd => etcd::validate(options),
         EngineKind::Postgres => postgres::validate(options),
@@ -119,7 +124,7 @@ impl Journal {
     ///
     /// # Errors
     /// `Unavailable`; `Invalid` when the engine rejects the credentials.
-    pub async fn read(&mut self, keys: Option<Range<String>>) -> Outcome<Page> {
+    pub async fn read(&mut self, keys: Option<Range<String>>) -> JournalResult<Page> {
         self.call(Kind::Read, |it| async move { it.read(keys).await })
             .await
     }
@@ -134,7 +139,7 @@ impl Journal {
         expected: Option<Bytes>,
         head: Bytes,
         row: Option<Row>,
-    ) -> Outcome<bool> {
+    ) -> JournalResult<bool> {
         let before = self.writes;
         let swap = |it: Arc<dyn Session>| async move { it.swap(expected, head, row).await };
         let is_swapped = self.call(Kind::Write, swap).await?;
@@ -149,7 +154,7 @@ impl Journal {
     ///
     /// # Errors
     /// As [`Journal::swap`].
-    pub async fn put(&mut self, row: Row) -> Outcome<()> {
+    pub async fn put(&mut self, row: Row) -> JournalResult<()> {
         self.call(Kind::Write, |it| async move { it.put(row).await })
             .await
     }
@@ -158,7 +163,7 @@ impl Journal {
     ///
     /// # Errors
     /// As [`Journal::swap`].
-    pub async fn delete(&mut self, keys: Range<String>) -> Outcome<()> {
+    pub async fn delete(&mut self, keys: Range<String>) -> JournalResult<()> {
         let mut next = Some(keys.start);
         while let Some(start) = next {
             next = self.delete_step(start..keys.end.clone()).await?;
@@ -167,7 +172,10 @@ impl Journal {
     }
 
     /// One request of [`Journal::delete`]. Returns the key to continue from if rows may remain.
-    pub(crate) async fn delete_step(&mut self, keys: Range<String>) -> Outcome<Option<String>> {
+    pub(crate) async fn delete_step(
+        &mut self,
+        keys: Range<String>,
+    ) -> JournalResult<Option<String>> {
         let delete = |session: Arc<dyn Session>| async move { session.delete(keys).await };
         self.call(Kind::Write, delete).await
     }
@@ -176,7 +184,7 @@ impl Journal {
     ///
     /// # Errors
     /// As [`Journal::read`].
-    pub async fn reclaim(&mut self) -> Outcome<()> {
+    pub async fn reclaim(&mut self) -> JournalResult<()> {
         self.call(Kind::Write, |it| async move { it.reclaim().await })
             .await
     }
@@ -186,7 +194,7 @@ impl Journal {
     ///
     /// # Errors
     /// As [`Journal::read`].
-    pub async fn inspect(&mut self) -> Outcome<Option<u64>> {
+    pub async fn inspect(&mut self) -> JournalResult<Option<u64>> {
         self.call(Kind::Read, |it| async move { it.inspect().await })
             .await
     }
@@ -196,7 +204,7 @@ impl Journal {
     ///
     /// # Errors
     /// As [`Journal::read`].
-    pub async fn listen(&mut self, changed: &Notify) -> Outcome<()> {
+    pub async fn listen(&mut self, changed: &Notify) -> JournalResult<()> {
         let Connected {
             session,
             index,
@@ -212,9 +220,9 @@ impl Journal {
         &mut self,
         kind: Kind,
         call: impl FnOnce(Arc<dyn Session>) -> F,
-    ) -> Outcome<T>
+    ) -> JournalResult<T>
     where
-        F: Future<Output = Outcome<T>>,
+        F: Future<Output = JournalResult<T>>,
     {
         let Connected {
             session,
@@ -252,7 +260,7 @@ impl Journal {
         self.next = (self.options.kind != EngineKind::Postgres).then_some(index + 1);
     }
 
-    async fn connect(&mut self) -> Outcome<Connected> {
+    async fn connect(&mut self) -> JournalResult<Connected> {
         if let Some(connected) = &self.connected {
             return Ok(connected.clone());
         }
@@ -267,7 +275,7 @@ impl Journal {
     }
 
     /// [`Journal::put`], retried a few times.
-    pub(crate) async fn put_retrying(&mut self, row: Row) -> Outcome<()> {
+    pub(crate) async fn put_retrying(&mut self, row: Row) -> JournalResult<()> {
         for _ in 0..3 {
             if self.put(row.clone()).await.is_ok() {
                 return Ok(());

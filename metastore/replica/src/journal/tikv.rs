@@ -12,7 +12,7 @@ use tikv_client::transaction::HeartbeatOption;
 use tikv_client::{CheckLevel, Error, Key, Transaction, TransactionClient, TransactionOptions};
 use tokio::sync::Notify;
 
-use super::{HEAD, Outcome, Page, Row, Session};
+use super::{HEAD, JournalResult, Page, Row, Session};
 use crate::{EngineOptions, ReplicaError};
 
 const ROWS_PER_SCAN: u32 = 256;
@@ -29,7 +29,7 @@ pub(super) struct Tikv {
     prefix: String,
 }
 
-pub(super) async fn connect(options: &EngineOptions, index: usize) -> Outcome<Tikv> {
+pub(super) async fn connect(options: &EngineOptions, index: usize) -> JournalResult<Tikv> {
     let access = options.access();
     let members = access.addresses()?;
     let member = members.get(index).expect("the index of an endpoint");
@@ -50,14 +50,14 @@ fn error(error: Error) -> ReplicaError {
 }
 
 async fn detached<T: Send + 'static>(
-    work: impl Future<Output = Outcome<T>> + Send + 'static,
-) -> Outcome<T> {
+    work: impl Future<Output = JournalResult<T>> + Send + 'static,
+) -> JournalResult<T> {
     let result = tokio::spawn(work).await;
     result.map_err(|it| ReplicaError::Unavailable(it.to_string()))?
 }
 
 /// Returns false if another transaction wrote one of the keys first, and nothing was written.
-async fn commit(mut transaction: Transaction) -> Outcome<bool> {
+async fn commit(mut transaction: Transaction) -> JournalResult<bool> {
     let is_conflict = |it: &&Error| matches!(it, Error::KeyError(key) if key.conflict.is_some());
     detached(async move {
         match transaction.commit().await {
@@ -79,7 +79,7 @@ impl Tikv {
         format!("{}{key}", self.prefix).into()
     }
 
-    async fn begin(&self) -> Outcome<Transaction> {
+    async fn begin(&self) -> JournalResult<Transaction> {
         // With heartbeats, the locks of a client that is stuck would never expire.
         let options = TransactionOptions::new_optimistic()
             .drop_check(CheckLevel::None)
@@ -87,12 +87,16 @@ impl Tikv {
         self.client.begin_with_options(options).await.map_err(error)
     }
 
-    async fn head(&self, transaction: &mut Transaction) -> Outcome<Option<Bytes>> {
+    async fn head(&self, transaction: &mut Transaction) -> JournalResult<Option<Bytes>> {
         let head = transaction.get(self.key(HEAD)).await.map_err(error)?;
         Ok(head.map(Bytes::from))
     }
 
-    async fn rows(&self, transaction: &mut Transaction, keys: Range<String>) -> Outcome<Vec<Row>> {
+    async fn rows(
+        &self,
+        transaction: &mut Transaction,
+        keys: Range<String>,
+    ) -> JournalResult<Vec<Row>> {
         let (mut rows, Range { mut start, end }) = (Vec::new(), keys);
         while start < end {
             let pairs = transaction.scan(self.key(&start)..self.key(&end), ROWS_PER_SCAN);
@@ -110,7 +114,7 @@ impl Tikv {
         Ok(rows)
     }
 
-    async fn delete_all(self, mut start: Key, end: Key) -> Outcome<()> {
+    async fn delete_all(self, mut start: Key, end: Key) -> JournalResult<()> {
         while start < end {
             let mut transaction = self.begin().await?;
             let keys = transaction.scan_keys(start.clone()..end.clone(), KEYS_PER_DELETE);
@@ -131,7 +135,7 @@ impl Tikv {
 
 #[tonic::async_trait]
 impl Session for Tikv {
-    async fn read(&self, keys: Option<Range<String>>) -> Outcome<Page> {
+    async fn read(&self, keys: Option<Range<String>>) -> JournalResult<Page> {
         let started = Instant::now();
         let mut transaction = self.begin().await?;
         let page = Page {
@@ -147,7 +151,12 @@ impl Session for Tikv {
         Ok(page)
     }
 
-    async fn swap(&self, expected: Option<Bytes>, head: Bytes, row: Option<Row>) -> Outcome<bool> {
+    async fn swap(
+        &self,
+        expected: Option<Bytes>,
+        head: Bytes,
+        row: Option<Row>,
+    ) -> JournalResult<bool> {
         loop {
             let mut transaction = self.begin().await?;
             if self.head(&mut transaction).await? != expected {
@@ -165,7 +174,7 @@ impl Session for Tikv {
         }
     }
 
-    async fn put(&self, (key, value): Row) -> Outcome<()> {
+    async fn put(&self, (key, value): Row) -> JournalResult<()> {
         loop {
             let mut transaction = self.begin().await?;
             let put = transaction.put(self.key(&key), value.clone());
@@ -177,24 +186,24 @@ impl Session for Tikv {
     }
 
     /// A long log takes many transactions, and they continue after a timeout.
-    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>> {
+    async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>> {
         let (start, end) = (self.key(&keys.start), self.key(&keys.end));
         detached(self.clone().delete_all(start, end)).await?;
         Ok(None)
     }
 
     /// Moves the garbage collection safe point, of which a cluster has only one.
-    async fn reclaim(&self) -> Outcome<()> {
+    async fn reclaim(&self) -> JournalResult<()> {
         let mut safe_point = self.client.current_timestamp().await.map_err(error)?;
         safe_point.physical -= RETENTION.as_secs().cast_signed() * 1000;
         self.client.gc(safe_point).await.map(drop).map_err(error)
     }
 
-    async fn inspect(&self) -> Outcome<Option<u64>> {
+    async fn inspect(&self) -> JournalResult<Option<u64>> {
         Ok(None)
     }
 
-    async fn listen(&self, changed: &Notify) -> Outcome<()> {
+    async fn listen(&self, changed: &Notify) -> JournalResult<()> {
         let mut seen = None;
         while let Ok(page) = tokio::time::timeout(POLL_TIMEOUT, self.read(None)).await {
             let head = Some(page?.head);

@@ -49,7 +49,7 @@ use crate::etcd::kv::KvService;
 use crate::etcd::session::Entry;
 use crate::etcd::shared::Shared;
 use crate::replication::IS_FORWARDED;
-use crate::store::{InlineDelivery, Outcome, Pipeline, Submitted};
+use crate::store::{InlineDelivery, Pipeline, SubmitOutcome, Submitted};
 
 /// A whole request fits in the window, so that a client never waits for a round trip.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -142,13 +142,13 @@ struct PendingWrite {
 
 impl PendingWrite {
     /// Sends the response, or moves the write to a task of its own if it has to wait.
-    fn finish(mut self, kv: &KvService, outcome: Result<Outcome, crate::Error>) {
+    fn finish(mut self, kv: &KvService, outcome: Result<SubmitOutcome, crate::Error>) {
         let shared = &kv.0;
         match outcome {
-            Ok(Outcome::Done(answer)) => {
+            Ok(SubmitOutcome::Done(answer)) => {
                 send_response(shared, unary::written(kv, answer, &self.asked), self.caller);
             }
-            Ok(Outcome::WouldBlock(txn)) => {
+            Ok(SubmitOutcome::WouldBlock(txn)) => {
                 let later = unary::write_later(Arc::clone(shared), txn, self.asked);
                 unary::spawn(Arc::clone(shared), later, self.caller);
             }

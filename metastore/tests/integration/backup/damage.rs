@@ -119,7 +119,7 @@ async fn content_is_not_trusted_for_its_checksum() {
 }
 
 #[test]
-fn other_files_are_told_from_snapshots() {
+fn other_files_are_not_taken_for_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("other");
     let pages = vec![7; 8192];

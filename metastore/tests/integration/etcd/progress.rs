@@ -166,7 +166,7 @@ async fn nothing_is_pushed_before_somebody_asks() {
 /// Several apiservers, each with many watches on a stream: every one on the prefix hears of it, and
 /// no other; one that lags hears it after its last event.
 #[tokio::test]
-async fn a_point_read_tells_every_stream_and_a_lagging_watch_last() {
+async fn a_point_read_notifies_every_stream_and_a_lagging_watch_last() {
     let member = Member::start().await;
     member.begin_pushing().await;
     let mut streams = Vec::new();
@@ -210,7 +210,7 @@ async fn a_point_read_tells_every_stream_and_a_lagging_watch_last() {
 
 /// A watch that begins at the next revision has nothing to be told before it is reached.
 #[tokio::test]
-async fn nothing_is_told_below_the_start() {
+async fn no_progress_is_reported_below_the_start() {
     let member = Member::start().await;
     let mut watching = member.watching().await;
     let id = watching.create(watch_prefix(PREFIX, 3)).await.watch_id;
@@ -231,7 +231,7 @@ async fn nothing_is_told_below_the_start() {
 }
 
 #[tokio::test]
-async fn quiet_watches_are_told_now_and_then() {
+async fn quiet_watches_get_periodic_progress() {
     let member = Member::with_progress_interval(Duration::from_millis(100)).await;
     let mut watching = member.watching().await;
     let silent = pb::WatchCreateRequest {

@@ -362,7 +362,7 @@ async fn a_slow_client_hears_everything_and_others_do_not_wait() {
 }
 
 #[tokio::test]
-async fn a_running_watch_overtaken_by_compaction_is_told_so() {
+async fn a_running_watch_reports_that_compaction_overtook_it() {
     let member = Member::start().await;
     let value = "v".repeat(10_000);
     let mut slow = member.watching().await;

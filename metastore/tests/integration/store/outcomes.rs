@@ -235,7 +235,7 @@ async fn a_failed_sync_stops_writes_for_good() {
 }
 
 #[tokio::test]
-async fn a_full_line_is_told_so_and_those_in_it_are_served() {
+async fn a_full_queue_rejects_new_writes_and_serves_queued_ones() {
     let options = StoreOptions {
         queue_units: 4,
         ..StoreOptions::default()

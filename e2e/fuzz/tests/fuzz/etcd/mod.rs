@@ -22,18 +22,18 @@ use self::model::Model;
 use self::requests::EtcdRequest;
 use self::watches::Watches;
 use crate::choices::Choices;
-use crate::harness::{Target, Verdict};
+use crate::harness::{FuzzTarget, Verdict};
 use crate::mutate::InputFormat;
 
 /// The limit on requests before the watches are opened, and again after.
 const MAX_REQUESTS: usize = 24;
 
-pub(crate) fn target() -> Target {
+pub(crate) fn target() -> FuzzTarget {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     // A real etcd is shared by all inputs. The metastore is started anew for each.
     let real = std::env::var("SLUICE_FUZZ_ETCD").ok();
     let real = real.map(|url| runtime.block_on(Connection::connect(&url)));
-    Target {
+    FuzzTarget {
         name: "etcd",
         format: InputFormat::program(400),
         seeds: vec![Vec::new()],

@@ -17,7 +17,7 @@ use moka::future::Cache;
 use serde_json::Value;
 
 use self::mode::Mode;
-use self::target::Target;
+use self::target::RequestedIdentity;
 pub(super) use self::target::read;
 use super::attributes::Attributes;
 use super::cache;
@@ -120,7 +120,7 @@ impl Impersonation {
     pub(super) async fn authorize(
         self: &Arc<Self>,
         caller: &Arc<UserInfo>,
-        target: Target,
+        target: RequestedIdentity,
         info: &RequestInfo,
     ) -> Result<(UserInfo, bool), Refusal> {
         let Some(Constrained { last_modes, .. }) = &self.constrained else {
@@ -162,7 +162,7 @@ impl Impersonation {
         self: &Arc<Self>,
         Attempt { mode, is_last }: Attempt,
         caller: &Arc<UserInfo>,
-        target: &Target,
+        target: &RequestedIdentity,
         info: &RequestInfo,
     ) -> Result<(), Refusal> {
         let caller = &mode.subject(caller);

@@ -9,7 +9,7 @@ use sluice_core::identity::{MASTERS, UserInfo, service_account};
 use sluice_core::net::dns_names::is_subdomain;
 use sluice_core::request::RequestInfo;
 
-use super::target::Target;
+use super::target::RequestedIdentity;
 use crate::authn::attributes::Attributes;
 
 const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
@@ -31,7 +31,7 @@ pub(super) enum Mode {
 
 impl Mode {
     /// The modes that could let `caller` impersonate `target`, in kube-apiserver's order.
-    pub(super) fn applicable(caller: &UserInfo, target: &Target) -> &'static [Mode] {
+    pub(super) fn applicable(caller: &UserInfo, target: &RequestedIdentity) -> &'static [Mode] {
         let is_name_only = target.header_count() == 1;
         match (target.node(), service_account(&target.name)) {
             (Some(node), _) if is_name_only && runs_on(caller, node) => {
@@ -72,7 +72,7 @@ impl Mode {
     /// The permissions that this mode requires. The first is for the user name.
     pub(super) fn required_permissions(
         self,
-        target: &Target,
+        target: &RequestedIdentity,
         info: &RequestInfo,
     ) -> Vec<Attributes> {
         let (verb, api_group) = match self.constraint() {
@@ -132,7 +132,7 @@ fn runs_on(caller: &UserInfo, node: &str) -> bool {
 
 /// Whether the `UserInfo` mode can allow this target: it is not in `system:masters`, and its extras
 /// are well-formed.
-fn is_valid_user_info(target: &Target) -> bool {
+fn is_valid_user_info(target: &RequestedIdentity) -> bool {
     let mut extra = target.extra.iter();
     target.groups.iter().all(|group| group != MASTERS)
         && extra

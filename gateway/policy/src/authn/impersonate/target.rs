@@ -11,14 +11,14 @@ use crate::authn::front_proxy::unescape;
 
 /// The identity that a request wants to impersonate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::authn) struct Target {
+pub(in crate::authn) struct RequestedIdentity {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) groups: Vec<String>,
     pub(super) extra: Vec<(String, Vec<String>)>,
 }
 
-impl Target {
+impl RequestedIdentity {
     /// The number of header fields that describe it.
     pub(in crate::authn) fn header_count(&self) -> usize {
         let extra: usize = self.extra.iter().map(|(_, values)| values.len()).sum();
@@ -35,7 +35,7 @@ impl Target {
     /// The effective user. Only constrained impersonation adds a node to `system:nodes`.
     pub(in crate::authn) fn into_user(self, is_constrained: bool) -> UserInfo {
         let is_node = is_constrained && self.node().is_some();
-        let Target {
+        let RequestedIdentity {
             name,
             uid,
             mut groups,
@@ -59,8 +59,8 @@ impl Target {
 /// # Errors
 /// 400 if a header is unknown, ambiguous or not UTF-8, or if there is a group, UID or extra without
 /// a user.
-pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refusal> {
-    let mut target = Target {
+pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<RequestedIdentity>, Refusal> {
+    let mut target = RequestedIdentity {
         name: String::new(),
         uid: String::new(),
         groups: Vec::new(),

@@ -130,7 +130,7 @@ fn a_breaker_that_stops_deletions_stops_evictions_and_collection_deletes() {
 }
 
 #[test]
-fn no_scope_stops_heartbeats_or_leader_election_unless_told() {
+fn no_scope_stops_heartbeats_or_leader_election_by_default() {
     let node = user("system:node:a", &["system:nodes"]);
     let scheduler = user("system:kube-scheduler", &[]);
     let lease = |of: &str| format!("PUT /apis/coordination.k8s.io/v1/namespaces/{of}/leases/a");
@@ -303,7 +303,7 @@ fn a_trip_is_narrowed_to_a_cluster_and_sources() {
 }
 
 #[test]
-fn a_trip_closes_watches_only_if_told_and_not_while_it_ramps() {
+fn a_trip_closes_watches_only_on_request_and_not_while_it_ramps() {
     let manager = user("system:kube-controller-manager", &[]);
     for (scope, name) in [
         (Scope::Cluster, "prod"),

@@ -178,7 +178,7 @@ async fn watches_and_rules_before_it_pass_by_the_line() {
 
 /// Who asks too often is told so at once and takes no place.
 #[tokio::test(start_paused = true)]
-async fn the_rate_is_judged_before_the_wait() {
+async fn the_rate_is_checked_before_the_wait() {
     let one = NonZeroU32::MIN;
     let two = NonZeroU32::new(2).unwrap();
     let rule = RuleSpec {

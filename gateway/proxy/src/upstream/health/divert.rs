@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::outlier::{Outcome, OutlierDetector, State};
+use super::outlier::{AttemptOutcome, OutlierDetector, State};
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::spec::ClusterSpec;
 use crate::upstream::view::View;
@@ -103,12 +103,12 @@ impl Outcomes {
         u64::try_from(elapsed / TICK.as_millis()).unwrap_or(0) + 1
     }
 
-    fn observe(&self, kind: usize, outcome: Outcome, spec: &ClusterSpec, now: Instant) {
+    fn observe(&self, kind: usize, outcome: AttemptOutcome, spec: &ClusterSpec, now: Instant) {
         let (Some(kind), tick) = (self.kinds.get(kind), self.tick(now)) else {
             return;
         };
         match outcome {
-            Outcome::Success => {
+            AttemptOutcome::Success => {
                 if kind.served.load(Ordering::Relaxed) != tick {
                     kind.served.store(tick, Ordering::Relaxed);
                 }
@@ -116,14 +116,14 @@ impl Outcomes {
                     self.run.store(0, Ordering::Relaxed);
                 }
             }
-            Outcome::Failure => {
+            AttemptOutcome::Failure => {
                 kind.failed.store(tick, Ordering::Relaxed);
                 if self.run.fetch_add(1, Ordering::Relaxed) == 0 {
                     self.run_first.store(tick, Ordering::Relaxed);
                 }
                 self.run_last.store(tick, Ordering::Relaxed);
             }
-            Outcome::Neutral => {}
+            AttemptOutcome::Neutral => {}
         }
         // Only the comparison ejects, so the detector sees only the outcomes of trials.
         if !self.outlier.is_admitting() {
@@ -166,9 +166,9 @@ impl Endpoint {
         };
         // An apiserver without storage still returns 403, 404 and 422.
         let outcome = match status {
-            Some(status) if status.is_success() => Outcome::Success,
-            Some(status) if status.is_server_error() => Outcome::Failure,
-            _ => Outcome::Neutral,
+            Some(status) if status.is_success() => AttemptOutcome::Success,
+            Some(status) if status.is_server_error() => AttemptOutcome::Failure,
+            _ => AttemptOutcome::Neutral,
         };
         self.outcomes(class).observe(kind, outcome, spec, now);
     }

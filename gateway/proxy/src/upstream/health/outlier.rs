@@ -37,7 +37,7 @@ const TRIALS: BreakerPolicy = BreakerPolicy {
 
 /// What a request says about its endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum AttemptOutcome {
     Success,
     Failure,
     /// Nothing: the client left, or the cause may be elsewhere.
@@ -116,17 +116,17 @@ impl OutlierDetector {
     /// Records an outcome. Returns true if that readmits the endpoint.
     pub(crate) fn observe(
         &self,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         ejection: &EjectionSpec,
         breaker: &BreakerSpec,
         now: Instant,
     ) -> bool {
         let now = self.epoch.moment(now);
         match outcome {
-            Outcome::Success => return self.observe_success(breaker, now),
-            Outcome::Failure => self.observe_failure(ejection, breaker, now),
-            Outcome::Neutral if self.breaker.is_closed() => {}
-            Outcome::Neutral => {
+            AttemptOutcome::Success => return self.observe_success(breaker, now),
+            AttemptOutcome::Failure => self.observe_failure(ejection, breaker, now),
+            AttemptOutcome::Neutral if self.breaker.is_closed() => {}
+            AttemptOutcome::Neutral => {
                 let mut history = self.history.lock();
                 if history.trial.take().is_some() {
                     self.breaker.open_until_probed(RETRIAL_AFTER, now);
@@ -235,13 +235,13 @@ mod tests {
     fn fail(outlier: &OutlierDetector, times: usize, now: Instant) {
         for _ in 0..times {
             let spec = (EjectionSpec::default(), BreakerSpec::default());
-            outlier.observe(Outcome::Failure, &spec.0, &spec.1, now);
+            outlier.observe(AttemptOutcome::Failure, &spec.0, &spec.1, now);
         }
     }
 
     fn succeed(outlier: &OutlierDetector, now: Instant) -> bool {
         let spec = (EjectionSpec::default(), BreakerSpec::default());
-        outlier.observe(Outcome::Success, &spec.0, &spec.1, now)
+        outlier.observe(AttemptOutcome::Success, &spec.0, &spec.1, now)
     }
 
     #[test]
@@ -308,7 +308,12 @@ mod tests {
         fail(&outlier, 5, start);
         let over = start + ejection.base_time;
         outlier.enter(over);
-        assert!(!outlier.observe(Outcome::Neutral, &ejection, &BreakerSpec::default(), over));
+        assert!(!outlier.observe(
+            AttemptOutcome::Neutral,
+            &ejection,
+            &BreakerSpec::default(),
+            over
+        ));
         assert!(!outlier.is_available(over + RETRIAL_AFTER / 2));
         assert!(outlier.is_available(over + RETRIAL_AFTER));
     }

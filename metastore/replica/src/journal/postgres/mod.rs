@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::tls::Verify;
 use super::connect::Role;
-use super::{HEAD, Outcome, Page, Row, Session};
+use super::{HEAD, JournalResult, Page, Row, Session};
 use crate::{EngineOptions, ReplicaError};
 
 /// The server ends a statement this long after the client has stopped waiting for it.
@@ -61,12 +61,12 @@ struct Events {
     is_unreplicated: AtomicBool,
 }
 
-pub(super) fn validate(options: &EngineOptions) -> Outcome<()> {
+pub(super) fn validate(options: &EngineOptions) -> JournalResult<()> {
     url::parse(options)?.tls.client().map(drop)
 }
 
 /// `HOST:PORT` of each server.
-pub(super) fn hosts(options: &EngineOptions) -> Outcome<Vec<String>> {
+pub(super) fn hosts(options: &EngineOptions) -> JournalResult<Vec<String>> {
     Ok(url::parse(options)?
         .servers
         .into_iter()
@@ -79,7 +79,7 @@ pub(super) async fn connect(
     options: &EngineOptions,
     index: usize,
     timeout: Duration,
-) -> Outcome<(Postgres, Role)> {
+) -> JournalResult<(Postgres, Role)> {
     let mut target = url::parse(options)?;
     let mut config = target.servers.swap_remove(index).config;
     let (tls, mode) = (
@@ -214,7 +214,7 @@ fn error(error: tokio_postgres::Error) -> ReplicaError {
 
 impl Postgres {
     /// Call after each write. PostgreSQL reports success when its wait for the standby is cancelled.
-    fn check_replicated(&self) -> Outcome<()> {
+    fn check_replicated(&self) -> JournalResult<()> {
         if self.events.is_unreplicated.load(Ordering::Acquire) {
             let text = "the wait for the synchronous standby was cancelled, so a failover could lose the commit";
             return Err(ReplicaError::Unavailable(text.to_owned()));
@@ -225,7 +225,7 @@ impl Postgres {
 
 #[tonic::async_trait]
 impl Session for Postgres {
-    async fn read(&self, keys: Option<Range<String>>) -> Outcome<Page> {
+    async fn read(&self, keys: Option<Range<String>>) -> JournalResult<Page> {
         let Range { start, end } = keys.unwrap_or_default();
         let address = self.head_address.lock().clone();
         let parameters: [&(dyn ToSql + Sync); 4] = [&self.store, &address, &start, &end];
@@ -245,7 +245,12 @@ impl Session for Postgres {
         Ok(page)
     }
 
-    async fn swap(&self, expected: Option<Bytes>, head: Bytes, row: Option<Row>) -> Outcome<bool> {
+    async fn swap(
+        &self,
+        expected: Option<Bytes>,
+        head: Bytes,
+        row: Option<Row>,
+    ) -> JournalResult<bool> {
         let (key, value) = row.unzip();
         let (expected, head, value) = (expected.as_deref(), head.as_ref(), value.as_deref());
         let address = self.head_address.lock().clone();
@@ -267,7 +272,7 @@ impl Session for Postgres {
         Ok(swapped.is_some())
     }
 
-    async fn put(&self, (key, value): Row) -> Outcome<()> {
+    async fn put(&self, (key, value): Row) -> JournalResult<()> {
         let value: &[u8] = &value;
         let result = self
             .client
@@ -277,7 +282,7 @@ impl Session for Postgres {
         self.check_replicated()
     }
 
-    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>> {
+    async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>> {
         let parameters: [&(dyn ToSql + Sync); 3] = [&self.store, &keys.start, &keys.end];
         let row = self.client.query_one(sql::DELETE, &parameters).await;
         let last = row.and_then(|it| it.try_get(0)).map_err(error)?;
@@ -286,11 +291,11 @@ impl Session for Postgres {
     }
 
     /// Autovacuum does this.
-    async fn reclaim(&self) -> Outcome<()> {
+    async fn reclaim(&self) -> JournalResult<()> {
         Ok(())
     }
 
-    async fn inspect(&self) -> Outcome<Option<u64>> {
+    async fn inspect(&self) -> JournalResult<Option<u64>> {
         let row = self
             .client
             .query_one(sql::INSPECT, &[])
@@ -316,7 +321,7 @@ impl Session for Postgres {
         Ok(None)
     }
 
-    async fn listen(&self, changed: &Notify) -> Outcome<()> {
+    async fn listen(&self, changed: &Notify) -> JournalResult<()> {
         let listening = self.client.batch_execute("LISTEN sluice_journal").await;
         listening.map_err(error)?;
         loop {

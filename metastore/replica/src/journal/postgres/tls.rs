@@ -22,7 +22,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use crate::ReplicaError;
-use crate::journal::Outcome;
+use crate::journal::JournalResult;
 
 /// What is checked of the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ fn invalid(text: impl std::fmt::Display) -> ReplicaError {
 
 impl Tls {
     /// Reads the files.
-    pub(super) fn client(&self) -> Outcome<ClientConfig> {
+    pub(super) fn client(&self) -> JournalResult<ClientConfig> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let roots = if self.verify == Verify::Nothing {
             Vec::new()
@@ -82,7 +82,7 @@ impl Tls {
         Ok(config)
     }
 
-    fn roots(&self) -> Outcome<Vec<CertificateDer<'static>>> {
+    fn roots(&self) -> JournalResult<Vec<CertificateDer<'static>>> {
         let missing = "verifying PostgreSQL's certificate needs a CA file: set the engine's CA file, or add sslrootcert=FILE or sslrootcert=system to the URL";
         let mut path = self.files.cacert.clone().ok_or_else(|| invalid(missing))?;
         if is_system(&path) {

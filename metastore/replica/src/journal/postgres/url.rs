@@ -11,7 +11,7 @@ use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 use super::tls::{Tls, Verify};
 use super::{keywords, passfile};
-use crate::journal::Outcome;
+use crate::journal::JournalResult;
 use crate::{EngineOptions, ReplicaError};
 
 const PORT: u16 = 5432;
@@ -25,7 +25,7 @@ pub(super) struct Server {
     pub(super) config: Config,
 }
 
-pub(super) struct Target {
+pub(super) struct ConnectionTarget {
     pub(super) servers: Vec<Server>,
     pub(super) tls: Tls,
 }
@@ -47,7 +47,7 @@ fn invalid(why: &str) -> ReplicaError {
     ))
 }
 
-pub(super) fn parse(options: &EngineOptions) -> Outcome<Target> {
+pub(super) fn parse(options: &EngineOptions) -> JournalResult<ConnectionTarget> {
     let text = &options.endpoints;
     let url = match text.starts_with("postgres://") || text.starts_with("postgresql://") {
         true => text.clone(),
@@ -84,13 +84,13 @@ pub(super) fn parse(options: &EngineOptions) -> Outcome<Target> {
     let port_count = parameters.port_count;
     let (mode, tls) = tls(parameters, &options.tls)?;
     shared.ssl_mode(mode);
-    Ok(Target {
+    Ok(ConnectionTarget {
         servers: servers(&shared, port_count, &passwords)?,
         tls,
     })
 }
 
-fn read_passfile(path: &Path) -> Outcome<String> {
+fn read_passfile(path: &Path) -> JournalResult<String> {
     std::fs::read_to_string(path).map_err(|error| {
         let path = path.display();
         ReplicaError::Invalid(format!("cannot read the passfile {path}: {error}"))
@@ -152,7 +152,7 @@ fn take_parameters(query: &str) -> (String, Parameters) {
     (rest.join("&"), own)
 }
 
-fn tls(url: Parameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
+fn tls(url: Parameters, flags: &TlsFiles) -> JournalResult<(SslMode, Tls)> {
     let (mode, verify) = match url.mode.as_deref().unwrap_or("prefer") {
         "disable" => (SslMode::Disable, Verify::Nothing),
         "allow" | "prefer" => (SslMode::Prefer, Verify::Nothing),
@@ -189,7 +189,7 @@ fn tls(url: Parameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
 }
 
 /// One configuration for each host, so that each attempt has its own timeout and error.
-fn servers(shared: &Config, port_count: usize, passwords: &str) -> Outcome<Vec<Server>> {
+fn servers(shared: &Config, port_count: usize, passwords: &str) -> JournalResult<Vec<Server>> {
     let (hosts, addresses, ports) = (
         shared.get_hosts(),
         shared.get_hostaddrs(),
@@ -294,7 +294,7 @@ mod tests {
         ] {
             let mut options = options(&format!("postgres://u@a/db?{query}"));
             options.tls.cacert = has_flag.then(|| "ca".into());
-            let Target { servers, tls } = parse(&options).unwrap();
+            let ConnectionTarget { servers, tls } = parse(&options).unwrap();
             assert_eq!(
                 (servers[0].config.get_ssl_mode(), tls.verify),
                 expected,
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn each_host_gets_the_shared_settings() {
         let url = "postgresql://u:p?w%40@a,[::1]:2/db?target_session_attrs=primary&options=-cx%3D1&sslkey=a%20b";
-        let Target { servers, tls } = parse(&options(url)).unwrap();
+        let ConnectionTarget { servers, tls } = parse(&options(url)).unwrap();
         assert_eq!([&servers[0].name, &servers[1].name], ["a:5432", "[::1]:2"]);
         let config = &servers[1].config;
         assert_eq!(config.get_password(), Some(&b"p?w@"[..]));
@@ -331,7 +331,7 @@ mod tests {
             "host=old host = a,b port=1,2 user=u@x dbname='it\\'s' password='' sslsni=0 keepalives_count=3 passfile='{}'",
             passfile.display()
         );
-        let Target { servers, tls } = parse(&options(&text)).unwrap();
+        let ConnectionTarget { servers, tls } = parse(&options(&text)).unwrap();
         let found = servers
             .iter()
             .map(|it| (&*it.name, it.config.get_password().unwrap()));
