@@ -16,3 +16,4 @@ mod restart;
 mod shutdown;
 mod supervised;
 mod upstream;
+mod warm_up;

@@ -54,11 +54,17 @@ pub(super) async fn resumed_watches(cluster: &mut Cluster, seed: u64) {
     let other = json!({"metadata": {"name": "later"}});
     cluster.write("POST", "/api/v1/namespaces", &other).await;
     restart(cluster).await;
-    let feeds = cluster.feeds().await;
-    let loaded = feeds
-        .iter()
-        .filter(|feed| feed["resource"] == "pods" && feed["objects"].as_u64() > Some(0));
-    assert_eq!(loaded.count(), 2, "{feeds:?}");
+    // A single gateway is ready before that.
+    eventually("the saved feeds to load without a read", LIMIT, || async {
+        let feeds = cluster.feeds().await;
+        let loaded = feeds
+            .iter()
+            .filter(|feed| feed["resource"] == "pods" && feed["state"] == "ready");
+        (loaded.count() == 2)
+            .then_some(())
+            .ok_or(format!("{feeds:?}"))
+    })
+    .await;
 
     let mut resumed = Vec::new();
     for encoding in [Json, Protobuf] {
