@@ -123,6 +123,12 @@ async fn a_gateway_whose_engine_lost_writes_stays_alive_for_the_rescue() {
             String::from_utf8(response.body.to_vec()).unwrap(),
         )
     };
+    // The gateway is alive before its replica has created the store.
+    eventually("the replica to be ready", LIMIT, || async {
+        let (status, body) = admin("/readyz/metastore-replica").await;
+        (status == 200).then_some(()).ok_or(body)
+    })
+    .await;
     let mut journal = Journal::new(&engine_options(&engine, "default"), LIMIT);
     let backup = journal.read(None).await.unwrap().head.unwrap();
     put(&url, "key", "lost").await;
