@@ -1,9 +1,10 @@
 //! A Kubernetes client on a connection of its own, for the live checks, Service publishing and
 //! `init`, and accessors for the JSON that they read.
 
-use serde_json::Value;
 use sluice_kube::{Client, Error, Limits, Transport};
 use sluice_proxy::upstream::{CallError, Cluster};
+
+pub(crate) use sluice_kube::fields::{items, strings, text};
 
 /// A connection to one apiserver, with the gateway's own credential.
 pub(crate) struct Api {
@@ -39,22 +40,4 @@ impl Api {
     pub(crate) fn client_with(&self, limits: Limits) -> Client<'_> {
         Client::new(&*self.transport, limits)
     }
-}
-
-/// The string at a JSON pointer; empty if there is none.
-pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    let found = value.pointer(pointer).and_then(Value::as_str);
-    found.unwrap_or_default()
-}
-
-/// The array at a JSON pointer; empty if there is none.
-pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    let found = value.pointer(pointer).and_then(Value::as_array);
-    found.map_or(&[], Vec::as_slice)
-}
-
-/// The strings of the array at a JSON pointer.
-pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
-    let all = items(value, pointer).iter();
-    all.filter_map(Value::as_str).collect()
 }

@@ -13,6 +13,7 @@ pub mod admission;
 mod client;
 mod discovery;
 mod error;
+pub mod fields;
 mod framer;
 mod inventory;
 mod list;

@@ -2,6 +2,9 @@
 
 use serde_json::Value;
 
+pub(crate) use sluice_kube::fields::items;
+pub use sluice_kube::fields::text;
+
 /// The metadata that decides whether an object is protected.
 pub trait Labelled {
     /// Empty for a cluster-scoped object.
@@ -26,20 +29,8 @@ impl Labelled for Value {
     }
 }
 
-/// The string at a JSON pointer; empty if there is none.
-#[must_use]
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    let found = object.pointer(pointer).and_then(Value::as_str);
-    found.unwrap_or_default()
-}
-
 pub(super) fn number(object: &Value, pointer: &str) -> Option<i64> {
     object.pointer(pointer)?.as_i64()
-}
-
-pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    let found = object.pointer(pointer).and_then(Value::as_array);
-    found.map_or(&[], Vec::as_slice)
 }
 
 pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
