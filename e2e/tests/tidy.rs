@@ -221,7 +221,7 @@ fn only_bootstrap_and_control_name_config_types() {
 
 /// The top-level modules of the crates that have layers, lowest first. `compat` only keeps old paths,
 /// and has no rank.
-const MODULES: [(&str, &str); 6] = [
+const MODULES: [(&str, &str); 7] = [
     (
         "gateway",
         "direct_api snapshot aggregated_apis global_limits publish live pipeline admin control bootstrap cli",
@@ -229,6 +229,10 @@ const MODULES: [(&str, &str); 6] = [
     (
         "gateway/bin",
         "error keys recent object scope reader target identity surveys volumes disk unconfirmed bin save maintain inline webhook admin",
+    ),
+    (
+        "gateway/ctl",
+        "output usage progress audit_files admin_client kubeconfig fleet connection clusters profile overload reload top bin",
     ),
     (
         "gateway/guard",

@@ -9,15 +9,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_observe::profile::Profiles;
+use sluice_observe::profile::{LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX, Profiles};
 
 use super::AdminHandles;
 use super::answer::{bad_request, json, refusal, refuse};
-
-pub(crate) const LIMIT_DEFAULT: usize = 100;
-
-/// Requests wait to be recorded while a list is built, and this many take milliseconds.
-pub(crate) const LIMIT_MAX: usize = 10_000;
 
 /// `None` if profiles are disabled.
 type Source = State<Option<Profiles>>;
@@ -40,7 +35,10 @@ async fn clients(source: Source, uri: Uri, headers: HeaderMap) -> Response {
     }
     respond(&source, &headers, |profiles| {
         let options: Options = query(&uri)?;
-        let limit = options.limit.unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX);
+        let limit = options
+            .limit
+            .unwrap_or(LIST_LIMIT_DEFAULT)
+            .min(LIST_LIMIT_MAX);
         Ok(if options.without_floods {
             profiles.clients_without_floods(clock::wall(), limit)
         } else {

@@ -1,31 +1,18 @@
-//! The command line: one file a subcommand, and here only which there are.
+//! The command line. Each subcommand has a module, here or in `sluice_ctl`.
 
-mod admin_client;
-mod audit_files;
-mod bin;
 mod cache;
-mod clusters;
 mod completion;
-mod connection;
 mod dashboard;
 mod explain;
-mod fleet;
 mod guard;
 mod init;
-mod kubeconfig;
 mod metastore;
-mod output;
-mod overload;
 mod profile;
-mod progress;
-mod reload;
 mod report;
 mod run;
 mod schema;
 mod status;
 mod tap;
-mod top;
-mod usage;
 mod version;
 
 pub mod breaker;
@@ -37,12 +24,15 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use sluice_ctl::connection::ConnectionArgs;
+use sluice_ctl::{
+    admin_client, audit_files, bin, clusters, fleet, kubeconfig, output, overload, progress,
+    reload, top, usage,
+};
 
 use crate::bootstrap::{BootstrapError, Ended};
-use connection::ConnectionArgs;
 
-pub use admin_client::{AdminClient, AdminClientError, AdminConnection};
-pub use output::OutputFormat;
+pub use sluice_ctl::{AdminClient, AdminClientError, AdminConnection, OutputFormat};
 
 #[derive(Debug, Parser)]
 #[command(

@@ -1,6 +1,5 @@
 //! `sluice profile`: one client in depth, or a report on all clients in an audit log.
 
-pub(super) mod render;
 mod sources;
 
 use std::error::Error;
@@ -9,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{from_value, json};
+use sluice_ctl::profile as render;
 use sluice_observe::profile::{ClientDetail, Phase, Profiles, Settings, SourceCounts};
 use sluice_observe::report::LogEstimate;
 

@@ -35,5 +35,12 @@ pub use sources::{SourceCount, SourceCounts};
 pub use table::{ProfileSink, Profiles};
 pub use view::{ClientView, RowView, ShapesView};
 
+/// The clients that the admin API lists for a request without a limit.
+pub const LIST_LIMIT_DEFAULT: usize = 100;
+
+/// The highest limit. Requests wait to be recorded while a list is built, and this many clients take
+/// milliseconds.
+pub const LIST_LIMIT_MAX: usize = 10_000;
+
 #[cfg(test)]
 mod tests;

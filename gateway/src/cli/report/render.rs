@@ -2,11 +2,11 @@
 
 use indicatif::{BinaryBytes, HumanCount};
 use sluice_core::mode::Mode;
+use sluice_ctl::profile::number;
 use sluice_observe::report::{Cost, Feature, LogOffload, Offload, Ranked, Report, Share};
 
 use crate::cli::audit_files::timestamp;
 use crate::cli::output::printable;
-use crate::cli::profile::render::number;
 
 /// Names in one list. `-o json` has more.
 const NAMES_SHOWN: usize = 5;

@@ -1,0 +1,185 @@
+//! Which custom resources with a status are restored.
+//!
+//! A controller can see a new object before its status is back, and then carries out a finished
+//! order again. No field tells an order from a service reliably, so the operator decides by kind.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, IsTerminal as _, Write};
+
+use serde_json::Value;
+use sluice_kube::fields::{items, text};
+
+use super::BinError;
+use super::batch::{Entry, Key};
+use super::plan::{Plan, is_custom};
+use super::prepare::{Skip, has_condition};
+use super::session::Session;
+use crate::output::printable;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct KindArgs {
+    /// Restore all objects of this custom kind, even those that look finished: KIND or KIND.GROUP.
+    /// Can be repeated.
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub(super) include_kind: Vec<String>,
+    /// Restore no object of this custom kind. Can be repeated.
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub(super) skip_kind: Vec<String>,
+}
+
+/// Which objects of a kind are restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    All,
+    Nothing,
+    Unfinished,
+}
+
+/// What the operator has decided, by `KIND.GROUP`.
+#[derive(Debug, Default)]
+pub(super) struct Choices(BTreeMap<String, Choice>);
+
+#[derive(Default)]
+struct Count {
+    objects: usize,
+    finished: usize,
+}
+
+fn qualified(key: &Key) -> String {
+    format!("{}.{}", key.kind, key.group)
+}
+
+impl Choices {
+    /// A flag that matches nothing is an error, because a misspelled kind would be restored.
+    pub(super) fn from_flags(args: &KindArgs, entries: &[Entry]) -> Result<Self, BinError> {
+        let included = args.include_kind.iter().map(|kind| (kind, Choice::All));
+        let skipped = args.skip_kind.iter().map(|kind| (kind, Choice::Nothing));
+        let mut choices = BTreeMap::new();
+        for (kind, choice) in included.chain(skipped) {
+            let is_named = |Entry { key, record }: &&Entry| {
+                is_custom(&key.group) && key.has_kind(kind, &record.resource)
+            };
+            let mut named = entries.iter().filter(is_named).peekable();
+            named
+                .peek()
+                .ok_or_else(|| BinError::UnknownKind(kind.clone()))?;
+            for entry in named {
+                if *choices.entry(qualified(&entry.key)).or_insert(choice) != choice {
+                    return Err(BinError::ConflictingKind(kind.clone()));
+                }
+            }
+        }
+        Ok(Choices(choices))
+    }
+
+    pub(super) fn of(&self, key: &Key) -> Option<Choice> {
+        self.0.get(&qualified(key)).copied()
+    }
+
+    /// Prints the plan's custom kinds that have a status, and what becomes of each.
+    pub(super) fn announce(&self, session: &Session<'_>, plan: &Plan) {
+        let kinds = with_status(plan);
+        if !kinds.is_empty() {
+            session.say(
+                "Custom kinds with a status. Their controllers may carry out a finished order again, \
+                 such as a database restore:",
+            );
+        }
+        for (kind, Count { objects, finished }) in kinds {
+            session.say(&match self.0.get(&kind) {
+                Some(Choice::All) => format!("  {objects} {kind}: included"),
+                Some(Choice::Nothing) => format!("  {objects} {kind}: skipped"),
+                _ => format!("  {objects} {kind}: {finished} apparently finished; --include-kind or --skip-kind decides for all"),
+            });
+        }
+    }
+
+    /// Asks about each undecided kind if there is a terminal, and returns whether it did.
+    pub(super) async fn ask(&mut self, plan: &Plan) -> Result<bool, BinError> {
+        let mut kinds = with_status(plan);
+        kinds.retain(|kind, _| !self.0.contains_key(kind));
+        if kinds.is_empty() || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(false);
+        }
+        for (kind, Count { objects, finished }) in kinds {
+            let subject = printable(&format!("{objects} {kind}, {finished} apparently finished"));
+            // The connections must keep working while a person thinks.
+            let choice = tokio::task::spawn_blocking(move || {
+                prompt(&subject, io::stdin().lock(), io::stderr())
+            });
+            let choice = choice.await.ok().flatten();
+            self.0.insert(kind, choice.ok_or(BinError::Undecided)?);
+        }
+        Ok(true)
+    }
+}
+
+/// Without the objects that `--only` names, which are decided.
+fn with_status(plan: &Plan) -> BTreeMap<String, Count> {
+    let mut kinds: BTreeMap<_, Count> = BTreeMap::new();
+    for step in plan
+        .steps()
+        .filter(|step| step.has_status && !step.is_named)
+    {
+        if !matches!(step.skip, Some(Skip::Derived | Skip::OwnerDeclined)) {
+            let count = kinds.entry(qualified(&step.entry.key)).or_default();
+            count.objects += 1;
+            count.finished += usize::from(step.skip == Some(Skip::LooksFinished));
+        }
+    }
+    kinds
+}
+
+/// No choice is safe for every kind, so there is no default. `None` at the end of the input.
+pub(super) fn prompt(subject: &str, input: impl BufRead, mut output: impl Write) -> Option<Choice> {
+    let mut lines = input.lines();
+    loop {
+        write!(
+            output,
+            "{subject}. Restore [a]ll, [n]one or the [u]nfinished? "
+        )
+        .ok()?;
+        match lines.next()?.ok()?.trim().to_lowercase().as_str() {
+            "a" | "all" => return Some(Choice::All),
+            "n" | "none" => return Some(Choice::Nothing),
+            "u" | "unfinished" => return Some(Choice::Unfinished),
+            _ => {}
+        }
+    }
+}
+
+pub(super) fn has_status(key: &Key, object: &Value) -> bool {
+    is_custom(&key.group) && object.get("status").is_some_and(|status| !status.is_null())
+}
+
+/// Whether a custom resource seems to be an order that has ended. The phases `Succeeded` and `Failed`
+/// are no evidence: an installed operator has the first, and a database can have the second.
+pub(super) fn looks_finished(object: &Value) -> bool {
+    let ends = [
+        "complete",
+        "completed",
+        "completedAt",
+        "completionTime",
+        "completionTimestamp",
+        "finishedAt",
+        "readyToUse",
+    ];
+    let has_end = |field| match object.pointer(&format!("/status/{field}")) {
+        Some(Value::String(time)) => !time.is_empty(),
+        value => value == Some(&Value::Bool(true)),
+    };
+    let says = |pointer, word| text(object, pointer).eq_ignore_ascii_case(word);
+    let is_result = |condition: &Value| {
+        matches!(
+            (text(condition, "/type"), text(condition, "/status")),
+            ("Succeeded", "True" | "False") | ("Complete" | "Finished", "True")
+        )
+    };
+    let has_ended = ends.into_iter().any(has_end)
+        || says("/status/phase", "Completed")
+        || says("/status/state", "Completed")
+        || says("/status/state", "Succeeded")
+        || items(object, "/status/conditions").iter().any(is_result);
+    // What is ready as well keeps running, and reports only its last operation.
+    has_ended && !has_condition(object, "Ready")
+}

@@ -1,0 +1,265 @@
+//! `sluice bin`: list the batches of the recycle bin, and show, compare, restore or purge them.
+//!
+//! A restore reads the `batch`es, orders their objects (`plan`), and runs one `step` for each
+//! through a `session` with the operator's credential.
+
+mod batch;
+mod compare;
+mod controllers;
+mod diff;
+mod dry_run;
+mod existing;
+mod helm;
+mod identity;
+mod kinds;
+mod needs;
+mod owners;
+mod plan;
+mod prepare;
+mod print;
+mod references;
+mod report;
+mod restore;
+mod rollout;
+mod service;
+mod session;
+mod startup;
+mod step;
+mod volume;
+
+#[cfg(test)]
+mod tests;
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::str::FromStr as _;
+use std::time::Duration;
+
+use clap::builder::TypedValueParser as _;
+use serde_json::json;
+use sluice_config::TimeSpan;
+
+use self::plan::Selector;
+use super::admin_client::with_query;
+use super::fleet::{ensure_complete, print_change};
+use super::output::{OutputFormat, printable, structured};
+use super::{AdminClientError, ConnectionArgs};
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct BinArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(subcommand)]
+    command: BinCommand,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+enum BinCommand {
+    /// Show who deleted what, newest first.
+    List(Filter),
+    /// Show the objects of a batch. With -o yaml or -o json, print them in full.
+    Show {
+        /// Id of the batch, from `sluice bin list`.
+        #[arg(value_parser = batch::parse_id)]
+        id: String,
+        #[command(flatten)]
+        only: Only,
+    },
+    /// Create the objects of one or more batches again. Objects that exist are skipped.
+    Restore(RestoreArgs),
+    /// Compare the objects of one or more batches with the cluster. Exits 1 if any differs.
+    Diff(Selection),
+    /// Erase batches from the gateway's disk. This cannot be undone.
+    Purge {
+        /// Ids of the batches, from `sluice bin list`.
+        #[arg(required = true, value_name = "ID", value_parser = batch::parse_id)]
+        ids: Vec<String>,
+        /// Why, for the audit log.
+        #[arg(long, value_name = "TEXT", default_value = "")]
+        reason: String,
+    },
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Filter {
+    /// Only batches with this namespace, or an object in it.
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Only batches with an object of this kind or resource.
+    #[arg(long)]
+    kind: Option<String>,
+    /// Only batches with an object of this name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Only batches of this user, also under impersonation.
+    #[arg(long)]
+    user: Option<String>,
+    /// Only deletions since this time or age, such as 2026-03-01T14:00:00Z or 2h.
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Only deletions until this time or age.
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+}
+
+impl Filter {
+    fn path(&self) -> String {
+        let all = [
+            ("namespace", &self.namespace),
+            ("kind", &self.kind),
+            ("name", &self.name),
+            ("user", &self.user),
+            ("since", &self.since),
+            ("until", &self.until),
+        ];
+        let given = all.map(|(key, value)| Some((key, value.as_deref()?)));
+        with_query(batch::BIN, given.into_iter().flatten())
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Only {
+    /// Only this object: KIND/NAME or KIND/NAMESPACE/NAME. A namespace or CRD includes its
+    /// contents. Can be repeated.
+    #[arg(long = "only", value_name = "KIND/NAME")]
+    selectors: Vec<Selector>,
+}
+
+/// Saved objects, and a cluster.
+#[derive(Clone, Debug, clap::Args)]
+struct Selection {
+    /// Ids of the batches, from `sluice bin list`.
+    #[arg(required = true, value_name = "ID", value_parser = batch::parse_id)]
+    ids: Vec<String>,
+    /// Kubeconfig of the cluster. Its user reads and creates the objects.
+    #[arg(long, value_name = "KUBECONFIG")]
+    target: PathBuf,
+    /// Context in --target. Default: its current context.
+    #[arg(long, value_name = "NAME")]
+    target_context: Option<String>,
+    #[command(flatten)]
+    only: Only,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct RestoreArgs {
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    kinds: kinds::KindArgs,
+    /// Ask the apiserver what would happen, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Restore even if --target is not known to be the cluster in which the objects were deleted.
+    #[arg(long)]
+    any_cluster: bool,
+    /// How long to wait without progress, such as for a namespace that is still terminating.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = TimeSpan::from_str.map(TimeSpan::get))]
+    timeout: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BinError {
+    #[error(transparent)]
+    Admin(#[from] AdminClientError),
+    #[error("cannot read batch {id}: {cause}")]
+    Batch { id: String, cause: batch::ReadError },
+    #[error("the admin API returned an invalid list of batches: {0}")]
+    List(serde_json::Error),
+    #[error("--only {0} matches no object; `sluice bin show ID` lists them")]
+    NoMatch(Selector),
+    #[error(
+        "the batch has no custom kind {0:?} to include or skip; `sluice bin show ID` lists its objects"
+    )]
+    UnknownKind(String),
+    #[error("both --include-kind and --skip-kind match {0:?}; remove one, or write KIND.GROUP")]
+    ConflictingKind(String),
+    #[error("the input ended before each kind was decided; use --include-kind or --skip-kind")]
+    Undecided,
+    #[error("--target: {}", printable(&.0.to_string()))]
+    Target(#[from] session::ConnectError),
+    #[error("{0} of the objects could not be restored; fix the causes and repeat the command")]
+    Incomplete(usize),
+    #[error("not everything is as it was; see \"Needs attention\" for the next steps")]
+    NeedsAttention,
+    #[error(
+        "nothing was restored, because the objects were deleted in another cluster than {0}; choose \
+         theirs with --target and --target-context, or copy them with --any-cluster"
+    )]
+    OtherCluster(String),
+    #[error(
+        "nothing was restored, because {server} may be the wrong cluster: {reason}; if it is the \
+         right one, add --any-cluster"
+    )]
+    UnknownCluster {
+        server: String,
+        reason: &'static str,
+    },
+    #[error("{0} of the objects differ from the cluster's, or could not be compared")]
+    Different(usize),
+    #[error("cannot write the output: {0}")]
+    Output(#[from] std::io::Error),
+}
+
+pub async fn run(args: BinArgs) -> Result<(), Box<dyn std::error::Error>> {
+    Ok(execute(args).await?)
+}
+
+async fn execute(args: BinArgs) -> Result<(), BinError> {
+    let fleet = args.connection.open_all()?;
+    match &args.command {
+        BinCommand::List(filter) => {
+            let path = filter.path();
+            let (list, is_filtered) = (fleet.get(&path).await?, path != batch::BIN);
+            match structured(args.output, &list) {
+                Some(text) => write(&text),
+                None => write(&print::batches(list, is_filtered).map_err(BinError::List)?),
+            }
+        }
+        BinCommand::Show { id, only } => {
+            let mut entries = batch::read(&fleet, std::slice::from_ref(id)).await?;
+            plan::check_selectors(&entries, &only.selectors)?;
+            if !only.selectors.is_empty() {
+                entries.retain(|entry| only.selectors.iter().any(|it| it.includes(entry)));
+            }
+            write(&print::objects(&entries, args.output))
+        }
+        BinCommand::Restore(restore) => {
+            let report = Box::pin(restore::run(&fleet, restore)).await?;
+            write(&structured(args.output, &report.json()).unwrap_or_else(|| report.text()))?;
+            match report.failures() {
+                0 if report.needs_attention() => Err(BinError::NeedsAttention),
+                0 => Ok(()),
+                count => Err(BinError::Incomplete(count)),
+            }
+        }
+        BinCommand::Diff(selection) => {
+            let diff = Box::pin(diff::run(&fleet, selection)).await?;
+            write(&structured(args.output, &diff.json()).unwrap_or_else(|| diff.text()))?;
+            match diff.differences() {
+                0 => Ok(()),
+                count => Err(BinError::Different(count)),
+            }
+        }
+        BinCommand::Purge { ids, reason } => {
+            for id in ids {
+                let request = json!({"id": id, "reason": reason});
+                let status = fleet.post(batch::PURGE, &request).await?;
+                print_change(&status, args.output, &mut std::io::stdout())?;
+                ensure_complete(&status)?;
+            }
+            Ok(())
+        }
+    }
+}
+
+fn write(text: &str) -> Result<(), BinError> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        // The reader, such as `head`, has seen enough.
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        result => Ok(result?),
+    }
+}

@@ -1,0 +1,236 @@
+//! Points owner references at the owners' new UIDs. The garbage collector deletes an object whose
+//! references all have old ones.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+use sluice_kube::fields::{items, strings, text};
+use sluice_kube::{Error, METADATA_LIST, Path, Request, Resource, is_metrics_group};
+
+use super::batch::Key;
+use super::plan::CRD;
+use super::prepare::{is_scale_down, set};
+use super::report::{Failure, Item, Note, RestoreOutcome};
+use super::step::{CONCURRENCY, Run};
+
+/// Fits the response limit even if each object has the most annotations that are allowed.
+const PAGE_ITEMS: usize = 200;
+
+/// The owner is in the dependent's namespace or in none; a reference does not say which.
+pub(super) fn keys(reference: &Value, namespace: &str) -> [Key; 2] {
+    let (group, _) = group_version(text(reference, "/apiVersion"));
+    let (kind, name) = (text(reference, "/kind"), text(reference, "/name"));
+    [namespace, ""].map(|namespace| Key::new(group, kind, namespace, name))
+}
+
+fn group_version(api_version: &str) -> (&str, &str) {
+    api_version.split_once('/').unwrap_or(("", api_version))
+}
+
+fn discovery(api_version: &str) -> Path {
+    match group_version(api_version) {
+        ("", version) => Path::fixed("/api").join(version),
+        (group, version) => Path::fixed("/apis").join(group).join(version),
+    }
+}
+
+/// The resources in a discovery document, without subresources.
+fn resources(document: &Value) -> impl Iterator<Item = &Value> {
+    let all = items(document, "/resources").iter();
+    all.filter(|it| !text(it, "/name").contains('/'))
+}
+
+fn is_namespaced(resource: &Value) -> bool {
+    resource.get("namespaced") == Some(&Value::Bool(true))
+}
+
+/// The owners of one object.
+#[derive(Default)]
+pub(super) struct Owners {
+    /// To those that exist.
+    pub(super) references: Vec<Value>,
+    /// Their old and new UIDs.
+    pub(super) uids: Vec<(String, String)>,
+    pub(super) gone: Vec<Note>,
+    /// Whether one comes later in the plan.
+    pub(super) is_pending: bool,
+}
+
+/// The UIDs of owners outside the plan. It has at most one entry per reference in the batches.
+pub(super) type Lookups = RefCell<HashMap<Key, Option<String>>>;
+
+impl Run<'_> {
+    pub(super) async fn owners(&self, key: &Key, saved: &Value) -> Result<Owners, Failure> {
+        let mut owners = Owners::default();
+        for reference in items(saved, "/metadata/ownerReferences") {
+            // With this reference, the claim would go with the next pod of that name.
+            if is_scale_down(key, reference) {
+                continue;
+            }
+            let candidates = keys(reference, &key.namespace);
+            let planned = candidates.iter().find(|it| self.plan.keys.contains(it));
+            let uid = match planned.map(|owner| (owner, self.report.items.get(owner))) {
+                Some((_, None)) => {
+                    owners.is_pending = true;
+                    continue;
+                }
+                Some((_, Some(Item { uid: Some(uid), .. }))) => Some(uid.clone()),
+                // A later run can still restore the owner, and then this object with its reference.
+                Some((owner, Some(item))) if is_repairable(item) => {
+                    return Err(Failure::Needs(owner.clone()));
+                }
+                _ => self.find(reference, &key.namespace).await?,
+            };
+            let Some(uid) = uid else {
+                let [_, owner] = candidates;
+                owners.gone.push(Note::OwnerGone(owner.to_string()));
+                continue;
+            };
+            let mut renewed = reference.clone();
+            set(&mut renewed, "", "uid", uid.as_str());
+            owners.references.push(renewed);
+            owners.uids.push((text(reference, "/uid").to_owned(), uid));
+        }
+        Ok(owners)
+    }
+
+    /// The UID of the object that has the owner's name now, unless that is being deleted.
+    async fn find(&self, reference: &Value, namespace: &str) -> Result<Option<String>, Error> {
+        let [key, _] = keys(reference, namespace);
+        if let Some(known) = self.lookups.borrow().get(&key) {
+            return Ok(known.clone());
+        }
+        let api_version = text(reference, "/apiVersion");
+        let document = self.session.get(discovery(api_version)).await?;
+        let document = document.unwrap_or_default();
+        let mut uid = None;
+        if let Some(found) = resources(&document).find(|it| text(it, "/kind") == key.kind) {
+            let (group, version) = group_version(api_version);
+            let namespace = if is_namespaced(found) { namespace } else { "" };
+            let resource = Resource::new(group, version, text(found, "/name"));
+            let owner = (self.session.get(resource.object(namespace, &key.name))).await?;
+            uid = owner
+                .filter(|it| it.pointer("/metadata/deletionTimestamp").is_none())
+                .map(|it| text(&it, "/metadata/uid").to_owned());
+        }
+        self.lookups.borrow_mut().insert(key, uid.clone());
+        Ok(uid)
+    }
+
+    /// Repairs the dependents that outlived a CRD, and returns them with their UIDs.
+    ///
+    /// The collector cannot look up an owner whose CRD is gone. It leaves such dependents alone,
+    /// and deletes them once the CRD is back. This finds those that the batches lack.
+    pub(super) async fn adopt_survivors(&self) -> Vec<(Key, String)> {
+        let mut uids = HashMap::new();
+        let mut namespaces = BTreeSet::new();
+        for step in self.plan.steps() {
+            let key = &step.entry.key;
+            let new = self.report.items.get(key).and_then(|it| it.uid.as_deref());
+            if let Some(new) = new
+                && step.needs.iter().any(|it| it.group_kind() == CRD)
+                && let Some(saved) = step.entry.object()
+                && text(&saved, "/metadata/uid") != new
+            {
+                uids.insert(text(&saved, "/metadata/uid").to_owned(), new);
+                namespaces.insert(key.namespace.as_str());
+            }
+        }
+        let namespace = match namespaces.first() {
+            None => return Vec::new(),
+            Some(only) if namespaces.len() == 1 => *only,
+            Some(_) => "",
+        };
+        let mut adopted = Vec::new();
+        let groups = self.read_or_warn(Path::fixed("/apis")).await;
+        let preferred = items(&groups, "/groups").iter();
+        let preferred = preferred.filter(|it| !is_metrics_group(text(it, "/name")));
+        let preferred = preferred.map(|it| text(it, "/preferredVersion/groupVersion"));
+        for api_version in ["v1"].into_iter().chain(preferred) {
+            let (group, version) = group_version(api_version);
+            let document = self.read_or_warn(discovery(api_version)).await;
+            for found in resources(&document) {
+                let (name, verbs) = (text(found, "/name"), strings(found, "/verbs"));
+                let is_relevant = name != "events"
+                    && (namespace.is_empty() || is_namespaced(found))
+                    && ["list", "patch"].iter().all(|it| verbs.contains(it));
+                if !is_relevant {
+                    continue;
+                }
+                let scope = Key::new(group, text(found, "/kind"), namespace, "");
+                let resource = Resource::new(group, version, name);
+                if let Err(error) = self.adopt(resource, &scope, &uids, &mut adopted).await {
+                    let warning = format!("warning: cannot look for dependents in {name}: {error}");
+                    self.session.say(&warning);
+                }
+            }
+        }
+        adopted
+    }
+
+    async fn read_or_warn(&self, path: Path) -> Value {
+        let read = self.session.try_once(Request::get(path.clone())).await;
+        read.unwrap_or_else(|error| {
+            let warning = format!("warning: cannot look for dependents in {path}: {error}");
+            self.session.say(&warning);
+            Value::Null
+        })
+    }
+
+    async fn adopt(
+        &self,
+        resource: Resource<'_>,
+        scope: &Key,
+        uids: &HashMap<String, &str>,
+        adopted: &mut Vec<(Key, String)>,
+    ) -> Result<(), Error> {
+        let list = Request::get(resource.collection(&scope.namespace)).accept(METADATA_LIST);
+        let mut request = list.param("limit", PAGE_ITEMS);
+        loop {
+            let page = self.session.try_once(request.clone()).await?;
+            let repairs = items(&page, "/items").iter().filter_map(|object| {
+                let patch = adoption(object, uids)?;
+                let field = |pointer| text(object, pointer);
+                let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
+                let key = Key::new(&scope.group, &scope.kind, namespace, name);
+                let path = resource.object(namespace, name);
+                Some(async move { (key, self.session.patch_other(path, &patch).await) })
+            });
+            let mut results = stream::iter(repairs).buffer_unordered(CONCURRENCY);
+            while let Some((key, result)) = results.next().await {
+                match result {
+                    Ok(live) => adopted.push((key, text(&live, "/metadata/uid").to_owned())),
+                    // The collector was first, so the object is in the bin now.
+                    Err(error) if error.status() == Some(http::StatusCode::NOT_FOUND) => {}
+                    Err(error) => self.session.say(&format!(
+                        "warning: {key} refers to a deleted owner and will be collected: {error}"
+                    )),
+                }
+            }
+            match text(&page, "/metadata/continue") {
+                "" => return Ok(()),
+                token => request = request.param("continue", token),
+            }
+        }
+    }
+}
+
+fn is_repairable(item: &Item) -> bool {
+    matches!(&item.outcome, RestoreOutcome::Failed(why) if !matches!(why, Failure::NotSaved(_)))
+}
+
+/// The patch that replaces old UIDs in an object's references, if it has any.
+pub(super) fn adoption(object: &Value, uids: &HashMap<String, &str>) -> Option<Value> {
+    let old = items(object, "/metadata/ownerReferences");
+    let mut new = old.to_vec();
+    for reference in &mut new {
+        if let Some(uid) = uids.get(text(reference, "/uid")) {
+            set(reference, "", "uid", *uid);
+        }
+    }
+    let is_needed = new != old && object.pointer("/metadata/deletionTimestamp").is_none();
+    let version = text(object, "/metadata/resourceVersion");
+    is_needed.then(|| json!({"metadata": {"resourceVersion": version, "ownerReferences": new}}))
+}

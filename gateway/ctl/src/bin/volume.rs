@@ -1,0 +1,183 @@
+//! Binds restored claims and volumes to each other.
+//!
+//! A volume whose `claimRef` has no UID is reserved for the claim of that name, and the volume
+//! controller fills in the UID. With the old UID it would be released, and perhaps reclaimed.
+
+use serde_json::{Value, json};
+use sluice_bin::volumes::{POLICY_ANNOTATION, RETAINED_LABEL, release_patch};
+use sluice_kube::Resource;
+use sluice_kube::fields::text;
+
+use super::batch::{Entry, Key};
+use super::plan::{CLAIM, Step, VOLUME};
+use super::prepare::{is_terminating, remove};
+use super::report::{Failure, Note, RestoreOutcome};
+use super::session::is_conflict;
+use super::step::{ATTEMPTS_MAX, Run};
+
+const VOLUMES: Resource<'static> = Resource::new("", "v1", "persistentvolumes");
+const CLAIMS: Resource<'static> = Resource::new("", "v1", "persistentvolumeclaims");
+const ANNOTATIONS: &str = "/metadata/annotations";
+const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+
+fn claim_of(volume: &Value) -> Key {
+    let field = |pointer| text(volume, pointer);
+    let (namespace, name) = (
+        field("/spec/claimRef/namespace"),
+        field("/spec/claimRef/name"),
+    );
+    Key::new(CLAIM.0, CLAIM.1, namespace, name)
+}
+
+fn is_retained(volume: &Value) -> bool {
+    text(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
+}
+
+/// The reclaim policy that `retainVolumes` has replaced.
+fn own_policy(volume: &Value) -> Option<&str> {
+    volume.pointer("/metadata/labels")?.get(RETAINED_LABEL)?;
+    let policy = volume.pointer(ANNOTATIONS)?.get(POLICY_ANNOTATION)?;
+    policy.as_str().filter(|_| is_retained(volume))
+}
+
+impl Run<'_> {
+    /// Whether a deleted volume still exists, as it does while it is bound. Fails if it is then
+    /// about to be erased.
+    pub(super) async fn check_volume(&self, entry: &Entry) -> Result<bool, Failure> {
+        match self.session.get(entry.path()).await? {
+            Some(live) if is_terminating(&live) && !is_retained(&live) => {
+                Err(Failure::VolumeAtRisk(entry.key.name.clone()))
+            }
+            live => Ok(live.is_some()),
+        }
+    }
+
+    /// The failure to report if the entry is a claim whose volume is erased once the claim is gone.
+    pub(super) async fn risk_to_volume(&self, entry: &Entry) -> Option<Failure> {
+        let claim = entry.object().filter(|_| entry.key.group_kind() == CLAIM)?;
+        let name = Some(text(&claim, "/spec/volumeName")).filter(|it| !it.is_empty())?;
+        let volume = self.session.get(VOLUMES.object("", name)).await.ok()??;
+        let is_its_own = text(&volume, "/spec/claimRef/uid") == text(&claim, "/metadata/uid");
+        (is_its_own && !is_retained(&volume)).then(|| Failure::VolumeAtRisk(name.to_owned()))
+    }
+
+    /// Fails if a StatefulSet would replace a claim that was deleted separately with an empty one.
+    pub(super) async fn check_other_claims(
+        &self,
+        step: &Step,
+        notes: &mut Vec<Note>,
+    ) -> Result<(), Failure> {
+        for claim in step.needs.iter().filter(|it| !self.plan.keys.contains(it)) {
+            let path = CLAIMS.object(&claim.namespace, &claim.name);
+            let live = self.session.get(path).await?;
+            if live.as_ref().is_none_or(is_terminating) {
+                if !step.is_named {
+                    return Err(Failure::ClaimMissing(claim.name.clone()));
+                }
+                notes.push(Note::EmptyClaim(claim.name.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a volume that the bin has retained its own policy back. That is safe only once it is
+    /// bound to the new claim: a provisioner erases a volume that is still `Released`.
+    pub(super) async fn finish_claim(&self, key: &Key, claim: &Value) -> Result<(), Failure> {
+        let name = text(claim, "/spec/volumeName");
+        if name.is_empty() {
+            return Ok(());
+        }
+        let path = VOLUMES.object("", name);
+        while let Some(volume) = self.session.get(path.clone()).await?
+            && let Some(policy) = own_policy(&volume)
+        {
+            if text(&volume, "/status/phase") == "Bound"
+                && text(&volume, "/spec/claimRef/uid") == text(claim, "/metadata/uid")
+            {
+                let patch = release_patch(text(&volume, "/metadata/resourceVersion"), policy);
+                self.session.patch_other(path, &patch).await?;
+                break;
+            }
+            let failure = Failure::Unbound(name.to_owned());
+            if !self.session.pause(key, &failure).await {
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn prepare_volume(&self, volume: &mut Value, notes: &mut Vec<Note>) {
+        // A volume that was released long ago must not go to a stranger's claim of the same name.
+        if text(volume, "/status/phase") == "Bound" || self.plan.keys.contains(&claim_of(volume)) {
+            remove(volume, "/spec/claimRef", &["uid", "resourceVersion"]);
+        }
+        if !is_retained(volume) {
+            notes.push(Note::MaybeReclaimed);
+        }
+    }
+
+    /// Reserves the claim's volume for it. `uid` is the deleted claim's.
+    pub(super) async fn prepare_claim(
+        &self,
+        (key, uid): (&Key, &str),
+        claim: &mut Value,
+        notes: &mut Vec<Note>,
+    ) -> Result<(), Failure> {
+        // With this annotation, the controller would declare the claim lost instead of binding it.
+        remove(claim, ANNOTATIONS, &["pv.kubernetes.io/bind-completed"]);
+        let name = text(claim, "/spec/volumeName").to_owned();
+        let planned = (self.report.items).get(&Key::new(VOLUME.0, VOLUME.1, "", &name));
+        let is_restored = planned.is_some_and(|it| matches!(it.outcome, RestoreOutcome::Restored));
+        if name.is_empty()
+            || (self.report.is_dry_run && is_restored)
+            || self.reserve(&name, key, uid).await?
+        {
+            return Ok(());
+        }
+        if remove(claim, ANNOTATIONS, &[BOUND_BY_CONTROLLER]) {
+            remove(claim, ANNOTATIONS, &["volume.kubernetes.io/selected-node"]);
+            remove(claim, "/spec", &["volumeName"]);
+            notes.push(Note::VolumeGone(name));
+        } else {
+            notes.push(Note::VolumeAwaited(name));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the volume exists.
+    async fn reserve(&self, name: &str, claim: &Key, uid: &str) -> Result<bool, Failure> {
+        let path = VOLUMES.object("", name);
+        let mut attempts = 1..ATTEMPTS_MAX;
+        loop {
+            let Some(volume) = self.session.get(path.clone()).await? else {
+                return Ok(false);
+            };
+            let holder = text(&volume, "/spec/claimRef/uid");
+            let is_free = volume.pointer("/spec/claimRef").is_none();
+            if is_free || (holder.is_empty() && claim_of(&volume) == *claim) {
+                return Ok(true);
+            }
+            if holder != uid {
+                return Err(Failure::VolumeTaken(name.to_owned()));
+            }
+            // A provisioner may be erasing it right now.
+            if !is_retained(&volume) {
+                return Err(Failure::VolumeAtRisk(name.to_owned()));
+            }
+            if is_terminating(&volume) {
+                return Err(Failure::VolumeTerminating(name.to_owned()));
+            }
+            if self.report.is_dry_run {
+                return Ok(true);
+            }
+            let patch = json!({
+                "metadata": {"resourceVersion": text(&volume, "/metadata/resourceVersion")},
+                "spec": {"claimRef": {"uid": null, "resourceVersion": null}},
+            });
+            match self.session.patch_other(path.clone(), &patch).await {
+                Err(error) if is_conflict(&error) && attempts.next().is_some() => {}
+                result => return Ok(result.map(|_| true)?),
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! `--cluster`: optional where there is only one, and compared with the known ones.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use sluice_config::LOCAL_CLUSTER;
+
+use super::admin_client::AdminClientError;
+use super::audit_files::warn;
+use super::fleet::Fleet;
+
+/// The upstream clusters of a running gateway, or else its embedded API server.
+pub async fn of_gateway(admin: &Fleet) -> Result<BTreeSet<String>, AdminClientError> {
+    let endpoints = admin.read("/admin/v1/endpoints").await?;
+    let items = endpoints.get("items").and_then(Value::as_array);
+    let names = items
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.get("cluster")?.as_str());
+    let mut names: BTreeSet<_> = names.map(str::to_owned).collect();
+    if names.is_empty() {
+        names.insert(LOCAL_CLUSTER.to_owned());
+    }
+    Ok(names)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("there are several clusters ({0}); choose one with --cluster, or '*' for all")]
+pub struct SeveralClusters(String);
+
+/// The given cluster, else the only known one, else `*`.
+pub fn choose(given: Option<&str>, known: &BTreeSet<String>) -> Result<String, SeveralClusters> {
+    match given {
+        Some(name) => {
+            warn_if_unknown(name, known);
+            Ok(name.to_owned())
+        }
+        None if known.len() > 1 => Err(SeveralClusters(list(known))),
+        None => Ok(known.first().map_or("*", String::as_str).to_owned()),
+    }
+}
+
+/// Not an error: a cluster that has no endpoint yet is not among the known ones.
+pub fn warn_if_unknown(name: &str, known: &BTreeSet<String>) {
+    if !known.is_empty() && !known.contains(name) && !matches!(name, "*" | LOCAL_CLUSTER) {
+        warn(&format!("unknown cluster {name:?}; known: {}", list(known)));
+    }
+}
+
+/// A log can name a cluster anything.
+fn list(known: &BTreeSet<String>) -> String {
+    super::output::printable(&Vec::from_iter(known.iter().map(String::as_str)).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cluster_is_needed_only_among_several() {
+        let known = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
+        assert_eq!(choose(None, &known(&[])).unwrap(), "*");
+        assert_eq!(choose(None, &known(&["a"])).unwrap(), "a");
+        assert_eq!(choose(Some("b"), &known(&["a", "b"])).unwrap(), "b");
+        let error = choose(None, &known(&["a", "b"])).unwrap_err();
+        assert!(error.to_string().contains("(a, b)"), "{error}");
+    }
+}

@@ -1,0 +1,191 @@
+//! The connection options of admin commands.
+//!
+//! Each setting comes from its flag, else its environment variable, else a kubeconfig context, else
+//! the development directory.
+
+use std::path::{Path, PathBuf};
+
+use super::admin_client::{AdminClient, AdminClientError, Credentials, Source};
+use super::fleet::{Fleet, REPLICAS_MAX, Service, ServiceName};
+use super::kubeconfig::{self, ADMIN_CONTEXT};
+
+const DEV_SERVER: &str = "https://127.0.0.1:9443";
+const DEV_PKI: &str = ".sluice/pki";
+const DEV_KUBECONFIG: &str = ".sluice/kubeconfig";
+
+/// Where the admin API is, and who calls it.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(about = None, long_about = None)]
+pub struct ConnectionArgs {
+    /// Address of the admin API. Repeat it, or use commas, for several replicas. Default: from the
+    /// kubeconfig, or port 9443 on this machine.
+    #[arg(long, global = true, help_heading = HEADING, env = "SLUICE_ADMIN", value_name = "URL")]
+    #[arg(value_delimiter = ',')]
+    server: Vec<String>,
+    /// Use all pods of this admin Service, through `kubectl port-forward`.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAMESPACE/NAME")]
+    #[arg(env = "SLUICE_SERVICE")]
+    service: Option<ServiceName>,
+    /// With --service: use only this pod.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    pod: Option<String>,
+    /// With --service: kubectl's context. Default: its current context.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    #[arg(env = "SLUICE_KUBE_CONTEXT")]
+    kube_context: Option<String>,
+    /// CA certificates for verifying the admin API, as PEM.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "SLUICE_CERTIFICATE_AUTHORITY")]
+    certificate_authority: Option<PathBuf>,
+    /// Client certificate, as PEM.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "SLUICE_CLIENT_CERTIFICATE")]
+    client_certificate: Option<PathBuf>,
+    /// Key of the client certificate, as PEM.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "SLUICE_CLIENT_KEY")]
+    client_key: Option<PathBuf>,
+    /// File with a bearer token, to use instead of a client certificate.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "SLUICE_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+    /// Name to verify the server's certificate against. Default: the host of the address.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    #[arg(env = "SLUICE_TLS_SERVER_NAME")]
+    tls_server_name: Option<String>,
+    /// Kubeconfig with a context for the admin API. Default: that of `make run`, else kubectl's.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "SLUICE_KUBECONFIG")]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig. Default: sluice-admin.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    #[arg(env = "SLUICE_CONTEXT")]
+    context: Option<String>,
+}
+
+const HEADING: &str = "Connection options";
+
+impl ConnectionArgs {
+    /// The settings of one kubeconfig, without the environment.
+    pub fn of_kubeconfig(file: &Path) -> Self {
+        ConnectionArgs {
+            kubeconfig: Some(file.to_owned()),
+            ..ConnectionArgs::default()
+        }
+    }
+
+    /// All replicas that the options name. Nothing is contacted yet.
+    pub fn open_all(&self) -> Result<Fleet, AdminClientError> {
+        let invalid = |message: &str| AdminClientError::Refused {
+            code: http::StatusCode::BAD_REQUEST,
+            reason: "invalid connection options".to_owned(),
+            message: message.to_owned(),
+        };
+        if let Some(name) = self.service.clone() {
+            if !self.server.is_empty() {
+                return Err(invalid(
+                    "set --server (SLUICE_ADMIN) or --service (SLUICE_SERVICE), not both",
+                ));
+            }
+            let (context, pod) = (self.kube_context.clone(), self.pod.clone());
+            let service = Service::new(name, context, pod, self.open_first()?);
+            return Ok(Fleet::of_service(service));
+        }
+        if self.pod.is_some() {
+            return Err(invalid("--pod needs --service"));
+        }
+        if self.server.len() > REPLICAS_MAX {
+            return Err(invalid(&format!("more than {REPLICAS_MAX} addresses")));
+        }
+        let first = self.open_first()?;
+        let others = self.server.iter().skip(1).map(|it| first.at(it.trim()));
+        let others = others.collect::<Result<Vec<_>, _>>()?;
+        Ok(Fleet::of_clients(std::iter::once(first).chain(others)))
+    }
+
+    fn open_first(&self) -> Result<AdminClient, AdminClientError> {
+        let flag = |flag, file: &Option<PathBuf>| Some(Source::File(flag, file.clone()?));
+        let dev = |flag, name| Source::File(flag, Path::new(DEV_PKI).join(name));
+        let context = self.kubeconfig_context()?;
+        let has_context = context.is_some();
+        let mut context = context.unwrap_or_default();
+        if self.token_file.is_some() {
+            (context.certificate, context.key) = (None, None);
+        }
+        if self.client_certificate.is_some() || self.token_file.is_some() {
+            (context.token, context.unsupported_login) = (None, None);
+        }
+        if let Some(error) = context.unsupported_login {
+            return Err(error);
+        }
+        let token = flag("--token-file", &self.token_file).or(context.token);
+        let certificate = flag("--client-certificate", &self.client_certificate);
+        let certificate = certificate.or(context.certificate);
+        let key = flag("--client-key", &self.client_key).or(context.key);
+        let needs_certificate = certificate.is_some() || (token.is_none() && !has_context);
+        let authority = flag("--certificate-authority", &self.certificate_authority);
+        let server = self.server.first().cloned().or(context.server);
+        AdminClient::connect(
+            server.as_deref().unwrap_or(DEV_SERVER),
+            &Credentials {
+                authority: (authority.or(context.authority))
+                    .unwrap_or_else(|| dev("--certificate-authority", "ca.crt")),
+                server_name: self.tls_server_name.clone().or(context.server_name),
+                identity: needs_certificate.then(|| {
+                    (
+                        certificate.unwrap_or_else(|| dev("--client-certificate", "admin.crt")),
+                        key.unwrap_or_else(|| dev("--client-key", "admin.key")),
+                    )
+                }),
+                token,
+            },
+        )
+    }
+
+    /// kubectl's current context is used only from a file that was named: it usually points at a
+    /// Kubernetes API, and changes without anyone thinking of Sluice.
+    fn kubeconfig_context(&self) -> Result<Option<kubeconfig::Context>, AdminClientError> {
+        if let Some(file) = &self.kubeconfig {
+            let files = kubeconfig::Files::read(std::slice::from_ref(file))?;
+            let name = self.context.as_deref();
+            return files
+                .context(name.unwrap_or(files.default_context()))
+                .map(Some);
+        }
+        if let Some(name) = &self.context {
+            let files = kubeconfig::Files::read(&kubectl_files())?;
+            return files.context(name).map(Some);
+        }
+        let flags = [
+            &self.certificate_authority,
+            &self.client_certificate,
+            &self.client_key,
+            &self.token_file,
+        ];
+        if flags.iter().any(|it| it.is_some()) {
+            return Ok(None);
+        }
+        // Beside a development server, no command may reach a production gateway by accident.
+        let files = if Path::new(DEV_PKI).is_dir() {
+            existing([PathBuf::from(DEV_KUBECONFIG)])
+        } else {
+            kubectl_files()
+        };
+        let files = kubeconfig::Files::read(&files)?;
+        let has_context = files.default_context() == ADMIN_CONTEXT;
+        has_context
+            .then(|| files.context(ADMIN_CONTEXT))
+            .transpose()
+    }
+}
+
+fn kubectl_files() -> Vec<PathBuf> {
+    match std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty()) {
+        Some(list) => existing(std::env::split_paths(&list)),
+        None => existing(std::env::home_dir().map(|home| home.join(".kube/config"))),
+    }
+}
+
+fn existing(files: impl IntoIterator<Item = PathBuf>) -> Vec<PathBuf> {
+    files.into_iter().filter(|it| it.is_file()).collect()
+}

@@ -1,0 +1,260 @@
+//! Sends a trip, ramp, reset or override to all replicas, and reports those that it missed.
+
+use std::io::{self, Write};
+
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::merge::{Part, column, list, put, text};
+use super::replica::{self, Replica, ReplicaOutcome};
+use super::{Fleet, has_status};
+use crate::admin_client::AdminClientError;
+use crate::audit_files::warn;
+use crate::output::{OutputFormat, printable, structured};
+
+const GUARDS: &str = "/admin/v1/guards";
+const OVERRIDE: &str = "/admin/v1/guards/override";
+const BREAKERS: &str = "/admin/v1/breakers";
+const BREAKER_RAMP: &str = "/admin/v1/breakers/ramp";
+const BIN_PURGE: &str = "/admin/v1/bin/purge";
+const BREAKER_RESET: &str = "/admin/v1/breakers/reset";
+
+/// Whether a POST of `path` is meant for all replicas. A drain, for one, is not.
+pub fn is_fleet_change(path: &str) -> bool {
+    path.starts_with("/admin/v1/breakers/") || path.starts_with("/admin/v1/guards/")
+}
+
+impl Fleet {
+    /// Returns a `Status` if any replica made the change. Pass it to [`ensure_complete`].
+    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, AdminClientError> {
+        if let Some(client) = self.single() {
+            return client.post(path, body).await;
+        }
+        let replicas = self.replicas().await;
+        let replicas: Vec<&Replica> = replicas.iter().map(|it| &**it).collect();
+        let is_local = body.get("local").is_some_and(|it| *it == true);
+        let (outcomes, is_shared) = if path.starts_with(GUARDS) && !is_local {
+            change_guards(&replicas, path, body).await
+        } else if path == BREAKER_RAMP && text(body, "scope") != "endpoint" {
+            (ramp(&replicas, body).await, false)
+        } else {
+            let sent = replicas.iter().map(|it| send(it, path, body));
+            (join_all(sent).await, false)
+        };
+        let responses: Vec<_> = outcomes
+            .iter()
+            .filter_map(ReplicaOutcome::response)
+            .collect();
+        if responses.is_empty() {
+            return Err(replica::failure(outcomes));
+        }
+        let mut warnings = warnings(&responses);
+        let is_skipped = |it: &&ReplicaOutcome| it.is_harmless && path == BREAKER_RAMP;
+        let skipped = Vec::from_iter(outcomes.iter().filter(is_skipped).map(|it| &it.replica));
+        let closed = |it| format!("the breaker is closed on {it}, and stays closed");
+        warnings.extend(skipped.iter().map(closed));
+        if path == OVERRIDE && responses.len() > 1 {
+            warnings.push(
+                "the override is not shared between replicas, so it can be used once on each"
+                    .to_owned(),
+            );
+        }
+        let mut status = status(&outcomes, &responses, skipped.len(), is_shared);
+        put(&mut status, "warnings", warnings);
+        Ok(status)
+    }
+}
+
+/// Fails if the change missed a replica.
+pub fn ensure_complete(status: &Value) -> Result<(), AdminClientError> {
+    if text(status, "status") != "Failure" {
+        return Ok(());
+    }
+    Err(AdminClientError::Refused {
+        code: StatusCode::BAD_GATEWAY,
+        reason: text(status, "reason").to_owned(),
+        message: text(status, "message").to_owned(),
+    })
+}
+
+/// Prints the response to a change and its warnings. An incomplete one is left to
+/// [`ensure_complete`], except as JSON or YAML.
+pub fn print_change(status: &Value, format: OutputFormat, out: &mut dyn Write) -> io::Result<()> {
+    if let Some(printed) = structured(format, status) {
+        return out.write_all(printed.as_bytes());
+    }
+    if ensure_complete(status).is_ok() {
+        let message = status.get("message").and_then(Value::as_str);
+        writeln!(out, "{}", printable(message.unwrap_or("done")))?;
+    }
+    let warnings = list(status, "warnings").iter();
+    warnings.filter_map(Value::as_str).for_each(warn);
+    Ok(())
+}
+
+async fn send(replica: &Replica, path: &str, body: &Value) -> ReplicaOutcome {
+    let result = async { replica.client()?.post(path, body).await }.await;
+    // Already closed: by an earlier attempt, or through a replica that shares its breakers.
+    // A batch of the recycle bin is on one replica only.
+    let may_be_missing = [BREAKER_RESET, BIN_PURGE].contains(&path);
+    let is_closed = |error| may_be_missing && has_status(error, StatusCode::NOT_FOUND);
+    ReplicaOutcome {
+        is_harmless: result.as_ref().is_err_and(is_closed),
+        ..ReplicaOutcome::new(replica, result)
+    }
+}
+
+/// A ramp takes its filters from the open breaker. On a replica that lacks the trip it would reject
+/// what the trip spared, so it goes to all replicas only if the breaker is closed on all.
+async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<ReplicaOutcome> {
+    let is_target = |row: &Value| {
+        ["scope", "name"]
+            .iter()
+            .all(|it| row.get(it) == body.get(it))
+    };
+    let lists = join_all(replicas.iter().map(|it| it.get(BREAKERS))).await;
+    let is_open = |it: Value| list(&it, "items").iter().any(is_target);
+    let states: Vec<_> = lists.into_iter().map(|it| it.map(is_open)).collect();
+    let is_any_open = states.iter().any(|it| matches!(it, Ok(true)));
+    let is_any_unknown = states.iter().any(Result::is_err);
+    let sent = replicas.iter().zip(states).map(|(replica, state)| async move {
+        match state {
+            Err(error) => ReplicaOutcome::new(replica, Err(error)),
+            Ok(false) if is_any_open || is_any_unknown => {
+                let why = "the breaker is closed here, but may be open on a replica that does not \
+                           respond; to ramp all requests, leave that replica out";
+                ReplicaOutcome {
+                    is_harmless: is_any_open,
+                    ..ReplicaOutcome::new(replica, Err(replica.unreachable(why)))
+                }
+            }
+            Ok(_) => send(replica, BREAKER_RAMP, body).await,
+        }
+    });
+    join_all(sent).await
+}
+
+/// Of the replicas that share the cluster's guard state only one gets the change: three grants
+/// would be three overrides, and a later reset would forget the deletions since the first.
+/// Also returns whether the shared state was changed.
+async fn change_guards(
+    replicas: &[&Replica],
+    path: &str,
+    body: &Value,
+) -> (Vec<ReplicaOutcome>, bool) {
+    let cluster = text(body, "cluster");
+    let lists = join_all(replicas.iter().map(|it| it.get(GUARDS))).await;
+    let (mut outcomes, mut sharing, mut separate) = (Vec::new(), Vec::new(), Vec::new());
+    for (replica, guards) in replicas.iter().copied().zip(&lists) {
+        match guards {
+            Ok(it) if list(it, "shared").iter().any(|it| it == cluster) => {
+                let error = it
+                    .get("sharedErrors")
+                    .and_then(|it| it.get(cluster)?.as_str());
+                sharing.push((replica, error));
+            }
+            Ok(_) => separate.push(replica),
+            Err(error) => {
+                let error = replica.unreachable(&replica::describe(error));
+                outcomes.push(ReplicaOutcome::new(replica, Err(error)));
+            }
+        }
+    }
+    // Those that can use the shared state first.
+    sharing.sort_by_key(|it| it.1.is_some());
+    let targets = sharing.first().map(|it| it.0).into_iter().chain(separate);
+    let sent: Vec<_> = targets.map(|it| send(it, path, body)).collect();
+    let sent = join_all(sent).await;
+    let is_shared = !sharing.is_empty() && sent.first().is_some_and(|it| it.result.is_ok());
+    let not_sent = |&(replica, error): &(&Replica, Option<&str>)| {
+        let why = error.unwrap_or("the shared guard state was not changed");
+        ReplicaOutcome {
+            is_harmless: is_shared && error.is_none(),
+            ..ReplicaOutcome::new(replica, Err(replica.unreachable(why)))
+        }
+    };
+    // Without any change, the error of the replica that was asked says it all.
+    if sent.iter().any(|it| it.result.is_ok()) {
+        outcomes.extend(sharing.iter().skip(1).map(not_sent));
+    }
+    outcomes.extend(sent);
+    outcomes.sort_by_key(|it| replicas.iter().position(|own| own.name == it.replica));
+    (outcomes, is_shared)
+}
+
+/// Each distinct text once, with its replicas unless all of them returned it.
+fn distinct(texts: &[(&str, &str)], replicas: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (_, text) in texts {
+        let same = texts.iter().filter(|it| it.1 == *text);
+        let same: Vec<&str> = same.map(|it| it.0).collect();
+        let line = if same.len() == replicas {
+            (*text).to_owned()
+        } else {
+            format!("{text} (on {})", same.join(", "))
+        };
+        if !lines.contains(&line) {
+            lines.push(line);
+        }
+    }
+    lines
+}
+
+fn warnings(responses: &[Part<'_>]) -> Vec<String> {
+    // Most clients use only one replica.
+    let is_known = column(responses, "unknownClient").len() < responses.len();
+    let mut texts = Vec::new();
+    for &(replica, response) in responses {
+        let own = list(response, "warnings").iter().filter_map(Value::as_str);
+        let own = own.filter(|it| !is_known || *it != text(response, "unknownClient"));
+        texts.extend(own.map(|it| (replica, it)));
+    }
+    distinct(&texts, responses.len())
+}
+
+fn status(
+    outcomes: &[ReplicaOutcome],
+    responses: &[Part<'_>],
+    skipped: usize,
+    is_shared: bool,
+) -> Value {
+    let messages = responses.iter().map(|it| (it.0, text(it.1, "message")));
+    let done = distinct(&messages.collect::<Vec<_>>(), responses.len()).join("; ");
+    let missed = |it: &ReplicaOutcome| Some(format!("\n  {}: {}", it.replica, it.error()?));
+    let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
+    let done = printable(&done);
+    let (all, reached) = (outcomes.len(), outcomes.len() - missed.len() - skipped);
+    let mut status = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Success",
+        "message": format!("{done}; in effect on {reached} of {all} replicas"),
+        "code": StatusCode::OK.as_u16(),
+        "replicas": replica::report(outcomes),
+    });
+    for flag in ["saved", "shared"] {
+        let values = column(responses, flag);
+        if !values.is_empty() {
+            put(&mut status, flag, values.iter().all(|it| *it.1 == true));
+        }
+    }
+    if !missed.is_empty() {
+        let advice = if is_shared {
+            "The change is stored in the cluster, where every replica that shares guard state reads it."
+        } else {
+            "Repeat the change for these replicas when they respond."
+        };
+        let message = format!(
+            "{}, but not confirmed by:{}\n{advice}",
+            text(&status, "message"),
+            missed.concat()
+        );
+        put(&mut status, "status", "Failure");
+        put(&mut status, "reason", "Incomplete");
+        put(&mut status, "code", StatusCode::BAD_GATEWAY.as_u16());
+        put(&mut status, "message", message);
+    }
+    status
+}

@@ -1,0 +1,178 @@
+//! How commands print what they were told: a table for people, JSON or YAML for programs.
+
+use std::fmt::Write as _;
+
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+use serde_saphyr::DoubleQuoted;
+
+/// The characters of a table cell. Every name that profiles keep fits.
+const CELL_MAX: usize = 512;
+
+/// The form of what is printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum OutputFormat {
+    /// Human-readable table.
+    #[default]
+    Table,
+    /// JSON, as returned by the admin API.
+    Json,
+    /// The same as YAML.
+    Yaml,
+}
+
+/// Prints a value for programs; `None` when a table is wanted.
+pub fn structured(format: OutputFormat, value: &Value) -> Option<String> {
+    match format {
+        OutputFormat::Table => None,
+        // A JSON value has text keys, so neither form can fail.
+        OutputFormat::Json => Some(escape(&format!("{value:#}\n"))),
+        OutputFormat::Yaml => serde_saphyr::to_string(&Quoted(value))
+            .ok()
+            .map(|it| escape(&it)),
+    }
+}
+
+/// A value as JSON on one line.
+pub fn json_line(value: &Value) -> String {
+    escape(&format!("{value}\n"))
+}
+
+/// Puts the strings that need escapes into double quotes, the only YAML style that has them.
+struct Quoted<'a>(&'a Value);
+
+impl Serialize for Quoted<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::String(text) if text.contains(needs_escape) => DoubleQuoted(text).serialize(out),
+            Value::Array(items) => out.collect_seq(items.iter().map(Quoted)),
+            Value::Object(fields) => {
+                out.collect_map(fields.iter().map(|(key, it)| (key, Quoted(it))))
+            }
+            other => other.serialize(out),
+        }
+    }
+}
+
+fn needs_escape(c: char) -> bool {
+    c != '\n' && is_unsafe(c)
+}
+
+/// JSON and YAML writers escape only some of the characters that terminals obey.
+fn escape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if needs_escape(c) {
+            let _ = write!(out, "\\u{:04x}", u32::from(c));
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
+/// Text that a client chose, made unable to control the terminal or to reorder a line.
+pub fn printable(text: &str) -> String {
+    text.replace(is_unsafe, "?")
+}
+
+fn is_unsafe(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Shortens text to `width` characters. The middle goes, because names differ at both ends.
+pub fn elide(text: &str, width: usize) -> String {
+    let length = text.chars().count();
+    if length <= width {
+        return text.to_owned();
+    }
+    let kept = width.saturating_sub(3);
+    let (head, tail) = (
+        text.chars().take(kept / 2),
+        text.chars().skip(length - kept.div_ceil(2)),
+    );
+    head.chain("...".chars()).chain(tail).collect()
+}
+
+/// Columns as wide as their widest cell, two blanks between them.
+pub fn table<const N: usize>(head: [&str; N], rows: &[[String; N]]) -> String {
+    columns(&head, rows)
+}
+
+/// As [`table`], with a last column for the rows' replicas if they name any.
+pub fn table_with_replicas<const N: usize>(
+    head: [&str; N],
+    rows: &[[String; N]],
+    replicas: &[String],
+) -> String {
+    if replicas.is_empty() {
+        return table(head, rows);
+    }
+    let rows = rows.iter().zip(replicas);
+    let rows = rows.map(|(row, last)| [row.as_slice(), std::slice::from_ref(last)].concat());
+    columns(
+        &[head.as_slice(), &["REPLICAS"]].concat(),
+        &Vec::from_iter(rows),
+    )
+}
+
+fn columns(head: &[&str], rows: &[impl AsRef<[String]>]) -> String {
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.as_ref().get(column));
+        let widest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
+        widest
+            .min(CELL_MAX)
+            .max(head.get(column).map_or(0, |it| it.len()))
+    };
+    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let mut out = String::new();
+    let heads: Vec<String> = head.iter().map(|it| (*it).to_owned()).collect();
+    for row in std::iter::once(heads.as_slice()).chain(rows.iter().map(AsRef::as_ref)) {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(widths.iter().copied()) {
+            // Writing into a String cannot fail.
+            let _ = write!(line, "{:<width$}  ", printable(&elide(cell, CELL_MAX)));
+        }
+        out += line.trim_end();
+        out.push('\n');
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_text_cannot_control_the_terminal() {
+        let name = "a\u{1b}[2J\n\u{9b}\u{202e}b";
+        assert_eq!(table(["N"], &[[name.to_owned()]]), "N\na?[2J???b\n");
+        let value = serde_json::json!({ "client": name });
+        let json = structured(OutputFormat::Json, &value).unwrap();
+        assert!(json.is_ascii() && !json.contains('\u{1b}'), "{json:?}");
+        assert_eq!(json.parse::<serde_json::Value>().unwrap(), value);
+        let yaml = structured(OutputFormat::Yaml, &value).unwrap();
+        assert!(!yaml.contains(['\u{1b}', '\u{9b}']), "{yaml:?}");
+    }
+
+    #[test]
+    fn direction_marks_are_escaped_in_yaml_and_read_back() {
+        let names = ["a\u{202e}b", "\u{200f}'\\", "two\nlines\u{2066}\n", "plain"];
+        let value = serde_json::json!({ "items": [{ "names": names, "empty": [] }] });
+        let yaml = structured(OutputFormat::Yaml, &value).unwrap();
+        assert!(yaml.is_ascii() && yaml.contains("- plain\n"), "{yaml:?}");
+        assert_eq!(serde_saphyr::from_str::<Value>(&yaml).unwrap(), value);
+    }
+
+    #[test]
+    fn a_huge_cell_is_shortened() {
+        let text = table(
+            ["A", "B"],
+            &[[format!("a{}z", "x".repeat(70_000)), "1".to_owned()]],
+        );
+        let row = text.lines().nth(1).unwrap();
+        assert_eq!(row.len(), CELL_MAX + 3);
+        assert!(row.starts_with("ax") && row.contains("x...x") && row.ends_with("xz  1"));
+    }
+}

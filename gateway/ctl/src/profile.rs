@@ -1,0 +1,296 @@
+//! Profiles as text for a terminal.
+
+use indicatif::BinaryBytes;
+use sluice_observe::audit_log::LogSummary;
+use sluice_observe::profile::{
+    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, PodCount, RowDetail, SourceCount,
+    SourceCounts, Traffic, WrittenObject,
+};
+
+use crate::audit_files::{describe, plural, timestamp};
+use crate::output::{printable, table};
+
+const HOURS_SHOWN: usize = 12;
+const ANOMALIES_SHOWN: usize = 10;
+const OBJECTS_SHOWN: usize = 10;
+const PODS_SHOWN: usize = 10;
+
+/// A rate, with the decimals that its size needs.
+pub fn number(value: f64) -> String {
+    match value {
+        0.0 => "0".to_owned(),
+        ..0.1 => format!("{value:.3}"),
+        ..100.0 => format!("{value:.1}"),
+        _ => format!("{value:.0}"),
+    }
+}
+
+pub(crate) fn baseline(client: &ClientSummary) -> String {
+    client
+        .baseline
+        .as_ref()
+        .map_or_else(|| "-".to_owned(), |it| number(it.load))
+}
+
+fn or_dash(is_known: bool, text: String) -> String {
+    if is_known { text } else { "-".to_owned() }
+}
+
+fn lines(lines: &[String]) -> String {
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+pub fn client(detail: &ClientDetail, limit: usize) -> String {
+    let it = &detail.summary;
+    let usual = match it.baseline.as_ref().map(|it| it.basis) {
+        None => "no baseline yet".to_owned(),
+        Some(Basis::HourOfWeek) => format!("baseline {}/s for this hour of the week", baseline(it)),
+        Some(_) => format!("baseline {}/s over the last hour", baseline(it)),
+    };
+    let mut head = vec![
+        format!("Client:    {}", it.client),
+        format!(
+            "Seen:      {} to {}, from {}",
+            timestamp(it.first_seen),
+            timestamp(it.last_seen),
+            plural(it.sources, "source")
+        ),
+        format!(
+            "Load:      {}/s in {} requests/s; {usual}",
+            number(it.load),
+            number(it.rate_per_second)
+        ),
+        format!(
+            "Requests:  {} (errors: {}, rejected: {}, would be rejected: {}, open watches: {})",
+            it.requests, it.errors, it.rejected, it.would_reject, it.open_watches
+        ),
+    ];
+    let anomaly = it.anomaly.iter();
+    head.extend(
+        anomaly.map(|it| format!("Anomaly:   {}, since {}", it.reason, timestamp(it.since))),
+    );
+    let agents = detail
+        .user_agents
+        .iter()
+        .filter(|it| !it.user_agent.is_empty());
+    head.extend(agents.map(|it| {
+        format!(
+            "Agent:     {} ({})",
+            it.user_agent,
+            plural(it.requests, "request")
+        )
+    }));
+    let mut text = lines(&head);
+    if detail.rows.is_empty() {
+        text += "\nNo breakdown: the client has made no request since the gateway started, or is not among the heaviest.\n";
+    } else {
+        let columns = [
+            "VERB", "RESOURCE", "REQUESTS", "REQ/S", "PEAK/S", "COST", "ERRORS", "REJECTED", "P99",
+            "SIZE", "STORED", "LISTS",
+        ];
+        let rows: Vec<_> = detail.rows.iter().take(limit).map(row).collect();
+        text += &format!(
+            "\n{}{}",
+            table(columns, &rows),
+            more(detail.rows.len() as u64, rows.len())
+        );
+    }
+    text + &objects(&detail.objects, OBJECTS_SHOWN)
+        + &history(&detail.history)
+        + &pods(&detail.pods)
+}
+
+fn bytes(count: u64) -> String {
+    or_dash(count > 0, BinaryBytes(count).to_string())
+}
+
+pub(crate) fn objects(objects: &[WrittenObject], limit: usize) -> String {
+    let Some(first) = objects.first() else {
+        return String::new();
+    };
+    let has_clusters = objects.iter().any(|object| object.cluster != first.cluster);
+    let cells = |object: &WrittenObject| {
+        let mut name = format!("{} ", object.resource);
+        if !object.namespace.is_empty() {
+            name.extend([&object.namespace, "/"]);
+        }
+        name += if object.name.is_empty() {
+            "(new)"
+        } else {
+            &object.name
+        };
+        if has_clusters {
+            name.extend([" in ", &object.cluster]);
+        }
+        let writers = object.writers.iter();
+        let writers = writers.map(|writer| format!("{} ({})", writer.client, writer.writes));
+        [
+            name,
+            object.writes.to_string(),
+            bytes(object.stored_bytes),
+            Vec::from_iter(writers).join(", "),
+        ]
+    };
+    let rows = Vec::from_iter(objects.iter().take(limit).map(cells));
+    let columns = ["OBJECT", "WRITES", "STORED", "WRITERS"];
+    format!("\nMost written objects:\n{}", table(columns, &rows))
+}
+
+fn pods(pods: &[PodCount]) -> String {
+    if pods.is_empty() {
+        return String::new();
+    }
+    let text = |text: &str| or_dash(!text.is_empty(), text.to_owned());
+    let cells = |pod: &PodCount| {
+        [
+            text(&pod.pod),
+            text(&pod.node),
+            text(pod.address.as_deref().unwrap_or_default()),
+            pod.requests.to_string(),
+        ]
+    };
+    let rows = Vec::from_iter(pods.iter().take(PODS_SHOWN).map(cells));
+    let columns = ["POD", "NODE", "ADDRESS", "REQUESTS"];
+    format!("\nHeaviest pods:\n{}", table(columns, &rows))
+}
+
+fn row(row: &RowDetail) -> [String; 12] {
+    let resource = match (row.group.as_str(), row.resource.split_once('/')) {
+        ("", _) => row.resource.clone(),
+        (group, None) => format!("{}.{group}", row.resource),
+        (group, Some((resource, subresource))) => format!("{resource}.{group}/{subresource}"),
+    };
+    // The shapes that most of its lists have.
+    let shapes = row.lists.iter().flat_map(|it| {
+        let all = [
+            ("unpaged", it.unpaged),
+            ("clusterWide", it.cluster_wide),
+            ("noSelector", it.no_selector),
+            ("readThrough", it.read_through),
+        ];
+        all.into_iter()
+            .filter(|(_, count)| count * 2 >= it.total)
+            .map(|(name, _)| name)
+    });
+    let ([_, _, p99], [size, ..]) = (row.latency_seconds, row.response_bytes);
+    [
+        row.verb.clone(),
+        resource,
+        row.requests.to_string(),
+        number(row.rate_per_second),
+        format!("{:.0}", row.peak_per_second),
+        row.cost.to_string(),
+        row.errors.to_string(),
+        row.rejected.to_string(),
+        or_dash(p99 > 0.0, number(p99 * 1000.0) + " ms"),
+        or_dash(size > 0, BinaryBytes(size).to_string()),
+        bytes(row.stored_bytes),
+        shapes.collect::<Vec<_>>().join(","),
+    ]
+}
+
+fn history(hours: &[HourPoint]) -> String {
+    if hours.len() < 2 {
+        return String::new();
+    }
+    let cells = |it: &HourPoint| {
+        let baseline = it.baseline_load.map_or_else(|| "-".to_owned(), number);
+        [
+            timestamp(it.time),
+            number(it.load),
+            baseline,
+            number(it.peak_load),
+        ]
+    };
+    let rows: Vec<_> = hours
+        .iter()
+        .skip(hours.len().saturating_sub(HOURS_SHOWN))
+        .map(cells)
+        .collect();
+    format!("\n{}", table(["HOUR", "LOAD", "BASELINE", "PEAK"], &rows))
+}
+
+pub fn sources(title: &str, sources: &SourceCounts, limit: usize) -> String {
+    let cells = |it: &SourceCount| {
+        let share = it.requests as f64 * 100.0 / sources.total() as f64;
+        [
+            it.address.to_string(),
+            it.requests.to_string(),
+            format!("{share:.1}%"),
+        ]
+    };
+    let rows: Vec<_> = sources.heaviest(limit).iter().map(cells).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\n{title}:\n{}",
+        table(["ADDRESS", "REQUESTS", "SHARE"], &rows)
+    )
+}
+
+fn more(total: u64, shown: usize) -> String {
+    match total.saturating_sub(shown as u64) {
+        0 => String::new(),
+        rest => format!("and {rest} more; raise --limit to see them\n"),
+    }
+}
+
+pub fn report(
+    log: &LogSummary,
+    offload: &str,
+    clients: &ClientList,
+    traffic: &Traffic,
+    sources: &str,
+) -> String {
+    let cells = |it: &ClientSummary| {
+        [
+            it.client.clone(),
+            it.requests.to_string(),
+            format!("{:.1}%", it.requests as f64 * 100.0 / log.requests as f64),
+            number(it.rate_per_second),
+            bytes(it.bytes),
+            bytes(it.stored_bytes),
+            it.errors.to_string(),
+            it.rejected.to_string(),
+            it.sources.to_string(),
+            it.top_request.clone(),
+        ]
+    };
+    let columns = [
+        "CLIENT",
+        "REQUESTS",
+        "SHARE",
+        "REQ/S",
+        "SENT",
+        "STORED",
+        "ERRORS",
+        "REJECTED",
+        "SOURCES",
+        "TOP REQUEST",
+    ];
+    let rows: Vec<_> = clients.items.iter().map(cells).collect();
+    let mut notes = Vec::new();
+    if !traffic.anomalies.is_empty() {
+        notes.extend([String::new(), "Anomalies, heaviest first:".to_owned()]);
+    }
+    let anomalies = traffic.anomalies.iter().take(ANOMALIES_SHOWN);
+    notes.extend(anomalies.map(|it| {
+        format!(
+            "  {}  {} {}",
+            timestamp(it.anomaly.since),
+            it.client,
+            it.anomaly.reason
+        )
+    }));
+    notes.extend([String::new(), traffic.forecast.summary.clone()]);
+    format!(
+        "{}, by {}\n{offload}\n{}{}{}{sources}{}",
+        describe(log),
+        plural(clients.total, "client"),
+        table(columns, &rows),
+        more(clients.total, rows.len()),
+        objects(&clients.objects, OBJECTS_SHOWN),
+        lines(&notes)
+    )
+}

@@ -1,0 +1,87 @@
+//! `sluice reload`: makes every replica read its rules and certificates now.
+
+use std::error::Error;
+use std::io::Write as _;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::ConnectionArgs;
+use super::audit_files::{plural, warn};
+use super::fleet::Replica;
+use super::output::{OutputFormat, printable, structured};
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ReloadArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+/// The configuration that is active after a reload.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Active {
+    generation: u64,
+    #[serde(default)]
+    rules_digest: String,
+    #[serde(default)]
+    restart_needed: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the reload failed on {} of {}:\n{}", errors.len(), plural(*replicas, "replica"), errors.join("\n"))]
+struct ReloadError {
+    replicas: u64,
+    errors: Vec<String>,
+}
+
+pub async fn run(args: ReloadArgs) -> Result<(), Box<dyn Error>> {
+    let fleet = args.connection.open_all()?;
+    let replicas = fleet.replicas().await;
+    let results = join_all(replicas.iter().map(|replica| reload(replica))).await;
+    let (mut text, mut items, mut errors) = (String::new(), Vec::new(), Vec::new());
+    for (replica, result) in replicas.iter().zip(&results) {
+        let name = printable(&replica.name);
+        match result {
+            Ok(active) => {
+                let (generation, digest) = (active.generation, printable(&active.rules_digest));
+                text +=
+                    &format!("{name}: generation {generation} is active, with rules {digest}\n");
+                items.push(json!({ "name": name, "config": active }));
+                if active.restart_needed {
+                    warn(&format!(
+                        "{name} must restart to apply its changed configuration file"
+                    ));
+                }
+            }
+            Err(error) => {
+                errors.push(format!("{name}: {error}"));
+                items.push(json!({ "name": name, "error": error.to_string() }));
+            }
+        }
+    }
+    let mut digests = Vec::from_iter(results.iter().flatten().map(|active| &active.rules_digest));
+    digests.dedup();
+    if digests.len() > 1 {
+        warn("the replicas have different rule files");
+    }
+    let text = structured(args.output, &json!({ "replicas": items })).unwrap_or(text);
+    std::io::stdout().write_all(text.as_bytes())?;
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let replicas = replicas.len() as u64;
+    Err(ReloadError { replicas, errors }.into())
+}
+
+async fn reload(replica: &Replica) -> Result<Active, Box<dyn Error>> {
+    let response = replica
+        .client()?
+        .post("/admin/v1/reload", &json!({}))
+        .await?;
+    Ok(serde_json::from_value(response)?)
+}
