@@ -316,22 +316,21 @@ fn source_files_are_short_documented_and_ascii() {
 #[test]
 fn documents_name_every_metric() {
     let reference = fs::read_to_string(root().join("gateway/METRICS.md")).unwrap();
-    let source = fs::read_to_string(root().join("gateway/observe/src/telemetry/names.rs")).unwrap();
-    let names: BTreeSet<&str> = source
-        .split('"')
-        .skip(1)
-        .step_by(2)
-        .filter(|name| name.contains('_') && !name.contains(' '))
-        .collect();
-    assert!(
-        names.len() > 5,
-        "gateway/observe/src/telemetry/names.rs names no metrics"
-    );
-    let faults: Vec<String> = names
-        .iter()
-        .filter(|n| !reference.contains(**n))
-        .map(|n| (*n).to_owned())
-        .collect();
+    let mut sources = files(&root().join("gateway/observe/src/telemetry"), "rs");
+    // Log targets look like the names of metrics.
+    sources.retain(|path| !is_test(path) && !path.ends_with("logs.rs"));
+    let is_metric = |literal: &&str| {
+        let prefix = literal.split_once('_').map(|(prefix, _)| prefix);
+        matches!(prefix, Some("sluice" | "apiserver" | "etcd" | "process"))
+    };
+    let mut names = BTreeSet::new();
+    for path in sources {
+        let source = fs::read_to_string(path).unwrap();
+        names.extend(source.split('"').filter(is_metric).map(str::to_owned));
+    }
+    assert!(names.len() > 100, "only {} metrics were found", names.len());
+    names.retain(|name| !reference.contains(&format!("`{name}`")));
+    let faults = Vec::from_iter(names);
     report("gateway/METRICS.md names every metric", &faults);
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 /// A metric of recycle bins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,10 +25,13 @@ pub type BinSource = Arc<dyn Fn(BinMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &BinSource) {
     for (metric, name) in [
-        (BinMetric::SavedObjects, names::BIN_SAVED_OBJECTS),
-        (BinMetric::Failures, names::BIN_FAILURES),
-        (BinMetric::EvictedBatches, names::BIN_EVICTED_BATCHES),
-        (BinMetric::Bytes, names::BIN_BYTES),
+        (BinMetric::SavedObjects, "sluice_bin_saved_objects_total"),
+        (BinMetric::Failures, "sluice_bin_failures_total"),
+        (
+            BinMetric::EvictedBatches,
+            "sluice_bin_evicted_batches_total",
+        ),
+        (BinMetric::Bytes, "sluice_bin_size_bytes"),
     ] {
         let source = Arc::clone(source);
         register_one(meter, name, metric != BinMetric::Bytes, move || {

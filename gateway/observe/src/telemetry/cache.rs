@@ -5,7 +5,6 @@ use std::sync::Arc;
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 /// A metric of the watch cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,23 +47,32 @@ pub type CacheSource = Arc<dyn Fn(CacheMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &CacheSource) {
     for (metric, name) in [
-        (CacheMetric::Requests, names::CACHE_REQUESTS),
-        (CacheMetric::Ready, names::CACHE_READY),
-        (CacheMetric::Objects, names::CACHE_OBJECTS),
-        (CacheMetric::Bytes, names::CACHE_BYTES),
-        (CacheMetric::Lag, names::CACHE_LAG),
-        (CacheMetric::Watchers, names::CACHE_WATCHERS),
-        (CacheMetric::SlowWatches, names::CACHE_SLOW_WATCHES),
-        (CacheMetric::Relists, names::CACHE_RELISTS),
-        (CacheMetric::Mismatches, names::CACHE_MISMATCHES),
-        (CacheMetric::AllowedLocally, names::CACHE_ALLOWED_LOCALLY),
-        (CacheMetric::LeaseRenewals, names::CACHE_LEASE_RENEWALS),
-        (CacheMetric::Reviews, names::CACHE_REVIEWS),
-        (CacheMetric::Comparisons, names::CACHE_COMPARISONS),
-        (CacheMetric::Differences, names::CACHE_DIFFERENCES),
+        (CacheMetric::Requests, "sluice_cache_requests_total"),
+        (CacheMetric::Ready, "sluice_cache_ready"),
+        (CacheMetric::Objects, "sluice_cache_objects"),
+        (CacheMetric::Bytes, "sluice_cache_bytes"),
+        (CacheMetric::Lag, "sluice_cache_lag_seconds"),
+        (CacheMetric::Watchers, "sluice_cache_watchers"),
+        (
+            CacheMetric::SlowWatches,
+            "sluice_cache_slow_watches_closed_total",
+        ),
+        (CacheMetric::Relists, "sluice_cache_relists_total"),
+        (CacheMetric::Mismatches, "sluice_cache_mismatches_total"),
+        (
+            CacheMetric::AllowedLocally,
+            "sluice_cache_allowed_locally_total",
+        ),
+        (
+            CacheMetric::LeaseRenewals,
+            "sluice_cache_lease_renewals_total",
+        ),
+        (CacheMetric::Reviews, "sluice_cache_reviews_total"),
+        (CacheMetric::Comparisons, "sluice_cache_comparisons_total"),
+        (CacheMetric::Differences, "sluice_cache_differences_total"),
         (
             CacheMetric::AuthorizationFallback,
-            names::CACHE_AUTHORIZATION_FALLBACK,
+            "sluice_cache_authorization_fallback",
         ),
     ] {
         let source = Arc::clone(source);

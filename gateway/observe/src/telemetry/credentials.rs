@@ -6,7 +6,6 @@ use opentelemetry::KeyValue;
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 /// A metric of certificates or tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,14 +36,20 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
     for (metric, name) in [
         (
             CredentialMetric::CertificateExpiry,
-            names::CERTIFICATE_EXPIRY,
+            "sluice_certificate_expiration_timestamp_seconds",
         ),
-        (CredentialMetric::TokenReviews, names::TOKEN_REVIEWS),
-        (CredentialMetric::TokenExpiry, names::TOKEN_EXPIRY),
-        (CredentialMetric::TokenIssued, names::TOKEN_ISSUED),
-        (CredentialMetric::LockedOut, names::LOCKED_OUT),
-        (CredentialMetric::CheckErrors, names::CHECK_ERRORS),
-        (CredentialMetric::MissingCas, names::MISSING_CAS),
+        (CredentialMetric::TokenReviews, "sluice_token_reviews_total"),
+        (
+            CredentialMetric::TokenExpiry,
+            "sluice_token_expiration_timestamp_seconds",
+        ),
+        (
+            CredentialMetric::TokenIssued,
+            "sluice_token_issued_timestamp_seconds",
+        ),
+        (CredentialMetric::LockedOut, "sluice_locked_out"),
+        (CredentialMetric::CheckErrors, "sluice_check_errors"),
+        (CredentialMetric::MissingCas, "sluice_missing_cas"),
     ] {
         let source = Arc::clone(&source);
         register_one(meter, name, name.ends_with("_total"), move || {
@@ -52,7 +57,7 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
         });
     }
     meter
-        .f64_observable_counter(names::TOKEN_REVIEW_SECONDS)
+        .f64_observable_counter("sluice_token_review_seconds_total")
         .with_callback(move |observer| {
             for Reading { value, labels } in source(CredentialMetric::TokenReviewMicros) {
                 let labels = labels.into_iter().map(|(k, v)| KeyValue::new(k, v));

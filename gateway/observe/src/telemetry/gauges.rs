@@ -5,8 +5,6 @@ use std::sync::Arc;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::Meter;
 
-use super::names;
-
 /// What can be read so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Gauge {
@@ -76,39 +74,51 @@ pub enum Gauge {
     SnapshotAt,
 }
 
-const ALL: [Gauge; 32] = [
-    Gauge::Connections,
-    Gauge::ConnectionsGivenUp,
-    Gauge::RuleAdmitted,
-    Gauge::RuleRefused,
-    Gauge::RuleWouldRefuse,
-    Gauge::RuleWaited,
-    Gauge::RuleWaiting,
-    Gauge::GlobalInTouch,
-    Gauge::GlobalReports,
-    Gauge::BreakerOpen,
-    Gauge::EndpointReady,
-    Gauge::EndpointEjected,
-    Gauge::EndpointInflight,
-    Gauge::EndpointRequests,
-    Gauge::Retries,
-    Gauge::TunnelsOpen,
-    Gauge::TunnelBytes,
-    Gauge::MemoryUsed,
-    Gauge::MemoryLimit,
-    Gauge::MemoryLevel,
-    Gauge::MemoryShed,
-    Gauge::AuditDropped,
-    Gauge::ConfigGeneration,
-    Gauge::ConfigFaulty,
-    Gauge::ConfigRefused,
-    Gauge::StoreSize,
-    Gauge::StoreInUse,
-    Gauge::StoreRevision,
-    Gauge::StoreCompacted,
-    Gauge::Snapshots,
-    Gauge::SnapshotsFailed,
-    Gauge::SnapshotAt,
+const COUNTERS: [(Gauge, &str); 15] = [
+    (Gauge::Connections, "sluice_connections_total"),
+    (
+        Gauge::ConnectionsGivenUp,
+        "sluice_connections_given_up_total",
+    ),
+    (Gauge::RuleAdmitted, "sluice_rule_admitted_total"),
+    (Gauge::RuleRefused, "sluice_rule_refused_total"),
+    (Gauge::RuleWouldRefuse, "sluice_rule_would_refuse_total"),
+    (Gauge::RuleWaited, "sluice_rule_waited_total"),
+    (Gauge::GlobalReports, "sluice_global_limits_reports_total"),
+    (Gauge::EndpointRequests, "sluice_endpoint_requests_total"),
+    (Gauge::Retries, "sluice_retries_total"),
+    (Gauge::TunnelBytes, "sluice_tunnel_bytes_total"),
+    (Gauge::MemoryShed, "sluice_memory_shed_total"),
+    (Gauge::AuditDropped, "sluice_audit_events_dropped_total"),
+    (Gauge::ConfigRefused, "sluice_config_refused_total"),
+    (Gauge::Snapshots, "sluice_store_snapshots_total"),
+    (
+        Gauge::SnapshotsFailed,
+        "sluice_store_snapshots_failed_total",
+    ),
+];
+
+const GAUGES: [(Gauge, &str); 17] = [
+    (Gauge::RuleWaiting, "sluice_rule_waiting_requests"),
+    (Gauge::GlobalInTouch, "sluice_global_limits_in_touch"),
+    (Gauge::BreakerOpen, "sluice_breaker_open"),
+    (Gauge::EndpointReady, "sluice_endpoint_ready"),
+    (Gauge::EndpointEjected, "sluice_endpoint_ejected"),
+    (Gauge::EndpointInflight, "sluice_endpoint_inflight_requests"),
+    (Gauge::TunnelsOpen, "sluice_tunnels_open"),
+    (Gauge::MemoryUsed, "sluice_memory_used_bytes"),
+    (Gauge::MemoryLimit, "sluice_memory_limit_bytes"),
+    (Gauge::MemoryLevel, "sluice_memory_level"),
+    (Gauge::ConfigGeneration, "sluice_config_generation"),
+    (Gauge::ConfigFaulty, "sluice_config_faulty"),
+    (Gauge::StoreSize, "etcd_mvcc_db_total_size_in_bytes"),
+    (Gauge::StoreInUse, "etcd_mvcc_db_total_size_in_use_in_bytes"),
+    (Gauge::StoreRevision, "etcd_debugging_mvcc_current_revision"),
+    (
+        Gauge::StoreCompacted,
+        "etcd_debugging_mvcc_compact_revision",
+    ),
+    (Gauge::SnapshotAt, "sluice_store_snapshot_timestamp_seconds"),
 ];
 
 /// One value with its labels; labels come from what operators named, never from callers.
@@ -124,10 +134,11 @@ pub struct Reading {
 pub type GaugeSource = Arc<dyn Fn(Gauge) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: GaugeSource) {
-    for gauge in ALL {
-        let (name, grows) = name(gauge);
-        let source = Arc::clone(&source);
-        register_one(meter, name, grows, move || source(gauge));
+    for (metrics, grows) in [(COUNTERS.as_slice(), true), (GAUGES.as_slice(), false)] {
+        for &(gauge, name) in metrics {
+            let source = Arc::clone(&source);
+            register_one(meter, name, grows, move || source(gauge));
+        }
     }
 }
 
@@ -155,43 +166,5 @@ pub(super) fn register_one(
             .u64_observable_gauge(name)
             .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
             .build();
-    }
-}
-
-/// The gauge's name, and whether it only grows.
-fn name(gauge: Gauge) -> (&'static str, bool) {
-    match gauge {
-        Gauge::Connections => (names::CONNECTIONS, true),
-        Gauge::ConnectionsGivenUp => (names::CONNECTIONS_GIVEN_UP, true),
-        Gauge::RuleAdmitted => (names::RULE_ADMITTED, true),
-        Gauge::RuleRefused => (names::RULE_REFUSED, true),
-        Gauge::RuleWouldRefuse => (names::RULE_WOULD_REFUSE, true),
-        Gauge::RuleWaited => (names::RULE_WAITED, true),
-        Gauge::RuleWaiting => (names::RULE_WAITING, false),
-        Gauge::GlobalInTouch => (names::GLOBAL_IN_TOUCH, false),
-        Gauge::GlobalReports => (names::GLOBAL_REPORTS, true),
-        Gauge::BreakerOpen => (names::BREAKER_OPEN, false),
-        Gauge::EndpointReady => (names::ENDPOINT_READY, false),
-        Gauge::EndpointEjected => (names::ENDPOINT_EJECTED, false),
-        Gauge::EndpointInflight => (names::ENDPOINT_INFLIGHT, false),
-        Gauge::EndpointRequests => (names::ENDPOINT_REQUESTS, true),
-        Gauge::Retries => (names::RETRIES, true),
-        Gauge::TunnelsOpen => (names::TUNNELS_OPEN, false),
-        Gauge::TunnelBytes => (names::TUNNEL_BYTES, true),
-        Gauge::MemoryUsed => (names::MEMORY_USED, false),
-        Gauge::MemoryLimit => (names::MEMORY_LIMIT, false),
-        Gauge::MemoryLevel => (names::MEMORY_LEVEL, false),
-        Gauge::MemoryShed => (names::MEMORY_SHED, true),
-        Gauge::AuditDropped => (names::AUDIT_DROPPED, true),
-        Gauge::ConfigGeneration => (names::CONFIG_GENERATION, false),
-        Gauge::ConfigFaulty => (names::CONFIG_FAULTY, false),
-        Gauge::ConfigRefused => (names::CONFIG_REFUSED, true),
-        Gauge::StoreSize => (names::STORE_SIZE, false),
-        Gauge::StoreInUse => (names::STORE_IN_USE, false),
-        Gauge::StoreRevision => (names::STORE_REVISION, false),
-        Gauge::StoreCompacted => (names::STORE_COMPACTED, false),
-        Gauge::Snapshots => (names::SNAPSHOTS, true),
-        Gauge::SnapshotsFailed => (names::SNAPSHOTS_FAILED, true),
-        Gauge::SnapshotAt => (names::SNAPSHOT_AT, false),
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 /// A metric of guards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +29,18 @@ pub type GuardSource = Arc<dyn Fn(GuardMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &GuardSource) {
     for (metric, name) in [
-        (GuardMetric::Denied, names::GUARD_DENIED),
-        (GuardMetric::WouldDeny, names::GUARD_WOULD_DENY),
-        (GuardMetric::Overridden, names::GUARD_OVERRIDDEN),
-        (GuardMetric::Latched, names::GUARD_LATCHED),
+        (GuardMetric::Denied, "sluice_guard_denied_total"),
+        (GuardMetric::WouldDeny, "sluice_guard_would_deny_total"),
+        (GuardMetric::Overridden, "sluice_guard_overridden_total"),
+        (GuardMetric::Latched, "sluice_guard_latched"),
         (
             GuardMetric::StateUnavailable,
-            names::GUARD_STATE_UNAVAILABLE,
+            "sluice_guard_state_unavailable",
         ),
-        (GuardMetric::StateFailures, names::GUARD_STATE_FAILURES),
+        (
+            GuardMetric::StateFailures,
+            "sluice_guard_state_failures_total",
+        ),
     ] {
         let source = Arc::clone(source);
         let is_gauge = matches!(metric, GuardMetric::Latched | GuardMetric::StateUnavailable);

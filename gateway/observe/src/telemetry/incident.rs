@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::Telemetry;
 use super::gauges::{Reading, register_one};
-use super::{Telemetry, names};
 
 /// One of these metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +25,9 @@ impl Telemetry {
         source: Arc<dyn Fn() -> Vec<Reading> + Send + Sync>,
     ) {
         let name = match metric {
-            IncidentMetric::RulesInfo => names::RULES_INFO,
-            IncidentMetric::BreakersInSync => names::BREAKERS_IN_SYNC,
-            IncidentMetric::EndpointDiverted => names::ENDPOINT_DIVERTED,
+            IncidentMetric::RulesInfo => "sluice_rules_info",
+            IncidentMetric::BreakersInSync => "sluice_breakers_in_sync",
+            IncidentMetric::EndpointDiverted => "sluice_endpoint_diverted",
         };
         register_one(&self.meter, name, false, move || source());
     }

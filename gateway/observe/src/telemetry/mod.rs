@@ -1,4 +1,5 @@
-//! Metrics, logs and traces: instruments bound once, and one place that names them.
+//! Metrics, logs and traces. A metric is named where it is registered, and `gateway/METRICS.md`
+//! describes it; a test compares the two.
 //!
 //! Instruments are OpenTelemetry's, read as Prometheus text. No user name is a label: who does what
 //! is in the profiles. Labels come from closed sets, so that no caller can make series.
@@ -12,7 +13,6 @@ mod guards;
 mod help;
 mod incident;
 mod logs;
-mod names;
 mod overload;
 mod process;
 mod profiles;
@@ -88,7 +88,7 @@ impl Telemetry {
 
     /// Makes sure that a cluster has its error counter, so that its first errors are an increase.
     pub fn start_cluster(&self, name: &str) {
-        let errors = self.meter.u64_counter(names::SERVER_ERRORS).build();
+        let errors = self.meter.u64_counter(requests::SERVER_ERRORS).build();
         errors.add(0, &[KeyValue::new("cluster", name.to_owned())]);
     }
 

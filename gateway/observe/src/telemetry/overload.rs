@@ -5,7 +5,6 @@ use std::sync::Arc;
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 /// A metric of overload protection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,20 +45,35 @@ pub type OverloadSource = Arc<dyn Fn(OverloadMetric) -> Vec<Reading> + Send + Sy
 
 pub(super) fn register(meter: &Meter, source: &OverloadSource) {
     for (metric, name) in [
-        (OverloadMetric::Active, names::OVERLOAD_ACTIVE),
-        (OverloadMetric::Limit, names::OVERLOAD_LIMIT),
-        (OverloadMetric::InUse, names::OVERLOAD_IN_USE),
-        (OverloadMetric::Waiting, names::OVERLOAD_WAITING),
-        (OverloadMetric::Queued, names::OVERLOAD_QUEUED),
-        (OverloadMetric::Rejected, names::OVERLOAD_REJECTED),
-        (OverloadMetric::WouldQueue, names::OVERLOAD_WOULD_QUEUE),
-        (OverloadMetric::WouldReject, names::OVERLOAD_WOULD_REJECT),
-        (OverloadMetric::EtcdSize, names::ETCD_SIZE),
-        (OverloadMetric::EtcdQuota, names::ETCD_QUOTA),
-        (OverloadMetric::EtcdUntilFull, names::ETCD_UNTIL_FULL),
-        (OverloadMetric::EtcdHeld, names::ETCD_HELD),
-        (OverloadMetric::EtcdRejected, names::ETCD_REJECTED),
-        (OverloadMetric::EtcdWouldReject, names::ETCD_WOULD_REJECT),
+        (OverloadMetric::Active, "sluice_overload_active"),
+        (OverloadMetric::Limit, "sluice_overload_limit_seats"),
+        (OverloadMetric::InUse, "sluice_overload_used_seats"),
+        (OverloadMetric::Waiting, "sluice_overload_waiting_requests"),
+        (OverloadMetric::Queued, "sluice_overload_queued_total"),
+        (OverloadMetric::Rejected, "sluice_overload_rejected_total"),
+        (
+            OverloadMetric::WouldQueue,
+            "sluice_overload_would_queue_total",
+        ),
+        (
+            OverloadMetric::WouldReject,
+            "sluice_overload_would_reject_total",
+        ),
+        (OverloadMetric::EtcdSize, "sluice_etcd_size_bytes"),
+        (OverloadMetric::EtcdQuota, "sluice_etcd_quota_bytes"),
+        (
+            OverloadMetric::EtcdUntilFull,
+            "sluice_etcd_until_full_seconds",
+        ),
+        (OverloadMetric::EtcdHeld, "sluice_etcd_held_clients"),
+        (
+            OverloadMetric::EtcdRejected,
+            "sluice_etcd_rejected_writes_total",
+        ),
+        (
+            OverloadMetric::EtcdWouldReject,
+            "sluice_etcd_would_reject_writes_total",
+        ),
     ] {
         let source = Arc::clone(source);
         register_one(meter, name, name.ends_with("_total"), move || {

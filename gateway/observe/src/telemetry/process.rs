@@ -3,10 +3,9 @@
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 
 pub(super) fn register(meter: &Meter) {
-    register_one(meter, names::BUILD_INFO, false, || {
+    register_one(meter, "sluice_build_info", false, || {
         let revision = option_env!("SLUICE_REVISION").unwrap_or("unknown");
         let labels = vec![
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
@@ -25,21 +24,21 @@ fn register_usage(meter: &Meter) {
 
     type Read = fn(&Process) -> Option<u64>;
     let gauges: [(&'static str, Read); 6] = [
-        (names::PROCESS_RESIDENT, |it| {
+        ("process_resident_memory_bytes", |it| {
             Some(it.stat().ok()?.rss * procfs::page_size())
         }),
-        (names::PROCESS_VIRTUAL, |it| Some(it.stat().ok()?.vsize)),
-        (names::PROCESS_THREADS, |it| {
+        ("process_virtual_memory_bytes", |it| {
+            Some(it.stat().ok()?.vsize)
+        }),
+        ("process_threads", |it| {
             it.stat().ok()?.num_threads.try_into().ok()
         }),
-        (names::PROCESS_START, |it| {
+        ("process_start_time_seconds", |it| {
             let after_boot = it.stat().ok()?.starttime / procfs::ticks_per_second();
             Some(procfs::boot_time_secs().ok()? + after_boot)
         }),
-        (names::PROCESS_OPEN_FDS, |it| {
-            it.fd_count().ok()?.try_into().ok()
-        }),
-        (names::PROCESS_MAX_FDS, |it| {
+        ("process_open_fds", |it| it.fd_count().ok()?.try_into().ok()),
+        ("process_max_fds", |it| {
             match it.limits().ok()?.max_open_files.soft_limit {
                 LimitValue::Value(limit) => Some(limit),
                 LimitValue::Unlimited => None,
@@ -54,7 +53,7 @@ fn register_usage(meter: &Meter) {
         });
     }
     meter
-        .f64_observable_counter(names::PROCESS_CPU)
+        .f64_observable_counter("process_cpu_seconds_total")
         .with_callback(|observer| {
             if let Ok(stat) = Process::myself().and_then(|it| it.stat()) {
                 let ticks = (stat.utime + stat.stime) as f64;

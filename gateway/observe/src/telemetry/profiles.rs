@@ -3,7 +3,6 @@
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
-use super::names;
 use crate::profile::{Counters, Profiles};
 
 pub(super) fn register(meter: &Meter, profiles: &Profiles) {
@@ -14,8 +13,8 @@ pub(super) fn register(meter: &Meter, profiles: &Profiles) {
             vec![Reading { value, labels }]
         });
     };
-    add(names::PROFILE_CLIENTS, |it| it.clients);
-    add(names::PROFILE_EVICTED, |it| it.evicted);
-    add(names::PROFILE_ANOMALOUS, |it| it.anomalous);
-    add(names::PROFILE_ANOMALIES, |it| it.anomalies);
+    add("sluice_profile_clients", |it| it.clients);
+    add("sluice_profile_evictions_total", |it| it.evicted);
+    add("sluice_profile_anomalous_clients", |it| it.anomalous);
+    add("sluice_profile_anomalies_total", |it| it.anomalies);
 }

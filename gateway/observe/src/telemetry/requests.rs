@@ -1,4 +1,6 @@
 //! What is counted of each request: bound instruments found by a small key, no allocation.
+//!
+//! The `apiserver_*` names are deprecated: their labels and buckets differ from kube-apiserver's.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,8 +13,11 @@ use opentelemetry_sdk::metrics::{Instrument, Stream};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Stage;
 
-use super::names;
 use super::resources::{ResourceId, Resources};
+
+const BY_RESOURCE: &str = "sluice_request_total";
+const DURATION_BY_RESOURCE: &str = "sluice_request_duration_seconds";
+pub(super) const SERVER_ERRORS: &str = "sluice_request_errors_total";
 
 /// Bucket bounds of a kube-apiserver's request durations, in seconds, thinned to what is told apart,
 /// and three below them for what the gateway answers itself.
@@ -91,28 +96,30 @@ pub struct Serving {
 impl RequestMetrics {
     pub(super) fn new(meter: &Meter) -> Self {
         let inner = Arc::new(Inner {
-            requests: meter.u64_counter(names::REQUESTS).build(),
+            requests: meter.u64_counter("apiserver_request_total").build(),
             duration: meter
-                .f64_histogram(names::REQUEST_DURATION)
+                .f64_histogram("apiserver_request_duration_seconds")
                 .with_boundaries(BOUNDS.to_vec())
                 .build(),
-            by_resource: meter.u64_counter(names::BY_RESOURCE).build(),
+            by_resource: meter.u64_counter(BY_RESOURCE).build(),
             duration_by_resource: meter
-                .f64_histogram(names::DURATION_BY_RESOURCE)
+                .f64_histogram(DURATION_BY_RESOURCE)
                 .with_boundaries(BOUNDS.to_vec())
                 .build(),
             resources: Resources::default(),
-            errors: meter.u64_counter(names::SERVER_ERRORS).build(),
-            refusals: meter.u64_counter(names::REFUSALS).build(),
-            sent: meter.u64_counter(names::SENT_BYTES).build(),
-            broken: meter.u64_counter(names::BROKEN).build(),
+            errors: meter.u64_counter(SERVER_ERRORS).build(),
+            refusals: meter.u64_counter("sluice_refusals_total").build(),
+            sent: meter
+                .u64_counter("sluice_response_sent_bytes_total")
+                .build(),
+            broken: meter.u64_counter("sluice_responses_broken_total").build(),
             bound: DashMap::default(),
             serving: Default::default(),
         });
         inner.start_at_zero();
         let read = Arc::downgrade(&inner);
         meter
-            .i64_observable_gauge(names::INFLIGHT)
+            .i64_observable_gauge("apiserver_current_inflight_requests")
             .with_callback(move |observer| {
                 if let Some(inner) = read.upgrade() {
                     for (class, kind) in [
@@ -127,7 +134,7 @@ impl RequestMetrics {
             .build();
         let read = Arc::downgrade(&inner);
         meter
-            .i64_observable_gauge(names::LONG_RUNNING)
+            .i64_observable_gauge("apiserver_longrunning_requests")
             .with_callback(move |observer| {
                 if let Some(inner) = read.upgrade() {
                     let now = inner.slot(ServedAs::LongRunning).load(Ordering::Relaxed);
@@ -137,7 +144,7 @@ impl RequestMetrics {
             .build();
         let read = Arc::downgrade(&inner);
         meter
-            .i64_observable_gauge(names::IN_PROGRESS)
+            .i64_observable_gauge("sluice_request_inflight")
             .with_callback(move |observer| {
                 let Some(inner) = read.upgrade() else { return };
                 let kinds = ["read_only", "mutating", "long_running"];
@@ -237,8 +244,8 @@ const HISTOGRAMS_MAX: usize = 4096;
 /// Raises the SDK's limit of 2,000 label sets for the metrics that have a `resource` label.
 pub(super) fn view(instrument: &Instrument) -> Option<Stream> {
     let limit = match instrument.name() {
-        names::BY_RESOURCE => BOUND_MAX,
-        names::DURATION_BY_RESOURCE => HISTOGRAMS_MAX,
+        BY_RESOURCE => BOUND_MAX,
+        DURATION_BY_RESOURCE => HISTOGRAMS_MAX,
         _ => return None,
     };
     Stream::builder().with_cardinality_limit(limit).build().ok()
