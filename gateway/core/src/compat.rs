@@ -8,9 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body::Body as HttpBody;
 use tokio_util::sync::CancellationToken;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::x509::X509Version;
 
 use crate::body::{Body, BodyError};
 use crate::context::{Cancellation, RequestContext};
+use crate::net::certificate::parse_shallow;
 use crate::net::file_or_inline::FileOrInline;
 use crate::request::RequestInfo;
 use crate::runtime::memory::{Level, Memory, Source};
@@ -19,7 +22,6 @@ use crate::tunnel::Traffic;
 pub use crate::body::BodyObserver as Witness;
 pub use crate::context::Cancellation as Tether;
 pub use crate::json::{Parsed as Written, deeply_nested as abyss};
-pub use crate::net::certificate::parse_v1 as of_version_one;
 pub use crate::runtime::drain::LongRunningKind as Carries;
 pub use crate::runtime::memory::{
     Reservation as Newcomer, reclaim_periodically as give_back, trigger_collection as stir,
@@ -150,4 +152,9 @@ impl Body {
             Body::Empty | Body::Full(_) | Body::Incoming(_) | Body::Boxed(_) => {}
         }
     }
+}
+
+/// Parses `der` if it is a version 1 certificate.
+pub fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
+    parse_shallow(der).filter(|parsed| parsed.version() == X509Version::V1)
 }

@@ -1,8 +1,8 @@
 //! Which lists of the built-in kinds are merged by a strategic merge patch, and by what key.
 //!
 //! The shapes restate the merge keys that Kubernetes publishes with its API types. A list that no
-//! shape names is replaced whole, as there. Objects are always merged field by field. How a patch
-//! is applied is in `storage::patch`; this module is data alone.
+//! shape names is replaced whole, as there. Objects are always merged field by field. This module
+//! is only data; the embedded API server applies the patches.
 
 /// How the fields of one object are merged; a field that is not named has the plain rules.
 #[derive(Debug)]

@@ -80,18 +80,6 @@ impl Gateway {
         )
     }
 
-    /// The former name of [`Gateway::with_reauth_interval`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn rejudging(
-        snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-        recorder: Recorder,
-        metrics: RequestMetrics,
-        interval: Duration,
-    ) -> Arc<Self> {
-        Gateway::with_reauth_interval(snapshot, recorder, metrics, interval)
-    }
-
     /// As [`Gateway::new`], with another interval for re-authenticating the callers of
     /// long-running requests.
     #[must_use]

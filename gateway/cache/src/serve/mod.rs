@@ -3,6 +3,7 @@
 mod attempt;
 mod authorize;
 mod automatic;
+mod compat;
 mod forward;
 mod list;
 mod observe;
@@ -131,19 +132,7 @@ impl Cache {
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Outcome {
-        self.read_with(context, info, headers, || false).await
-    }
-
-    /// As [`Cache::read`]. While `is_short_of_capacity` holds for the apiservers, consistent reads
-    /// wait for the cache although forwarding them might be quicker.
-    pub async fn read_with(
-        self: &Arc<Self>,
-        context: &RequestContext,
-        info: &RequestInfo,
-        headers: &HeaderMap,
-        is_short_of_capacity: impl Fn() -> bool,
-    ) -> Outcome {
-        let admission = &mut CapacityOnly(is_short_of_capacity);
+        let admission = &mut CapacityOnly(|| false);
         self.read_under(context, info, headers, admission).await
     }
 

@@ -5,18 +5,13 @@ use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser as _;
 use x509_parser::x509::X509Version;
 
-pub use crate::compat::of_version_one;
+pub use crate::compat::{parse_v1, parse_v1 as of_version_one};
 
 /// Parses `der` without the contents of its extensions, because the input is unauthenticated.
 pub fn parse_shallow(der: &[u8]) -> Option<X509Certificate<'_>> {
     let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
     let (rest, parsed) = parser.parse(der).ok()?;
     rest.is_empty().then_some(parsed)
-}
-
-/// Parses `der` if it is a version 1 certificate.
-pub fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
-    parse_shallow(der).filter(|parsed| parsed.version() == X509Version::V1)
 }
 
 /// Whether Go lets a trusted certificate sign others. webpki lets every one do so.

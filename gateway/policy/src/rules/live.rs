@@ -117,15 +117,6 @@ impl LiveState {
         self.buckets.len() + self.in_flight.len() + self.debts.len() + self.global.buckets().len()
     }
 
-    /// How many decisions fell to a shared bucket because there were too many keys.
-    #[must_use]
-    pub fn keys_shared(&self) -> u64 {
-        self.buckets.shared_hits()
-            + self.in_flight.shared_hits()
-            + self.debts.shared_hits()
-            + self.global.buckets().shared_hits()
-    }
-
     /// Forgets what is idle: for a timer, every ten seconds or so.
     pub fn sweep(&self, now: Instant) {
         self.breakers.sweep(now);

@@ -12,6 +12,7 @@
 //! nothing but a turn in the line that a rule may have, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
 
 mod admission;
+mod compat;
 mod extras;
 mod global;
 mod initial_events;

@@ -21,6 +21,7 @@ mod attempts;
 mod attribution;
 mod body;
 mod body_timeout;
+mod compat;
 mod denial;
 mod failure;
 mod framing;
@@ -71,6 +72,7 @@ use prefetch::UpstreamBody;
 use retry_500::Suspect;
 
 pub use attempts::{Attempt, Attempts, Fault};
+pub use compat::forward_shaped;
 pub use identity::AuthenticateUpstream;
 pub use shape::Shape;
 pub use sluice_core::tenure::Tenure;
@@ -160,35 +162,6 @@ pub async fn forward_to(
     };
     let kind = (shape, hints);
     run(cluster, ctx, kind, access, subset, request, served).await
-}
-
-/// As [`forward`], for a request whose shape is known.
-///
-/// # Errors
-/// A [`Refusal`] of stage `forward` if no endpoint responded.
-pub async fn forward_shaped(
-    cluster: &Arc<Cluster>,
-    ctx: &RequestContext,
-    shape: Shape,
-    request: Request<Body>,
-) -> Result<Response<Body>, Refusal> {
-    let mut served = None;
-    let hints = Hints {
-        is_bulk: shape.list_kind != 0,
-        is_lease_update: false,
-        list: None,
-    };
-    let response = run(
-        cluster,
-        ctx,
-        (shape, hints),
-        None,
-        None,
-        request,
-        &mut served,
-    )
-    .await?;
-    Ok(with_served(response, served))
 }
 
 fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response<Body> {
