@@ -419,10 +419,12 @@ impl Outgoing {
     ) -> Result<(Response<UpstreamBody>, Lease), Failure> {
         let endpoint = &ticket.endpoint;
         self.recorder.begin();
-        let lease = view
-            .lease(self.mode, endpoint, self.pool_kind)
-            .await
-            .map_err(Failure::Connect)?;
+        let leasing = view.lease(self.mode, endpoint, self.pool_kind);
+        let lease = tokio::select! {
+            biased; // an open connection needs no timer
+            lease = leasing => lease.map_err(Failure::Connect)?,
+            error = view.abandon_connect(endpoint, criteria, self.tried) => return Err(Failure::Connect(error)),
+        };
         self.recorder.record_connected();
         let body = self.body().ok_or(Failure::BodyNotBuffered)?;
         let (method, path) = (self.method.clone(), self.path.clone());

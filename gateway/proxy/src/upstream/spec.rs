@@ -252,7 +252,7 @@ impl Default for BreakerSpec {
 /// Connect and response timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeoutSpec {
-    /// For a connection: TCP, TLS and the first SETTINGS.
+    /// For a TCP connection. TLS and the first SETTINGS get ten seconds more.
     pub connect: Duration,
     /// For the response headers of a request that is not long-running, and for each pause in its
     /// body. kube-apiserver itself times out after 60 s.

@@ -132,6 +132,23 @@ impl View {
         Ok(lease.await?.holding(window))
     }
 
+    /// Completes when a request should stop waiting for a handshake: the connect timeout has passed,
+    /// the endpoint is unready, and another is healthy. A frozen apiserver still accepts connections.
+    pub(crate) async fn abandon_connect(
+        &self,
+        endpoint: &Endpoint,
+        criteria: &PickCriteria<'_>,
+        tried: Tried,
+    ) -> ConnectError {
+        let timeout = self.spec.timeouts.connect;
+        loop {
+            tokio::time::sleep(timeout).await;
+            if endpoint.is_unready() && self.has_other(criteria, tried, clock::now()) {
+                return ConnectError::Timeout(timeout);
+            }
+        }
+    }
+
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         self.members.iter().map(|member| &member.endpoint)
     }

@@ -23,6 +23,7 @@ use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::failure::ProbeFailure;
 use super::latency::LatencyConnection;
@@ -236,6 +237,33 @@ struct Connection {
     is_reused: bool,
 }
 
+/// A connection being opened. It outlasts a probe's timeout, or an endpoint with slow handshakes
+/// could never turn ready.
+type Opening = Option<AbortOnDropHandle<Result<(Http2, JoinHandle<()>), ConnectError>>>;
+
+async fn connect(
+    endpoint: &Endpoint,
+    view: &View,
+    opening: &mut Opening,
+) -> Result<(Http2, JoinHandle<()>), ProbeError> {
+    let task = opening.get_or_insert_with(|| {
+        let (connector, address) = (
+            Arc::clone(&view.own_connector),
+            Arc::clone(&endpoint.address),
+        );
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let (sender, driver) = connector.http2(&address, Window::Narrow).await?;
+            Ok((sender, tokio::spawn(driver)))
+        }))
+    });
+    let opened = task.await;
+    *opening = None;
+    match opened.map_err(|_| SendFailure::NeverSent)? {
+        Err(ConnectError::Timeout(timeout)) => Err(ProbeError::Timeout(timeout)),
+        opened => Ok(opened?),
+    }
+}
+
 /// Returns when the endpoint closes the connection. One that closes it after every response, as an
 /// apiserver does for anonymous requests, shows nothing by that.
 async fn lost(connection: &mut Option<Connection>) {
@@ -252,7 +280,7 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         contrary: 0,
         refusals: 0,
     };
-    let (mut connection, mut generation) = (None, 0);
+    let (mut connection, mut opening, mut generation) = (None, None, 0);
     let mut was_hinted = false;
     // The last response, if its connection had carried several probes.
     let mut last_status = None;
@@ -263,9 +291,9 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         // Reconnect with a new certificate: the apiserver checks the old one's expiry on each
         // request.
         if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
-            connection = None;
+            (connection, opening) = (None, None);
         }
-        let response = probe(&endpoint, &view, &mut connection).await;
+        let response = probe(&endpoint, &view, &mut connection, &mut opening).await;
         let (probes, status) = (&endpoint.probe_status, response.as_ref().ok().copied());
         // Another response on another connection may be from another process.
         let is_new = connection.as_ref().is_some_and(|it| !it.is_reused);
@@ -334,10 +362,12 @@ async fn probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Connection>,
+    opening: &mut Opening,
 ) -> Result<StatusCode, ProbeError> {
     endpoint.address.resolver.first_lookup().await;
     let timeout: Duration = view.spec.health.timeout;
-    let result = tokio::time::timeout(timeout, send_probe(endpoint, view, connection)).await;
+    let result =
+        tokio::time::timeout(timeout, send_probe(endpoint, view, connection, opening)).await;
     result.map_err(|_| ProbeError::Timeout(timeout))?
 }
 
@@ -345,18 +375,13 @@ async fn send_probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Connection>,
+    opening: &mut Opening,
 ) -> Result<StatusCode, ProbeError> {
     let usable = connection.take().filter(|it| !it.sender.is_closed());
     let is_new = usable.is_none();
     let (sender, driver) = match usable {
         Some(it) => (it.sender, it.driver),
-        None => {
-            let (sender, driver) = view
-                .own_connector
-                .http2(&endpoint.address, Window::Narrow)
-                .await?;
-            (sender, tokio::spawn(driver))
-        }
+        None => connect(endpoint, view, opening).await?,
     };
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
     let mut status = StatusCode::LOOP_DETECTED;

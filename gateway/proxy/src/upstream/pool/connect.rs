@@ -1,5 +1,5 @@
 //! Opens connections to an endpoint: TCP, TLS, and then HTTP/2 up to the first SETTINGS, or
-//! HTTP/1.1 for a tunnel. Each call is one attempt with one deadline; callers decide about retries.
+//! HTTP/1.1 for a tunnel. Each call is one attempt; callers decide about retries.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,6 +29,9 @@ use crate::upstream::spec::PingSpec;
 
 /// rustls reads one record at a time; this buffer saves most of those system calls.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
+
+/// As in client-go. A busy apiserver needs seconds for a handshake, though its kernel accepts at once.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why connecting failed. No part of a request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -99,6 +102,9 @@ pub(crate) struct Connector {
     pub(crate) generation: u64,
     tls: Option<TlsConfigs>,
     server_name: Option<ServerName<'static>>,
+    /// For the TCP connection alone.
+    dial_timeout: Duration,
+    /// For the whole attempt.
     pub(crate) timeout: Duration,
     pub(in crate::upstream) ping: PingSpec,
 }
@@ -112,14 +118,15 @@ impl Connector {
     pub(in crate::upstream) fn new(
         tls: Option<TlsConfigs>,
         server_name: Option<ServerName<'static>>,
-        timeout: Duration,
+        dial_timeout: Duration,
         ping: PingSpec,
     ) -> Self {
         Connector {
             generation: GENERATION.fetch_add(1, Ordering::Relaxed),
             tls,
             server_name,
-            timeout,
+            dial_timeout,
+            timeout: dial_timeout.saturating_add(HANDSHAKE_TIMEOUT),
             ping,
         }
     }
@@ -166,7 +173,10 @@ impl Connector {
     }
 
     async fn stream(&self, to: &Address, is_http2: bool) -> Result<Stream, ConnectError> {
-        let tcp = to.connect().await.map_err(ConnectError::Tcp)?;
+        let tcp = tokio::time::timeout(self.dial_timeout, to.connect())
+            .await
+            .map_err(|_| ConnectError::Timeout(self.dial_timeout))?
+            .map_err(ConnectError::Tcp)?;
         socket::tune(&tcp, self.ping.interval + self.ping.timeout);
         if !is_http2 {
             socket::allow_pauses(&tcp);
