@@ -46,7 +46,7 @@ pub use client_cas::{CaProofs, ClientCas};
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use reauthorize::{ImpersonationHandling, Reauthorizer, ReauthorizerOptions};
-pub use review::{REVIEW_WAIT, ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
+pub use review::{REVIEW_TIMEOUT, REVIEW_WAIT, ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
 pub use token::{Confirmation, ReviewWait, TokenReviewCounts, TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
@@ -59,6 +59,17 @@ pub struct Caller {
     pub impersonator: Option<Arc<UserInfo>>,
 }
 
+impl Caller {
+    /// The impersonation that `headers` request, if any. It is not authorized, so it is only for logs.
+    #[must_use]
+    pub fn requested(real: &Arc<UserInfo>, headers: &HeaderMap) -> Option<Self> {
+        Some(Caller {
+            user: Arc::new(impersonate::read(headers).ok()??.into_user(false)),
+            impersonator: Some(Arc::clone(real)),
+        })
+    }
+}
+
 /// What identified a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -69,7 +80,7 @@ pub enum Credential {
     Certificate,
     /// A bearer token that the configuration accepts by its signature alone.
     SignedToken,
-    /// A bearer token accepted by a review, which may be minutes old. See
+    /// A bearer token named by a review, which may be minutes old, or by its signature. See
     /// [`Authenticator::confirm_token`].
     ReviewedToken(TokenDigest),
     /// A bearer token that could not be verified, and that only an apiserver may act on.
@@ -82,13 +93,16 @@ pub enum Credential {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct IdentifyOptions {
-    /// Set if a token is passed on, to the wait for an unknown one. After a short wait without a
-    /// result, it is a [`Credential::UnverifiedToken`].
+    /// Set if a token is passed on, to the wait for an unknown one. Unless that wait is long, a
+    /// token without a result is a [`Credential::UnverifiedToken`].
     pub passed_token: Option<ReviewWait>,
     /// Returns [`Credential::UnprovenCertificate`] instead of waiting for a proof to be renewed.
     pub allows_expired_proof: bool,
     /// Keeps waiting for a CA's first proof while no apiserver responds.
     pub outwaits_start: bool,
+    /// Names a service account by its token's signature. The token must then be passed on, or
+    /// [confirmed](Authenticator::confirm_token).
+    pub names_by_signature: bool,
 }
 
 /// Authenticates the requests for one cluster.
@@ -360,11 +374,12 @@ impl Authenticator {
         }
         if let Some(token) = bearer::find(headers).map_err(unauthorized)? {
             // Boxed to keep the future small for requests with a certificate.
-            let passed = options.passed_token;
-            return match Box::pin(self.authenticate_token(source, &token, unix_now, passed)).await {
-                Err(refusal)
-                    if refusal.code.is_server_error() && passed == Some(ReviewWait::Short) =>
-                {
+            let may_be_unverified = options
+                .passed_token
+                .is_some_and(|wait| wait != ReviewWait::Long);
+            return match Box::pin(self.authenticate_token(source, &token, unix_now, options)).await
+            {
+                Err(refusal) if refusal.code.is_server_error() && may_be_unverified => {
                     let user = UserInfo {
                         name: UNVERIFIED.to_owned(),
                         ..UserInfo::default()
@@ -442,11 +457,22 @@ impl Authenticator {
             return Ok(None);
         };
         let (user, credential) =
-            Box::pin(self.authenticate_token(source, &token, unix_now, None)).await?;
+            Box::pin(self.authenticate_token(source, &token, unix_now, IdentifyOptions::default()))
+                .await?;
         if let Credential::ReviewedToken(digest) = credential {
             Box::pin(self.confirm_token(digest, headers, unix_now, ReviewWait::Short)).await?;
         }
         Ok(Some(user))
+    }
+
+    /// Fetches the cluster's keys for [`IdentifyOptions::names_by_signature`]. Without them, tokens
+    /// are named by their reviews.
+    pub async fn refresh_account_keys(&self, source: &dyn jwt::KeySource) {
+        if let Some(tokens) = &self.tokens
+            && let Err(outage) = tokens.accounts.refresh(source).await
+        {
+            tracing::debug!(%outage, "cannot fetch the keys of service accounts");
+        }
     }
 
     /// The counters of its token reviews, if it makes any.
@@ -461,7 +487,7 @@ impl Authenticator {
         source: IpAddr,
         token: &str,
         unix_now: Duration,
-        passed: Option<ReviewWait>,
+        options: IdentifyOptions,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(unauthorized("the bearer token is longer than 1 MiB"));
@@ -475,7 +501,7 @@ impl Authenticator {
         let reviewed = Credential::ReviewedToken(presented.digest);
         let mut signed = None;
         if let Some(local) = &self.local {
-            match verify_signature(local, presented, passed).await? {
+            match local.verify(token, presented.digest, unix_now).await {
                 LocalResult::NotOurs => {}
                 LocalResult::Accepted { user, confirm } if confirm && self.tokens.is_some() => {
                     signed = Some(user)
@@ -497,6 +523,16 @@ impl Authenticator {
         let Some(tokens) = &self.tokens else {
             return Err(unauthorized("the bearer token's issuer is unknown"));
         };
+        let passed = options.passed_token;
+        if options.names_by_signature
+            && signed.is_none()
+            && let Some(user) = tokens.signed_account(presented, passed.is_some())
+        {
+            if passed.is_none() {
+                return Ok((user, reviewed));
+            }
+            signed = Some(user);
+        }
         let reason = match signed {
             Some(_) => "the bearer token is not valid any more",
             None => "the bearer token is not valid",
@@ -515,21 +551,6 @@ impl Authenticator {
             }
         }
     }
-}
-
-/// This may have to fetch the issuer's keys, for which a token that is passed on waits only briefly.
-async fn verify_signature(
-    local: &LocalTokens,
-    presented: PresentedToken<'_>,
-    passed: Option<ReviewWait>,
-) -> Result<LocalResult, Refusal> {
-    let verifying = local.verify(presented.token, presented.digest, presented.unix_now);
-    if passed != Some(ReviewWait::Short) {
-        return Ok(verifying.await);
-    }
-    tokio::time::timeout(REVIEW_WAIT, verifying)
-        .await
-        .map_err(unverifiable)
 }
 
 fn token_refusal(rejection: TokenRejection, reason: &str) -> Refusal {

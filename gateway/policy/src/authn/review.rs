@@ -12,8 +12,13 @@ use sluice_kube::{SUBJECT_ACCESS_REVIEWS, subject_access_review};
 
 use super::attributes::Attributes;
 
-/// How long a request waits for a review that it can do without. A healthy one takes milliseconds.
+/// How long a caller who has a name waits for a confirmation, before the apiserver gets its request
+/// instead. A healthy review takes milliseconds.
 pub const REVIEW_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a caller waits for the reviews that name it. That outlasts a handshake or a webhook's
+/// default timeout of 10 s, and leaves half of kubectl's 32 s for the request.
+pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of a `SelfSubjectReview`.
 #[derive(Debug)]

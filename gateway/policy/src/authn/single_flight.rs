@@ -4,10 +4,12 @@
 //! is then still cached, and a rejection still counts against its source. moka's own deduplication
 //! is not used: it runs in the first caller's future, and panics after 200 such callers were
 //! dropped.
+//!
+//! Each client has a share of the permits, because its reviews can hang while those of others do not.
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
@@ -16,10 +18,16 @@ use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::review::{REVIEW_WAIT, ReviewError, ReviewerOutage};
+use super::review::{ReviewError, ReviewerOutage};
 
 /// The longest wait for a permit, which equals the timeout of a review.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// How many clients can use their whole share at once.
+const SHARES: usize = 8;
+
+/// One of the client's share, and one of the total.
+type Permits = [OwnedSemaphorePermit; 2];
 
 #[derive(Clone)]
 struct Flight<V> {
@@ -31,6 +39,9 @@ struct Flight<V> {
 pub(super) struct SingleFlight<K, V> {
     running: Arc<Mutex<HashMap<K, Flight<V>>>>,
     permits: Arc<Semaphore>,
+    /// Bounded by the clients that run a review or wait for one.
+    shares: Mutex<HashMap<String, Weak<Semaphore>>>,
+    per_client: usize,
 }
 
 impl<K, V> SingleFlight<K, V>
@@ -38,10 +49,12 @@ where
     K: Clone + Eq + Hash + Send + 'static,
     V: Clone + Send + Sync + 'static,
 {
-    pub(super) fn new(concurrency: usize) -> Self {
+    pub(super) fn new(per_client: usize) -> Self {
         SingleFlight {
             running: Arc::default(),
-            permits: Arc::new(Semaphore::new(concurrency)),
+            permits: Arc::new(Semaphore::new(per_client * SHARES)),
+            shares: Mutex::default(),
+            per_client,
         }
     }
 
@@ -49,61 +62,84 @@ where
     ///
     /// `review` needs its own timeout. It should check the cache first, because another review may
     /// have finished during the wait for a permit.
+    ///
+    /// With a `limit`, this fails once the review has taken that long. The review goes on, and delays
+    /// no further request.
     pub(super) async fn run(
         &self,
         key: K,
+        client: &str,
+        limit: Option<Duration>,
         review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
     ) -> Result<V, ReviewError> {
-        let found = self.running.lock().get(&key).cloned();
-        if let Some(flight) = found {
-            return flight.result.await;
-        }
-        // Wait before spawning, so that a caller who disconnects leaves no task behind.
-        let permit =
-            tokio::time::timeout(WAIT_MAX, Arc::clone(&self.permits).acquire_owned()).await;
-        let Ok(Ok(permit)) = permit else {
-            return Err(ReviewerOutage("too many reviews are in progress".to_owned()).into());
+        let (arrived, found) = (clock::now(), self.running.lock().get(&key).cloned());
+        let flight = match found {
+            Some(flight) => flight,
+            None => {
+                // Wait before spawning, so that a caller who disconnects leaves no task behind.
+                let acquiring =
+                    tokio::time::timeout(limit.unwrap_or(WAIT_MAX), self.acquire(client));
+                let Ok(Some(permits)) = acquiring.await else {
+                    return Err(
+                        ReviewerOutage("too many reviews are in progress".to_owned()).into(),
+                    );
+                };
+                // `start` looks up the key again: another caller may have started it during the wait.
+                self.start(key, review, permits)
+            }
         };
-        // `start` looks up the key again: another caller may have started it during the wait.
-        self.start(key, review, permit).result.await
-    }
-
-    /// As [`SingleFlight::run`], but fails once the review has taken [`REVIEW_WAIT`]. It goes on,
-    /// and delays no further request.
-    pub(super) async fn run_briefly(
-        &self,
-        key: K,
-        review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
-    ) -> Result<V, ReviewError> {
-        let started = self.running.lock().get(&key).map(|flight| flight.started);
-        let deadline = started.unwrap_or_else(clock::now) + REVIEW_WAIT;
-        let result = tokio::time::timeout_at(deadline.into(), self.run(key, review)).await;
-        result.map_err(|_| ReviewerOutage(format!("no response within {REVIEW_WAIT:?}")))?
+        let Some(limit) = limit else {
+            return flight.result.await;
+        };
+        let deadline = flight.started.min(arrived) + limit;
+        let result = tokio::time::timeout_at(deadline.into(), flight.result).await;
+        result.map_err(|_| ReviewerOutage(format!("no response within {limit:?}")))?
     }
 
     /// Starts `review`, unless one is in progress for `key` or no permit is free.
     pub(super) fn run_in_background(
         &self,
         key: K,
+        client: &str,
         review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
     ) {
-        if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
-            self.start(key, review, permit);
+        if let Ok(own) = self.share(client).try_acquire_owned()
+            && let Ok(shared) = Arc::clone(&self.permits).try_acquire_owned()
+        {
+            self.start(key, review, [own, shared]);
         }
+    }
+
+    async fn acquire(&self, client: &str) -> Option<Permits> {
+        let own = self.share(client).acquire_owned().await.ok()?;
+        Some([own, Arc::clone(&self.permits).acquire_owned().await.ok()?])
+    }
+
+    fn share(&self, client: &str) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.get(client).and_then(Weak::upgrade) {
+            return share;
+        }
+        if shares.len() == shares.capacity() {
+            shares.retain(|_, share| share.strong_count() > 0);
+        }
+        let share = Arc::new(Semaphore::new(self.per_client));
+        shares.insert(client.to_owned(), Arc::downgrade(&share));
+        share
     }
 
     fn start(
         &self,
         key: K,
         review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
-        permit: OwnedSemaphorePermit,
+        permits: Permits,
     ) -> Flight<V> {
         let start = |key: &K| {
             let (running, key) = (Arc::clone(&self.running), key.clone());
             let task = tokio::spawn(async move {
                 let result = review.await;
                 running.lock().remove(&key);
-                drop(permit);
+                drop(permits);
                 result
             });
             let result = task

@@ -34,7 +34,7 @@ const DECISION_LIFETIME: Duration = Duration::from_secs(10);
 const CACHE_BYTES_MAX: u64 = 6 << 20;
 /// The size of a cached decision, excluding its strings.
 const DECISION_BYTES: usize = 512;
-/// The most concurrent reviews, for all callers together.
+/// The most concurrent reviews for one caller.
 const CONCURRENT_REVIEWS: usize = 64;
 /// Denials per second for one caller, far more than typing mistakes cause.
 const DENIALS_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
@@ -226,6 +226,8 @@ impl Impersonation {
         self.single_flight
             .run(
                 key.clone(),
+                &key.caller.name,
+                None,
                 Arc::clone(self).send_review(key.clone(), is_last),
             )
             .await

@@ -14,6 +14,7 @@
 //!
 //! The caches are bounded, and store digests instead of tokens.
 
+mod account_names;
 mod algorithm;
 mod claims;
 mod compact;
@@ -38,6 +39,7 @@ use self::key_ring::{REFETCH_MIN, Verification};
 use super::bearer::TokenDigest;
 use super::cache;
 
+pub(super) use self::account_names::AccountNames;
 pub use self::key_ring::{KeyRing, KeySource, KeysFuture, KeysOutage};
 pub use self::keys::{KeySet, KeySetError};
 pub use self::oidc::ClaimMapping;
@@ -260,6 +262,11 @@ pub(super) fn peek(token: &str) -> Option<UnverifiedClaims> {
             .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
         issuer: jwt.issuer,
     })
+}
+
+/// The `sub` claim of a token that has been verified before.
+pub(super) fn subject(token: &str) -> Option<String> {
+    claims::text(&Compact::parse(token)?.claims(), "sub").map(str::to_owned)
 }
 
 impl std::fmt::Debug for CachedUser {

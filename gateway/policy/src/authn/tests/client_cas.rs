@@ -125,7 +125,7 @@ async fn watch_is_served_as_soon_as_a_starting_apiserver_responds() {
         let options = IdentifyOptions {
             outwaits_start,
             allows_expired_proof: true,
-            passed_token: None,
+            ..IdentifyOptions::default()
         };
         let result = authn
             .identify_with(node.peer.ip(), &node, &headers, IN_2026, options)

@@ -36,7 +36,7 @@ use super::bearer::TokenDigest;
 use super::cache;
 use super::jwt;
 use super::limits::{GlobalLimit, Source, SourceLimit};
-use super::review::{ReviewError, Reviewer};
+use super::review::{REVIEW_TIMEOUT, REVIEW_WAIT, ReviewError, Reviewer};
 use super::single_flight::SingleFlight;
 
 pub use self::counts::TokenReviewCounts;
@@ -44,11 +44,11 @@ pub use self::counts::TokenReviewCounts;
 /// The capacity of each cache of rejections.
 const REJECTED_MAX: u64 = 16_384;
 
-/// The most concurrent reviews of unknown tokens. A review takes milliseconds, so this allows
-/// thousands per second.
+/// The most concurrent reviews of unknown tokens from one address. A review takes milliseconds, so
+/// this allows thousands per second.
 const CONCURRENT_UNKNOWN: usize = 64;
 
-/// The most concurrent reviews of known tokens.
+/// The most concurrent reviews of one user's known tokens.
 const CONCURRENT_KNOWN: usize = 32;
 
 /// How long an acceptance is cached near or after the token's expiry. kube-apiserver accepts a
@@ -92,22 +92,20 @@ impl Default for TokenReviewsOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReviewWait {
-    /// Until it has taken [`REVIEW_WAIT`](super::REVIEW_WAIT).
+    /// Until it has taken [`REVIEW_WAIT`].
     Short,
     /// Until it ends.
     Long,
+    /// Until it has taken [`REVIEW_TIMEOUT`] if it is the token's first, and otherwise as `Short`.
+    First,
 }
 
 impl ReviewWait {
-    async fn run(
-        self,
-        flights: &Flights,
-        key: (TokenDigest, Purpose),
-        review: impl Future<Output = Result<ReviewResult, ReviewError>> + Send + 'static,
-    ) -> Result<ReviewResult, ReviewError> {
+    fn limit(self, is_first: bool) -> Option<Duration> {
         match self {
-            ReviewWait::Short => flights.run_briefly(key, review).await,
-            ReviewWait::Long => flights.run(key, review).await,
+            ReviewWait::First if is_first => Some(REVIEW_TIMEOUT),
+            ReviewWait::First | ReviewWait::Short => Some(REVIEW_WAIT),
+            ReviewWait::Long => None,
         }
     }
 }
@@ -135,6 +133,9 @@ pub struct TokenReviews {
     /// Known tokens whose last review rejected them, or that got a 401. These entries do not
     /// expire, so a valid signature cannot restore such a token during an outage.
     known_rejected: Cache<TokenDigest, TokenRejection>,
+    /// Known tokens for which a review has failed. The next one is not their first.
+    failed: Cache<TokenDigest, ()>,
+    pub(super) accounts: jwt::AccountNames,
     unknown: Flights,
     known: Flights,
     /// Limits the rejected tokens of each client address.
@@ -224,6 +225,11 @@ impl TokenReviews {
                 .max_capacity(REJECTED_MAX)
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
+            failed: Cache::builder()
+                .max_capacity(REJECTED_MAX)
+                .time_to_live(lifetime)
+                .build(),
+            accounts: jwt::AccountNames::new(),
             unknown: SingleFlight::new(CONCURRENT_UNKNOWN),
             known: SingleFlight::new(CONCURRENT_KNOWN),
             failure_limit: SourceLimit::new(options.failures_per_second),
@@ -366,8 +372,14 @@ impl TokenReviews {
             }
             Ok(result)
         };
+        let client = presented.source.to_string();
         self.unknown
-            .run((digest, Purpose::Decision), Box::pin(reviewing))
+            .run(
+                (digest, Purpose::Decision),
+                &client,
+                None,
+                Box::pin(reviewing),
+            )
             .await
     }
 
@@ -396,7 +408,19 @@ impl TokenReviews {
         }
         let key = (presented.digest, Purpose::Decision);
         let review = self.renewal(presented.token, key, presented.unix_now);
-        wait.run(&self.known, key, review).await.ok()
+        let client = self.owner(presented.token, presented.digest).await;
+        self.known
+            .run(key, &client, wait.limit(false), review)
+            .await
+            .ok()
+    }
+
+    /// The user of a known token.
+    async fn owner(&self, token: &str, digest: TokenDigest) -> String {
+        match self.accepted.get(&digest).await {
+            Some(accepted) => accepted.user.name.clone(),
+            None => jwt::subject(token).unwrap_or_default(),
+        }
     }
 
     /// Reviews a known token before the gateway acts for one of its requests.
@@ -407,10 +431,25 @@ impl TokenReviews {
         unix_now: Duration,
         wait: ReviewWait,
     ) -> Option<ReviewResult> {
-        let key = (digest, Purpose::Request);
-        wait.run(&self.known, key, self.renewal(token, key, unix_now))
+        let (key, arrived) = ((digest, Purpose::Request), clock::now());
+        let is_first = !self.accepted.contains_key(&digest) && !self.failed.contains_key(&digest);
+        let (client, review) = (
+            self.owner(token, digest).await,
+            self.renewal(token, key, unix_now),
+        );
+        let result = self
+            .known
+            .run(key, &client, wait.limit(is_first), review)
             .await
-            .ok()
+            .ok();
+        // A slow review that this request has joined may have checked the token too long before it.
+        let age_max = self.recent_for.max(REVIEW_WAIT);
+        let is_outdated =
+            |last: Accepted| arrived.saturating_duration_since(last.reviewed_at) > age_max;
+        if wait == ReviewWait::First && self.accepted.get(&digest).await.is_some_and(is_outdated) {
+            return None;
+        }
+        result
     }
 
     /// The review of a known token, for a task of its own.
@@ -425,11 +464,13 @@ impl TokenReviews {
             if let Some(result) = this.cached(digest, purpose).await {
                 return Ok(result);
             }
-            let result = this.send_review(&token, digest, unix_now, purpose).await?;
-            if let Err(rejection) = result {
-                this.known_rejected.insert(digest, rejection).await;
+            let result = this.send_review(&token, digest, unix_now, purpose).await;
+            match &result {
+                Ok(Ok(_)) => {}
+                Ok(Err(rejection)) => this.known_rejected.insert(digest, *rejection).await,
+                Err(_) => this.failed.insert(digest, ()).await,
             }
-            Ok(result)
+            Ok(result?)
         })
     }
 
@@ -442,6 +483,9 @@ impl TokenReviews {
         (reviewed_at, unix_now): (Instant, Duration),
     ) -> Arc<UserInfo> {
         let old = self.accepted.get(&digest).await;
+        if old.is_none() {
+            self.accounts.learn_audience(token).await;
+        }
         // Reuse the `Arc` of an unchanged user, because other caches compare users by pointer.
         let user = match old {
             Some(old) if *old.user == user => old.user,

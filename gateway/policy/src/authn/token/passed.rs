@@ -9,9 +9,27 @@ use std::sync::Arc;
 use sluice_core::identity::UserInfo;
 
 use super::{PresentedToken, Purpose, ReviewResult, ReviewWait, TokenRejection, TokenReviews};
-use crate::authn::review::ReviewError;
+use crate::authn::review::{REVIEW_WAIT, ReviewError};
 
 impl TokenReviews {
+    /// The service account of a token that no review has named yet, if its signature shows that.
+    pub(in crate::authn) fn signed_account(
+        &self,
+        presented: PresentedToken<'_>,
+        is_passed: bool,
+    ) -> Option<Arc<UserInfo>> {
+        // Unless it is passed on, a rejected token falls under the limits for invalid ones.
+        if self.accepted.contains_key(&presented.digest)
+            || (!is_passed && self.known_rejected.contains_key(&presented.digest))
+            || !self.is_reviewable(presented.token)
+        {
+            return None;
+        }
+        self.accounts
+            .user(presented.token, presented.unix_now)
+            .map(Arc::new)
+    }
+
     /// `signed` is the user that the token's signature proves. `wait` applies to an unknown token.
     pub(in crate::authn) async fn name_caller(
         self: &Arc<Self>,
@@ -37,12 +55,16 @@ impl TokenReviews {
         let review = self.renewal(token, key, unix_now);
         // An apiserver closes the shared connection on which it gets an invalid token.
         if self.known_rejected.contains_key(&digest) || expiry.is_some_and(|end| end <= unix_now) {
-            return Ok(match self.known.run_briefly(key, review).await {
+            let result = self
+                .known
+                .run(key, &user.name, Some(REVIEW_WAIT), review)
+                .await;
+            return Ok(match result {
                 Ok(Err(TokenRejection::Invalid)) => Err(TokenRejection::Invalid),
                 _ => Ok(user),
             });
         }
-        self.known.run_in_background(key, review);
+        self.known.run_in_background(key, &user.name, review);
         Ok(Ok(user))
     }
 
@@ -67,6 +89,9 @@ impl TokenReviews {
                 None => Ok(this.send_review(&token, digest, unix_now, purpose).await?),
             }
         });
-        wait.run(&self.unknown, (digest, purpose), review).await
+        let client = presented.source.to_string();
+        self.unknown
+            .run((digest, purpose), &client, wait.limit(true), review)
+            .await
     }
 }

@@ -1,16 +1,19 @@
 //! Tests tokens that are passed on.
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use sluice_core::identity::UNVERIFIED;
 use tokio::time::sleep;
 
 use super::*;
+use crate::authn::jwt::tests::signer::Signer;
+use crate::authn::jwt::{KeySource, KeysFuture};
 use crate::authn::{IdentifyOptions, SelfReview};
 
 /// The caller's name or the status code, and the time that it took.
 async fn name(authn: &Authenticator, token: &str, wait: ReviewWait) -> (String, Duration) {
     let options = IdentifyOptions {
         passed_token: Some(wait),
+        names_by_signature: true,
         ..IdentifyOptions::default()
     };
     let (client, headers, started) = (connection_from("192.0.2.1"), bearer(token), Instant::now());
@@ -26,6 +29,26 @@ async fn name(authn: &Authenticator, token: &str, wait: ReviewWait) -> (String, 
 
 async fn briefly(authn: &Authenticator, token: &str) -> (String, Duration) {
     name(authn, token, ReviewWait::Short).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_token_is_unverified_only_if_its_review_fails_or_times_out() {
+    let latency = Duration::from_secs(6);
+    let cluster = with_latency(latency);
+    let authn = with_recent_reviews(&cluster);
+    let first = async |token: &str| name(&authn, token, ReviewWait::First).await;
+    // The last one also waits for a permit.
+    let tokens = Vec::from_iter((0..=CONCURRENT_UNKNOWN).map(|n| format!("good-{n}")));
+    assert_eq!(
+        join_all(tokens.iter().map(async |token| first(token).await.0)).await,
+        tokens
+    );
+    FakeCluster::set(&cluster.is_down, true);
+    assert_eq!(first("good").await, (UNVERIFIED.into(), latency));
+    FakeCluster::set(&cluster.hangs, true);
+    for wait in [REVIEW_TIMEOUT, Duration::ZERO] {
+        assert_eq!(first("good").await, (UNVERIFIED.into(), wait));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,5 +148,127 @@ async fn token_review_is_sent_only_before_a_stream_would_be_closed() {
     assert_eq!(
         status_of(&authn, &connection_from("192.0.2.1"), "other").await,
         UNAVAILABLE
+    );
+}
+
+const AGENT: &str = "system:serviceaccount:ns:agent";
+const LATENCY: Duration = Duration::from_secs(6);
+
+impl KeySource for Signer {
+    fn fetch(&self) -> KeysFuture<'_> {
+        Box::pin(std::future::ready(Ok(self.json_set().into())))
+    }
+}
+
+/// Slowly accepts every token as the user `reviewed`, except those of two accounts.
+struct SlowCluster;
+
+impl Reviewer for SlowCluster {
+    fn post(&self, _path: &'static str, review: Bytes) -> ReviewFuture<'_> {
+        let review: Value = serde_json::from_slice(&review).unwrap();
+        let subject = jwt::subject(review["spec"]["token"].as_str().unwrap());
+        Box::pin(async move {
+            sleep(LATENCY).await;
+            match subject.unwrap().rsplit(':').next() {
+                Some("hangs") => std::future::pending().await,
+                Some("fails") => Err(ReviewerOutage("webhook".to_owned())),
+                _ => Ok(
+                    r#"{"status": {"authenticated": true, "user": {"username": "reviewed"}}}"#
+                        .into(),
+                ),
+            }
+        })
+    }
+}
+
+async fn with_account_keys() -> (Authenticator, Signer) {
+    let tokens = TokenReviews::new(Arc::new(SlowCluster), TokenReviewsOptions::default());
+    let authn = Authenticator::new(AuthenticatorOptions {
+        tokens: Some(Arc::new(tokens.with_recent_for(Duration::from_secs(4)))),
+        ..AuthenticatorOptions::default()
+    });
+    let signer = Signer::new("ES256", "k");
+    authn.refresh_account_keys(&signer).await;
+    (authn, signer)
+}
+
+/// ECDSA makes each token with these claims a new one.
+fn claims(account: &str, audience: &str) -> Value {
+    json!({"iss": "cluster", "aud": [audience], "exp": UNIX_NOW.as_secs() + 600,
+        "sub": format!("system:serviceaccount:ns:{account}"),
+        "kubernetes.io": {"namespace": "ns", "serviceaccount": {"name": account}}})
+}
+
+async fn confirm_first(authn: &Authenticator, token: &str) -> (bool, Duration) {
+    let (digest, headers, started) = (TokenDigest::of(token), bearer(token), Instant::now());
+    let result = authn
+        .confirm_token(digest, &headers, UNIX_NOW, ReviewWait::First)
+        .await;
+    (
+        result.unwrap() != Confirmation::Unavailable,
+        started.elapsed(),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn signature_names_an_account_at_once_and_any_doubt_gets_a_review() {
+    let (authn, signer) = with_account_keys().await;
+    let (valid, mut expired) = (claims("agent", "cluster"), claims("agent", "cluster"));
+    expired["exp"] = 1.into();
+    let (named, reviewed) = ((AGENT, Duration::ZERO), ("reviewed", LATENCY));
+    for (token, (user, wait)) in [
+        (signer.sign(&valid), named),
+        (signer.sign(&expired), reviewed),
+        (Signer::new("ES256", "k").sign(&valid), reviewed),
+        (
+            Signer::new("ES256", "new").sign(&claims("agent", "api")),
+            reviewed,
+        ),
+        (signer.sign(&claims("agent", "api")), reviewed),
+        (signer.sign(&claims("agent", "api")), named),
+        (signer.sign(&claims("agent", "vault")), reviewed),
+    ] {
+        assert_eq!(
+            name(&authn, &token, ReviewWait::First).await,
+            (user.into(), wait)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn signature_grants_nothing_and_only_the_first_review_is_awaited() {
+    let (authn, signer) = with_account_keys().await;
+    let [agent, fails] = ["agent", "fails"].map(|account| signer.sign(&claims(account, "cluster")));
+    let late = async {
+        sleep(Duration::from_secs(5)).await;
+        confirm_first(&authn, &agent).await.0
+    };
+    assert_eq!(
+        tokio::join!(confirm_first(&authn, &agent), late),
+        ((true, LATENCY), false)
+    );
+    assert_eq!(confirm_first(&authn, &agent).await, (false, REVIEW_WAIT));
+    for wait in [LATENCY, REVIEW_WAIT] {
+        assert_eq!(confirm_first(&authn, &fails).await, (false, wait));
+    }
+    assert_eq!(
+        status_of(&authn, &connection_from("192.0.2.1"), &fails).await,
+        UNAVAILABLE
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_reviews_of_one_account_or_address_delay_no_other() {
+    let (authn, signer) = with_account_keys().await;
+    for _ in 0..600 {
+        for audience in ["cluster", "unknown"] {
+            briefly(&authn, &signer.sign(&claims("hangs", audience))).await;
+        }
+    }
+    let token = || signer.sign(&claims("agent", "cluster"));
+    assert_eq!(confirm_first(&authn, &token()).await, (true, LATENCY));
+    assert_eq!(
+        status_of(&authn, &connection_from("192.0.2.2"), &token()).await,
+        OK
     );
 }
