@@ -15,7 +15,7 @@ use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::Pem;
 use sluice_guard::ClusterGuards;
-use sluice_policy::authn::{Authenticator, ClientCas};
+use sluice_policy::authn::Authenticator;
 use sluice_policy::overload::{self, Overload};
 use sluice_policy::rules::{FlowTable, LiveState, SpecError};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
@@ -273,9 +273,9 @@ impl Assembler {
         self.clusters.get(name).map(Arc::clone)
     }
 
-    pub(super) fn client_cas(&self, name: &str) -> Option<Arc<ClientCas>> {
+    pub(super) fn active_authenticator(&self, name: &str) -> Option<Arc<Authenticator>> {
         let authn = self.authenticators.get(name)?;
-        authn.authenticator.client_cas().cloned()
+        Some(Arc::clone(&authn.authenticator))
     }
 
     /// Checks a cluster's new settings, or starts the cluster if it is new.

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_util::future::join_all;
 use sluice_config::{FilePath, GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::runtime::clock;
+use sluice_policy::authn::ClientCas;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -51,8 +52,42 @@ pub(crate) enum UserLookupError {
 #[derive(Default)]
 pub(super) struct Checks {
     tasks: Vec<AbortOnDropHandle<()>>,
+    probers: Vec<CaProber>,
     pub(super) serves_pods: Arc<AtomicBool>,
     pub(super) statuses: Arc<Statuses>,
+}
+
+/// The probes of one cluster's client CAs. They have a task of their own, so that a slow check
+/// cannot delay a revocation, and a reload does not close their connections.
+struct CaProber {
+    /// Replaced whenever the cluster, its CAs or their probes change.
+    cas: Arc<ClientCas>,
+    status: Arc<Status>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl CaProber {
+    fn reuse_or_start(
+        previous: &mut Vec<CaProber>,
+        cluster: &Arc<Cluster>,
+        cas: &Arc<ClientCas>,
+        files: ClientCaFiles,
+    ) -> Self {
+        let is_current =
+            |prober: &CaProber| Arc::ptr_eq(&prober.cas, cas) && !prober.task.is_finished();
+        if let Some(index) = previous.iter().position(is_current) {
+            return previous.swap_remove(index);
+        }
+        let (cas, status) = (Arc::clone(cas), Arc::<Status>::default());
+        let probing = live::client_cas::monitor(
+            Arc::clone(cluster),
+            Arc::clone(&cas),
+            files,
+            Arc::clone(&status),
+        );
+        let task = AbortOnDropHandle::new(tokio::spawn(probing));
+        CaProber { cas, status, task }
+    }
 }
 
 impl Checks {
@@ -70,14 +105,19 @@ impl Checks {
                 finding.log();
             }
         }
-        let mut statuses = Vec::new();
+        let (mut statuses, mut previous) = (Vec::new(), std::mem::take(&mut self.probers));
         let tasks = rules.clusters.iter().filter_map(|it| {
             let (needs, serves_pods) = (needs(config, rules, it), Arc::clone(&self.serves_pods));
-            let status = Arc::<Status>::default();
-            statuses.push((needs.spec.name.clone(), Arc::clone(&status)));
-            let name = &needs.spec.name;
-            let (cluster, cas) = (assembler.cluster(name)?, assembler.client_cas(name));
-            let task = live::monitor(cluster, cas, needs, serves_pods, status);
+            let (name, mut status) = (&needs.spec.name, Arc::<Status>::default());
+            let cluster = assembler.cluster(name)?;
+            let authenticator = assembler.active_authenticator(name)?;
+            if let Some((cas, files)) = authenticator.client_cas().zip(needs.client_cas.clone()) {
+                let prober = CaProber::reuse_or_start(&mut previous, &cluster, cas, files);
+                status = Arc::clone(&prober.status);
+                self.probers.push(prober);
+            }
+            statuses.push((name.clone(), Arc::clone(&status)));
+            let task = live::monitor(cluster, authenticator, needs, serves_pods, status);
             Some(AbortOnDropHandle::new(tokio::spawn(task)))
         });
         self.tasks = tasks.collect();
@@ -158,7 +198,7 @@ pub(crate) async fn rbac(
             .await?
             .ok_or(CheckError::CredentialRejected)?,
     };
-    Ok(rights::manifest(&needs.roles, &user)? + &live::ca_probe::flow_schema(&needs)?)
+    Ok(rights::manifest(&needs.roles, &user)?)
 }
 
 /// Asks an apiserver for the gateway's user name. `None` if it does not accept the credential.
@@ -247,8 +287,9 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         roles.push(Role::published_cas());
     }
     let accounts = cluster.spec.clients.service_accounts.as_ref();
-    if accounts.is_some_and(|it| it.key_files.is_empty()) {
-        roles.push(Role::signing_keys());
+    let needs_keys = accounts.is_some_and(|accounts| accounts.key_files.is_empty());
+    if needs_keys || cluster.spec.clients.token_review.is_some() {
+        roles.push(Role::signing_keys(needs_keys));
     }
     if let Some(DiscoverySpec::Kubernetes { .. }) = spec.discovery {
         roles.push(Role::discovery());

@@ -4,21 +4,22 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, StatusCode};
+use http::header::AUTHORIZATION;
+use http::{HeaderName, HeaderValue, StatusCode};
 use rustls_pki_types::CertificateDer;
-use serde_json::json;
-use sluice_core::identity::ANONYMOUS;
 use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_kube::{Client, Limits, Path, Request};
 use sluice_policy::authn::{ClientAuthority, ClientCas};
 use sluice_proxy::upstream::{Cluster, Direct};
 
-use super::identity::FLOW_SCHEMA;
-use super::{Needs, certificates};
+use super::certificates;
 
 /// The user of the probes that `init` issues.
 pub(crate) const PROBE_USER: &str = "sluice-client-ca-probe";
+
+/// The group in an [`authentication_check`]. The apiserver quotes it in its error.
+const MARKER: &str = "sluice-authentication-check";
 
 /// A probe that expires within this time is not used, because an apiserver's clock may be ahead.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
@@ -123,70 +124,54 @@ pub(super) async fn present(
     (certificate, key): (&FileOrInline, &FileOrInline),
     open: Option<Arc<Direct>>,
 ) -> (Response, Option<Arc<Direct>>) {
+    let request = || authentication_check("/api");
     if let Some(connection) = open
-        && let Some(response) = send(&connection).await
+        && let Some(response) = send(&connection, request()).await
     {
         return (response, Some(connection));
     }
-    if let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await
-        && let Some(response) = send(&connection).await
-    {
-        return (response, Some(Arc::new(connection)));
+    let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await else {
+        return (Response::Unknown, None);
+    };
+    let mut response = send(&connection, request()).await;
+    if response == Some(Response::Accepted) {
+        // An apiserver without a client CA takes the connection for anonymous. Only then does it
+        // read this invalid token.
+        let token = HeaderValue::from_static("Bearer sluice-client-ca-probe");
+        response = send(&connection, request().header(AUTHORIZATION, token)).await;
     }
-    (Response::Unknown, None)
+    let kept = (response == Some(Response::Accepted)).then(|| Arc::new(connection));
+    (response.unwrap_or(Response::Unknown), kept)
 }
 
-async fn send(connection: &Direct) -> Option<Response> {
-    // A read, because admission webhooks can fail or answer any create, also a review. Without its
-    // FlowSchema it may be queued, and then gets a 429 after a quarter of this timeout.
-    let request = Request::get(Path::fixed("/api")).param("timeout", "12s");
+/// A request that impersonates a group but no user. An apiserver rejects it right after
+/// authentication, so it waits for no queue, authorizer, admission webhook or etcd.
+pub(crate) fn authentication_check(path: &'static str) -> Request {
+    let group = HeaderName::from_static("impersonate-group");
+    Request::get(Path::fixed(path)).header(group, HeaderValue::from_static(MARKER))
+}
+
+async fn send(connection: &Direct, request: Request) -> Option<Response> {
     let limits = Limits {
         timeout: ClientCas::PROOF_LIFETIME,
         ..Limits::SMALL
     };
     let response = Client::new(connection, limits).send(request).await.ok()?;
-    Some(interpret(
-        response.status,
-        &response.headers,
-        &response.body,
-    ))
+    Some(interpret(response.status, &response.body))
 }
 
-fn interpret(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Response {
+fn interpret(status: StatusCode, body: &[u8]) -> Response {
+    // A proxy can send the same status. A chained gateway has the wording, but not the marker.
+    let body = String::from_utf8_lossy(body);
+    let is_expected = body.contains(MARKER) || body.contains("without impersonating a user");
     match status {
         StatusCode::UNAUTHORIZED => Response::Rejected,
-        // An apiserver without any CA asks for no certificate. A 403 names its user only in the message.
-        StatusCode::FORBIDDEN if String::from_utf8_lossy(body).contains(ANONYMOUS) => {
-            Response::Rejected
+        // Older apiservers return 500.
+        StatusCode::BAD_REQUEST | StatusCode::INTERNAL_SERVER_ERROR if is_expected => {
+            Response::Accepted
         }
-        StatusCode::OK | StatusCode::FORBIDDEN => Response::Accepted,
-        // API Priority and Fairness comes after authentication, but the 429 of a shutdown before it.
-        StatusCode::TOO_MANY_REQUESTS if headers.contains_key(FLOW_SCHEMA) => Response::Accepted,
         _ => Response::Unknown,
     }
-}
-
-/// The FlowSchema of the probes as commented YAML, if the cluster accepts certificates.
-pub(crate) fn flow_schema(needs: &Needs) -> Result<String, serde_saphyr::ser::Error> {
-    if needs.client_cas.is_none() {
-        return Ok(String::new());
-    }
-    let yaml = serde_saphyr::to_string(&json!({
-        "apiVersion": "flowcontrol.apiserver.k8s.io/v1",
-        "kind": "FlowSchema",
-        "metadata": {"name": PROBE_USER, "labels": {"app.kubernetes.io/part-of": "sluice"}},
-        "spec": {
-            "priorityLevelConfiguration": {"name": "exempt"},
-            "matchingPrecedence": 449,
-            "rules": [{
-                "subjects": [{"kind": "User", "user": {"name": PROBE_USER}}],
-                "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/api"]}],
-            }],
-        },
-    }))?;
-    Ok(format!(
-        "---\n# Clients with certificates wait for this one request, so it must not queue.\n{yaml}"
-    ))
 }
 
 #[cfg(test)]
@@ -196,24 +181,16 @@ mod tests {
 
     #[test]
     fn only_a_response_from_behind_authentication_proves_a_ca() {
-        let none = HeaderMap::new();
-        let queued = HeaderMap::from_iter([(FLOW_SCHEMA.parse().unwrap(), 1.into())]);
-        for (status, headers, body, expected) in [
-            (200, &none, "", Accepted),
-            (403, &none, r#"User \"probe\" cannot get"#, Accepted),
-            (
-                403,
-                &none,
-                r#"User \"system:anonymous\" cannot get"#,
-                Rejected,
-            ),
-            (401, &none, "", Rejected),
-            (429, &queued, "", Accepted),
-            (429, &none, "", Unknown),
-            (503, &none, "", Unknown),
+        for (status, body, expected) in [
+            (400, "Groups:[sluice-authentication-check]", Accepted),
+            (500, "requested [] without impersonating a user", Accepted),
+            (400, "The SSL certificate error", Unknown),
+            (500, "", Unknown),
+            (401, "", Rejected),
+            (429, "", Unknown),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(interpret(status, headers, body.as_bytes()), expected);
+            assert_eq!(interpret(status, body.as_bytes()), expected);
         }
     }
 

@@ -89,8 +89,10 @@ impl<'a> Prober<'a> {
             }
             false => cluster.endpoints_to_check(),
         };
+        // An overloaded endpoint is unready now and then, and is slow to connect to again.
+        let all = cluster.endpoints();
         self.connections
-            .retain(|(_, id), _| self.endpoints.contains(id));
+            .retain(|(_, id), _| all.iter().any(|endpoint| endpoint.id == *id));
         for (index, probe) in self.probes.iter_mut().enumerate() {
             probe.find_roots(self.authority, clock::wall());
             probe.responses.retain(|id, _| self.endpoints.contains(id));
@@ -252,7 +254,7 @@ pub(super) async fn check(cluster: &Cluster, needs: &Needs) -> Vec<Finding> {
 }
 
 /// Keeps `cas` current until it is dropped.
-pub(super) async fn monitor(
+pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
     cas: Arc<ClientCas>,
     files: ClientCaFiles,

@@ -10,15 +10,14 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use sluice_core::runtime::clock;
-use sluice_policy::authn::ClientCas;
+use sluice_policy::authn::Authenticator;
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::status::Status;
 use super::{
-    Logged, Needs, certificates, client_cas, identity, published_cas, rights, settings, unusable,
-    visit_all,
+    Logged, Needs, certificates, identity, published_cas, rights, settings, unusable, visit_all,
 };
+use crate::control::issuer::ClusterKeys;
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
 
@@ -38,6 +37,7 @@ const ERRORS_EVERY: Duration = Duration::from_secs(60);
 
 struct Monitor {
     cluster: Arc<Cluster>,
+    authenticator: Arc<Authenticator>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
@@ -55,18 +55,14 @@ struct Monitor {
 /// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
 pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
-    cas: Option<Arc<ClientCas>>,
+    authenticator: Arc<Authenticator>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
 ) {
-    // A task of its own, so that a slow check cannot delay a revocation.
-    let _probing = cas.zip(needs.client_cas.clone()).map(|(cas, files)| {
-        let probing = client_cas::monitor(Arc::clone(&cluster), cas, files, Arc::clone(&status));
-        AbortOnDropHandle::new(tokio::spawn(probing))
-    });
     let mut monitor = Monitor {
         cluster: Arc::clone(&cluster),
+        authenticator,
         needs,
         serves_pods,
         status,
@@ -157,7 +153,13 @@ impl Monitor {
         }
         // Apiservers restart, and one that is down is no error of this gateway.
         findings.iter_mut().for_each(|it| it.is_error = false);
-        let visits = visit_all(cluster, needs, &checkable).await;
+        let keys = async {
+            if !checkable.is_empty() {
+                let source = ClusterKeys(Arc::clone(cluster));
+                self.authenticator.refresh_account_keys(&source).await;
+            }
+        };
+        let (visits, ()) = tokio::join!(visit_all(cluster, needs, &checkable), keys);
         for visit in &visits {
             let before = self.access.get(&visit.endpoint).cloned();
             let access = visit.access.clone().or_else(|| before.clone());

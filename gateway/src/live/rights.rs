@@ -153,10 +153,13 @@ impl Role {
         }
     }
 
-    pub(crate) fn signing_keys() -> Self {
+    pub(crate) fn signing_keys(is_required: bool) -> Self {
         let rules = vec![rule(&["get"], "", "/openid/v1/jwks")];
         let purpose = "verifying service account tokens";
-        Role::new("sluice-signing-keys", purpose, rules)
+        Role {
+            is_required,
+            ..Role::new("sluice-signing-keys", purpose, rules)
+        }
     }
 
     /// Each resource is `plural` or `plural.group`.

@@ -28,7 +28,6 @@ use self::survey::Survey;
 use super::check::{block_on, finish, format_diagnostics};
 use super::kubeconfig::KubeconfigTarget;
 use crate::control;
-use crate::live::ca_probe::flow_schema;
 use crate::live::token::Lifetime;
 
 const EXISTING: &str = "Existing credentials, instead of issued ones";
@@ -201,7 +200,7 @@ async fn validate(
     if distrust.iter().any(|it| it.is_error) {
         return Err(InitError::UntrustedCa);
     }
-    Ok(crate::live::rights::manifest(&needs.roles, &user)? + &flow_schema(&needs)?)
+    Ok(crate::live::rights::manifest(&needs.roles, &user)?)
 }
 
 fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
