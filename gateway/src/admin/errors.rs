@@ -9,7 +9,7 @@ use axum::routing::get;
 use serde::Serialize;
 
 use super::AdminHandles;
-use super::answer::items;
+use super::answer::json;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 #[derive(Serialize)]
@@ -21,14 +21,15 @@ struct UpstreamError {
 }
 
 pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {
-    let handler = async move || items(&recent(&snapshot.load()));
+    let handler = async move || json(&recent(&snapshot.load()));
     Router::new().route("/admin/v1/errors", get(handler))
 }
 
-fn recent(snapshot: &RoutingSnapshot) -> Vec<UpstreamError> {
-    let mut errors = Vec::new();
+fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
+    let (mut errors, mut unverified) = (Vec::new(), 0);
     for route in snapshot.routes() {
         if let Target::Upstream(cluster) = &route.target {
+            unverified += cluster.recent_errors().unverified();
             let counts = cluster.recent_errors().counts().into_iter();
             errors.extend(counts.map(|error| UpstreamError {
                 cluster: Arc::clone(&route.name),
@@ -39,5 +40,5 @@ fn recent(snapshot: &RoutingSnapshot) -> Vec<UpstreamError> {
         }
     }
     errors.sort_by_cached_key(|error| (Reverse(error.count), error.cause.clone()));
-    errors
+    serde_json::json!({"items": errors, "unverified": unverified})
 }

@@ -284,6 +284,7 @@ components:
       required: [items]
       properties:
         items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, cause: *string, count: *integer } } }
+        unverified: { type: integer, description: "Requests whose caller's review failed or timed out" }
     RuleFiles:
       type: object
       required: [generation, digest, items]

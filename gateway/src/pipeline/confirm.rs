@@ -4,10 +4,10 @@
 //! apiservers' load.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::StatusCode;
 use sluice_core::identity::UserInfo;
+use sluice_core::request::Verb;
 use sluice_core::status::{Refusal, Stage};
 use sluice_kube::Limits;
 use sluice_policy::authn::{
@@ -21,8 +21,8 @@ use crate::snapshot::Target;
 /// A credential that has named the caller, but may have been revoked since.
 #[derive(Clone, Copy)]
 pub(super) enum Unconfirmed {
-    /// It is passed on. `wait` is what remains of the request's time for reviews.
-    Token { digest: TokenDigest, wait: Duration },
+    /// It is passed on.
+    Token { digest: TokenDigest },
     /// The proof of its CA has expired. The request must not be forwarded without a new one.
     Certificate,
 }
@@ -37,26 +37,26 @@ pub(super) async fn may_serve(exchange: &mut Exchange, is_stale: bool) -> bool {
     match unconfirmed {
         Unconfirmed::Certificate => is_outage || require_ca_proof(exchange).await.is_ok(),
         // Boxed, here and below, so that other requests do not carry these futures.
-        Unconfirmed::Token { digest, wait } => {
-            Box::pin(is_token_valid(exchange, digest, wait, is_outage)).await
+        Unconfirmed::Token { digest } => {
+            Box::pin(is_token_valid(exchange, digest, is_outage)).await
         }
     }
 }
 
-async fn is_token_valid(
-    exchange: &mut Exchange,
-    digest: TokenDigest,
-    wait: Duration,
-    is_outage: bool,
-) -> bool {
+async fn is_token_valid(exchange: &mut Exchange, digest: TokenDigest, is_outage: bool) -> bool {
+    // The lists and watches of a rollout cost a slow apiserver far more than their reviews.
+    let wait = match exchange.info.get().verb() {
+        Verb::List | Verb::Watch => ReviewWait::First,
+        _ => ReviewWait::Short,
+    };
     // Also in an outage, because an apiserver that is not ready may still revoke tokens.
-    match tokio::time::timeout(wait, confirm_token(exchange, digest, ReviewWait::Short)).await {
-        Ok(Ok(Confirmation::Recent | Confirmation::Renewed)) => {
+    match confirm_token(exchange, digest, wait).await {
+        Ok(Confirmation::Recent | Confirmation::Renewed) => {
             // The response was authorized for the groups of an earlier review.
             let current = authenticate(exchange, passing(ReviewWait::Short)).await;
             current.is_ok_and(|(user, _)| user == *real_user(exchange))
         }
-        Ok(Err(_)) => false,
+        Err(_) => false,
         _ => {
             let (authenticator, wall) =
                 (&exchange.route.get().authenticator, exchange.trace.wall());
@@ -115,7 +115,7 @@ pub(super) async fn confirm_caller(
 
 async fn review_caller(exchange: &mut Exchange) -> Result<Option<Caller>, Refusal> {
     require_ca_proof(exchange).await?;
-    if let Some(Unconfirmed::Token { digest, .. }) = exchange.unconfirmed
+    if let Some(Unconfirmed::Token { digest }) = exchange.unconfirmed
         && confirm_token(exchange, digest, ReviewWait::Long).await? == Confirmation::Unavailable
     {
         return Ok(None);
@@ -124,7 +124,7 @@ async fn review_caller(exchange: &mut Exchange) -> Result<Option<Caller>, Refusa
         Some(_) => authenticate(exchange, passing(ReviewWait::Long)).await?.0,
         None => Arc::clone(real_user(exchange)),
     };
-    exchange.trace.set_user(&user);
+    record_unreviewed(exchange, &user);
     let (caller, _) = impersonate(exchange, user).await?;
     let (info, headers) = (exchange.info.get(), exchange.request.headers());
     let authenticator = &exchange.route.get().authenticator;
@@ -132,6 +132,15 @@ async fn review_caller(exchange: &mut Exchange) -> Result<Option<Caller>, Refusa
         .effective_user(caller, info, headers)
         .await
         .map(Some)
+}
+
+/// Names the caller in the audit event, with the target of an impersonation that only the apiserver
+/// authorizes.
+pub(super) fn record_unreviewed(exchange: &mut Exchange, real: &Arc<UserInfo>) {
+    match Caller::requested(real, exchange.request.headers()) {
+        Some(requested) => exchange.trace.set_impersonation(&requested),
+        None => exchange.trace.set_user(real),
+    }
 }
 
 fn passing(wait: ReviewWait) -> IdentifyOptions {

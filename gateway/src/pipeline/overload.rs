@@ -60,7 +60,7 @@ impl<B: Backend> Backend for Queued<B> {
         let (overload, mut permit) = (exchange.overload.as_ref(), None);
         if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
             let arrived = clock::now();
-            let mut caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
+            let caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
             let admitted = if let Some(seats) = exchange.seats.take() {
                 *seats
             } else {
@@ -79,8 +79,6 @@ impl<B: Backend> Backend for Queued<B> {
                 exchange.request.extensions_mut().insert(preferred);
             }
             permit = Some(admitted);
-            // Unverified callers share one name.
-            caller.is_exempt |= exchange.is_unverified;
             if !exchange.is_probe
                 && let Some(write) = overload.start_write(exchange.info.get(), caller, arrived)
             {

@@ -89,7 +89,7 @@ impl Cluster {
 
     async fn start_with(has_gateway: bool, is_observing: bool) -> Cluster {
         let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
-        let pki = ClusterPki::new(dir.path(), &[]);
+        let pki = ClusterPki::new(dir.path(), &[("opaque", "otto", &[])]);
         let (store, apiserver) = start_apiserver(&parts, dir.path(), &pki).await;
         let kit = kit(&parts, dir.path(), &pki);
         let direct = kit.kubectl(kit.direct(&apiserver));

@@ -33,7 +33,10 @@ type Steps = VecDeque<(Instant, u64)>;
 
 /// The 5xx and 429 responses of the last five minutes, and the requests that got no response.
 #[derive(Debug, Default)]
-pub struct RecentErrors(Mutex<HashMap<(u16, String), Steps>>);
+pub struct RecentErrors {
+    causes: Mutex<HashMap<(u16, String), Steps>>,
+    unverified: Mutex<Steps>,
+}
 
 /// How often one error occurred.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,33 +98,47 @@ impl RecentErrors {
             cause => cause,
         };
         let (key, now) = ((code.as_u16(), cause.to_owned()), clock::now());
-        let mut causes = self.0.lock();
+        let mut causes = self.causes.lock();
         if causes.len() >= CAUSES_MAX && !causes.contains_key(&key) {
             let rarest = causes.iter().min_by_key(|(_, steps)| total(steps, now));
             if let Some(rarest) = rarest.map(|(key, _)| key.clone()) {
                 causes.remove(&rarest);
             }
         }
-        let steps = causes.entry(key).or_default();
-        match steps.back_mut() {
-            Some((start, count)) if now < *start + STEP => *count += 1,
-            _ => {
-                steps.retain(|(start, _)| now < *start + WINDOW);
-                steps.push_back((now, 1));
-            }
-        }
+        increment(causes.entry(key).or_default(), now);
+    }
+
+    /// Counts a request whose caller's review has failed or timed out.
+    pub fn count_unverified(&self) {
+        increment(&mut self.unverified.lock(), clock::now());
+    }
+
+    /// The recent requests of [`RecentErrors::count_unverified`].
+    #[must_use]
+    pub fn unverified(&self) -> u64 {
+        total(&self.unverified.lock(), clock::now())
     }
 
     /// The errors, in no particular order.
     #[must_use]
     pub fn counts(&self) -> Vec<ErrorCount> {
-        let (causes, now) = (self.0.lock(), clock::now());
+        let (causes, now) = (self.causes.lock(), clock::now());
         let counts = causes.iter().map(|((code, cause), steps)| ErrorCount {
             code: *code,
             cause: cause.clone(),
             count: total(steps, now),
         });
         counts.filter(|error| error.count > 0).collect()
+    }
+}
+
+fn increment(steps: &mut Steps, now: Instant) {
+    match steps.back_mut() {
+        Some((start, count)) if now < *start + STEP => *count += 1,
+        _ => {
+            steps.retain(|(start, _)| now < *start + WINDOW);
+            steps.push_back((now, 1));
+        }
     }
 }
 

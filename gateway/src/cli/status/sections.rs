@@ -183,7 +183,13 @@ pub(super) struct UpstreamError {
     count: u64,
 }
 
-pub(super) fn errors(list: List<UpstreamError>) -> Vec<Line> {
+#[derive(Deserialize)]
+pub(super) struct Errors {
+    items: Vec<UpstreamError>,
+    unverified: Option<u64>,
+}
+
+pub(super) fn errors(list: Errors) -> Vec<Line> {
     let failures = list.items.iter().filter(|error| error.code >= 500);
     let is_failing = failures.map(|error| error.count).sum::<u64>() >= SERVER_ERRORS_MIN;
     let line = |error: UpstreamError| {
@@ -193,5 +199,12 @@ pub(super) fn errors(list: List<UpstreamError>) -> Vec<Line> {
         );
         Line::new(is_failing && error.code >= 500, text)
     };
-    list.items.into_iter().map(line).collect()
+    let unverified = list.unverified.filter(|count| *count > 0).map(|count| {
+        let text = format!("{count} x unverified caller: its review failed or timed out");
+        Line::new(count >= SERVER_ERRORS_MIN, text)
+    });
+    unverified
+        .into_iter()
+        .chain(list.items.into_iter().map(line))
+        .collect()
 }

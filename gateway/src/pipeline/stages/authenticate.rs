@@ -1,26 +1,25 @@
 //! Finds out who makes a request, and authorizes impersonation.
 //!
-//! What the apiserver checks itself waits for reviews no longer than [`REVIEW_WAIT`], and then goes
-//! on unverified, unless that could evade a ban or a breaker. Before the gateway acts for such a
-//! caller, later layers [confirm](crate::pipeline::confirm) it.
+//! A caller waits for the reviews that name it. If they fail or take over [`REVIEW_TIMEOUT`], what
+//! the apiserver checks itself goes on unverified, unless that could evade a ban or a breaker. Before
+//! the gateway acts for a caller, later layers [confirm](crate::pipeline::confirm) it.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::header::EXPECT;
 use http::{Request, StatusCode, Version};
 use sluice_core::body::{Body, Overdue};
 use sluice_core::identity::UserInfo;
-use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use sluice_policy::authn::{
-    Caller, Confirmation, Credential, IdentifyOptions, REVIEW_WAIT, ReviewWait,
+    Caller, Confirmation, Credential, IdentifyOptions, REVIEW_TIMEOUT, ReviewWait,
 };
 use sluice_proxy::upstream::IdentityMode;
 
 use super::limit::could_refuse_some_caller;
 use crate::pipeline::confirm::{
     Unconfirmed, authenticate, cluster, confirm_token, impersonate, is_impersonating,
+    record_unreviewed,
 };
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
@@ -52,24 +51,29 @@ impl RequestStage for Authenticate {
 
 /// Records the caller before impersonation is authorized, so that the audit log says who tried.
 async fn identify(exchange: &mut Exchange) -> Result<Caller, Refusal> {
-    let deadline = exchange.trace.received() + REVIEW_WAIT;
     let (user, credential) = real_caller(exchange).await?;
     exchange.trace.set_user(&user);
     if credential == Credential::UnverifiedToken {
+        count_unverified(exchange);
+        if could_refuse_some_caller(exchange) {
+            let message = "the bearer token could not be verified, and a rule or a breaker may apply to its user";
+            return Err(Refusal::unavailable(Stage::Authn, message));
+        }
         return Ok(leave_to_apiserver(exchange, user));
     }
+    exchange.unconfirmed = unconfirmed(exchange, credential);
     let (caller, is_constrained) = match is_impersonating(exchange) && sends_real_caller(exchange) {
         // Boxed, here and below, so that other requests do not carry these futures.
-        true => match Box::pin(try_impersonate(exchange, &user, deadline)).await? {
-            Some(allowed) => allowed,
-            None => {
-                exchange.unconfirmed = unconfirmed(exchange, credential, deadline);
-                return Ok(leave_to_apiserver(exchange, user));
+        true => match Box::pin(try_impersonate(exchange, &user)).await? {
+            Some(allowed) => {
+                // In `passThrough` mode, the result lacks the target.
+                record_unreviewed(exchange, &user);
+                allowed
             }
+            None => return Ok(leave_to_apiserver(exchange, user)),
         },
         false => impersonate(exchange, user).await?,
     };
-    exchange.unconfirmed = unconfirmed(exchange, credential, deadline);
     exchange.trace.set_impersonation(&caller);
     // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
     if caller.impersonator.is_some() && (credential == Credential::None || is_constrained) {
@@ -84,18 +88,13 @@ async fn real_caller(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credenti
         cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
     });
     let mut options = IdentifyOptions::default();
-    options.passed_token = passes_tokens.then_some(ReviewWait::Short);
+    options.passed_token = passes_tokens.then_some(ReviewWait::First);
+    options.names_by_signature = true;
     options.allows_expired_proof = true;
     // Each error doubles an informer's pause, which would outlast the start of the apiservers.
     options.outwaits_start = exchange.info.get().is_watch();
     let (mut user, mut credential) = authenticate(exchange, options).await?;
-    let must_wait = match credential {
-        Credential::UnverifiedToken => could_refuse_some_caller(exchange),
-        Credential::UnprovenCertificate => !may_be_stale_read(exchange),
-        _ => false,
-    };
-    if must_wait {
-        options.passed_token = passes_tokens.then_some(ReviewWait::Long);
+    if credential == Credential::UnprovenCertificate && !may_be_stale_read(exchange) {
         options.allows_expired_proof = false;
         (user, credential) = authenticate(exchange, options).await?;
     }
@@ -118,16 +117,11 @@ async fn real_caller(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credenti
 }
 
 /// What later layers must confirm before they act for the caller.
-fn unconfirmed(
-    exchange: &Exchange,
-    credential: Credential,
-    deadline: Instant,
-) -> Option<Unconfirmed> {
+fn unconfirmed(exchange: &Exchange, credential: Credential) -> Option<Unconfirmed> {
     match credential {
         Credential::UnprovenCertificate => Some(Unconfirmed::Certificate),
         Credential::ReviewedToken(digest) if exchange.passed_credential.is_some() => {
-            let wait = deadline.saturating_duration_since(clock::now());
-            Some(Unconfirmed::Token { digest, wait })
+            Some(Unconfirmed::Token { digest })
         }
         _ => None,
     }
@@ -149,26 +143,30 @@ fn sends_real_caller(exchange: &Exchange) -> bool {
 async fn try_impersonate(
     exchange: &mut Exchange,
     user: &Arc<UserInfo>,
-    deadline: Instant,
 ) -> Result<Option<(Caller, bool)>, Refusal> {
     if could_refuse_some_caller(exchange) {
         return impersonate(exchange, Arc::clone(user)).await.map(Some);
     }
-    let authenticator = &exchange.route.get().authenticator;
-    if authenticator.is_impersonation_costly(exchange.request.headers()) {
-        return Ok(None);
-    }
+    let deadline = exchange.trace.received() + REVIEW_TIMEOUT;
     let has_token = !matches!(exchange.passed_credential, None | Some(Credential::None));
     let reviewing = impersonate(exchange, Arc::clone(user));
     match tokio::time::timeout_at(deadline.into(), reviewing).await {
-        Ok(Ok(allowed)) => Ok(Some(allowed)),
+        Ok(Ok(allowed)) => return Ok(Some(allowed)),
         Ok(Err(refusal)) => match refusal.code {
             // A cached denial may be outdated.
-            StatusCode::FORBIDDEN if has_token => Ok(None),
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Ok(None),
-            _ => Err(refusal),
+            StatusCode::FORBIDDEN if has_token => return Ok(None),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {}
+            _ => return Err(refusal),
         },
-        Err(_elapsed) => Ok(None),
+        Err(_elapsed) => {}
+    }
+    count_unverified(exchange);
+    Ok(None)
+}
+
+fn count_unverified(exchange: &Exchange) {
+    if let Some(cluster) = cluster(exchange) {
+        cluster.recent_errors().count_unverified();
     }
 }
 
@@ -177,6 +175,7 @@ async fn try_impersonate(
 fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Caller {
     (exchange.cache, exchange.observing_cache) = (None, None);
     exchange.is_unverified = true;
+    record_unreviewed(exchange, &caller);
     Caller {
         impersonator: is_impersonating(exchange).then(|| Arc::clone(&caller)),
         user: caller,

@@ -157,7 +157,7 @@ pub(super) async fn a_caller_without_a_name_has_a_batch(cluster: &Cluster) {
     let operator = Operator::new(cluster, "system:sluice:unverified");
     let admin = Operator::new(cluster, "token-admin");
     admin
-        .kubectl("create rolebinding nameless --clusterrole=edit --serviceaccount=default:default")
+        .kubectl("create rolebinding nameless --clusterrole=edit --user=otto")
         .await;
     cluster
         .create(MAPS, &json!({"metadata": {"name": "nameless"}}))
@@ -184,8 +184,7 @@ pub(super) async fn a_caller_without_a_name_has_a_batch(cluster: &Cluster) {
         .unwrap()
         .parse()
         .unwrap();
-    config["users"][0]["user"] =
-        json!({"token": admin.kubectl("create token default").await.trim()});
+    config["users"][0]["user"] = json!({"token": "opaque"});
     fs::write(&admin.kubectl.config, config.to_string()).unwrap();
     admin
         .kubectl(&format!("delete --raw {MAPS}/nameless"))

@@ -37,6 +37,7 @@ pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers
     (plane.kubectl).ok_with(&["create", "-f", "-"], &webhook.to_string());
     until_reviews_get(plane, 500).await;
     new_callers(plane, site).await;
+    unverified_callers_are_reported(plane, site).await;
 
     let silent = TcpListener::bind(&address).await.unwrap();
     tokio::join!(new_callers(plane, site), known_callers(callers));
@@ -74,6 +75,7 @@ async fn new_callers(plane: &K3sLikeCluster, site: &RunningGateway) {
         (None, Some(token.as_str()), None, 200),
         (None, Some(&token), Some("dave"), 200),
         (None, Some(&token), Some("nobody"), 403),
+        (None, Some("opaque"), None, 200),
         (None, Some("forged"), None, 401),
         (Some(&portal), None, Some("dave"), 200),
         (Some(&portal), None, Some("nobody"), 403),
@@ -86,11 +88,43 @@ async fn new_callers(plane: &K3sLikeCluster, site: &RunningGateway) {
             assert_eq!(status, expected, "{port}: {token:?} as {target:?}");
         }
     }
-    let unknown = plane.client(site.port, None).with_token(&token);
-    assert_eq!(unknown.once("GET", BANNED, "").await.unwrap().status, 503);
+    // A service account has its name without a review.
+    for (token, expected) in [(token.as_str(), 403), ("opaque", 503)] {
+        let client = plane.client(site.port, None).with_token(token);
+        assert_eq!(
+            client.once("GET", BANNED, "").await.unwrap().status,
+            expected
+        );
+    }
     let groups: String = (0..70).map(|n| format!("--as-group=team-{n} ")).collect();
     let server = format!("--server=https://127.0.0.1:{}", site.port);
     plane.kubectl(&format!("{server} --as=dave {groups}get --raw /api"));
+}
+
+async fn unverified_callers_are_reported(plane: &K3sLikeCluster, site: &RunningGateway) {
+    let client = plane.client(site.port, Some(&plane.admin));
+    for _ in 0..10 {
+        assert_eq!(read_as(&client, Some("erin")).await, 403);
+    }
+    let status = plane.sluice("status --kubeconfig site/admin.kubeconfig", 1);
+    assert!(status.contains("x unverified caller"), "{status}");
+    let request = client
+        .request("GET", "/api")
+        .header("impersonate-user", "erin");
+    let connection = client.http2().await.unwrap();
+    let response = connection
+        .exchange(request.body(Full::default()).unwrap())
+        .await
+        .unwrap();
+    let event = super::trail::find(
+        plane,
+        "site/state/audit.log",
+        &response.headers,
+        "ResponseComplete",
+    )
+    .await;
+    assert_eq!(event["user"]["username"], "root");
+    assert_eq!(event["impersonatedUser"]["username"], "erin");
 }
 
 async fn read_as(client: &Client, target: Option<&str>) -> u16 {

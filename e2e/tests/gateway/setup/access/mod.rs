@@ -85,6 +85,7 @@ async fn start() -> (K3sLikeCluster, Authority) {
         ] {
             apiserver.replace_flag(&format!("--{flag}={}", dir.join(file).display()));
         }
+        fs::write(dir.join("tokens.csv"), "opaque,otto,1,workers\n").unwrap();
         apiserver.replace_flag("--anonymous-auth=true");
     })
     .await;

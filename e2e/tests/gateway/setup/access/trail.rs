@@ -36,7 +36,12 @@ pub(super) fn has_no_tokens(plane: &K3sLikeCluster) {
     assert!(log.contains("SelfSubjectReview") && !log.contains(r#""token":"eyJ"#));
 }
 
-async fn find(plane: &K3sLikeCluster, log: &str, response: &http::HeaderMap, stage: &str) -> Value {
+pub(super) async fn find(
+    plane: &K3sLikeCluster,
+    log: &str,
+    response: &http::HeaderMap,
+    stage: &str,
+) -> Value {
     let id = response["audit-id"].to_str().unwrap();
     eventually(&format!("{stage} in {log}"), LIMIT, || async {
         let text = plane.read(log);
