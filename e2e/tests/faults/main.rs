@@ -12,6 +12,7 @@
 mod audits;
 mod clients;
 mod cut_off;
+mod degraded;
 mod files;
 mod frames;
 mod freezable_proxy;

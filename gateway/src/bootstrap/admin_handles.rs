@@ -37,6 +37,7 @@ pub(super) struct Sources<'a> {
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) store: Option<Store>,
     pub(super) drain: Drain,
+    pub(super) is_cut_off: Arc<AtomicBool>,
     pub(super) shutdown_requested: CancellationToken,
 }
 
@@ -52,6 +53,7 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
         telemetry,
         store,
         drain,
+        is_cut_off,
         shutdown_requested,
     } = sources;
     let access = config
@@ -86,7 +88,7 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
                 .text()
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))
         }),
-        health: Arc::new(health(&snapshot, &control, store, &drain)),
+        health: Arc::new(health(&snapshot, &control, store, &drain, is_cut_off)),
         control: Arc::new(ProcessControl {
             control,
             snapshot,
@@ -105,6 +107,7 @@ fn health(
     control: &ControlHandle,
     store: Option<Store>,
     drain: &Drain,
+    is_cut_off: Arc<AtomicBool>,
 ) -> HealthChecks {
     let checks = HealthChecks::new();
     if let Some(store) = store.clone().filter(Store::is_replicated) {
@@ -144,7 +147,17 @@ fn health(
     let snapshot = Arc::clone(snapshot);
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
-        check_clusters(&snapshot.load(), was_ready.load(Ordering::Relaxed))
+        let snapshot = snapshot.load();
+        // All replicas see the same slow apiservers, so their clients would have nowhere to go.
+        if was_ready.load(Ordering::Relaxed)
+            && !is_cut_off.load(Ordering::Relaxed)
+            && gauges::clusters(&snapshot)
+                .iter()
+                .any(|cluster| cluster.has_degraded_endpoint())
+        {
+            return Ok(());
+        }
+        check_clusters(&snapshot, was_ready.load(Ordering::Relaxed))
             .map_err(|error| error.to_string())?;
         was_ready.store(true, Ordering::Relaxed);
         Ok(())

@@ -5,6 +5,7 @@
 //! possible.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use sluice_apiserver::{ApiOptions, ApiServer};
@@ -74,6 +75,8 @@ pub(super) struct Process {
     pub(super) handover: Option<HandoverServer>,
     pub(super) limits: Limits,
     pub(super) health: Arc<admin::HealthChecks>,
+    /// No apiserver responds.
+    pub(super) is_cut_off: Arc<AtomicBool>,
     /// Keeps this replica in the `kubernetes` Service.
     pub(super) publisher: Option<crate::publish::Publisher>,
 }
@@ -352,7 +355,9 @@ impl<'a> BaseComponents<'a> {
         let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let status = Arc::new(move || super::overload::status(&reported.load()));
         let routes = routes.merge(admin::overload::routes(status));
+        let is_cut_off = Arc::<AtomicBool>::default();
         let handles = admin_handles::handles(admin_handles::Sources {
+            is_cut_off: Arc::clone(&is_cut_off),
             config,
             live: Arc::clone(&live),
             breakers,
@@ -409,6 +414,7 @@ impl<'a> BaseComponents<'a> {
             stop_background,
             handover: None,
             health,
+            is_cut_off,
             publisher: None,
             limits,
         }

@@ -15,13 +15,14 @@ use arc_swap::ArcSwap;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use sluice_core::runtime::clock;
-use sluice_kube::{Client, Limits, Path, Request};
+use sluice_kube::{Client, Limits};
 use sluice_proxy::upstream::{Cluster, ProbeFailure};
 use tokio::time::{sleep, sleep_until};
 
 use super::gauges;
 use super::process::Process;
 use crate::admin::Probe;
+use crate::live::ca_probe::authentication_check;
 use crate::snapshot::RoutingSnapshot;
 
 /// Leaves a load balancer five seconds to react before the clients reconnect.
@@ -37,24 +38,34 @@ const REPEAT_MIN: Duration = Duration::from_secs(20);
 const REPEAT_MAX: Duration = Duration::from_secs(300);
 
 impl Process {
-    /// Starts the monitor and its readiness check, unless this is the single gateway. The embedded
-    /// API server needs no apiserver, so its clients stay too.
+    /// Starts the monitor, and for a replica its readiness check. The single gateway keeps its
+    /// clients, and so does the embedded API server, which needs no apiserver.
     pub(super) fn monitor_reachability(&self, snapshot: &Arc<ArcSwap<RoutingSnapshot>>) {
-        if self.timeouts.is_single || self.serves_api {
+        if self.serves_api {
             return;
         }
-        let is_cut_off = Arc::new(AtomicBool::new(false));
-        let reported = Arc::clone(&is_cut_off);
-        self.health.register("reachability", Probe::Ready, move || {
-            match reported.load(Ordering::Relaxed) {
-                true => Err("no apiserver responds to this replica".to_owned()),
-                false => Ok(()),
-            }
-        });
+        let (is_cut_off, is_replica) = (Arc::clone(&self.is_cut_off), !self.timeouts.is_single);
+        if is_replica {
+            let reported = Arc::clone(&is_cut_off);
+            self.health.register("reachability", Probe::Ready, move || {
+                match reported.load(Ordering::Relaxed) {
+                    true => Err("no apiserver responds to this replica".to_owned()),
+                    false => Ok(()),
+                }
+            });
+        }
         let (snapshot, drain) = (Arc::clone(snapshot), self.drain.clone());
+        let move_clients = move || {
+            if is_replica {
+                tracing::warn!(
+                    "no apiserver responds; asking clients to reconnect to another replica"
+                );
+                drain.move_clients();
+            }
+        };
         let stop = self.stop_background.child_token();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
-            monitor(&*snapshot, &is_cut_off, || drain.move_clients()).await;
+            monitor(&*snapshot, &is_cut_off, move_clients).await;
         }));
     }
 }
@@ -64,7 +75,7 @@ trait Apiservers {
     /// Whether the last probe of each one ended without a response.
     fn are_silent(&self) -> bool;
 
-    /// Whether any responds to a request that, unlike a probe, needs neither etcd nor a new
+    /// Whether any responds to a request that, unlike a probe, needs no etcd, authorizer or new
     /// connection, and may be slow.
     fn ping(&self, timeout: Duration) -> impl Future<Output = bool> + Send;
 }
@@ -98,24 +109,31 @@ async fn ping_endpoint(cluster: Arc<Cluster>, endpoint: Arc<str>, timeout: Durat
         timeout,
         ..Limits::SMALL
     };
-    let request = Request::get(Path::fixed("/livez/ping"));
+    let request = authentication_check("/livez/ping");
     Client::new(&transport, limits).send(request).await.is_ok()
 }
 
 async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_clients: impl Fn()) {
+    // A slow apiserver gets as much more time as its last response took.
+    let mut latency = Duration::ZERO;
     loop {
+        let responded = clock::now();
         until(|| apiservers.are_silent()).await;
-        let turn_unready = async {
-            sleep(UNREADY_AFTER).await;
-            is_cut_off.store(true, Ordering::Relaxed);
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            biased; // a recovery comes first
-            () = until(|| !apiservers.are_silent()) => {}
-            () = move_until_response(apiservers, &move_clients) => {}
-            () = turn_unready => {}
+        if clock::since(responded) > UNREADY_AFTER {
+            latency = Duration::ZERO;
         }
+        let started = clock::now();
+        let turn_unready = async {
+            sleep(UNREADY_AFTER + latency).await;
+            is_cut_off.store(true, Ordering::Relaxed);
+            std::future::pending().await
+        };
+        latency = tokio::select! {
+            biased; // a recovery comes first
+            () = until(|| !apiservers.are_silent()) => Duration::ZERO,
+            () = move_until_response(apiservers, &move_clients) => clock::since(started).min(FIRST_MOVE_AFTER),
+            never = turn_unready => never,
+        };
         if is_cut_off.swap(false, Ordering::Relaxed) {
             tracing::info!("an apiserver responds again");
         }
@@ -129,7 +147,6 @@ async fn move_until_response(apiservers: &impl Apiservers, move_clients: &impl F
             true = apiservers.ping(wait) => return,
             () = sleep(wait) => {}
         }
-        tracing::warn!("no apiserver responds; asking clients to reconnect to another replica");
         move_clients();
         (wait, next_wait) = (next_wait, (next_wait * 3).min(REPEAT_MAX));
     }
@@ -202,6 +219,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_apiserver_that_is_too_slow_for_probes_moves_no_client() {
         assert_eq!(simulate(900, Some(3)).await, (vec![], false));
-        assert!(simulate(900, Some(8)).await.0.is_empty());
+        for seconds in 900..909 {
+            assert_eq!(simulate(seconds, Some(8)).await, (vec![], false));
+        }
     }
 }

@@ -156,7 +156,11 @@ impl Task {
     }
 
     async fn connect(&mut self, cluster: &Cluster) -> Result<Api, PublishError> {
-        let endpoints = cluster.usable_endpoints();
+        let mut endpoints = cluster.usable_endpoints();
+        // Without its heartbeats, the others would remove a replica that still serves.
+        if endpoints.is_empty() && cluster.has_degraded_endpoint() {
+            endpoints = cluster.endpoints_to_check();
+        }
         self.attempts = self.attempts.wrapping_add(1);
         let endpoint = endpoints.get(self.attempts % endpoints.len().max(1));
         let mut api = Api::connect(cluster, endpoint.ok_or(PublishError::NoApiserver)?).await?;

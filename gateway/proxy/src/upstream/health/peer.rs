@@ -129,6 +129,19 @@ impl Cluster {
         checkable.map(|it| Arc::clone(&it.id)).collect()
     }
 
+    /// Whether an endpoint fails its health checks but may still serve, as with a slow etcd: it is
+    /// neither down nor starting, and has not rejected the gateway.
+    #[must_use]
+    pub fn has_degraded_endpoint(&self) -> bool {
+        let view = self.view();
+        view.endpoints().any(|endpoint| {
+            let status = &endpoint.probe_status;
+            let rejects = status.is_unauthorized()
+                || matches!(*status.peer.access.lock(), Access::Rejected(_));
+            endpoint.is_unready() && !status.is_starting() && !rejects && !view.excludes(endpoint)
+        })
+    }
+
     /// Records the result of a check. It does not affect which endpoint gets a request.
     pub fn set_access(&self, endpoint: &str, access: Access) {
         if let Some(found) = self.view().endpoints().find(|it| &*it.id == endpoint) {
