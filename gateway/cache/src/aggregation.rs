@@ -192,6 +192,13 @@ impl Aggregation {
         }
     }
 
+    fn publish(&self, shared: &Shared, origins: &Origins) {
+        self.origins.store(Arc::new(origins.clone()));
+        if let Some(cache) = shared.cache.upgrade() {
+            cache.feed_started.notify_waiters();
+        }
+    }
+
     async fn follow(&self, shared: &Shared) -> Result<(), Error> {
         let endpoints = shared.cluster.endpoints_by_preference();
         let Some(endpoint) = endpoints.first() else {
@@ -206,7 +213,7 @@ impl Aggregation {
         }
         let version = page.list.resource_version.clone();
         drop(page);
-        self.origins.store(Arc::new(origins.clone()));
+        self.publish(shared, &origins);
         self.is_forbidden.store(false, Ordering::Relaxed);
         self.settled.cancel();
         let mut watch = client.watch(&all, &version, WATCH_SECONDS).await?;
@@ -216,7 +223,7 @@ impl Aggregation {
                 Event::Deleted(object) => origins.update(&object, false)?,
                 Event::Bookmark(_) => continue,
             }
-            self.origins.store(Arc::new(origins.clone()));
+            self.publish(shared, &origins);
         }
         Ok(())
     }

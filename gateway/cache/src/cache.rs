@@ -95,7 +95,7 @@ pub struct Cache {
     /// The same for the resources that have an automatic feed.
     automatic_resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
     pub(crate) overlapping_lists: Arc<OverlappingLists>,
-    /// Notified when a feed begins to take reads.
+    /// Notified when a feed begins to take reads, or when changed APIServices may let one begin.
     pub(crate) feed_started: Arc<Notify>,
     /// Copied on change, so that requests take no lock.
     pub(crate) feeds: ArcSwap<Vec<Arc<Feed>>>,

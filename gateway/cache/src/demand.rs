@@ -11,6 +11,7 @@ use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use sluice_core::runtime::clock;
 
+use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::eviction::pays;
 use crate::feed::{Feed, FeedKey, Phase, Usage};
@@ -112,7 +113,8 @@ impl Cache {
     pub(crate) fn meet_demand(&self, key: &FeedKey, demand: &Demand) -> Option<Arc<Feed>> {
         let running = self.serving_feed(&key.group, &key.version, &key.resource, key.encoding);
         let now = clock::now();
-        if running.is_some() || !demand.pays(false, now) {
+        let is_local = || self.aggregation.origin(&key.group, &key.version) == Origin::Local;
+        if running.is_some() || !is_local() || !demand.pays(false, now) {
             return running;
         }
         self.start_automatic_feed(key.clone(), |usage| usage.note_paying(now))

@@ -58,7 +58,7 @@ pub(crate) struct WatchOptions {
 }
 
 impl WatchOptions {
-    /// Whether its events show where the cache could take it over.
+    /// Whether the cache could take it over even if no object changes.
     pub(crate) fn shows_progress(self) -> bool {
         self.sends_bookmarks || self.after.is_some()
     }

@@ -1,21 +1,21 @@
 //! The watch cache, as a layer around the forwarding backend.
 
 use std::convert::Infallible;
+use std::time::Instant;
 
 use futures_util::future::Either;
 use http::{Method, Response};
 use sluice_cache::{Admission, Observation, Outcome};
 use sluice_core::body::Body;
 use sluice_core::mode::Mode;
-use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_policy::overload::{Caller, Overload, Permit};
+use sluice_policy::overload::{Overload, Permit};
 use tower::{ServiceExt as _, service_fn};
 
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
-use super::overload::{QueueWait, caller_of};
+use super::overload::caller_of;
 
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
@@ -44,28 +44,21 @@ async fn read(
         return upstream.oneshot(exchange).await;
     };
     let context = exchange.context();
-    let (info, headers) = (exchange.info.get(), exchange.request.headers());
+    // Copies, because confirming the caller needs the whole exchange.
+    let (info, headers) = (
+        exchange.info.get().clone(),
+        exchange.request.headers().clone(),
+    );
     let mut admission = ReadAdmission {
-        overload: exchange.overload.as_deref(),
-        info,
-        caller: caller_of(exchange.caller.get(), exchange.client, &exchange.admission),
-        wait: QueueWait {
-            trace: &mut exchange.trace,
-            since: None,
-        },
+        exchange: &mut exchange,
+        queued_since: None,
         seats: None,
     };
     let outcome = cache
-        .read_under(&context, info, headers, &mut admission)
+        .read_under(&context, &info, &headers, &mut admission)
         .await;
     let seats = admission.seats.take();
-    drop(admission);
-    if let Outcome::Served(_, is_stale) = outcome
-        && !super::confirm::may_serve(&mut exchange, is_stale).await
-    {
-        drop(outcome);
-        return Box::pin(upstream.oneshot(exchange)).await;
-    }
+    drop((admission, info, headers));
     exchange.trace.set_cache_result(&outcome);
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),
@@ -82,37 +75,54 @@ async fn read(
     }
 }
 
-/// Lets a list wait in the overload policy's queue while the cache may still serve it.
+/// Confirms the caller, and lets a list wait in the overload policy's queue while the cache may still
+/// serve it.
 struct ReadAdmission<'a> {
-    overload: Option<&'a Overload>,
-    info: &'a RequestInfo,
-    caller: Caller<'a>,
-    wait: QueueWait<'a>,
+    exchange: &'a mut Exchange,
+    queued_since: Option<Instant>,
     seats: Option<Result<Box<Permit>, Refusal>>,
 }
 
 impl Admission for ReadAdmission<'_> {
+    fn is_caller_known(&self) -> bool {
+        !self.exchange.is_unverified
+    }
+
+    async fn confirm_caller(&mut self, is_stale: bool) -> bool {
+        super::confirm::may_serve(self.exchange, is_stale).await
+    }
+
     fn is_short_of_capacity(&self) -> bool {
-        self.overload.is_some_and(Overload::is_short_of_capacity)
+        let overload = self.exchange.overload.as_deref();
+        overload.is_some_and(Overload::is_short_of_capacity)
     }
 
     fn has_fair_queue(&self) -> bool {
-        self.overload
-            .is_some_and(|overload| overload.settings().mode == Mode::Enforce)
+        let overload = self.exchange.overload.as_deref();
+        overload.is_some_and(|overload| overload.settings().mode == Mode::Enforce)
     }
 
     async fn wait_for_seats(&mut self) {
-        if let Some(overload) = self.overload {
-            let entry = overload.enter(self.info, self.caller, clock::now());
-            if entry.is_queued() {
-                self.note_queued();
-            }
+        let exchange = &mut *self.exchange;
+        if let Some(overload) = &exchange.overload {
+            let caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
+            let entry = overload.enter(exchange.info.get(), caller, clock::now());
+            self.queued_since = entry.is_queued().then(clock::now);
             self.seats = Some(overload.wait(entry).await.map(Box::new));
         }
     }
 
     fn note_queued(&mut self) {
-        self.wait.since = Some(clock::now());
+        self.queued_since.get_or_insert_with(clock::now);
+    }
+}
+
+/// The wait is also recorded if the client gives up.
+impl Drop for ReadAdmission<'_> {
+    fn drop(&mut self) {
+        if let Some(since) = self.queued_since {
+            self.exchange.trace.record_wait(since);
+        }
     }
 }
 

@@ -21,7 +21,8 @@ impl<B: Backend> Backend for Renewing<B> {
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
         let (caller, headers) = (exchange.caller.get(), exchange.request.headers());
-        let cache = (exchange.cache.as_ref()).filter(|_| caller.impersonator.is_none());
+        let cache = (exchange.cache.as_ref())
+            .filter(|_| caller.impersonator.is_none() && !exchange.is_unverified);
         let renewal = cache.and_then(|it| it.renewal(exchange.info.get(), &caller.user, headers));
         match renewal.filter(|_| !headers.contains_key(EXPECT)) {
             None => Either::Left(self.0.call(exchange)),

@@ -159,12 +159,13 @@ impl Cache {
         admission: &mut impl Admission,
     ) -> Outcome {
         let (group, version) = (info.group(), info.version());
-        if !self
+        let is_local = self
             .aggregation
             .is_local(&self.shared, group, version)
-            .await
-        {
-            return Outcome::Forward(Forwarding::new(Miss::Aggregated, info.is_watch()));
+            .await;
+        if !is_local || !admission.is_caller_known() {
+            return Box::pin(self.forward_unchecked(context, info, headers, is_local, admission))
+                .await;
         }
         let mut attempt = self.attempt(context, info, headers);
         let mut meter = None;
@@ -196,11 +197,15 @@ impl Cache {
         let attempt = attempt.ok().map(|attempt| attempt.for_queue(is_fair));
         self.queue((context, info), attempt.as_ref(), admission, &mut outcome)
             .await;
+        if let Outcome::Served(_, is_stale) = outcome
+            && !admission.confirm_caller(is_stale).await
+        {
+            outcome = Outcome::Forward(Forwarding::new(Miss::Unreviewed, info.is_watch()));
+            self.queue((context, info), None, admission, &mut outcome)
+                .await;
+        }
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
-            && !matches!(
-                forwarding.miss,
-                Miss::Parameters | Miss::TooLarge | Miss::Unavailable
-            )
+            && forwarding.miss != Miss::Parameters
         {
             forwarding.relay = Relay::new(self, attempt);
         }
@@ -220,6 +225,37 @@ impl Cache {
             }
             _ => outcome,
         }
+    }
+
+    /// Forwards a read whose caller is unknown, or whose API is not known to be local. A watch can
+    /// still be taken over, because the apiserver authorizes it and the relay waits for the APIService.
+    async fn forward_unchecked(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+        is_local: bool,
+        admission: &mut impl Admission,
+    ) -> Outcome {
+        let miss = if is_local {
+            Miss::Unreviewed
+        } else {
+            Miss::Aggregated
+        };
+        let mut forwarding = Forwarding::new(miss, info.is_watch());
+        if info.is_watch()
+            && self.aggregation.origin(info.group(), info.version()) != Origin::Aggregated
+            && let Ok(attempt) = self.attempt(context, info, headers)
+        {
+            forwarding.relay = Relay::new(self, &attempt);
+            forwarding.meter = Meter::new(self, &attempt, || false);
+        }
+        let mut outcome = Outcome::Forward(forwarding);
+        if is_local {
+            self.queue((context, info), None, admission, &mut outcome)
+                .await;
+        }
+        outcome
     }
 
     fn attempt<'a>(

@@ -27,8 +27,20 @@ pub(super) const SMALL_RESOURCE_BYTES: u64 = 1 << 20;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 const QUEUE_RETRY: Duration = Duration::from_millis(250);
 
-/// The overload protection that one read has to pass if it is forwarded.
+/// What one read has to pass outside the cache: a check of its credential if it is served, and
+/// overload protection if it is forwarded.
 pub trait Admission {
+    /// False if only an apiserver can tell who the caller is. The read is then forwarded.
+    fn is_caller_known(&self) -> bool {
+        true
+    }
+
+    /// Whether the credential is still valid. Called once the cache has a response, which it
+    /// otherwise discards.
+    fn confirm_caller(&mut self, _is_stale: bool) -> impl Future<Output = bool> + Send {
+        std::future::ready(true)
+    }
+
     /// While this holds, consistent reads wait for the cache although forwarding might be quicker.
     fn is_short_of_capacity(&self) -> bool;
 

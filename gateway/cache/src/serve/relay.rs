@@ -100,11 +100,13 @@ impl Progress {
             *self = Progress::Unknown;
             return None;
         };
+        let is_change = || contains(TYPE_WITHIN, "MODIFIED") || contains(TYPE_WITHIN, "DELETED");
         let cut = match *self {
             Progress::Listing if is_bookmark && contains(frame.len(), INITIAL_EVENTS_END) => {
                 Some(Cut::After(revision))
             }
-            Progress::Listing if is_bookmark && !is_streaming_list => None,
+            // Initial events only add objects, so they are over.
+            Progress::Listing if !is_streaming_list && (is_bookmark || is_change()) => None,
             // Nothing marks the last event of a transaction, and a bookmark can precede it. Only
             // the revisions below this one are known to be complete.
             Progress::At(last) if revision > last && is_bookmark => Some(Cut::After(revision - 1)),
@@ -128,24 +130,22 @@ fn read_revision(encoding: Encoding, frame: &Bytes) -> Option<(u64, bool)> {
 }
 
 impl Relay {
-    /// `None` unless it is a watch whose progress can be followed.
+    /// `None` unless it is a watch.
     pub(super) fn new(cache: &Arc<Cache>, attempt: &Attempt<'_>) -> Option<Box<Self>> {
         let (info, read) = (attempt.info, &attempt.read);
         let Operation::Watch(options) = read.operation else {
             return None;
         };
-        options.shows_progress().then(|| {
-            Box::new(Relay {
-                cache: Arc::downgrade(cache),
-                key: attempt.feed_key(),
-                selection: [read.namespace, info.label_selector(), info.field_selector()]
-                    .map(Box::from),
-                form: read.form,
-                options,
-                is_streaming_list: info.send_initial_events() == Some(true),
-                context: attempt.context.clone(),
-            })
-        })
+        Some(Box::new(Relay {
+            cache: Arc::downgrade(cache),
+            key: attempt.feed_key(),
+            selection: [read.namespace, info.label_selector(), info.field_selector()]
+                .map(Box::from),
+            form: read.form,
+            options,
+            is_streaming_list: info.send_initial_events() == Some(true) && options.sends_bookmarks,
+            context: attempt.context.clone(),
+        }))
     }
 
     /// Wraps the apiserver's response. Its body is dropped when the cache takes over, so whatever
@@ -229,7 +229,7 @@ impl Follower {
         let started = Arc::clone(&cache.feed_started).notified_owned();
         let progressed = self
             .feed()
-            .map_or(started, |(_, feed)| feed.backfill.progressed());
+            .map_or(started, |feed| feed.backfill.progressed());
         let progressed = self.progressed.insert(Box::pin(progressed));
         if progressed.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
@@ -237,21 +237,27 @@ impl Follower {
         self.take_over(seen)
     }
 
-    fn feed(&self) -> Option<(Arc<Cache>, Arc<Feed>)> {
+    /// Starts the feed if that was not possible when the watch began.
+    fn feed(&self) -> Option<Arc<Feed>> {
         let (cache, key) = (self.relay.cache.upgrade()?, &self.relay.key);
-        let feed = cache.serving_feed(&key.group, &key.version, &key.resource, key.encoding)?;
-        (cache.mode() == Mode::Enforce).then_some((cache, feed))
+        if cache.mode() != Mode::Enforce
+            || cache.aggregation.origin(&key.group, &key.version) != Origin::Local
+        {
+            return None;
+        }
+        let serving = cache.serving_feed(&key.group, &key.version, &key.resource, key.encoding);
+        serving.or_else(|| match cache.is_named(&key.group, &key.resource) {
+            true => cache.start_feed(key.clone(), false),
+            false => cache.meet_demand(key, &*cache.shared.demands.get(key)?),
+        })
     }
 
     /// The rest of the watch, if the cache has all events that follow.
     fn take_over(&self, seen: Seen) -> Option<Body> {
-        let (relay, key) = (&self.relay, &self.relay.key);
-        let (cache, feed) = self.feed()?;
+        let (relay, feed) = (&self.relay, self.feed()?);
         feed.usage.note_read(clock::now());
         let contents = feed.current()?;
-        if cache.aggregation.origin(&key.group, &key.version) != Origin::Local
-            || (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it))
-        {
+        if (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it)) {
             return None;
         }
         let [namespace, labels, fields] = &relay.selection;
@@ -360,6 +366,14 @@ mod tests {
         let events = [("ADDED", 3), ("ADDED", 4), ("BOOKMARK", 4), ("ADDED", 7)];
         let expected = [None, None, None, Some(Cut::Before(6))];
         assert_eq!(cuts(Progress::Listing, false, &events), expected);
+    }
+
+    #[test]
+    fn without_bookmarks_a_change_shows_that_the_initial_events_are_over() {
+        let events = [("ADDED", 4), ("ADDED", 3), ("MODIFIED", 6), ("ADDED", 8)];
+        let expected = [None, None, None, Some(Cut::Before(7))];
+        assert_eq!(cuts(Progress::Listing, false, &events), expected);
+        assert_eq!(cuts(Progress::Listing, true, &events), [None; 4]);
     }
 
     #[test]

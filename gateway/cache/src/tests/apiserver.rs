@@ -164,7 +164,14 @@ impl ApiServer {
                 self.review(&serde_json::from_slice(&body).unwrap()).await
             }
             (_, "/flagz") => respond(StatusCode::NOT_FOUND, Body::default()),
-            ("", path) if path.starts_with("/api/v") => ok(
+            ("apiservices", _) if self.state.borrow().lists_api_services && info.is_list() => {
+                let local = json!({"spec": {"group": "example.com", "version": "v1"}});
+                ok(
+                    json!({"kind": "APIServiceList", "metadata": {"resourceVersion": "1"}, "items": [local]}),
+                )
+            }
+            ("apiservices", _) if info.is_watch() => self.watch(index, info),
+            ("", path) if path.starts_with("/api") => ok(
                 json!({"resources": [{"name": "configmaps", "kind": "ConfigMap", "namespaced": true}]}),
             ),
             (_, "/version") => ok("{}"),
@@ -285,7 +292,9 @@ impl OpenWatch {
                 {
                     self.sent = revision;
                     // ConfigMaps exist in any version, so that a test can have many feeds.
-                    return Some(line.replace("\"v1\"", &json!(self.info.version()).to_string()));
+                    let version = format!("{}/{}", self.info.group(), self.info.version());
+                    let version = json!(version.trim_start_matches('/')).to_string();
+                    return Some(line.replace("\"v1\"", &version));
                 }
                 if now >= self.next_bookmark {
                     self.next_bookmark = now + BOOKMARK_EVERY;

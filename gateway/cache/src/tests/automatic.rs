@@ -44,10 +44,6 @@ impl Gateway {
     }
 }
 
-fn request_to(path: &str) -> RequestInfo {
-    RequestInfo::parse(&Method::GET, &path.parse().unwrap(), &HeaderMap::new()).unwrap()
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_large_lists_waits_for_the_feed_that_it_starts() {
     for query in [ANY_VERSION, "limit=500"] {

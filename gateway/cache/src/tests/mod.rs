@@ -10,6 +10,7 @@ mod reads;
 mod replica;
 mod restart;
 mod state;
+mod takeover;
 mod waits;
 
 use std::collections::VecDeque;
@@ -49,7 +50,10 @@ fn watch_request(selector: &str, after: u64) -> RequestInfo {
 }
 
 fn request(query: &str) -> RequestInfo {
-    let uri = format!("/api/v1/namespaces/default/configmaps?{query}");
+    request_to(&format!("/api/v1/namespaces/default/configmaps?{query}"))
+}
+
+fn request_to(uri: &str) -> RequestInfo {
     RequestInfo::parse(&Method::GET, &uri.parse().unwrap(), &HeaderMap::new()).unwrap()
 }
 
@@ -140,6 +144,10 @@ impl Gateway {
     async fn send(&self, user: &str, info: RequestInfo) -> Option<Reply> {
         let context = self.context(user);
         let outcome = Box::pin(self.cache.read(&context, &info, &HeaderMap::new())).await;
+        self.complete(outcome, info).await
+    }
+
+    async fn complete(&self, outcome: Outcome, info: RequestInfo) -> Option<Reply> {
         let result = outcome.name();
         let response = match outcome {
             Outcome::Served(response, _) => response,

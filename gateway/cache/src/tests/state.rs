@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) compacted: u64,
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) fails_lists: bool,
+    /// Whether the APIServices can be listed. They show `example.com/v1` as local.
+    pub(super) lists_api_services: bool,
     /// Of lists and reviews.
     pub(super) delay: Duration,
     /// A real apiserver sends the bookmarks that are due only every 1 to 1.25 seconds.

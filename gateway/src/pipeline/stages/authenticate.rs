@@ -173,7 +173,7 @@ fn count_unverified(exchange: &Exchange) {
 /// For a request that could not be reviewed. Its `Impersonate-*` headers are forwarded, but within
 /// the gateway the caller acts as itself, so that it cannot use another's limits or exemptions.
 fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Caller {
-    (exchange.cache, exchange.observing_cache) = (None, None);
+    exchange.observing_cache = None;
     exchange.is_unverified = true;
     record_unreviewed(exchange, &caller);
     Caller {

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::Failure;
 
 /// After a temporary failure, watches are forwarded without waiting for this long.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A request that does not fit is repeated after the next attempt.
 const WANTED_MAX: usize = 4096;

@@ -17,10 +17,11 @@ use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
+use tokio::time::timeout;
 
 use super::{BURST_SIZE, Feed, Phase};
 use crate::contents::Contents;
-use demand::Demand;
+use demand::{Demand, RETRY_AFTER};
 use expiries::SentExpiries;
 
 /// About as long as a replay takes.
@@ -120,8 +121,18 @@ impl Feed {
 /// Extends the history whenever watches request it.
 pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
     let (demand, mut link) = (&feed.backfill.demand, feed.link.subscribe());
+    let mut is_postponed = false;
     loop {
-        let revision = demand.next().await;
+        let revision = match is_postponed {
+            true => timeout(RETRY_AFTER, demand.next()).await.ok(),
+            false => Some(demand.next().await),
+        };
+        let Some(revision) = revision else {
+            // A quiet relayed watch repeats its request only when it is woken.
+            is_postponed = false;
+            feed.backfill.note_progress();
+            continue;
+        };
         drop(link.wait_for(|link| link.phase == Phase::Ready).await);
         let result = Box::pin(fetch(feed, contents, revision)).await;
         tracing::debug!(
@@ -130,6 +141,7 @@ pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
             ?result,
             "backfill ended"
         );
+        is_postponed |= result == Err(Failure::Temporary);
         demand.settle(revision, result, clock::now());
         feed.backfill.note_progress();
     }
