@@ -8,7 +8,7 @@ use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access::{Access, AuthorizationStatus};
@@ -49,8 +49,8 @@ pub(crate) struct Shared {
     pub(crate) stop: CancellationToken,
     pub(crate) responses: Responses,
     pub(crate) demands: Demands,
-    /// Each has half of the memory for pages, in equal parts. They are apart because a conversion
-    /// webhook that hangs keeps a custom resource's permit for a minute.
+    /// Each has half of the memory for pages, in equal parts. They are apart so that a custom
+    /// resource's response never waits behind slow requests for built-in ones.
     built_in_pages: Semaphore,
     custom_pages: Semaphore,
     pub(crate) cache: Weak<Cache>,
@@ -59,25 +59,46 @@ pub(crate) struct Shared {
 /// The memory for one upstream page.
 pub(crate) struct PagePermit<'a> {
     pub(crate) bytes: usize,
-    _held: (Option<SemaphorePermit<'a>>, Charge),
+    pages: &'a Semaphore,
+    /// The memory that all of `pages` stands for.
+    share: u64,
+    budget: &'a Arc<Budget>,
+    held: OnceCell<(Option<SemaphorePermit<'a>>, Charge)>,
+}
+
+impl PagePermit<'_> {
+    /// Waits for the memory, unless it is held already.
+    pub(crate) async fn acquire(&self) {
+        let bytes = self.bytes as u64;
+        let permits = (bytes * u64::from(PAGES_MAX)).div_ceil(self.share.max(1));
+        let permits = u32::try_from(permits).unwrap_or(PAGES_MAX).min(PAGES_MAX);
+        let acquiring = async {
+            let permit = self.pages.acquire_many(permits).await.ok();
+            let mut charge = self.budget.charge(Use::Pages);
+            charge.add(bytes.min(self.share));
+            (permit, charge)
+        };
+        self.held.get_or_init(|| acquiring).await;
+    }
 }
 
 impl Shared {
+    /// A custom resource acquires its permit only when the response begins, because a conversion
+    /// webhook can delay that by a minute.
     pub(crate) async fn reserve_page(&self, group: &str) -> PagePermit<'_> {
         let (bytes, share) = self.budget.page_limits();
-        let (pages, share) = match is_built_in(group) {
-            true => (&self.built_in_pages, share / 2),
-            false => (&self.custom_pages, share / 2),
-        };
-        let permits = (bytes * u64::from(PAGES_MAX)).div_ceil(share.max(1));
-        let permits = u32::try_from(permits).map_or(PAGES_MAX, |it| it.min(PAGES_MAX));
-        let permit = pages.acquire_many(permits).await.ok();
-        let mut charge = self.budget.charge(Use::Pages);
-        charge.add(bytes.min(share));
-        PagePermit {
+        let mut permit = PagePermit {
             bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
-            _held: (permit, charge),
+            pages: &self.custom_pages,
+            share: share / 2,
+            budget: &self.budget,
+            held: OnceCell::new(),
+        };
+        if is_built_in(group) {
+            permit.pages = &self.built_in_pages;
+            permit.acquire().await;
         }
+        permit
     }
 }
 

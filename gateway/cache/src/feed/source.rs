@@ -7,7 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::WARNING;
-use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, Watch};
+use sluice_kube::{
+    ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, ResponseFuture,
+    SendOptions, Transport, Watch,
+};
 
 use crate::cache::PagePermit;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
@@ -242,7 +245,11 @@ impl Pages<'_> {
             bytes: permit.bytes,
         };
         let transport = self.source.cluster.at(self.source.endpoint);
-        let client = Client::new(&*transport, limits);
+        let transport = PageTransport {
+            inner: &*transport,
+            permit,
+        };
+        let client = Client::new(&transport, limits);
         let page = loop {
             match Box::pin(self.pages.next(client, self.limit)).await {
                 Ok(Some(page)) => break page,
@@ -263,6 +270,22 @@ impl Pages<'_> {
         let items = fitting(page_bytes).max(10).min(fitting(permit.bytes / 2));
         self.limit = items.clamp(1, PAGE_ITEMS_MAX.min(self.limit * PAGE_GROWTH_MAX));
         Ok(Some(page.list.try_into()?))
+    }
+}
+
+/// Leaves a response's body unread until there is memory for it.
+struct PageTransport<'a, 'p> {
+    inner: &'a dyn Transport,
+    permit: &'a PagePermit<'p>,
+}
+
+impl Transport for PageTransport<'_, '_> {
+    fn request(&self, request: http::Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let response = self.inner.request(request, options).await?;
+            self.permit.acquire().await;
+            Ok(response)
+        })
     }
 }
 

@@ -153,6 +153,8 @@ impl ApiServer {
         let delay = self.state.borrow().delay;
         let is_stored = info.resource() == "configmaps" || info.group().starts_with("rbac.");
         Ok(match (info.resource(), info.path()) {
+            // As behind a conversion webhook that never responds.
+            _ if is_stored && info.group() == "hung.example.com" => std::future::pending().await,
             _ if is_stored && info.is_watch() => self.watch(index, info),
             _ if is_stored => {
                 sleep(delay).await;

@@ -142,3 +142,15 @@ async fn verification_ends_watches_only_for_other_keys_or_versions() {
         assert!(list.result == "hit" && list.next().await.unwrap().contains(&listed));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn custom_resources_whose_lists_hang_delay_no_other_feed() {
+    let gateway = Gateway::cold(&ApiServer::new(1));
+    let is_loaded =
+        |group, version: &str| gateway.cache.view(group, version, "configmaps").is_some();
+    assert!((0..20).all(|n| !is_loaded("hung.example.com", &format!("v{n}"))));
+    sleep(SECOND).await;
+    assert!(!is_loaded("example.com", "v1"));
+    sleep(SECOND / 10).await;
+    assert!(is_loaded("example.com", "v1") && !is_loaded("hung.example.com", "v1"));
+}
