@@ -3,12 +3,14 @@
 //! Demand is counted in the same way with and without a feed, and only for authorized reads.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
+use sluice_core::identity::UserInfo;
 use sluice_core::runtime::clock;
 
 use crate::aggregation::Origin;
@@ -28,14 +30,17 @@ const ROLLOUT_WITHIN: Duration = Duration::from_secs(10);
 /// With the default `forwardBelow`, a rollout then makes no list below 1 MiB wait.
 const ROLLOUT_LISTS_MAX: usize = 64;
 
+/// A user at one address.
+pub(crate) type ClientId = (Arc<UserInfo>, IpAddr);
+
 /// What clients read of one resource, version and encoding.
 pub(crate) struct Demand {
     pub(crate) usage: Usage,
     readers: AtomicU64,
     /// What a feed would hold at least, and when that was seen.
     size: Mutex<(u64, Instant)>,
-    /// When the last large lists ended, newest first.
-    large_lists: Mutex<VecDeque<Instant>>,
+    /// When each client's last large list ended, newest first.
+    large_lists: Mutex<VecDeque<(Instant, ClientId)>>,
 }
 
 /// An open watch, or a list in a burst, which weighs as much.
@@ -62,9 +67,10 @@ impl Demand {
         *size
     }
 
-    pub(crate) fn note_large_list(&self, now: Instant) {
+    pub(crate) fn note_large_list(&self, client: &ClientId, now: Instant) {
         let mut lists = self.large_lists.lock();
-        lists.push_front(now);
+        lists.retain(|(_, other)| other != client);
+        lists.push_front((now, client.clone()));
         lists.truncate(ROLLOUT_LISTS_MAX);
     }
 
@@ -85,11 +91,11 @@ impl Demands {
         self.0.read().get(key).cloned()
     }
 
-    /// How many large lists have just ended; zero for a resource that the policy names.
+    /// How many clients have just had a large list; zero for a resource that the policy names.
     pub(crate) fn recent_lists(&self, key: &FeedKey, now: Instant) -> usize {
         self.get(key).map_or(0, |demand| {
             let lists = demand.large_lists.lock();
-            lists.partition_point(|ended| now <= *ended + ROLLOUT_WITHIN)
+            lists.partition_point(|(ended, _)| now <= *ended + ROLLOUT_WITHIN)
         })
     }
 

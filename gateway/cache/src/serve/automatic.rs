@@ -19,7 +19,7 @@ use crate::access::Decision;
 use crate::aggregation::is_built_in;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
-use crate::demand::{Demand, Reader};
+use crate::demand::{ClientId, Demand, Reader};
 use crate::eviction::BYTES_PER_USE;
 use crate::feed::FeedKey;
 use crate::read::{Operation, Version};
@@ -41,6 +41,7 @@ const EVENTS_HELD_FOR: Duration = Duration::from_secs(600);
 pub(super) struct Meter {
     cache: Arc<Cache>,
     key: FeedKey,
+    client: ClientId,
     is_watch: bool,
     is_first_page: bool,
     /// A feed would forward it too if its result is smaller.
@@ -91,6 +92,10 @@ impl Meter {
         Some(Box::new(Meter {
             cache: Arc::clone(cache),
             key,
+            client: (
+                Arc::clone(&attempt.context.user),
+                attempt.context.client.ip(),
+            ),
             is_watch: info.is_watch(),
             is_first_page: info.continue_token().is_empty(),
             bytes_min: if is_saved { 0 } else { settings.forward_below },
@@ -165,6 +170,7 @@ impl Meter {
         self.cache.meet_demand(&self.key, &demand);
         let counter = ResponseCounter {
             demand,
+            client: self.client,
             began: clock::now(),
             is_watch: self.is_watch,
             is_first_page: self.is_first_page,
@@ -190,6 +196,7 @@ fn may_know_fields(info: &RequestInfo) -> bool {
 /// Adds a response to the demand as it is sent.
 struct ResponseCounter {
     demand: Arc<Demand>,
+    client: ClientId,
     began: Instant,
     is_watch: bool,
     is_first_page: bool,
@@ -210,7 +217,7 @@ impl ResponseCounter {
         if !self.is_compressed && self.bytes < SMALL_LIST_BYTES {
             equal.found_small.cancel();
         } else if self.is_first_page {
-            self.demand.note_large_list(clock::now());
+            self.demand.note_large_list(&self.client, clock::now());
         }
     }
 }

@@ -25,7 +25,11 @@ impl Gateway {
     }
 
     async fn list_whole(&self, info: RequestInfo) -> &'static str {
-        let reply = self.send("agent", info).await.unwrap();
+        self.list_whole_as("agent", info).await
+    }
+
+    async fn list_whole_as(&self, user: &str, info: RequestInfo) -> &'static str {
+        let reply = self.send(user, info).await.unwrap();
         reply.body.collect().await.unwrap();
         reply.result
     }
@@ -74,11 +78,17 @@ async fn the_consistent_lists_of_a_rollout_are_served_although_they_do_not_overl
     for count in 0..12 {
         apiserver.write_other();
         let expected = if count < 4 { "small" } else { "hit" };
-        assert_eq!(gateway.list_whole(request("")).await, expected, "{count}");
+        let result = gateway
+            .list_whole_as(&format!("agent-{count}"), request(""))
+            .await;
+        assert_eq!(result, expected, "{count}");
     }
     sleep(MINUTE).await;
-    apiserver.write_other();
-    assert_eq!(gateway.list_whole(request("")).await, "small");
+    // One client's lists in a row are no rollout.
+    for _ in 0..12 {
+        apiserver.write_other();
+        assert_eq!(gateway.list_whole(request("")).await, "small");
+    }
 }
 
 #[tokio::test(start_paused = true)]
