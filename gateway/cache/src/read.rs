@@ -82,7 +82,13 @@ impl<'a> Read<'a> {
         let accept = headers.get(ACCEPT).map_or(Some(""), |it| it.to_str().ok());
         let (encoding, form, falls_back_to_json) = accept
             .and_then(|it| negotiate(it, info.verb() == Verb::List))
-            .filter(|(_, form, _)| *form == Form::Whole || is_built_in(info.group()))
+            .filter(|&(encoding, form, falls_back)| match form {
+                // Custom resources have no protobuf, so the client's next choice decides.
+                Form::Whole => {
+                    encoding == Encoding::Json || falls_back || is_built_in(info.group())
+                }
+                Form::Metadata => is_built_in(info.group()) && !converts_annotations(info),
+            })
             .ok_or(Miss::Format)?;
         let namespace = match (info.group(), info.resource()) {
             ("", "namespaces") => "",
@@ -109,6 +115,17 @@ impl<'a> Read<'a> {
             accepts_gzip: encodings.is_some_and(|it| it.split(',').any(|it| it.trim() == "gzip")),
         })
     }
+}
+
+/// These versions keep some fields in annotations. An apiserver takes a metadata-only response from
+/// its internal version, which lacks them.
+fn converts_annotations(info: &RequestInfo) -> bool {
+    matches!(
+        (info.group(), info.version(), info.resource()),
+        ("apps", _, "daemonsets" | "deployments")
+            | ("autoscaling", "v1", _)
+            | ("flowcontrol.apiserver.k8s.io", "v1beta3", _)
+    )
 }
 
 /// How long the client waits for a response.
@@ -329,6 +346,26 @@ mod tests {
                 millis.map(Duration::from_millis),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn metadata_that_is_not_a_slice_of_the_cached_object_is_forwarded() {
+        let metadata = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+        let second_choice = &*format!("application/vnd.kubernetes.protobuf,{metadata}");
+        for (resource, accept, miss) in [
+            ("apps/v1/daemonsets", metadata, Some(Miss::Format)),
+            (
+                "autoscaling/v1/horizontalpodautoscalers",
+                metadata,
+                Some(Miss::Format),
+            ),
+            ("autoscaling/v2/horizontalpodautoscalers", metadata, None),
+            ("apps/v1/daemonsets", second_choice, None),
+            ("example.com/v1/widgets", second_choice, Some(Miss::Format)),
+        ] {
+            let parsed = parse(&format!("/apis/{resource}?watch=1"), accept);
+            assert_eq!(parsed.err(), miss, "{resource}");
         }
     }
 

@@ -398,6 +398,16 @@ pub(super) async fn metadata(cluster: &Cluster, kind: &'static Kind, encoding: E
     let all = kind.all().at(version);
     if kind.encodings.len() == 1 {
         lists.assert_forwarded(&all).await;
+        let accept = "application/vnd.kubernetes.protobuf,\
+                      application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+        let user = cluster.reader.with("accept", accept);
+        // A bookmark follows the initial events, from the cache if that has taken the watch over.
+        let path = kind.all().with(&format!("{STREAMING}&timeoutSeconds=3"));
+        let events = user.gateway.watch(&path).await.rest().await;
+        assert!(
+            events.last().unwrap().types == events[0].types,
+            "{events:?}"
+        );
         return;
     }
     assert_eq!(objects.assert_forwarded(&all).await.status, 406);

@@ -47,6 +47,7 @@ pub struct Relay {
     /// The namespace, the label selector and the field selector.
     selection: [Box<str>; 3],
     form: Form,
+    falls_back_to_json: bool,
     options: WatchOptions,
     is_streaming_list: bool,
     context: RequestContext,
@@ -142,6 +143,7 @@ impl Relay {
             selection: [read.namespace, info.label_selector(), info.field_selector()]
                 .map(Box::from),
             form: read.form,
+            falls_back_to_json: read.falls_back_to_json,
             options,
             is_streaming_list: info.send_initial_events() == Some(true) && options.sends_bookmarks,
             context: attempt.context.clone(),
@@ -156,7 +158,9 @@ impl Relay {
         let is_readable =
             response.status() == StatusCode::OK && !headers.contains_key(CONTENT_ENCODING);
         let encoding = headers.get(CONTENT_TYPE).and_then(Encoding::of);
-        let Some(encoding) = encoding.filter(|_| is_readable) else {
+        // Another choice in `Accept` may be for another form.
+        let is_expected = self.falls_back_to_json || encoding == Some(self.key.encoding);
+        let Some(encoding) = encoding.filter(|_| is_readable && is_expected) else {
             return response;
         };
         self.key.encoding = encoding;
