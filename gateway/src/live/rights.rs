@@ -182,11 +182,14 @@ impl Role {
 
     /// Without it the cache still serves the built-in groups.
     pub(crate) fn api_services() -> Self {
-        let rules = vec![rule(
-            &["list", "watch"],
-            "apiregistration.k8s.io",
-            "apiservices",
-        )];
+        let rules = vec![
+            rule(&["list", "watch"], "apiregistration.k8s.io", "apiservices"),
+            rule(
+                &["list"],
+                "apiextensions.k8s.io",
+                "customresourcedefinitions",
+            ),
+        ];
         Role {
             is_required: false,
             ..Role::new(

@@ -2,9 +2,10 @@
 
 use futures_util::future::join_all;
 use serde_json::json;
+use sluice_e2e::process::eventually;
 
-use super::cluster::{Cluster, RESOURCES, Reads, Storage};
-use super::objects::{Kind, PODS};
+use super::cluster::{Cluster, LIMIT, RESOURCES, Reads, Storage};
+use super::objects::{CRDS, Kind, PODS, WIDGETS};
 use super::quiet::{STREAMING, assert_initial_events};
 use super::wire::{Encoding, Event};
 
@@ -165,4 +166,35 @@ async fn assert_declaration_is_ignored(cluster: &Cluster, prefix: &str) {
     reads_follow_writes(cluster, &PODS, Storage::Etcd, 1).await;
     let feed = cluster.await_feed("pods", Encoding::Json, |_| true).await;
     assert_eq!(feed["barrier"], "probe", "{feed}");
+}
+
+/// For a second after a CRD has gained a field, the feed's watch still prunes it.
+pub(super) async fn upgraded_definition(cluster: &Cluster) {
+    let (gateway, all) = (&cluster.reader.gateway, WIDGETS.all().with(""));
+    let definition = format!("{CRDS}/{}", WIDGETS.resource);
+    WIDGETS.create(cluster, OWN + 1, json!({})).await;
+    let path = WIDGETS.path(OWN + 1);
+    let has_field = |body: &[u8]| String::from_utf8_lossy(body).contains("acknowledged");
+    for is_known in [false, true] {
+        gateway.cached(&all).await;
+        let field = if is_known { "new" } else { "old" };
+        let extra = json!({"type": "object", "properties": {field: {"type": "string"}}});
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"extra": extra}});
+        let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+        let upgrade = json!({"spec": {"versions": [version]}});
+        cluster.write("PATCH", &definition, &upgrade).await;
+        eventually("the apiserver to use the new schema", LIMIT, || async {
+            cluster
+                .write("PATCH", &path, &json!({"extra": {"new": "acknowledged"}}))
+                .await;
+            let stored = cluster.reader.direct.get(&path).await;
+            (has_field(&stored.body) == is_known)
+                .then_some(())
+                .ok_or(format!("{stored:?}"))
+        })
+        .await;
+        let list = gateway.await_status(&all, 200).await;
+        assert_eq!(has_field(&list.body), is_known, "{list:?}");
+    }
+    assert!(has_field(&gateway.cached(&all).await.body));
 }

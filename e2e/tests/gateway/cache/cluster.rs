@@ -249,8 +249,14 @@ impl Cluster {
         self.reader.gateway.await_status(namespaces, 200).await;
     }
 
-    /// Without this right the cache serves no custom resource.
+    /// Without these rights the cache serves no custom resource.
     pub(super) async fn grant_api_services(&self) {
+        self.grant_gateway(
+            "apiextensions.k8s.io",
+            "customresourcedefinitions",
+            &["list"],
+        )
+        .await;
         self.grant_gateway("apiregistration.k8s.io", "apiservices", &["list", "watch"])
             .await;
     }

@@ -161,6 +161,9 @@ async fn change_rights_and_policy(checks: &Checks, c: &Cluster) {
     checks
         .run("aggregated API", forwarding::aggregated(c))
         .await;
+    checks
+        .run("upgraded CRD", barrier::upgraded_definition(c))
+        .await;
     checks.run("deleted CRD", operations::deleted_crd(c)).await;
     checks.run("reload", operations::reload(c)).await;
     checks.run("ExternalName", services::external_name(c)).await;
@@ -201,6 +204,9 @@ async fn the_metastore_proves_reads_and_stores_lease_renewals() {
         checks.run(name, barrier::metastore(cluster, kind))
     }))
     .await;
+    checks
+        .run("upgraded CRD", barrier::upgraded_definition(cluster))
+        .await;
     checks
         .run("wrong prefix", barrier::wrong_prefix(cluster))
         .await;

@@ -193,6 +193,11 @@ impl Location {
         })
     }
 
+    /// The revision that last wrote a custom resource's definition.
+    pub(super) fn definition_revision(&self) -> Option<u64> {
+        self.store.mod_revision(&self.definition.as_ref()?.0)
+    }
+
     /// The revision that a feed at `cached` must reach, and the one that it may then claim.
     pub(super) fn targets(&self, cached: u64) -> Option<(u64, u64)> {
         let is_redefined =

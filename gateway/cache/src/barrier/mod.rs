@@ -3,6 +3,7 @@
 //! The same proof runs in the background while the feed is in use. It finds a feed whose apiserver
 //! is stuck, and keeps the revision of a quiet one recent enough to resume after a restart.
 
+mod definition;
 mod metastore;
 mod probe;
 
@@ -20,6 +21,7 @@ use crate::cache::Shared;
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::feed::Feed;
+use definition::DefinitionCheck;
 use metastore::{Location, StoreHealth};
 use probe::Prober;
 
@@ -68,6 +70,7 @@ pub(crate) struct Lag {
 pub(crate) struct Barrier {
     shared: Arc<Shared>,
     prober: Prober,
+    pub(crate) definition: DefinitionCheck,
     location: ArcSwapOption<Location>,
     store_health: StoreHealth,
     check_requested: Notify,
@@ -83,6 +86,7 @@ impl Barrier {
         Barrier {
             shared,
             prober: Prober::default(),
+            definition: DefinitionCheck::default(),
             location: ArcSwapOption::empty(),
             store_health: StoreHealth::default(),
             check_requested: Notify::new(),
@@ -139,7 +143,20 @@ impl Barrier {
             return Some(false);
         }
         contents.advance(through);
-        Some(true)
+        // An event that is ahead of a replica may follow a change that the replica lacks.
+        let is_caught_up = contents.revision() <= location.store.revision();
+        let stored = location.definition_revision().filter(|_| is_caught_up);
+        Some(self.pass_definition(contents, stored, wait).await)
+    }
+
+    /// The last step of a proof, since the event that completes it may already lack a new field.
+    async fn pass_definition(
+        &self,
+        contents: &Contents,
+        stored: Option<u64>,
+        wait: Duration,
+    ) -> bool {
+        !contents.codec.is_custom || timeout(wait, self.definition.pass(stored)).await == Ok(true)
     }
 
     /// Whether the contents now include every write that was acknowledged before this call.
@@ -148,6 +165,11 @@ impl Barrier {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
         }
+        self.pass_by_probe(contents, probe_delay).await
+            && self.pass_definition(contents, None, PROOF_TIMEOUT).await
+    }
+
+    async fn pass_by_probe(&self, contents: &Contents, probe_delay: Duration) -> bool {
         if self.lag().is_some() {
             return false;
         }
@@ -178,7 +200,7 @@ impl Barrier {
         if !passed {
             self.check_soon();
         }
-        passed
+        passed && self.pass_definition(contents, None, PROOF_TIMEOUT).await
     }
 
     /// Moves the revision past writes of other resources, if the metastore shows that there were no

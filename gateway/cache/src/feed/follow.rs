@@ -121,6 +121,9 @@ async fn watch(
     feed.connected(endpoint);
     if let Some(resumed) = on_start {
         resumed.notify_one();
+        if contents.codec.is_custom {
+            barrier.definition.request();
+        }
     }
     // A watch from a revision that a restored store has not reached would stay silent.
     barrier.check_soon();

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sluice_core::runtime::clock;
+use sluice_core::runtime::{clock, log_limit::may_warn};
 
 use super::resume::{EndpointState, ResumeAction};
-use super::source::{Pages, Source, SourceError, blocking};
+use super::source::{Definition, Pages, Source, SourceError, blocking};
 use super::{Feed, Stop, WATCH_SECONDS};
+use crate::aggregation::is_built_in;
 use crate::budget::{Budget, Use};
 use crate::cache::PagePermit;
 use crate::codec::{Codec, Event, List};
@@ -19,6 +20,8 @@ pub(super) struct Loaded {
     pub(super) endpoint: Arc<str>,
     /// See [`Source::version`].
     pub(super) version: Option<Bytes>,
+    /// A custom resource's definition just before the list.
+    pub(super) definition: Option<Definition>,
 }
 
 pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
@@ -42,6 +45,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
     let found = source.discover().await?;
     let version = source.version().await?;
+    let definition = Box::pin(read_definition(source)).await?;
     let mut pages = source.pages(None);
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
@@ -82,7 +86,27 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         contents,
         endpoint: Arc::clone(endpoint),
         version,
+        definition,
     })
+}
+
+async fn read_definition(source: Source<'_>) -> Result<Option<Definition>, SourceError> {
+    if is_built_in(&source.key.group) {
+        return Ok(None);
+    }
+    match source.definition().await {
+        Err(SourceError::Forbidden | SourceError::NotFound) if !source.cluster.is_starting() => {
+            if may_warn() {
+                tracing::warn!(
+                    cluster = source.cluster.name(),
+                    resource = source.key.name(),
+                    "consistent reads are forwarded; to cache them, grant the gateway's user list on customresourcedefinitions.apiextensions.k8s.io"
+                );
+            }
+            Ok(None)
+        }
+        result => result,
+    }
 }
 
 async fn fill<'a>(

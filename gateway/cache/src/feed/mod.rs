@@ -42,7 +42,7 @@ use load::Loaded;
 pub(crate) use backfill::History;
 pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
 pub(crate) use reason::Reason;
-pub(crate) use source::{FeedKey, Source, SourceError};
+pub(crate) use source::{Definition, FeedKey, Source, SourceError};
 pub(crate) use usage::Usage;
 
 /// The timeout of the upstream watch.
@@ -61,6 +61,9 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 /// Pauses before the next list, doubling while lists fail or do not last.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Lets the apiservers start to use a changed definition before the next list.
+const REDEFINED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Once the pause has grown to this, nothing waits for the first list any more.
 const FAILING_PAUSE: Duration = Duration::from_secs(2);
@@ -372,6 +375,7 @@ impl Feed {
                 // Discovery can lag behind a new CRD. The pause also slows down whoever restarts it.
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
+                Stop::Redefined => sleep(pause.max(REDEFINED_PAUSE)).await,
                 _ if self.wait_to_list(pause).await => pause = Duration::ZERO,
                 _ => {}
             }
@@ -399,6 +403,7 @@ impl Feed {
             contents,
             endpoint,
             version,
+            definition,
         } = loaded;
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
         let data = (Arc::clone(&contents), Arc::clone(&barrier));
@@ -409,6 +414,7 @@ impl Feed {
             stop = follow::follow(self, (&contents, endpoint), &barrier, &resumed) => stop,
             stop = self.maintain(&contents) => stop,
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
+            () = barrier.definition.until_changed(self, definition) => Stop::Redefined,
             stop = verify::verify_periodically(self, &contents) => stop,
             stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
             never = backfill::run(self, &contents) => match never {},

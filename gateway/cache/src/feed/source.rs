@@ -7,10 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::WARNING;
+use serde::Deserialize;
 use sluice_kube::{
     ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, ResponseFuture,
     SendOptions, Transport, Watch,
 };
+use sluice_objects::raw;
 
 use crate::cache::PagePermit;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
@@ -40,6 +42,9 @@ const PAGE_SHRINK: usize = 8;
 
 /// For discovery documents, probes and single objects.
 const SMALL_BYTES_MAX: usize = 4 << 20;
+
+const DEFINITIONS: Resource<'static> =
+    Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
 
 /// Identifies a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -117,6 +122,25 @@ impl From<Error> for SourceError {
     }
 }
 
+/// The metadata of a CustomResourceDefinition.
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Definition {
+    uid: String,
+    generation: Option<u64>,
+    resource_version: String,
+}
+
+impl Definition {
+    pub(crate) fn has_spec_of(&self, other: &Definition) -> bool {
+        self.uid == other.uid && self.generation == other.generation
+    }
+
+    pub(crate) fn revision(&self) -> Option<u64> {
+        self.resource_version.parse().ok()
+    }
+}
+
 /// One feed's resource at one apiserver.
 #[derive(Clone, Copy)]
 pub(crate) struct Source<'a> {
@@ -150,6 +174,24 @@ impl<'a> Source<'a> {
             Err(SourceError::Forbidden | SourceError::NotFound) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// The resource's current definition, if it has one. A list, since the cache has no right to `get`.
+    pub(crate) async fn definition(self) -> Result<Option<Definition>, SourceError> {
+        #[derive(Deserialize)]
+        struct Item {
+            metadata: Definition,
+        }
+        let named = Collection::new(DEFINITIONS.collection(""), Encoding::Json)
+            .metadata()
+            .fields(&format!("metadata.name={}", self.key.name()));
+        let transport = self.cluster.at(self.endpoint);
+        let page = Client::new(&*transport, Limits::SMALL).list(&named).await?;
+        let item = page.list.items.first().map(|item| raw::typed::<Item>(item));
+        Ok(item
+            .transpose()
+            .map_err(Malformed::new)?
+            .map(|item| item.metadata))
     }
 
     /// The store's current revision, from a consistent list of one absent key.

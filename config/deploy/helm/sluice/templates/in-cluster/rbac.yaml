@@ -25,6 +25,7 @@ rules:
 - { apiGroups: [apiregistration.k8s.io], resources: [apiservices], verbs: [list, watch] }
 {{- range $objects }}
 {{- if eq (toString .kind) "CachePolicy" }}
+- { apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [list] }
 {{- range dig "spec" "resources" list . }}
 {{- $parts := splitn "." 2 . }}
 - { apiGroups: [{{ $parts._1 | default "" | quote }}], resources: [{{ quote $parts._0 }}], verbs: [list, watch] }
