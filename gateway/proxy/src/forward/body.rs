@@ -25,6 +25,7 @@ use super::framing::{Framer, Framing};
 use super::min_watch_duration::MinWatchDuration;
 use super::prefetch::UpstreamBody;
 use super::shape::Shape;
+use super::watch_stream::{Interruption, WatchStream};
 use crate::upstream::{AttemptOutcome, Lease, PoolKind, Ticket, View, WatchHandle};
 
 /// The upstream resources that a response occupies; released on drop.
@@ -32,7 +33,7 @@ pub(super) struct InFlight {
     view: Arc<View>,
     ticket: Ticket,
     /// `None` for upgrades, whose connections are not pooled.
-    _lease: Option<Lease>,
+    lease: Option<Lease>,
     pool_kind: PoolKind,
     /// The apiserver itself writes the response, so a stall counts against it.
     is_own: bool,
@@ -58,7 +59,7 @@ impl InFlight {
         InFlight {
             view: Arc::clone(view),
             ticket,
-            _lease: Some(lease),
+            lease: Some(lease),
             pool_kind: shape.pool_kind(),
             is_own: shape.is_own,
             size,
@@ -89,7 +90,7 @@ impl InFlight {
         InFlight {
             view: Arc::clone(view),
             ticket,
-            _lease: None,
+            lease: None,
             pool_kind: PoolKind::Proxied,
             is_own: false,
             size: None,
@@ -131,13 +132,14 @@ pub(super) fn plain(upstream: UpstreamBody, mut in_flight: InFlight, timeout: Bo
 /// The body of a watch.
 pub(super) fn watch(
     incoming: Incoming,
-    in_flight: InFlight,
+    mut in_flight: InFlight,
     headers: &HeaderMap,
     ending: CancellationToken,
     min_duration: MinWatchDuration,
 ) -> Body {
+    let window = in_flight.lease.as_mut().and_then(Lease::take_window);
     Body::boxed(Events {
-        incoming,
+        incoming: WatchStream::Direct(incoming, window),
         handle: in_flight.ticket.endpoint.watches.register(),
         in_flight: Some(in_flight),
         framer: Framer::new(framing(headers)),
@@ -258,7 +260,7 @@ impl Plain {
 }
 
 struct Events {
-    incoming: Incoming,
+    incoming: WatchStream,
     /// Signals that the watch should move to another endpoint.
     handle: Arc<WatchHandle>,
     in_flight: Option<InFlight>,
@@ -292,7 +294,7 @@ impl HttpBody for Events {
                 this.finish();
                 continue;
             }
-            match ready!(Pin::new(&mut this.incoming).poll_frame(cx)) {
+            match ready!(this.incoming.poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.framer.push(data),
                     Err(trailers) => this.trailers = Some(trailers),
@@ -301,8 +303,10 @@ impl HttpBody for Events {
                     this.framer.release();
                     this.finish();
                 }
-                Some(Err(error)) => {
-                    if let Some(in_flight) = &this.in_flight {
+                Some(Err(interruption)) => {
+                    if let (Some(in_flight), Interruption::Failed(error)) =
+                        (&this.in_flight, interruption)
+                    {
                         in_flight.observe_body_error(&error);
                     }
                     this.finish();
@@ -334,6 +338,6 @@ impl Events {
 
     fn finish(&mut self) {
         self.is_finished = true;
-        self.in_flight = None;
+        (self.incoming, self.in_flight) = (WatchStream::Closed, None);
     }
 }

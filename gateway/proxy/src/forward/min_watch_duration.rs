@@ -17,7 +17,7 @@ const MIN_DURATION: Duration = Duration::from_secs(1);
 const MIN_DURATION_AFTER_LIST: Duration = Duration::from_millis(1500);
 
 /// The annotation of the bookmark that ends a streamed list; the same bytes in JSON and protobuf.
-const LIST_END: &[u8] = b"k8s.io/initial-events-end";
+pub(super) const LIST_END: &[u8] = b"k8s.io/initial-events-end";
 
 /// How far from the bookmark's end to search. Only empty fields follow the annotation.
 const LIST_END_WITHIN: usize = 768;

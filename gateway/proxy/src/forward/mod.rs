@@ -38,6 +38,7 @@ mod tunnel;
 mod tunnel_frames;
 mod tunnel_idle;
 mod upgrade;
+mod watch_stream;
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;

@@ -77,11 +77,16 @@ impl Shape {
     }
 }
 
-/// Whether the response is finite and may have many megabytes. A watch would keep a wide window for
-/// minutes without using it, and a log's tiny frames take far more memory than their window.
+/// Whether the response may begin with many megabytes. A log's tiny frames would take far more memory
+/// than their window.
 pub(super) fn is_bulk(info: &RequestInfo) -> bool {
     if info.is_resource() {
-        matches!(info.verb(), Verb::List | Verb::DeleteCollection) && info.name().is_empty()
+        // Only a bookmark shows when a streaming list can return its window's permit.
+        let is_streaming = info.is_watch()
+            && info.send_initial_events() == Some(true)
+            && info.allow_watch_bookmarks();
+        (is_streaming || matches!(info.verb(), Verb::List | Verb::DeleteCollection))
+            && info.name().is_empty()
     } else {
         matches!(info.path(), "/apis" | "/metrics") || info.path().starts_with("/openapi/")
     }

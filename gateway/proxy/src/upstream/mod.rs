@@ -58,5 +58,6 @@ pub(crate) use pool::Lease;
 pub(crate) use pool::connect::Http1;
 pub(crate) use pool::replay::ReplayBuffer;
 pub(crate) use pool::send::{SendBody, SendFailure, is_connection_error};
-pub(crate) use quota::{Permit, TUNNELS};
+pub(crate) use pool::window::Window;
+pub(crate) use quota::{Permit, TUNNELS, WIDE_STREAMS};
 pub(crate) use view::View;

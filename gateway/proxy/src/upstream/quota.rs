@@ -13,7 +13,7 @@ pub(super) static CONNECTIONS: Quota = Quota::new(usize::MAX);
 pub(crate) static TUNNELS: Quota = Quota::new(usize::MAX);
 
 /// Clients' responses that have a wide window.
-pub(super) static WIDE_STREAMS: Quota = Quota::new(WIDE_STREAMS_MAX);
+pub(crate) static WIDE_STREAMS: Quota = Quota::new(WIDE_STREAMS_MAX);
 
 /// Limits the sockets that clients can make the process open.
 pub fn limit_sockets(pooled_connections: usize, tunnels: usize) {

@@ -99,7 +99,7 @@ struct Pooled {
 /// A stream slot on a connection; released on drop.
 pub(crate) struct Lease {
     connection: Arc<Pooled>,
-    _window: Option<Permit>,
+    window: Option<Permit>,
 }
 
 impl Pool {
@@ -210,7 +210,7 @@ impl Inner {
         let found = own.chain(others).find(|c| c.take(generation))?;
         Some(Lease {
             connection: Arc::clone(found),
-            _window: None,
+            window: None,
         })
     }
 
@@ -392,8 +392,12 @@ impl Pooled {
 impl Lease {
     /// Keeps the permit for the stream's window until the lease is dropped.
     pub(super) fn holding(mut self, window: Option<Permit>) -> Self {
-        self._window = window;
+        self.window = window;
         self
+    }
+
+    pub(crate) fn take_window(&mut self) -> Option<Permit> {
+        self.window.take()
     }
 
     /// Sends one request. The lease has to live until the response's body has ended.

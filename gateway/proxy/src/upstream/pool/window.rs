@@ -29,7 +29,7 @@ pub(crate) enum Window {
 }
 
 impl Window {
-    pub(super) fn bytes(self) -> u32 {
+    pub(crate) fn bytes(self) -> u32 {
         match self {
             Window::Narrow => 128 * 1024,
             Window::Wide => 4 * 1024 * 1024,

@@ -1,0 +1,113 @@
+//! The upstream side of a watch, which keeps a streaming list's wide window within the budget.
+//!
+//! A window cannot shrink, and idle watches must not keep the permits that lists need. After the
+//! initial events, a task therefore reads ahead by one narrow window, and holds a permit only while
+//! the client is further behind. Without one the watch ends, as a slow one does at an apiserver.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use http_body::{Body as _, Frame};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::min_watch_duration::LIST_END;
+use crate::upstream::{Permit, WIDE_STREAMS, Window};
+
+pub(super) enum Interruption {
+    Failed(hyper::Error),
+    /// The client is behind, and the budget has no window for it.
+    TooSlow,
+}
+
+type Received = Result<Frame<Bytes>, Interruption>;
+
+/// A frame, and its share of the bytes that may be read ahead.
+type Queued = (Received, Option<OwnedSemaphorePermit>);
+
+pub(super) enum WatchStream {
+    /// It has a permit if its window is wide.
+    Direct(Incoming, Option<Permit>),
+    ReadAhead {
+        queue: mpsc::UnboundedReceiver<Queued>,
+        _reader: AbortOnDropHandle<()>,
+    },
+    Closed,
+}
+
+impl WatchStream {
+    pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Received>> {
+        match self {
+            WatchStream::Direct(incoming, permit) => {
+                let next = ready!(Pin::new(incoming).poll_frame(cx));
+                let data = next
+                    .as_ref()
+                    .and_then(|frame| frame.as_ref().ok()?.data_ref());
+                if permit.is_some()
+                    && data.is_some_and(|data| memchr::memmem::find(data, LIST_END).is_some())
+                {
+                    self.start_reading_ahead();
+                }
+                Poll::Ready(next.map(|frame| frame.map_err(Interruption::Failed)))
+            }
+            WatchStream::ReadAhead { queue, .. } => {
+                Poll::Ready(ready!(queue.poll_recv(cx)).map(|(frame, _share)| frame))
+            }
+            WatchStream::Closed => Poll::Ready(None),
+        }
+    }
+
+    fn start_reading_ahead(&mut self) {
+        if let WatchStream::Direct(incoming, permit) = std::mem::replace(self, WatchStream::Closed)
+        {
+            let (sender, queue) = mpsc::unbounded_channel();
+            *self = WatchStream::ReadAhead {
+                queue,
+                _reader: AbortOnDropHandle::new(tokio::spawn(read_ahead(incoming, permit, sender))),
+            };
+        }
+    }
+}
+
+async fn read_ahead(
+    mut incoming: Incoming,
+    mut permit: Option<Permit>,
+    queue: mpsc::UnboundedSender<Queued>,
+) {
+    let limit = Window::Narrow.bytes();
+    let capacity = Arc::new(Semaphore::new(limit as usize));
+    let interruption = loop {
+        let next = match incoming.frame().now_or_never() {
+            Some(next) => next,
+            None => {
+                // Nothing waits in the window any more.
+                permit = None;
+                incoming.frame().await
+            }
+        };
+        let frame = match next {
+            Some(Ok(frame)) => frame,
+            Some(Err(error)) => break Interruption::Failed(error),
+            None => return,
+        };
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
+        let bytes = u32::try_from(bytes).unwrap_or(limit).clamp(1, limit);
+        let is_full = || capacity.available_permits() < bytes as usize;
+        if permit.is_none() && is_full() {
+            // The client's task may only need its turn.
+            tokio::task::yield_now().await;
+            permit = WIDE_STREAMS.try_take();
+            if permit.is_none() && is_full() {
+                break Interruption::TooSlow;
+            }
+        }
+        let share = Arc::clone(&capacity).acquire_many_owned(bytes).await.ok();
+        drop(queue.send((Ok(frame), share)));
+    };
+    drop(queue.send((Err(interruption), None)));
+}
