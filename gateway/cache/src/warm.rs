@@ -6,12 +6,16 @@ use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use tokio::time::sleep;
 
+use crate::aggregation::is_built_in;
 use crate::cache::{Cache, FEEDS_MAX};
 use crate::codec::Encoding;
-use crate::feed::{FeedKey, Phase};
+use crate::feed::{Feed, FeedKey, Phase};
 
 /// How often a warm-up looks at the feeds, the roles and the apiservers' health.
 const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// A custom resource without a first page after this long may have a conversion webhook that hangs.
+const FIRST_PAGE_WAIT: Duration = Duration::from_secs(3);
 
 /// Names a feed across restarts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -89,9 +93,16 @@ impl Cache {
     /// Returns when the roles and the running feeds have loaded or cannot, or no apiserver is up.
     /// The caller must limit the time.
     pub async fn loaded(&self) {
-        let feeds = self.feeds.load_full();
+        let (feeds, began) = (self.feeds.load_full(), clock::now());
+        let is_stuck = |feed: &Feed| {
+            !is_built_in(&feed.key.group)
+                && feed.known_bytes() == 0
+                && clock::since(began) >= FIRST_PAGE_WAIT
+        };
         let is_loading = || {
-            feeds.iter().any(|feed| feed.link.borrow().is_loading())
+            feeds
+                .iter()
+                .any(|feed| feed.link.borrow().is_loading() && !is_stuck(feed))
                 || self.authorization().is_loading()
         };
         while is_loading() && !self.shared.cluster.is_down() {

@@ -153,4 +153,6 @@ async fn custom_resources_whose_lists_hang_delay_no_other_feed() {
     assert!(!is_loaded("example.com", "v1"));
     sleep(SECOND / 10).await;
     assert!(is_loaded("example.com", "v1") && !is_loaded("hung.example.com", "v1"));
+    let warm_up = timeout_at(Instant::now() + 4 * SECOND, gateway.cache.loaded());
+    assert!(warm_up.await.is_ok());
 }
