@@ -28,6 +28,7 @@ pub mod site;
 pub mod sluice;
 pub mod stack;
 pub mod store;
+pub mod tcp_proxy;
 pub mod threshold;
 pub mod tikv;
 pub mod workload;

@@ -15,7 +15,6 @@ mod cut_off;
 mod degraded;
 mod files;
 mod frames;
-mod freezable_proxy;
 mod handover;
 mod herd;
 mod inputs;

@@ -10,9 +10,9 @@ use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::load::Load;
 use sluice_e2e::process::eventually;
+use sluice_e2e::tcp_proxy::TcpProxy;
 use tokio::task::JoinHandle;
 
-use crate::freezable_proxy::FreezableProxy;
 use crate::rig::{CONFIGMAPS, Front, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 /// Background writes, each to a unique path and never retried, counted by response status.
@@ -248,8 +248,8 @@ async fn wait_until_used_again(front: &Front, port: &str) {
 async fn half_open_connections_are_detected_on_both_sides() {
     let mut proxies = Vec::new();
     let mut front = Front::behind(2, |port| {
-        let proxy = FreezableProxy::to(port);
-        let port = proxy.port;
+        let proxy = TcpProxy::to(port);
+        let port = proxy.port();
         proxies.push(proxy);
         port
     })
@@ -316,8 +316,8 @@ async fn half_open_connections_are_detected_on_both_sides() {
 
     // Now the client side: freeze the connection between a client and the gateway.
     drop(watches);
-    let proxy = FreezableProxy::to(front.site.ports[0]);
-    let client = Client::new(proxy.port, &front.site.own.ca, Some(&front.site.admin));
+    let proxy = TcpProxy::to(front.site.ports[0]);
+    let client = Client::new(proxy.port(), &front.site.own.ca, Some(&front.site.admin));
     eventually("the watches to be gone", TIMEOUT, || async {
         let left = front.upstreams[1].state.open();
         (left == 0).then_some(()).ok_or_else(|| left.to_string())

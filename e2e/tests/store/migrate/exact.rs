@@ -8,11 +8,11 @@ use std::time::Duration;
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::Process;
+use sluice_e2e::tcp_proxy::TcpProxy;
 use tempfile::TempDir;
 
 use super::command::{LIMIT, MigrateOutput, begin, migrate, path, serve, wait_for_log};
 use super::etcd_client::{BARE_LEASE, EtcdClient, LEASE, TTL, fill};
-use super::pausing_proxy::PausingProxy;
 
 struct Fixture {
     dir: TempDir,
@@ -126,8 +126,15 @@ async fn migration_of_a_busy_source_survives_a_kill_in_every_phase() {
 
     // Kill it twice during the scan.
     for (name, bytes) in [("one", 300_000), ("two", 600_000)] {
-        let proxy = PausingProxy::new(&fixture.etcd.url, bytes).await;
-        let args = ["--from", &proxy.url, "--data-dir", path(&data), "--follow"];
+        let proxy = TcpProxy::to_url(&fixture.etcd.url);
+        proxy.pause_after(bytes);
+        let args = [
+            "--from",
+            &proxy.url(),
+            "--data-dir",
+            path(&data),
+            "--follow",
+        ];
         let mut migration = begin(name, fixture.dir.path(), &args);
         proxy.wait_until_paused().await;
         migration.kill();
@@ -177,11 +184,12 @@ async fn migration_of_a_busy_source_survives_a_kill_in_every_phase() {
 async fn compaction_during_the_scan_restarts_it() {
     let fixture = Fixture::start().await;
     fill(&fixture.source).await;
-    let proxy = PausingProxy::new(&fixture.etcd.url, 400_000).await;
+    let proxy = TcpProxy::to_url(&fixture.etcd.url);
+    proxy.pause_after(400_000);
     let data = fixture.data();
     let args = [
         "--from",
-        &proxy.url,
+        &proxy.url(),
         "--data-dir",
         path(&data),
         "--until-idle",
@@ -191,7 +199,7 @@ async fn compaction_during_the_scan_restarts_it() {
     proxy.wait_until_paused().await;
     let revision = fixture.source.put("/registry/pods/0", "meanwhile").await;
     fixture.source.compact(revision).await;
-    proxy.open();
+    proxy.resume();
     let status = migration.wait_exit(LIMIT);
     let log = migration.log_tail(50);
     assert!(status.success(), "{log}");

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Authority;
+use sluice_e2e::tcp_proxy::TcpProxy;
 use sluice_metastore::etcd::client::mvccpb::KeyValue;
 use sluice_metastore::import::{Import, ImportCounters};
 use sluice_metastore::{LeaseId, Record, Revision};
 
 use super::command::{begin, migrate, path, serve, serve_with};
 use super::etcd_client::{EtcdClient, LEASE, TTL, fill};
-use super::pausing_proxy::PausingProxy;
 
 /// Creates a data directory with one key, at `revision`.
 fn create_store_at(dir: &Path, revision: u64) {
@@ -143,8 +143,9 @@ async fn killed_copy_resumes_only_from_the_same_source() {
     let source = EtcdClient::connect(&etcd.url).await;
     fill(&source).await;
     let target = serve("target", &dir.path().join("target")).await;
-    let proxy = PausingProxy::new(&etcd.url, 300_000).await;
-    let args = ["--from", &proxy.url, "--to", &target.url];
+    let proxy = TcpProxy::to_url(&etcd.url);
+    proxy.pause_after(300_000);
+    let args = ["--from", &proxy.url(), "--to", &target.url];
     let mut migration = begin("moving", dir.path(), &args);
     proxy.wait_until_paused().await;
     migration.kill();

@@ -12,5 +12,4 @@ mod exact;
 #[cfg(feature = "tikv")]
 mod kubebrain;
 mod live;
-mod pausing_proxy;
 mod plane;

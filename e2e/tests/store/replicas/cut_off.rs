@@ -4,9 +4,7 @@ use std::path::Path;
 
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio_util::task::AbortOnDropHandle;
+use sluice_e2e::tcp_proxy::TcpProxy;
 
 use super::faults::isolated;
 use super::operate::{STABLE, etcdctl};
@@ -14,16 +12,6 @@ use super::{get, put, try_get, try_put};
 
 /// The message after which etcd's client sends a write to its next endpoint.
 const NOT_SENT: &str = "there is no connection available";
-
-async fn relay(listener: TcpListener, url: String) {
-    let mut connections = JoinSet::new();
-    while let Ok((mut client, _)) = listener.accept().await {
-        let server = TcpStream::connect(url.trim_start_matches("http://")).await;
-        let mut server = server.unwrap();
-        connections
-            .spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
-    }
-}
 
 async fn refuses_with(url: &str, message: &str) {
     eventually(message, LIMIT, || async {
@@ -39,10 +27,8 @@ async fn refuses_with(url: &str, message: &str) {
 async fn clients_are_sent_to_other_replicas_only_while_those_have_the_engine() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = Engine::etcd(dir.path(), 1, &[]).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let route = AbortOnDropHandle::new(tokio::spawn(relay(listener, engine.endpoints(0))));
-    let relayed = format!("--engine-endpoints=http://{address}");
+    let route = TcpProxy::to_url(&engine.endpoints(0));
+    let relayed = format!("--engine-endpoints={}", route.url());
     let mut healthy = Replica::new(dir.path(), &engine, 0, &[]);
     let mut cut = Replica::new(dir.path(), &engine, 1, &[&relayed]);
     cut.start().await;
