@@ -66,8 +66,22 @@ can_mount() {
     return "$status"
 }
 
+can_make_namespace() {
+    unshare --net ip link set lo up
+}
+
+# As in_own_network in conformance/lib.sh, which needs no privileges.
+can_run_kubectl_suite() {
+    has go jq openssl curl script tput && unshare -rn ip link set lo up
+}
+
 can_link_namespaces() {
     has ip nsenter && unshare --net ip link add type veth
+}
+
+# Fetches the library now, so that the test downloads nothing.
+can_drive_browser() {
+    has chromium node npm && .ci/tool.sh playwright-core >/dev/null
 }
 
 can_make_cgroup() {
@@ -86,7 +100,7 @@ find_unrunnable_replica_tests() {
         skip 'the replica tests on PostgreSQL' "PostgreSQL's server"
         unrunnable+=' | test(postgres)'
     fi
-    if ! has ip || ! unshare --net true 2>/dev/null; then
+    if ! can_make_namespace 2>/dev/null; then
         skip 'the replica tests with partitions' 'ip on PATH, and the right to create a network namespace'
         unrunnable+=' | test(/partitioned|::cluster::/)'
     fi
@@ -152,6 +166,9 @@ print_summary() {
     for reason in "${skipped[@]}"; do echo "  $reason"; done
 }
 
+# These dial or look up hosts that do not exist.
+unreachable_hosts='/::dns_failure_|apiservers_are_discovered/'
+
 lacks_parts=
 filter='not package(sluice-e2e) | kind(lib) | binary(tidy)'
 case $scope in
@@ -171,6 +188,10 @@ faults)
         | (binary(gateway) & test(/^(discovery|replicas|upgrade)::|^dev::dev_server_shuts_down|^front::real_apiservers_behind_one_front/))
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
+    if ! can_make_namespace 2>/dev/null; then
+        skip "$unreachable_hosts" 'ip and a network namespace'
+        filter="($filter) - test($unreachable_hosts)"
+    fi
     exec "$tool" nextest run --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 \
         --profile faults --run-ignored all --no-capture -E "$filter" "$@"
     ;;
@@ -185,7 +206,9 @@ all)
     has_tools 'an ordinary day' helm && include an_ordinary_day
     has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
     include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
-    include_with a_few_groups_of_kubernetes_own_kubectl_suite go jq openssl curl script tput
+    include_if "$unreachable_hosts" 'ip and a network namespace' can_make_namespace
+    include_if a_few_groups_of_kubernetes_own_kubectl_suite \
+        'go, jq, openssl, curl, script, tput, ip and a network namespace' can_run_kubectl_suite
     include_with three_gateways_on_etcd openssl curl
     if [ -n "${SLUICE_LONG:-}" ] && has openssl curl; then
         optional+=" | (test(three_gateways_on_postgres) - ($unrunnable))"
@@ -194,7 +217,8 @@ all)
     has_tools 'the Helm chart' helm && include deploy::files::helm
     has_tools 'the alert rules' promtool && include deploy::files::promtool
     has_tools 'the systemd units' systemd-analyze && include deploy::files::systemd
-    include_with a_flood_is_found_tripped_and_ramped_in_a_browser chromium node npm
+    include_if a_flood_is_found_tripped_and_ramped_in_a_browser \
+        'chromium, node and npm on PATH, and playwright-core from npm' can_drive_browser
     include_with the_conversion_that_an_error_names_works jq zip unzip xz bzip2 zstd
     include_with nginx_and_the_gateway_see_the_same_requests nginx
     include_with haproxy_and_the_gateway_see_the_same_requests haproxy

@@ -274,7 +274,9 @@ function findChromium() {
 
 async function main() {
   if (screenshots) fs.mkdirSync(screenshots, { recursive: true });
-  const browser = await chromium.launch({ executablePath: findChromium(), args: ['--disable-gpu', '--disable-quic'] });
+  // Chromium calls its vendor's services in the background.
+  const onlyLoopback = ['--no-proxy-server', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost'];
+  const browser = await chromium.launch({ executablePath: findChromium(), args: ['--disable-gpu', '--disable-quic', ...onlyLoopback] });
   try {
     const page = await browser.newPage({ viewport: { width: 1280, height: 720 }, colorScheme: 'light' });
     page.setDefaultTimeout(TIMEOUT_MS);

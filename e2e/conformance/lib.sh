@@ -54,24 +54,17 @@ test_binary() {
     printf '%s\n' "$stamp" >"$binary.stamp"
 }
 
-# own_network: prints the runner's flag where a test can have a loopback of its own.
-own_network() {
-    unshare -rn ip link set lo up 2>/dev/null && printf '%s' -own-network
-}
-
-# jobs_at_once: tests share fixed ports where they cannot have a network each.
-jobs_at_once() {
-    if [ -n "$(own_network)" ]; then printf '%s' "${JOBS:-2}"; else printf 1; fi
-}
-
-# in_own_network COMMAND...: with a loopback that nobody else is on, where that can be had.
+# in_own_network COMMAND...: in a network namespace that has only loopback.
 in_own_network() {
-    if [ -n "$(own_network)" ]; then
-        # shellcheck disable=SC2016
-        unshare -rn sh -c 'ip link set lo up && exec "$0" "$@"' "$@"
-    else
-        PORT=$((24000 + RANDOM % 4000)) "$@"
-    fi
+    # shellcheck disable=SC2016
+    unshare -rn sh -c 'ip link set lo up && exec "$0" "$@"' "$@"
+}
+
+# require_own_network SUITE: upstream's tests dial outside addresses, so they never run without one.
+require_own_network() {
+    in_own_network true && return
+    skip "$1" "needs ip, and the right to create a network namespace (unshare -rn)"
+    return 1
 }
 
 # behind_the_gateway SUITE PART...: what a suite of one control plane needs, or a skip. KUBECTL, ETCD
@@ -118,6 +111,7 @@ judge() {
 # WRITE_BASELINE, without the gateway and keeps what passes there. 0, 1 or 2, as run.sh has it.
 each_way() {
     local suite=$1 what=$2 baseline=$3 worst=0 way results
+    require_own_network "$suite" || return 2
     [ -z "${WRITE_BASELINE:-}" ] || WAYS=direct-token
     for way in ${WAYS:-token certificate}; do
         results=$OUT/$suite-$way

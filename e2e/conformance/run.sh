@@ -80,6 +80,10 @@ else
     (cd "$HERE/runner" && go test ./... && go build -o "$RUNNER" .) || exit 2
     export SLUICE RUNNER OUT SUMMARY
     for suite in "${suites[@]}"; do
+        if [ "$suite" != plane ] && ! require_own_network "$suite"; then
+            worst=2
+            continue
+        fi
         began=$SECONDS
         case $suite in
         etcd-common | etcd-e2e) bash "$HERE/etcd-tests/suite.sh" "${suite#etcd-}" ;;

@@ -47,12 +47,11 @@ for package in "${PACKAGES[@]}"; do
         worst=2
         continue
     fi
-    # shellcheck disable=SC2046
     "$RUNNER" -suite "$name" -pkg "$package" -binary "$KEPT/bin/$name.test" -dir "$KEPT/src/$package" \
         -out "$OUT/$name" -run "${RUN:-.}" -limit "${LIMIT:-2m}" \
         -baseline "$HERE/etcd-integration/etcd-$VERSION.tsv" \
         -exceptions "$HERE/etcd-integration/exceptions.tsv" \
-        -summary "$SUMMARY" -jobs "$(jobs_at_once)" $(own_network) "${mode[@]}"
+        -summary "$SUMMARY" -jobs "${JOBS:-2}" -own-network "${mode[@]}"
     status=$?
     [ $status -gt $worst ] && worst=$status
 done

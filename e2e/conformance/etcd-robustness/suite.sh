@@ -12,17 +12,9 @@ if [ ! -x "$program" ]; then
     exit 2
 fi
 
-# A loopback of its own where that can be had, else ports that are most likely free.
-network=() port=23100
-if [ -n "$(own_network)" ]; then
-    # shellcheck disable=SC2016
-    network=(unshare -rn sh -c 'ip link set lo up && exec "$0" "$@"')
-else
-    port=$((24000 + RANDOM % 4000))
-fi
 # etcd's own deadline of a call is 200 ms. What ends in an error may or may not have happened, and
 # makes the search for an order longer, so a machine that other things run on gets twice that.
-"${network[@]}" "$program" --summary "$SUMMARY" --out "$OUT/etcd-robustness" --port "$port" \
+in_own_network "$program" --summary "$SUMMARY" --out "$OUT/etcd-robustness" --port 23100 \
     --start "exec $(quoted "$SLUICE") metastore serve --data-dir {DIR} --insecure-loopback --listen-client-urls http://127.0.0.1:{CPORT} --watch-progress-notify-interval 100ms --log-level warn" \
     --traffic "${TRAFFIC:-kubernetes,kubernetes-create-delete,etcd,etcd-put,etcd-delete}" \
     --seconds "${SECONDS_EACH:-20}" --rounds "${ROUNDS:-3}" --seed "${SEED:-1}" \

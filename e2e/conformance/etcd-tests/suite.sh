@@ -54,8 +54,7 @@ mkdir -p "$BIN"
 programs || give_up "etcdctl or etcdutl $VERSION cannot be built" 2
 mode=()
 [ -n "${WRITE_BASELINE:-}" ] && mode=(-write-baseline)
-# shellcheck disable=SC2046
 E2E_TEST_MINIMAL=true "$RUNNER" -suite "$SUITE" -pkg "$PACKAGE" -binary "$KEPT/bin/$PACKAGE.test" \
     -dir "$KEPT/src/$PACKAGE" -out "$OUT/$SUITE" -run "${RUN:-.}" -limit "${LIMIT:-2m}" \
     -baseline "$HERE/etcd-tests/etcd-$VERSION.tsv" -exceptions "$HERE/etcd-tests/exceptions.tsv" \
-    -summary "$SUMMARY" -jobs "$(jobs_at_once)" $(own_network) "${mode[@]}" -- -bin-dir "$BIN"
+    -summary "$SUMMARY" -jobs "${JOBS:-2}" -own-network "${mode[@]}" -- -bin-dir "$BIN"

@@ -45,10 +45,9 @@ for version in ${VERSIONS:-0.36.2 0.37.2}; do
         # A busy machine does not grant what two tests count on: TestCompact that a goroutine of its own
         # gets there within 100 ms, TestListContinuation that it is done within a second, when the
         # client's own compactor reads once more and is counted ("unexpected reads: 2, want: 1").
-        # shellcheck disable=SC2046
         "$RUNNER" -suite "$short" -pkg "$package" -binary "$binary" -dir "$kept/src/$package" \
             -out "$OUT/$short" -baseline "$HERE/k8s-storage/etcd-$version.tsv" -run "${RUN:-.}" \
-            -summary "$SUMMARY" -jobs "${JOBS:-2}" -retries 1 $(own_network)
+            -summary "$SUMMARY" -jobs "${JOBS:-2}" -retries 1 -own-network
         status=$?
         [ $status -gt $worst ] && worst=$status
     done

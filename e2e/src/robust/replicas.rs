@@ -8,56 +8,17 @@ use rustix::process::Signal;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::namespace::{ip, is_in_namespace};
 use crate::parts::Parts;
 use crate::ports;
 use crate::postgres::Postgres;
 use crate::process::{Process, eventually};
 use crate::tikv::StandIn;
 
+pub use crate::namespace::in_namespace;
+
 /// How long anything here may take on a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(90);
-/// Set for a test that runs in a network namespace of its own.
-const IN_NAMESPACE: &str = "SLUICE_IN_NAMESPACE";
-
-/// Whether the calling test has its own network namespace. If not, this runs it again in a new one,
-/// and the caller should return.
-///
-/// # Panics
-/// When the test fails there, or no namespace can be created.
-#[must_use]
-pub fn in_namespace() -> bool {
-    if is_in_namespace() {
-        ip("link set lo up");
-        return true;
-    }
-    let thread = std::thread::current();
-    let test = thread.name().expect("a test's thread has its name");
-    let output = Command::new("unshare")
-        .arg("--net")
-        .arg(std::env::current_exe().expect("a running test has a path"))
-        .args(["--exact", test, "--include-ignored", "--nocapture"])
-        .env(IN_NAMESPACE, "1")
-        .output()
-        .expect("unshare starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    println!("{printed}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(
-        printed.contains("ok. 1 passed"),
-        "{test} did not pass in its namespace"
-    );
-    false
-}
-
-fn is_in_namespace() -> bool {
-    std::env::var_os(IN_NAMESPACE).is_some()
-}
-
-fn ip(arguments: &str) {
-    assert!(is_in_namespace(), "only a test's own network is changed");
-    let output = Command::new("ip").args(arguments.split(' ')).output();
-    let output = output.expect("ip starts");
-    assert!(output.status.success(), "ip {arguments}: {output:?}");
-}
 
 /// In a namespace, each replica reaches the engine at its own address, which can be cut off.
 fn engine_host(replica: usize) -> String {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use sluice_e2e::client::Client;
+use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{GATEWAY, Stack, StackOptions};
@@ -21,11 +22,15 @@ use sluice_e2e::threshold::at_most;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-/// The kernel refuses TCP to a multicast address, so no probe leaves the machine.
-const ADDRESSES: [&str; 2] = ["233.252.0.1", "233.252.0.2"];
+/// The test's network namespace has no route to these.
+const ADDRESSES: [&str; 2] = ["192.0.2.1", "192.0.2.2"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a network namespace"]
 async fn added_and_removed_apiservers_are_discovered_by_a_watch() {
+    if !in_namespace() {
+        return;
+    }
     let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
@@ -182,13 +187,13 @@ async fn wait_for_discovery(stack: &Stack, addresses: &[&str]) -> Duration {
         let urls = endpoints(stack).await;
         let found: Vec<&str> = urls
             .iter()
-            .filter_map(|(url, _)| url.strip_prefix("https://233.252"))
+            .filter_map(|(url, _)| url.strip_prefix("https://192.0.2"))
             .collect();
         let expected: Vec<String> = addresses
             .iter()
             .map(|it| {
                 let port = stack.apiservers[0].port;
-                format!("{}:{port}", it.strip_prefix("233.252").unwrap())
+                format!("{}:{port}", it.strip_prefix("192.0.2").unwrap())
             })
             .collect();
         if found == expected {

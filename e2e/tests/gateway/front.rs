@@ -61,7 +61,7 @@ const FEW_GROUPS: &str =
 
 /// The whole suite is `make conformance PART=kubectl`.
 #[test]
-#[ignore = "needs Go, jq, openssl, curl, script and tput; `make test` runs it where they are"]
+#[ignore = "needs Go, jq, openssl, curl, script, tput and a network namespace"]
 fn a_few_groups_of_kubernetes_own_kubectl_suite() {
     let _alone = MACHINE.blocking_lock();
     let dir = tempfile::tempdir().unwrap();

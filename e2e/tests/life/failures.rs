@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
+use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::eventually;
 use sluice_e2e::sluice::Gateway;
 
@@ -116,7 +117,11 @@ async fn resuming_after_a_failed_handover_keeps_requests_and_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a network namespace"]
 async fn dns_failure_of_one_cluster_does_not_fail_readiness() {
+    if !in_namespace() {
+        return;
+    }
     let (fixture, mut gateway) = serving("").await;
     let cluster = "apiVersion: sluice.io/v1alpha1\nkind: UpstreamCluster\nmetadata: { name: gone }\nspec:\n\
                    \x20 hosts: [a.test]\n  discovery: { dns: { url: 'https://gone.invalid:1' } }\n\

@@ -12,6 +12,7 @@ use sluice_gateway::upstream::{ClusterSpec, DiscoverySpec, ProbeState};
 use tokio::sync::mpsc;
 
 use crate::fake::{Exchange, Fake, Options, Script, answer, fine, script};
+use crate::namespace::in_namespace;
 use crate::rig::{Rig, alice, until};
 use crate::threshold::at_most;
 
@@ -199,10 +200,8 @@ impl Rig {
     }
 }
 
-/// A name's addresses, without an endpoint written.
-#[tokio::test]
-async fn endpoints_are_found_by_name() {
-    let fake = Fake::start(Options::default(), fine()).await;
+/// A gateway without a static endpoint, which has found `fake` by name.
+async fn found_by_name(fake: &Fake) -> Rig {
     let mut spec = ClusterSpec::new("test", []);
     spec.discovery = Some(DiscoverySpec::Dns {
         url: format!("http://localhost:{}", fake.address.port()),
@@ -211,8 +210,25 @@ async fn endpoints_are_found_by_name() {
     let rig = Rig::with(spec, alice()).await;
     until(|| !rig.cluster.endpoints().is_empty()).await;
     rig.probed().await;
+    rig
+}
+
+#[tokio::test]
+async fn endpoints_are_found_by_name() {
+    let fake = Fake::start(Options::default(), fine()).await;
+    let rig = found_by_name(&fake).await;
+    assert_eq!(rig.http2().await.get(POD).await.status(), StatusCode::OK);
+}
+
+#[tokio::test]
+#[ignore = "needs a network namespace"]
+async fn dns_failure_leaves_the_static_endpoint_serving() {
+    if !in_namespace() {
+        return;
+    }
+    let fake = Fake::start(Options::default(), fine()).await;
+    let rig = found_by_name(&fake).await;
     let mut client = rig.http2().await;
-    assert_eq!(client.get(POD).await.status(), StatusCode::OK);
     let mut gone = ClusterSpec::new("test", [fake.url()]);
     gone.discovery = Some(DiscoverySpec::Dns {
         url: "http://name.invalid:1".to_owned(),

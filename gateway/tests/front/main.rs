@@ -8,6 +8,9 @@
 
 mod ambiguous;
 mod fake;
+#[path = "../../../e2e/src/namespace.rs"]
+#[expect(unreachable_pub, reason = "shared with the end-to-end library")]
+mod namespace;
 mod rig;
 #[path = "../../../e2e/src/threshold.rs"]
 #[expect(unreachable_pub, reason = "shared with the end-to-end library")]
