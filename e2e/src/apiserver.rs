@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::client::Client;
+use crate::metrics::Metrics;
 use crate::parts::Parts;
 use crate::pki::{Authority, Leaf};
 use crate::ports;
@@ -224,15 +225,6 @@ impl Apiserver {
     /// # Panics
     /// When its metrics cannot be read.
     pub async fn counter(&self, metric: &str, needles: &[&str]) -> f64 {
-        let response = self
-            .direct
-            .once("GET", "/metrics", "")
-            .await
-            .expect("metrics");
-        String::from_utf8_lossy(&response.body)
-            .lines()
-            .filter(|line| line.starts_with(metric) && needles.iter().all(|n| line.contains(n)))
-            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-            .sum()
+        Metrics::fetch(&self.direct).await.sum(metric, needles)
     }
 }

@@ -16,6 +16,7 @@ pub mod history;
 pub mod kubectl;
 pub mod lines;
 pub mod load;
+pub mod metrics;
 pub mod namespace;
 pub mod parts;
 pub mod pki;

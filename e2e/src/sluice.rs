@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::client::Client;
 use crate::freshness;
+use crate::metrics::Metrics;
 use crate::process::{Process, eventually};
 
 /// The binary that cargo built beside this test, or the one that `SLUICE` names.
@@ -192,15 +193,7 @@ impl Gateway {
     /// # Panics
     /// When the metrics cannot be read, or have no such series.
     pub async fn metric(&self, series: &str) -> f64 {
-        let response = self
-            .admin
-            .once("GET", "/metrics", "")
-            .await
-            .expect("metrics");
-        let text = String::from_utf8_lossy(&response.body).into_owned();
-        let line = text.lines().find(|line| line.starts_with(series));
-        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-        value.unwrap_or_else(|| panic!("no series {series} in:\n{text}"))
+        Metrics::fetch(&self.admin).await.value(series, &[])
     }
 }
 

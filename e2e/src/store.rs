@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use crate::client::Client;
+use crate::metrics::Metrics;
 use crate::pki::Leaf;
 use crate::ports;
 use crate::process::{Process, eventually};
@@ -94,12 +95,6 @@ impl Store {
     /// # Panics
     /// When its metrics cannot be read, or have no such series.
     pub async fn metric(&self, client: &Client, name: &str) -> f64 {
-        let response = client.once("GET", "/metrics", "").await.expect("metrics");
-        let text = String::from_utf8_lossy(&response.body).into_owned();
-        text.lines()
-            .filter_map(|line| line.rsplit_once(' '))
-            .find(|(series, _)| *series == name)
-            .and_then(|(_, value)| value.parse().ok())
-            .unwrap_or_else(|| panic!("no {name} in {text}"))
+        Metrics::fetch(client).await.value(&format!("{name} "), &[])
     }
 }

@@ -11,6 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use sluice_e2e::fake::{self, Fake, FakeResponse, Streamed};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
@@ -224,23 +225,9 @@ impl Front {
     /// Whether an upstream is ready and not ejected.
     pub(crate) async fn is_in_rotation(&self, upstream: usize) -> bool {
         let port = self.upstreams[upstream].port;
-        let response = self
-            .gateway
-            .admin
-            .once("GET", "/metrics", "")
-            .await
-            .unwrap();
-        let (text, endpoint) = (
-            String::from_utf8_lossy(&response.body),
-            format!(":{port}\""),
-        );
-        let is = |series: &str| {
-            let mut lines = text.lines();
-            lines
-                .find(|it| it.starts_with(series) && it.contains(&endpoint))
-                .unwrap()
-                .ends_with(" 1")
-        };
+        let metrics = Metrics::fetch(&self.gateway.admin).await;
+        let endpoint = format!(":{port}\"");
+        let is = |series| metrics.value::<u8>(series, &[&endpoint]) == 1;
         is("sluice_endpoint_ready") && !is("sluice_endpoint_ejected")
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sluice_e2e::client::{Client, FullResponse};
 use sluice_e2e::kubectl::{Credential, Kubectl};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::process::eventually;
@@ -221,16 +222,10 @@ impl Rig {
 
     /// How many requests with this verb the apiserver has completed for a resource.
     async fn calls(&self, verb: &str, resource: &str) -> u64 {
-        let metrics = send(self.apiserver(), "GET", "/metrics", "").await;
-        let labels = [
-            format!(",verb=\"{verb}\""),
-            format!(",resource=\"{resource}\""),
-        ];
-        let lines = std::str::from_utf8(&metrics.body).unwrap().lines();
-        let lines = lines.filter(|it| it.starts_with("apiserver_request_total{"));
-        let lines = lines.filter(|line| labels.iter().all(|it| line.contains(it)));
-        let count = |it: &str| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
-        lines.map(count).sum()
+        let metrics = Metrics::fetch(self.apiserver()).await;
+        let verb = format!(",verb=\"{verb}\"");
+        let resource = format!(",resource=\"{resource}\"");
+        metrics.sum("apiserver_request_total{", &[&verb, &resource])
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::rng::SeededRng;
@@ -35,14 +36,8 @@ async fn handovers(cluster: &Cluster, resource: &str, encoding: Encoding) -> u64
 
 /// The watches of pods that the apiserver has open.
 async fn upstream_watches(cluster: &Cluster) -> u64 {
-    let direct = &cluster.stack.apiservers[0].direct;
-    let metrics = direct.once("GET", "/metrics", "").await.unwrap().body;
-    let metrics = String::from_utf8_lossy(&metrics);
-    let lines = metrics.lines().filter(|it| {
-        it.starts_with("apiserver_longrunning_requests{") && it.contains(r#"resource="pods""#)
-    });
-    let counts = lines.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
-    counts.sum()
+    let metrics = Metrics::fetch(&cluster.stack.apiservers[0].direct).await;
+    metrics.sum("apiserver_longrunning_requests{", &[r#"resource="pods""#])
 }
 
 /// Streaming lists by name and by node begin while their pod changes, so that the feed is ahead of

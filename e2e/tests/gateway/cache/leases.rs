@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use serde_json::{Value, json};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::process::eventually;
 
 use super::Checks;
@@ -171,17 +172,9 @@ async fn renewals(cluster: &Cluster) {
     let (direct, body) = (kubelet.user.direct.clone(), kubelet.next(|_| {}));
     assert_eq!(kubelet.put(&direct, "", body).await.status, 200);
 
-    let metrics = cluster
-        .stack
-        .gateway
-        .admin
-        .once("GET", "/metrics", "")
-        .await;
-    let metrics = String::from_utf8(metrics.unwrap().body.to_vec()).unwrap();
-    let is_count = |it: &str| {
-        it.starts_with("sluice_cache_lease_renewals_total{") && it.contains("result=\"local\"")
-    };
-    assert!(metrics.lines().any(is_count), "{metrics}");
+    let metrics = Metrics::fetch(&cluster.stack.gateway.admin).await;
+    let local: u64 = metrics.value("sluice_cache_lease_renewals_total{", &[r#"result="local""#]);
+    assert!(local > 0);
 }
 
 async fn other_updates(cluster: &Cluster) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::rng::SeededRng;
 
@@ -67,23 +68,13 @@ pub(super) async fn audited(cluster: &Cluster, reply: &Reply) -> String {
 
 /// The sum of the cache's request counters that have all of these labels.
 pub(super) async fn requests(cluster: &Cluster, labels: &[(&str, &str)]) -> f64 {
-    let metrics = cluster
-        .stack
-        .gateway
-        .admin
-        .once("GET", "/metrics", "")
-        .await
-        .unwrap();
-    String::from_utf8_lossy(&metrics.body)
-        .lines()
-        .filter(|line| line.starts_with("sluice_cache_requests_total{"))
-        .filter(|line| {
-            labels
-                .iter()
-                .all(|(name, value)| line.contains(&format!("{name}=\"{value}\"")))
-        })
-        .map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
-        .sum()
+    let metrics = Metrics::fetch(&cluster.stack.gateway.admin).await;
+    let labels: Vec<String> = labels
+        .iter()
+        .map(|(name, value)| format!("{name}=\"{value}\""))
+        .collect();
+    let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+    metrics.sum("sluice_cache_requests_total{", &labels)
 }
 
 pub(super) async fn reporting(cluster: &Cluster) {

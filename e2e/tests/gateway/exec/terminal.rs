@@ -67,20 +67,8 @@ pub(crate) async fn terminal_resize_and_interrupt_are_forwarded(fixture: &Fixtur
         assert_eq!(end.code, Some(5), "{}: {}", variant.name, end.errors);
     }
     let metrics = || async {
-        let response = fixture
-            .stack
-            .gateway
-            .admin
-            .once("GET", "/metrics", "")
-            .await;
-        let text = String::from_utf8_lossy(&response.map_err(|e| e.to_string())?.body).into_owned();
-        let open = text
-            .lines()
-            .find(|line| line.starts_with("sluice_tunnels_open"));
-        match open {
-            Some(line) if line.ends_with(" 0") => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+        let open = fixture.stack.gateway.metric("sluice_tunnels_open").await;
+        (open == 0.0).then_some(()).ok_or(open.to_string())
     };
     eventually("no tunnel to be left", LIMIT, metrics).await;
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::{Client, Http2};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::ports;
 use sluice_e2e::process::{Process, eventually};
@@ -30,10 +31,7 @@ impl Reader {
     /// The sum of the gateway's series that contain all of `words`.
     fn metric(&self, words: &[&str]) -> u64 {
         let text = self.output("kubectl --kubeconfig site/admin.kubeconfig get --raw /metrics");
-        let series = text.lines().filter(|it| !it.starts_with('#'));
-        let series = series.filter(|line| words.iter().all(|it| line.contains(it)));
-        let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
-        series.map(value).sum()
+        Metrics::from(text).sum("sluice_", words)
     }
 
     async fn until_json(&self, command: &str, is_done: impl Fn(&Value) -> bool) {

@@ -16,6 +16,7 @@ use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::component::{self, Component, ComponentFactory, ELECTIONS, Server};
 use sluice_e2e::kubectl::{Credential, Kubectl};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
@@ -196,10 +197,8 @@ impl Cluster {
     /// The gateway's metrics whose names begin so.
     pub(super) async fn metrics(&self, prefix: &str) -> Vec<String> {
         let admin = &self.gateway.as_ref().unwrap().admin;
-        let body = admin.once("GET", "/metrics", "").await.unwrap().body;
-        let text = String::from_utf8_lossy(&body);
-        let series = text.lines().filter(|it| it.starts_with(prefix));
-        series.map(str::to_owned).collect()
+        let metrics = Metrics::fetch(admin).await;
+        metrics.lines(prefix, &[]).map(str::to_owned).collect()
     }
 
     pub(super) fn kubelet(&self, node: &str) -> &Kubelet {

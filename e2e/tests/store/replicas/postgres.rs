@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::postgres::Postgres;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
@@ -20,10 +21,7 @@ fn journal(postgres: &Postgres, store: &str, timeout: Duration) -> Journal {
 }
 
 async fn engine_errors(url: &str) -> u64 {
-    let metrics = http_get(url, "/metrics").await;
-    let mut lines = metrics.lines();
-    let value = lines.find_map(|it| it.strip_prefix("sluice_store_engine_errors_total "));
-    value.unwrap().parse().unwrap()
+    Metrics::from(http_get(url, "/metrics").await).value("sluice_store_engine_errors_total ", &[])
 }
 
 fn head(version: u32) -> Bytes {
