@@ -1,4 +1,6 @@
 //! Certificate authorities and leaf certificates for one test, written to files.
+//!
+//! The tests of the gateway and the metastore include this file, so it uses no other module.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

@@ -2,6 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+#[path = "../../e2e/src/pki.rs"]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "shared with the end-to-end library"
+)]
+mod pki;
+
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -12,9 +20,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use clap::Parser as _;
 use http::{HeaderMap, Method, StatusCode};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use serde_json::{Value, json};
@@ -35,19 +40,14 @@ use tokio_util::sync::CancellationToken;
 /// An authority, and certificates by it, as files.
 struct Pki {
     dir: tempfile::TempDir,
-    issuer: Issuer<'static, KeyPair>,
+    authority: pki::Authority,
 }
 
 impl Pki {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = params.self_signed(&key).unwrap();
-        std::fs::write(dir.path().join("ca.crt"), ca.pem()).unwrap();
-        let issuer = Issuer::new(params, key);
-        Pki { dir, issuer }
+        let authority = pki::Authority::new(dir.path(), "ca");
+        Pki { dir, authority }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -55,21 +55,7 @@ impl Pki {
     }
 
     fn issue(&self, name: &str, groups: &[&str]) {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        for group in groups {
-            params
-                .distinguished_name
-                .push(DnType::OrganizationName, *group);
-        }
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
-        let cert = params.signed_by(&key, &self.issuer).unwrap();
-        std::fs::write(self.path(&format!("{name}.crt")), cert.pem()).unwrap();
-        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+        let _files = self.authority.issue(name, groups, &[]);
     }
 
     fn server(&self) -> ServerConfig {

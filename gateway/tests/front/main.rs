@@ -11,6 +11,13 @@ mod fake;
 #[path = "../../../e2e/src/namespace.rs"]
 #[expect(unreachable_pub, reason = "shared with the end-to-end library")]
 mod namespace;
+#[path = "../../../e2e/src/pki.rs"]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "shared with the end-to-end library"
+)]
+mod pki;
 mod rig;
 #[path = "../../../e2e/src/threshold.rs"]
 #[expect(unreachable_pub, reason = "shared with the end-to-end library")]

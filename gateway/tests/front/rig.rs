@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::RootCertStore;
+use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use sluice_core::runtime::clock;
 use sluice_gateway::body::Body;
@@ -47,31 +48,22 @@ pub(crate) struct Authority {
 
 impl Authority {
     pub(crate) fn new() -> Authority {
-        use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-        let ca_key = KeyPair::generate().unwrap();
-        let mut ca = CertificateParams::new(Vec::new()).unwrap();
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca_cert = ca.self_signed(&ca_key).unwrap();
-        let issuer = Issuer::new(ca, &ca_key);
-        let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let server_key = KeyPair::generate().unwrap();
-        let server = CertificateParams::new(names).unwrap();
-        let server = server.signed_by(&server_key, &issuer).unwrap();
-        let client_key = KeyPair::generate().unwrap();
-        let mut client = CertificateParams::new(Vec::new()).unwrap();
-        client.distinguished_name.push(DnType::CommonName, "alice");
-        let client = client.signed_by(&client_key, &issuer).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let authority = crate::pki::Authority::new(dir.path(), "ca");
+        let [server, client] = ["server", "alice"].map(|name| authority.issue(name, &[], &[]));
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        let client_key = PrivateKeyDer::from_pem_file(&client.key).unwrap();
         Authority {
-            ca_pem: ca_cert.pem(),
+            ca_pem: read(authority.ca),
             server: ServerIdentity {
-                certificate_pem: server.pem().into_bytes(),
-                key_pem: server_key.serialize_pem().into_bytes(),
+                certificate_pem: read(server.cert).into_bytes(),
+                key_pem: read(server.key).into_bytes(),
                 names: Vec::new(),
             },
-            client_der: client.der().clone(),
-            client_key: client_key.serialize_der(),
-            client_pem: client.pem(),
-            client_key_pem: client_key.serialize_pem(),
+            client_der: CertificateDer::from_pem_file(&client.cert).unwrap(),
+            client_key: client_key.secret_der().to_vec(),
+            client_pem: read(client.cert),
+            client_key_pem: read(client.key),
         }
     }
 
@@ -88,7 +80,6 @@ impl Authority {
         shows_certificate: bool,
         alpn: &[&[u8]],
     ) -> rustls::ClientConfig {
-        use rustls_pki_types::pem::PemObject as _;
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_slice(self.ca_pem.as_bytes()).unwrap();
         roots.add(ca).unwrap();

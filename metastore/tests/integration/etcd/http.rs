@@ -115,7 +115,7 @@ async fn only_certificates_of_the_client_ca_come_in() {
     let authority = Authority::new();
     let (cert_file, key_file) = authority.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
     let client = authority.sign("client", ExtendedKeyUsagePurpose::ClientAuth);
-    let ca = authority.file("ca.pem");
+    let ca = authority.file("ca.crt");
     let tls = EtcdTls {
         cert_file,
         key_file,

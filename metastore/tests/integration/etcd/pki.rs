@@ -4,109 +4,51 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base64::Engine as _;
 use hyper_util::rt::TokioIo;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    SigningKey as _,
-};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose};
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use sluice_metastore::etcd::{EtcdTls, load_identity};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
-use x509_parser::asn1_rs::{Any, FromDer as _, Sequence, ToDer as _};
+
+use crate::pki;
 
 /// A certificate authority and what it signs, as files.
 pub(crate) struct Authority {
     dir: tempfile::TempDir,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: pki::Authority,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(
-            dir.path().join("ca.pem"),
-            params.self_signed(&key).unwrap().pem(),
-        )
-        .unwrap();
-        Authority {
-            dir,
-            issuer: Issuer::new(params, key),
-        }
+        let issuer = pki::Authority::new(dir.path(), "ca");
+        Authority { dir, issuer }
     }
 
     /// A certificate with this common name.
     pub(crate) fn sign(&self, name: &str, usage: ExtendedKeyUsagePurpose) -> (PathBuf, PathBuf) {
-        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        params.extended_key_usages = vec![usage];
-        params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().unwrap();
-        let (cert_file, key_file) = (
-            self.file(&format!("{name}.pem")),
-            self.file(&format!("{name}.key")),
-        );
-        std::fs::write(
-            &cert_file,
-            params.signed_by(&key, &self.issuer).unwrap().pem(),
-        )
-        .unwrap();
-        std::fs::write(&key_file, key.serialize_pem()).unwrap();
-        (cert_file, key_file)
+        let leaf = self.issuer.issue_with(name, &[], &[], |params| {
+            params.extended_key_usages = vec![usage];
+        });
+        (leaf.cert, leaf.key)
     }
 
-    /// An X.509 version 1 certificate. rcgen writes version 3, so the version field is removed
-    /// and the rest is signed again.
+    /// An X.509 version 1 certificate.
     pub(crate) fn sign_v1(
         &self,
         name: &str,
         adjust: impl FnOnce(&mut CertificateParams),
     ) -> (PathBuf, PathBuf) {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        adjust(&mut params);
-        let key = KeyPair::generate().unwrap();
-        let v3 = params.signed_by(&key, &self.issuer).unwrap();
-        let sequence = |content: &[u8]| Sequence::new(content.into()).to_der_vec().unwrap();
-        let (rest, fields) = Any::from_der(Any::from_der(v3.der()).unwrap().1.data).unwrap();
-        let algorithm = sequence(Any::from_der(rest).unwrap().1.data);
-        let (fields, _version) = Any::from_der(fields.data).unwrap();
-        let signed = sequence(fields);
-        let signature = self.issuer.key().sign(&signed).unwrap();
-        let bit_string = vec![3, u8::try_from(signature.len() + 1).unwrap(), 0];
-        let der = sequence(&[signed, algorithm, bit_string, signature].concat());
-        let text = base64::engine::general_purpose::STANDARD.encode(der);
-        let files = (
-            self.file(&format!("{name}.pem")),
-            self.file(&format!("{name}.key")),
-        );
-        let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
-        std::fs::write(&files.0, pem).unwrap();
-        std::fs::write(&files.1, key.serialize_pem()).unwrap();
-        files
+        let leaf = self.issuer.issue_version_one(name, adjust);
+        (leaf.cert, leaf.key)
     }
 
     /// A revocation list that names one serial number.
     pub(crate) fn revoke(&self, serial: u64) -> PathBuf {
-        let params = rcgen::CertificateRevocationListParams {
-            this_update: rcgen::date_time_ymd(2020, 1, 1),
-            next_update: rcgen::date_time_ymd(2999, 1, 1),
-            crl_number: 1.into(),
-            issuing_distribution_point: None,
-            revoked_certs: vec![rcgen::RevokedCertParams {
-                serial_number: serial.into(),
-                revocation_time: rcgen::date_time_ymd(2020, 1, 1),
-                reason_code: None,
-                invalidity_date: None,
-            }],
-            key_identifier_method: rcgen::KeyIdMethod::Sha256,
-        };
-        let pem = params.signed_by(&self.issuer).unwrap().pem().unwrap();
+        let pem = self.issuer.revoke(&[serial]);
         std::fs::write(self.file("crl.pem"), pem).unwrap();
         self.file("crl.pem")
     }
@@ -117,7 +59,7 @@ impl Authority {
         EtcdTls {
             cert_file,
             key_file,
-            client_ca_file: Some(self.file("ca.pem")),
+            client_ca_file: Some(self.file("ca.crt")),
             ..EtcdTls::default()
         }
     }
@@ -125,7 +67,7 @@ impl Authority {
     /// A channel that shows a certificate with this common name.
     pub(crate) async fn channel(&self, address: SocketAddr, name: &str) -> Channel {
         let client = self.sign(name, ExtendedKeyUsagePurpose::ClientAuth);
-        let ca = self.file("ca.pem");
+        let ca = self.file("ca.crt");
         let connector = tower::service_fn(move |_| {
             let (ca, client) = (ca.clone(), client.clone());
             async move {

@@ -72,12 +72,12 @@ async fn new_certificates_are_used_for_new_clients_and_old_ones_stay() {
     put().await;
     let by_old = old.sign("client", ClientAuth);
     let by_new = new.sign("client", ClientAuth);
-    assert!(!is_let_in(address, &new.file("ca.pem"), &by_new).await);
+    assert!(!is_let_in(address, &new.file("ca.crt"), &by_new).await);
 
     // Half a change: what cannot be used leaves what there was.
     std::fs::write(&serving.cert_file, "-----BEGIN CERTIFICATE-----\nhalf").unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    assert!(is_let_in(address, &old.file("ca.pem"), &by_old).await);
+    assert!(is_let_in(address, &old.file("ca.crt"), &by_old).await);
 
     let renewed = new.sign("server", ServerAuth);
     std::fs::copy(renewed.0, &serving.cert_file).unwrap();
@@ -85,9 +85,9 @@ async fn new_certificates_are_used_for_new_clients_and_old_ones_stay() {
     let ca_file = serving.client_ca_file.unwrap();
     let old_ca = old.file("ca-before.pem");
     std::fs::copy(&ca_file, &old_ca).unwrap();
-    std::fs::copy(new.file("ca.pem"), &ca_file).unwrap();
+    std::fs::copy(new.file("ca.crt"), &ca_file).unwrap();
     eventually("new certificates are used", async || {
-        is_let_in(address, &new.file("ca.pem"), &by_new).await
+        is_let_in(address, &new.file("ca.crt"), &by_new).await
     })
     .await;
     assert!(
@@ -95,7 +95,7 @@ async fn new_certificates_are_used_for_new_clients_and_old_ones_stay() {
         "by certificate of the server"
     );
     assert!(
-        !is_let_in(address, &new.file("ca.pem"), &by_old).await,
+        !is_let_in(address, &new.file("ca.crt"), &by_old).await,
         "by certificate of the client"
     );
     put().await;
@@ -106,7 +106,7 @@ async fn new_certificates_are_used_for_new_clients_and_old_ones_stay() {
 async fn versions_and_suites_are_those_asked_for() {
     let authority = Authority::new();
     let client = authority.sign("client", ClientAuth);
-    let ca = authority.file("ca.pem");
+    let ca = authority.file("ca.crt");
     let shown = async |tls: EtcdTls| {
         let (address, shutdown) = serve(tls).await;
         let stream = connect_tls(address, &ca, Some(&client), b"h2")
@@ -189,7 +189,7 @@ async fn clients_without_a_certificate_come_in_only_by_an_explicit_setting() {
 #[tokio::test]
 async fn version_1_client_certificates_are_verified() {
     let (authority, other) = (Authority::new(), Authority::new());
-    let ca = authority.file("ca.pem");
+    let ca = authority.file("ca.crt");
     let valid = authority.sign_v1("valid", |_| {});
     let invalid = [
         // The same issuer name, but another key.
@@ -244,8 +244,8 @@ async fn certificate_errors_name_the_file() {
         junk("bad.key", "PRIVATE KEY"),
     );
     for (cert, key, named) in [
-        (&v3.0, &v1.1, &["v3.pem", "v1.key"][..]),
-        (&v1.0, &v3.1, &["v1.pem", "v3.key"]),
+        (&v3.0, &v1.1, &["v3.crt", "v1.key"][..]),
+        (&v1.0, &v3.1, &["v1.crt", "v3.key"]),
         (&bad_cert, &v3.1, &["bad.pem"]),
         (&v3.0, &bad_key, &["bad.key"]),
     ] {
