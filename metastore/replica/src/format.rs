@@ -126,7 +126,7 @@ pub(crate) struct Piece {
     pub(crate) continues: bool,
 }
 
-/// A running replica. It is only shown to operators.
+/// A running replica. Elections do not use it.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Member {
     #[prost(string, tag = "1")]

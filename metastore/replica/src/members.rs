@@ -62,7 +62,8 @@ async fn refresh(node: &Node, journal: &mut Journal) -> Result<(), ReplicaError>
             is_current = age < REFRESH && member.name == own.name;
         } else if age < EXPIRY {
             members.push((member.name, member.url));
-        } else {
+        } else if !node.is_engine_full() {
+            // In a full engine, the record of a running replica expires too, and a removal needs it.
             journal.delete(only(key)).await?;
         }
     }

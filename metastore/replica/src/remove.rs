@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tonic::transport::Uri;
 
-use crate::format::{Head, REMOVED, decode, encode, only};
+use crate::format::{Head, Member, REMOVED, decode, encode, member_keys, only};
 use crate::journal::{HEAD, Journal};
 use crate::trim::Trim;
 use crate::{EngineOptions, ReplicaError};
@@ -13,6 +16,10 @@ use crate::{EngineOptions, ReplicaError};
 /// Added to the lease, for a running follower to win the election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(200);
+/// Long enough to send a lost SYN again.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Sorts after every key.
+const END: &str = "~";
 
 /// Deletes the log, the checkpoints and the head of a store whose replicas have stopped. Returns
 /// whether the store existed. If it did not, this deletes what an interrupted import has left.
@@ -31,21 +38,64 @@ pub async fn remove(engine: &EngineOptions) -> Result<bool, ReplicaError> {
         format: REMOVED,
         ..Head::first()
     };
-    if !journal.swap(stored.clone(), encode(&removed), None).await? {
-        return Err(in_use());
+    match journal.swap(stored.clone(), encode(&removed), None).await {
+        Ok(true) => delete_in_steps(&mut journal, stored.clone()).await?,
+        Ok(false) => return Err(in_use()),
+        Err(ReplicaError::Full(_)) => {
+            check_replicas_have_stopped(&mut journal).await?;
+            // A full etcd still deletes, and does so atomically, so the head needs no mark.
+            journal.delete(String::new()..END.to_owned()).await?;
+        }
+        Err(error) => return Err(error),
     }
-    if let Some(Ok(head)) = stored.clone().map(Head::parse) {
+    journal.reclaim().await?;
+    Ok(stored.is_some())
+}
+
+async fn delete_in_steps(journal: &mut Journal, stored: Option<Bytes>) -> Result<(), ReplicaError> {
+    if let Some(Ok(head)) = stored.map(Head::parse) {
         // Other stores may use the engine, so they get half of its time.
-        let mut trim = Trim::new(&mut journal, |took, _deleted| took);
+        let mut trim = Trim::new(journal, |took, _deleted| took);
         trim.log(head.end).await?;
     }
     // The head goes last, so that an interrupted removal leaves no store that opens.
     let head = only(HEAD.to_owned());
     journal.delete(String::new()..head.start.clone()).await?;
-    journal.delete(head.end.clone().."~".to_owned()).await?;
-    journal.delete(head).await?;
-    journal.reclaim().await?;
-    Ok(stored.is_some())
+    journal.delete(head.end.clone()..END.to_owned()).await?;
+    journal.delete(head).await
+}
+
+/// No replica can change the head in a full engine, so its silence proves nothing there.
+async fn check_replicas_have_stopped(journal: &mut Journal) -> Result<(), ReplicaError> {
+    let page = journal.read(Some(member_keys())).await?;
+    let head: Head = decode("the head", page.head.unwrap_or_default()).unwrap_or_default();
+    // Nobody took over from the last leader. Its address may serve a restored store by now.
+    let Some(leader) = head.leader else {
+        return Ok(());
+    };
+    let members = page
+        .rows
+        .into_iter()
+        .filter_map(|(key, value)| decode::<Member>(&key, value).ok());
+    let urls = members.map(|member| member.url).chain([leader.url]);
+    match join_all(urls.map(if_listening))
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+    {
+        Some(url) => Err(ReplicaError::Invalid(format!(
+            "the store may be in use: the engine is too full for heartbeats, and its replica's address {url:?} accepts connections. Check the store name, then stop that process"
+        ))),
+        None => Ok(()),
+    }
+}
+
+async fn if_listening(url: String) -> Option<String> {
+    let uri: Uri = url.parse().ok()?;
+    let connecting = TcpStream::connect(uri.authority()?.as_str());
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+    matches!(connected, Ok(Ok(_))).then_some(url)
 }
 
 /// A running replica changes the head within one lease, as the leader or by its election.

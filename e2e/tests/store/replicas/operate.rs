@@ -14,7 +14,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Streaming};
 
 use super::faults::isolated;
-use super::{get, put, try_get, try_put};
+use super::{engine_options, get, put, try_get, try_put};
 
 /// Long enough that a busy machine causes no election.
 pub(super) const STABLE: &str = "--replica-leader-lease=60s";
@@ -313,6 +313,37 @@ async fn a_store_is_removed_only_when_named_confirmed_and_stopped_and_then_canno
     let error = String::from_utf8(new.command().output().unwrap().stderr).unwrap();
     assert!(error.contains("no store named default"), "{error}");
     assert_eq!(etcdctl(&etcd, &["get", "--prefix", "--keys-only", "/"]), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_etcd_lets_only_stopped_stores_be_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::etcd(dir.path(), 1, &["--quota-backend-bytes=4194304"]).await;
+    let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
+    replica.start().await;
+    put(&replica.url, "key", "old").await;
+    replica.terminate();
+    // As after a restore, the same address now serves another store.
+    std::fs::remove_dir_all(&replica.data_dir).unwrap();
+    replica.flags.push("--engine-store=restored".to_owned());
+    replica.start().await;
+    put(&replica.url, "key", "new").await;
+    let (etcd, filler) = (engine.endpoints(0), "x".repeat(1 << 20));
+    while try_put(&etcd, "filler", &filler).await.is_ok() {}
+    unready(&replica.url, "the engine is full").await;
+
+    let remove =
+        async |store| Box::pin(sluice_replica::remove(&engine_options(&engine, store))).await;
+    let (stopped, running) = tokio::join!(remove("default"), remove("restored"));
+    assert!(stopped.unwrap());
+    let error = running.unwrap_err().to_string();
+    assert!(error.contains(&replica.url), "{error}");
+    assert_eq!(get(&replica.url, "key").await, "new");
+
+    replica.process = None;
+    assert!(remove("restored").await.unwrap());
+    assert_eq!(etcdctl(&etcd, &["get", "--prefix", "--keys-only", "/"]), "");
+    assert!(etcdctl(&etcd, &["alarm", "list"]).contains("NOSPACE"));
 }
 
 async fn restore_into(engine: &Engine) {
