@@ -94,7 +94,7 @@ impl Marker {
         } = self;
         let problem = match head {
             None => format!(
-                "the engine is empty, but this replica belongs to store {store_id}: check the engine's endpoints and the store name"
+                "the engine is empty under this store name, but this replica belongs to store {store_id}: check the engine's endpoints and the store name, which changes with a restore"
             ),
             Some(head) if head.store_id != *store_id => format!(
                 "the engine holds store {}, but this replica belongs to store {store_id}: check the engine's endpoints and the store name",

@@ -258,7 +258,9 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
                 format!("the engine's store {}", engine.store),
                 format!(
                     "start each replica with an empty data directory, and with {} as \
-                     --engine-store or metastore.engine.store",
+                     --engine-store or metastore.engine.store\nif it replaces a store in this \
+                     engine, first delete that one with `sluice metastore remove`, or a replica \
+                     with the old settings will serve it again",
                     engine.store
                 ),
             )

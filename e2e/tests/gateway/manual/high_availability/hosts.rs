@@ -47,7 +47,9 @@ fn prepare_files(dir: &Path, parts: &Parts, apiserver_port: u16) -> ClusterPki {
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config");
     symlink(config, dir.join("config")).unwrap();
     symlink(binary(), dir.join("sluice")).unwrap();
-    symlink(parts.path("kube-apiserver"), dir.join("bin/kube-apiserver")).unwrap();
+    for name in ["kube-apiserver", "etcd", "etcdctl"] {
+        symlink(parts.path(name), dir.join("bin").join(name)).unwrap();
+    }
     for host in ALL {
         for path in ["etc/kubernetes/pki", "etc/systemd/system", "usr/local/bin"] {
             fs::create_dir_all(dir.join(ip(host)).join(path)).unwrap();
@@ -186,7 +188,15 @@ impl Hosts {
         self.start_sluice(host, &format!("exec {}", command.unwrap()));
     }
 
-    fn spawn(&self, name: &str, host: usize, block: &str) -> Process {
+    /// Starts a gateway that must exit with an error, and returns the end of its log.
+    pub(super) fn failed_start(&mut self, host: usize) -> String {
+        self.systemctl(host, "start sluice");
+        let mut process = self.sluices[host].take().unwrap();
+        assert!(!process.wait_exit(LIMIT).success());
+        process.log_tail(5)
+    }
+
+    pub(super) fn spawn(&self, name: &str, host: usize, block: &str) -> Process {
         let mut shell = self.reader.shell(&self.script(host, block));
         Process::start(&format!("{name}-{host}"), &self.reader.dir, &mut shell)
     }
@@ -201,7 +211,9 @@ impl Hosts {
     }
 
     pub(super) fn kill_gateways(&mut self) {
-        self.sluices = [None, None, None];
+        for process in self.sluices.iter_mut().filter_map(Option::take) {
+            assert_no_panic(&process.log);
+        }
     }
 
     pub(super) async fn start_apiservers(&mut self) {
@@ -216,12 +228,15 @@ impl Hosts {
         self.apiservers.clear();
     }
 
+    pub(super) fn store_url(&self, host: usize) -> String {
+        format!("https://{}:{}", ip(host), self.store_port)
+    }
+
     pub(super) async fn store_is_ready(&self, host: usize) {
         let script = format!(
             "curl -sS -m 10 -w ' %{{http_code}}' --cacert store/ca.crt --cert store/operator.crt \
-             --key store/operator.key https://{}:{}/readyz || true",
-            ip(host),
-            self.store_port
+             --key store/operator.key {}/readyz || true",
+            self.store_url(host)
         );
         self.reader
             .until(&script, |text| text.ends_with(" 200"))
@@ -243,10 +258,8 @@ impl Hosts {
             .with_server_name(&ip(host))
     }
 
-    pub(super) fn finish(self) {
+    pub(super) fn finish(mut self) {
         assert_eq!(self.reader.blocks, [""; 0], "the test does not run these");
-        for process in self.sluices.iter().flatten() {
-            assert_no_panic(&process.log);
-        }
+        self.kill_gateways();
     }
 }
