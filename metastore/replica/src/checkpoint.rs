@@ -4,11 +4,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use sluice_metastore::store::Loader;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::error::damaged;
 use crate::format::{

@@ -5,11 +5,12 @@
 //! that the store is current. A head that has changed is left to the driver.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sluice_metastore::Error;
 use sluice_metastore::store::Replicator;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::ReplicaError;
 use crate::backoff::Backoff;

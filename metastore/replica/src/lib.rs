@@ -23,6 +23,8 @@ mod open;
 mod options;
 mod pace;
 mod remove;
+#[cfg(test)]
+mod tests;
 mod trim;
 
 pub use error::ReplicaError;

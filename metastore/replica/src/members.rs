@@ -1,7 +1,9 @@
 //! A replica's background chores: the member list, the marker file, and compaction of the engine.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
 
 use crate::ReplicaError;
 use crate::format::{Member, decode, encode, member_key, member_keys, only};

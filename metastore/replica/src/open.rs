@@ -1,9 +1,11 @@
 //! Starts a replica.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use sluice_metastore::store::Replicator;
 use sluice_metastore::{Store, StoreOptions};
+use tokio::time::Instant;
 
 use crate::backoff::Backoff;
 use crate::driver::Driver;
@@ -25,10 +27,20 @@ pub(crate) const TIMEOUTS_PER_LEASE: u32 = 3;
 /// `Invalid` for wrong settings or credentials. `Unavailable` when the engine does not respond
 /// within the start timeout. `Fatal` when it holds another store, has lost writes, or is damaged.
 pub async fn open(options: ReplicaOptions, store: StoreOptions) -> Result<Store, ReplicaError> {
-    Box::pin(start(options, store)).await
+    let (store, node, _) = Box::pin(start(options, store)).await?;
+    let closed = || node.closed.clone();
+    tokio::spawn(closed().run_until_cancelled_owned(forward::probe(Arc::clone(&node))));
+    tokio::spawn(
+        closed().run_until_cancelled_owned(forward::compare_with_peers(Arc::clone(&node))),
+    );
+    Ok(store)
 }
 
-async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store, ReplicaError> {
+/// Starts the store and the tasks that use the engine, but none that calls another replica.
+pub(crate) async fn start(
+    options: ReplicaOptions,
+    mut store: StoreOptions,
+) -> Result<(Store, Arc<Node>, Replicator), ReplicaError> {
     options.validate()?;
     let marker = marker::load(&options.data_dir)?;
     let mut journal = Journal::new(&options.engine, options.lease / TIMEOUTS_PER_LEASE);
@@ -52,7 +64,7 @@ async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store
     node.save_marker().await?;
     let (store, replicator) = Store::open_replica(Arc::clone(&node) as _, store)?;
     let checking = Box::pin(head_check::run(Arc::clone(&node), replicator.clone()));
-    let mut driver = Driver::new(Arc::clone(&node), queues, replicator, journal, head);
+    let mut driver = Driver::new(Arc::clone(&node), queues, replicator.clone(), journal, head);
     let is_elected = loop {
         match driver.step(true).await {
             Ok(is_elected) => break is_elected,
@@ -67,12 +79,8 @@ async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store
     let closed = || node.closed.clone();
     tokio::spawn(closed().run_until_cancelled_owned(Box::pin(driver.run(is_elected))));
     tokio::spawn(closed().run_until_cancelled_owned(members::run(Arc::clone(&node))));
-    tokio::spawn(closed().run_until_cancelled_owned(forward::probe(Arc::clone(&node))));
     tokio::spawn(closed().run_until_cancelled_owned(checking));
-    tokio::spawn(
-        closed().run_until_cancelled_owned(forward::compare_with_peers(Arc::clone(&node))),
-    );
-    Ok(store)
+    Ok((store, node, replicator))
 }
 
 /// Reads or creates the head. Also returns the engine's quota.

@@ -43,6 +43,9 @@ pub struct EngineOptions {
     pub password_file: Option<PathBuf>,
     /// The index of the endpoint that last responded, shared by all clones.
     pub(crate) last_good: Arc<AtomicUsize>,
+    /// Take the place of the endpoints.
+    #[cfg(test)]
+    pub(crate) fakes: Vec<Arc<crate::tests::engine::Endpoint>>,
 }
 
 /// Leaves out the endpoints, which may contain a password.
@@ -67,6 +70,8 @@ impl EngineOptions {
             user: None,
             password_file: None,
             last_good: Arc::default(),
+            #[cfg(test)]
+            fakes: Vec::new(),
         }
     }
 

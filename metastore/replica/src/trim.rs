@@ -5,7 +5,9 @@
 //! every key of a range even to list the first few.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::ReplicaError;
 use crate::format::{Checkpoint, Entry, Mark, decode, entry_key, only, part_key, piece_key};

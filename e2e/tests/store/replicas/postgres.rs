@@ -1,7 +1,7 @@
 //! What operators of a PostgreSQL server meet: a missing standby, slow commits, long transactions,
 //! statement limits and outages.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_e2e::metrics::Metrics;
@@ -188,7 +188,7 @@ async fn a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(po
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
-async fn postgres_with_slow_commits_takes_writes_and_a_dead_one_gets_few_connections() {
+async fn postgres_with_slow_commits_takes_writes() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = Engine::postgres().await;
     let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
@@ -210,20 +210,6 @@ async fn postgres_with_slow_commits_takes_writes_and_a_dead_one_gets_few_connect
     for warning in ["a third of the leader lease", "does not use TLS"] {
         assert!(log.contains(warning), "{log}");
     }
-
-    postgres.crash();
-    let listener = tokio::net::TcpListener::bind(("127.0.0.1", postgres.port)).await;
-    let (listener, mut attempts) = (listener.unwrap(), Vec::new());
-    while attempts.len() < 28 {
-        drop(
-            tokio::time::timeout(LIMIT, listener.accept())
-                .await
-                .unwrap(),
-        );
-        attempts.push(Instant::now());
-    }
-    // A busy machine can only lengthen this.
-    assert!(attempts[27] - attempts[19] > Duration::from_secs(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

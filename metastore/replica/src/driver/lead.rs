@@ -1,8 +1,9 @@
 //! Leading: appends the store's batches, renews the lease, and confirms leadership for reads.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sluice_metastore::engine::{AppendOutcome, Batch, Epoch};
+use tokio::time::Instant;
 
 use super::Driver;
 use crate::backoff::Backoff;
@@ -95,7 +96,7 @@ impl Driver {
             biased;
             () = self.node.leaving.cancelled() => Err(End::Handover),
             Some(job) = self.queues.jobs.recv() => self.work(job).await,
-            () = tokio::time::sleep_until(heartbeat.into()) => self.heartbeat().await,
+            () = tokio::time::sleep_until(heartbeat) => self.heartbeat().await,
             Some(barrier) = self.queues.barriers.recv() => {
                 self.waiting.push(barrier);
                 self.confirm().await

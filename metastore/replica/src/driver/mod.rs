@@ -5,10 +5,10 @@ mod follow;
 mod lead;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use sluice_metastore::store::Replicator;
+use tokio::time::Instant;
 
 use crate::ReplicaError;
 use crate::format::{Head, Mark};

@@ -1,11 +1,12 @@
 //! Checks that a follower's writes would reach the leader, so that readiness covers forwarding.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::stream;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore_client::causes;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::connection::{Undelivered, link};

@@ -116,6 +116,10 @@ async fn open(
     index: usize,
     timeout: Duration,
 ) -> JournalResult<(Arc<dyn Session>, Role)> {
+    #[cfg(test)]
+    if let Some(fake) = options.fakes.get(index) {
+        return Ok((fake.connect().await?, Role::Writable));
+    }
     let session: Arc<dyn Session> = match options.kind {
         EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(options, index)).await?),
         EngineKind::Postgres => {

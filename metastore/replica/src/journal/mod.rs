@@ -21,10 +21,11 @@ mod timeout;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::connect::Connected;
 use self::timeout::Timeout;
@@ -50,7 +51,7 @@ pub struct Page {
 
 /// One connection to an engine. See [`Journal`] for the methods.
 #[tonic::async_trait]
-trait Session: Send + Sync {
+pub(crate) trait Session: Send + Sync {
     async fn read(&self, keys: Option<Range<String>>) -> JournalResult<Page>;
     async fn swap(
         &self,
