@@ -9,7 +9,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::Value;
 use sluice_kube::{Client, Limits, Path, Request};
-use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
+use sluice_policy::authn::{REVIEW_TIMEOUT, ReviewFuture, Reviewer, ReviewerOutage, SelfReview};
 use sluice_proxy::upstream::{Cluster, IdentityMode};
 
 use crate::live::identity::{FLOW_SCHEMA, self_review, tokens_in_audit_log};
@@ -28,11 +28,11 @@ impl ClusterReviewer {
         self.0.passes_tokens() || self.0.identity_mode() == IdentityMode::PassThrough
     }
 
-    /// A review may take long only where most requests do not wait for it.
+    /// A review may take longer where its request can go on without it.
     fn client(&self) -> Client<'_> {
         let timeout = match self.passes_tokens() {
             true => ADMISSION_TIMEOUT,
-            false => Limits::SMALL.timeout,
+            false => REVIEW_TIMEOUT,
         };
         Client::new(
             &*self.0,

@@ -29,6 +29,14 @@ pub(super) enum Source<'a> {
     User(&'a str),
 }
 
+/// One host usually controls a whole IPv6 /64.
+pub(super) fn host(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() & (u128::MAX << 64)).into()),
+        address => address,
+    }
+}
+
 /// A rate limit per source. Checking and charging are separate, because only a review's result
 /// shows whether to charge.
 pub(super) struct SourceLimit {
@@ -64,10 +72,9 @@ impl SourceLimit {
     fn debt(&self, source: Source<'_>) -> Arc<Debt> {
         let mut key = Key::new(RuleId::new(0));
         match source {
-            Source::Address(address) => match address.to_canonical() {
+            Source::Address(address) => match host(address) {
                 IpAddr::V4(address) => key.field(&address.octets()),
-                // One host usually controls a whole /64.
-                IpAddr::V6(address) => key.field(address.octets().get(..8).unwrap_or_default()),
+                IpAddr::V6(address) => key.field(&address.octets()),
             },
             Source::User(name) => key.field(name.as_bytes()),
         }

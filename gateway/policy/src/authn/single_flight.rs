@@ -18,10 +18,7 @@ use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::review::{ReviewError, ReviewerOutage};
-
-/// The longest wait for a permit, which equals the timeout of a review.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+use super::review::{REVIEW_TIMEOUT, ReviewError, ReviewerOutage};
 
 /// How many clients can use their whole share at once.
 const SHARES: usize = 8;
@@ -78,7 +75,7 @@ where
             None => {
                 // Wait before spawning, so that a caller who disconnects leaves no task behind.
                 let acquiring =
-                    tokio::time::timeout(limit.unwrap_or(WAIT_MAX), self.acquire(client));
+                    tokio::time::timeout(limit.unwrap_or(REVIEW_TIMEOUT), self.acquire(client));
                 let Ok(Some(permits)) = acquiring.await else {
                     return Err(
                         ReviewerOutage("too many reviews are in progress".to_owned()).into(),

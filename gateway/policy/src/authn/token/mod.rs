@@ -35,7 +35,7 @@ use self::counts::increment;
 use super::bearer::TokenDigest;
 use super::cache;
 use super::jwt;
-use super::limits::{GlobalLimit, Source, SourceLimit};
+use super::limits::{GlobalLimit, Source, SourceLimit, host};
 use super::review::{REVIEW_TIMEOUT, REVIEW_WAIT, ReviewError, Reviewer};
 use super::single_flight::SingleFlight;
 
@@ -372,7 +372,7 @@ impl TokenReviews {
             }
             Ok(result)
         };
-        let client = presented.source.to_string();
+        let client = host(presented.source).to_string();
         self.unknown
             .run(
                 (digest, Purpose::Decision),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use sluice_core::identity::UserInfo;
 
 use super::{PresentedToken, Purpose, ReviewResult, ReviewWait, TokenRejection, TokenReviews};
+use crate::authn::limits::host;
 use crate::authn::review::{REVIEW_WAIT, ReviewError};
 
 impl TokenReviews {
@@ -89,7 +90,7 @@ impl TokenReviews {
                 None => Ok(this.send_review(&token, digest, unix_now, purpose).await?),
             }
         });
-        let client = presented.source.to_string();
+        let client = host(presented.source).to_string();
         self.unknown
             .run((digest, purpose), &client, wait.limit(true), review)
             .await
