@@ -14,8 +14,8 @@ use sluice_core::body::Body;
 use sluice_core::json::Share;
 use sluice_core::status::Refusal;
 use sluice_kube::{
-    Client, Collection, Encoding, Error, Limits, Malformed, Pages, Path, ResponseFuture,
-    SendOptions, Transport,
+    Client, Collection, Encoding, Error, Inventory, Limits, Malformed, Pages, Path, ResponseFuture,
+    Search, SendOptions, StoredResource, Transport,
 };
 use sluice_objects::raw;
 use sluice_proxy::upstream::Cluster;
@@ -108,6 +108,24 @@ pub(crate) fn view(cache: &Cache, resource: Resource<'_>) -> Option<View> {
     }
 }
 
+/// The resources that may have objects in a namespace; `None` if an API could not be read.
+pub(crate) async fn search(
+    inventory: &Inventory,
+    transport: &dyn Transport,
+    namespace: &str,
+    wants_group: &(dyn Fn(&str) -> bool + Sync),
+) -> Option<Vec<StoredResource>> {
+    let search = Search {
+        namespace,
+        since: sluice_core::runtime::clock::now(),
+        limit: READ_TIMEOUT,
+        wants_group,
+        wants_resource: &|_, _| true,
+    };
+    let found = Box::pin(inventory.search(transport, search)).await;
+    found.unread.is_empty().then_some(found.resources)
+}
+
 impl Reader for LiveReader<'_> {
     async fn get(&self, path: Path) -> Result<Option<Value>, ReadError> {
         match self
@@ -151,16 +169,14 @@ impl Reader for LiveReader<'_> {
         &self,
         namespace: &str,
         wants_group: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Option<Vec<sluice_kube::StoredResource>> {
-        let search = sluice_kube::Search {
+    ) -> Option<Vec<StoredResource>> {
+        search(
+            self.cluster.inventory(),
+            self.cluster,
             namespace,
-            since: sluice_core::runtime::clock::now(),
-            limit: READ_TIMEOUT,
             wants_group,
-            wants_resource: &|_, _| true,
-        };
-        let found = Box::pin(self.cluster.inventory().search(self.cluster, search)).await;
-        found.unread.is_empty().then_some(found.resources)
+        )
+        .await
     }
 
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {

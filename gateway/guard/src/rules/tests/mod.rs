@@ -8,6 +8,7 @@ mod copies;
 mod limits;
 mod replicas;
 mod rules;
+mod search;
 mod shared;
 
 use std::collections::{BTreeMap, HashMap};
