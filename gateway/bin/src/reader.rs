@@ -7,7 +7,7 @@ use http::header::ACCEPT;
 use http::{HeaderValue, StatusCode};
 use sluice_kube::{
     Client, Collection, Encoding, Error, Limits, METADATA_LIST, Pages, Path, Request,
-    ResponseFuture, SendOptions, Transport,
+    ResponseFuture, SendOptions, Transport, send_with_retries,
 };
 use sluice_objects::raw;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -24,9 +24,6 @@ const OBJECT_BYTES_MAX: usize = 16 << 20;
 /// A larger page is requested again with fewer items. This bounds the memory of a deletion.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 const PAGE_ITEMS: usize = 500;
-
-/// An apiserver returns 429 for about a second while it starts the cache of a custom resource.
-const BUSY_PAUSES_MS: [u64; 5] = [50, 150, 400, 1000, 2000];
 
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
@@ -140,15 +137,7 @@ impl Transport for Reader<'_> {
             if self.remaining().is_zero() {
                 return Err(Error::Timeout(self.budget));
             }
-            for pause in BUSY_PAUSES_MS {
-                let response = self.transport.request(request.clone(), options).await?;
-                if response.status() != StatusCode::TOO_MANY_REQUESTS {
-                    return Ok(response);
-                }
-                drop(response);
-                tokio::time::sleep(Duration::from_millis(pause)).await;
-            }
-            self.transport.request(request, options).await
+            send_with_retries(|| self.transport.request(request.clone(), options)).await
         })
     }
 }

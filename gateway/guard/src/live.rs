@@ -15,7 +15,7 @@ use sluice_core::json::Share;
 use sluice_core::status::Refusal;
 use sluice_kube::{
     Client, Collection, Encoding, Error, Inventory, Limits, Malformed, Pages, Path, ResponseFuture,
-    Search, SendOptions, StoredResource, Transport,
+    Search, SendOptions, StoredResource, Transport, send_with_retries,
 };
 use sluice_objects::raw;
 use sluice_proxy::upstream::Cluster;
@@ -27,10 +27,6 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A page of 500 large objects fits.
 const READ_BYTES_MAX: usize = 128 << 20;
-
-/// Pauses before a read is repeated after 429, which an apiserver returns for about a second while
-/// it starts the cache of a custom resource.
-const BUSY_PAUSES_MS: [u64; 5] = [50, 150, 400, 1000, 2000];
 
 /// Where the live reads for one client request wait until an apiserver has capacity.
 pub trait ReadQueue: Sync {
@@ -239,17 +235,8 @@ impl<'a> Read<'a> {
 
 impl Transport for Read<'_> {
     fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
-        Box::pin(async move {
-            for pause in BUSY_PAUSES_MS {
-                let response = self.send(request.clone(), options).await?;
-                if response.status() != StatusCode::TOO_MANY_REQUESTS {
-                    return Ok(response);
-                }
-                drop(response);
-                tokio::time::sleep(Duration::from_millis(pause)).await;
-            }
-            self.send(request, options).await
-        })
+        let send = move || self.send(request.clone(), options);
+        Box::pin(send_with_retries(send))
     }
 }
 

@@ -10,6 +10,7 @@
 //! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
 
 pub mod admission;
+mod busy;
 mod client;
 mod discovery;
 mod error;
@@ -25,6 +26,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use busy::send_with_retries;
 pub use client::{Client, Limits, Response};
 pub use discovery::{ApiGroup, ApiResource, GroupVersion};
 pub use error::Error;

@@ -177,3 +177,24 @@ async fn discovery_reads_null_lists() {
     assert_eq!(resources[0].kind, "B");
     assert_eq!(*script.uris.lock().unwrap(), ["/apis", "/apis/a/v2"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_429_is_retried_and_not_forever() {
+    let options = SendOptions {
+        timeout: Limits::SMALL.timeout,
+        body_bytes_max: None,
+        is_repeatable: true,
+    };
+    for (busy, then, expected) in [(5, 200, 200), (6, 200, 429), (1, 503, 503)] {
+        let script = Script::new(&[vec![(429, ""); busy], vec![(then, ""), (200, "")]].concat());
+        let response = send_with_retries(|| script.request(http::Request::default(), options));
+        assert_eq!(response.await.unwrap().status(), expected);
+    }
+    let script = Script::new(&[(429, ""); 6]);
+    let read = busy::read_with_retries(|| script.client(99).groups()).await;
+    assert_eq!(
+        read.unwrap_err().status(),
+        Some(StatusCode::TOO_MANY_REQUESTS)
+    );
+    assert_eq!(script.uris.lock().unwrap().len(), 5);
+}

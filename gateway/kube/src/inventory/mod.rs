@@ -18,6 +18,7 @@ use sluice_objects::raw::{self, Encoding};
 use tokio::sync::{OnceCell, RwLock};
 use tokio::time::{timeout, timeout_at};
 
+use crate::busy::read_with_retries;
 use crate::{ApiGroup, ApiResource, Client, Error, Limits, Request, Resource, Transport};
 
 /// The `Accept` header for a list of metadata. An aggregated API may return whole objects instead.
@@ -47,9 +48,6 @@ const DISCOVERY: Limits = Limits {
     timeout: Duration::from_secs(5),
     bytes: 16 << 20,
 };
-
-/// An apiserver returns 429 for about a second while it starts the cache of a custom resource.
-const BUSY_PAUSES_MS: [u64; 4] = [50, 150, 400, 1000];
 
 /// The groups that are compiled into kube-apiserver and store objects.
 const BUILT_IN: [&str; 21] = [
@@ -246,20 +244,6 @@ async fn in_order<T>(reads: Vec<impl Future<Output = T>>) -> Vec<T> {
     results.into_iter().map(|it| it.1).collect()
 }
 
-async fn unless_busy<T, F>(read: impl Fn() -> F) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    for pause in BUSY_PAUSES_MS {
-        match read().await {
-            Err(error) if error.status() == Some(StatusCode::TOO_MANY_REQUESTS) => {}
-            result => return result,
-        }
-        tokio::time::sleep(Duration::from_millis(pause)).await;
-    }
-    read().await
-}
-
 /// One search's view of its round.
 struct Reader<'a> {
     round: &'a Round,
@@ -276,7 +260,7 @@ impl Reader<'_> {
     async fn groups(&self) -> Document<ApiGroup> {
         let client = Client::new(self.transport, DISCOVERY);
         let read = || async {
-            let groups = unless_busy(|| client.groups()).await;
+            let groups = read_with_retries(|| client.groups()).await;
             groups.map(Arc::new).map_err(Arc::new)
         };
         let shared = timeout_at(self.deadline, self.round.groups.get_or_init(read)).await;
@@ -286,7 +270,7 @@ impl Reader<'_> {
     async fn resources(&self, api: &[String; 2]) -> Document<ApiResource> {
         let (client, [group, version]) = (Client::new(self.transport, DISCOVERY), api);
         let read = Box::pin(async {
-            match unless_busy(|| client.resources(group, version)).await {
+            match read_with_retries(|| client.resources(group, version)).await {
                 // The version was removed after the groups were read.
                 Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Arc::default()),
                 result => result.map(Arc::new).map_err(Arc::new),
@@ -376,7 +360,7 @@ impl Reader<'_> {
         let request = request.param("limit", items);
         let client = Client::new(self.transport, PROBE);
         let read = || async { client.send(request.clone()).await?.success() };
-        let list = raw::list(Encoding::Json, &unless_busy(read).await.ok()?.body).ok()?;
+        let list = raw::list(Encoding::Json, &read_with_retries(read).await.ok()?.body).ok()?;
         if !list.continue_token.is_empty() {
             return None;
         }
