@@ -179,33 +179,29 @@ impl List {
 
     /// `None` after the last page.
     pub(crate) async fn next(&mut self, reader: &Reader<'_>) -> Result<Option<Items>, SaveError> {
-        while self.remaining_items > 0 {
-            let client = match self.page_items {
-                1 => reader.client(),
-                _ => reader.client_up_to(PAGE_BYTES_MAX),
-            };
-            let items = self.page_items.min(self.remaining_items);
-            match self.pages.next(client, items).await {
-                Ok(None) => break,
-                Ok(Some(page)) => {
-                    let objects = page.list.items;
-                    self.remaining_items = self.remaining_items.saturating_sub(objects.len());
-                    // One run of large objects must not slow down the rest of the list.
-                    if page.bytes < PAGE_BYTES_MAX / 4 {
-                        self.page_items = (self.page_items * 2).min(PAGE_ITEMS);
-                    }
-                    let kind = &page.list.kind;
-                    let kind = kind.strip_suffix("List").unwrap_or(kind).to_owned();
-                    return Ok(Some(Items { kind, objects }));
-                }
-                Err(Error::TooLarge { .. }) if self.page_items > 1 => {
-                    self.page_items = (self.page_items / 4).max(1);
-                }
-                Err(error) if stores_nothing(&error) => break,
-                Err(_) if reader.remaining().is_zero() => return Err(reader.timed_out()),
-                Err(error) => return Err(SaveError::read(&self.path, &error)),
-            }
+        if self.remaining_items == 0 {
+            return Ok(None);
         }
-        Ok(None)
+        let client = |items| match items {
+            1 => reader.client(),
+            _ => reader.client_up_to(PAGE_BYTES_MAX),
+        };
+        self.page_items = self.page_items.min(self.remaining_items);
+        let page = match self.pages.next_fitting(client, &mut self.page_items).await {
+            Ok(Some(page)) => page,
+            Ok(None) => return Ok(None),
+            Err(error) if stores_nothing(&error) => return Ok(None),
+            Err(_) if reader.remaining().is_zero() => return Err(reader.timed_out()),
+            Err(error) => return Err(SaveError::read(&self.path, &error)),
+        };
+        let objects = page.list.items;
+        self.remaining_items = self.remaining_items.saturating_sub(objects.len());
+        // One run of large objects must not slow down the rest of the list.
+        if page.bytes < PAGE_BYTES_MAX / 4 {
+            self.page_items = (self.page_items * 2).min(PAGE_ITEMS);
+        }
+        let kind = &page.list.kind;
+        let kind = kind.strip_suffix("List").unwrap_or(kind).to_owned();
+        Ok(Some(Items { kind, objects }))
     }
 }

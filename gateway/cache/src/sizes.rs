@@ -65,16 +65,12 @@ async fn sample(client: Client<'_>, all: Collection) -> Result<u64, Error> {
     let (mut pages, mut limit) = (Pages::new(all), PAGE_ITEMS);
     let (mut bytes, mut count, mut remaining) = (0, 0, 0);
     while bytes < SAMPLE_BYTES {
-        match Box::pin(pages.next(client, limit)).await {
-            Ok(Some(page)) => {
-                bytes += page.bytes as u64;
-                count += page.list.items.len();
-                remaining = page.list.remaining;
-            }
-            Ok(None) => break,
-            Err(Error::TooLarge { .. }) if limit > 1 => limit = limit.div_ceil(8),
-            Err(error) => return Err(error),
-        }
+        let Some(page) = Box::pin(pages.next_fitting(|_| client, &mut limit)).await? else {
+            break;
+        };
+        bytes += page.bytes as u64;
+        count += page.list.items.len();
+        remaining = page.list.remaining;
     }
     Ok(extrapolate(bytes, count, remaining))
 }

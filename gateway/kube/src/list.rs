@@ -8,6 +8,9 @@ use crate::{Client, Error, Path, Request};
 /// Splitting a larger page takes a millisecond or more, so it is done off the runtime's threads.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
+/// An apiserver reads all of a page that is then refused, so pages shrink in few steps.
+const SHRINK_FACTOR: usize = 8;
+
 /// The objects that a list or a watch selects.
 #[derive(Clone, Debug)]
 #[must_use]
@@ -143,5 +146,23 @@ impl Pages {
             token => Position::Continue(token.to_owned()),
         };
         Ok(Some(page))
+    }
+
+    /// As [`Pages::next`], but lowers `items` until the page fits. `client` is called for each
+    /// attempt, with its number of items.
+    ///
+    /// # Errors
+    /// As [`Pages::next`]; [`Error::TooLarge`] only if a single item does not fit.
+    pub async fn next_fitting<'a>(
+        &mut self,
+        client: impl Fn(usize) -> Client<'a>,
+        items: &mut usize,
+    ) -> Result<Option<Page>, Error> {
+        loop {
+            match self.next(client(*items), *items).await {
+                Err(Error::TooLarge { .. }) if *items > 1 => *items = items.div_ceil(SHRINK_FACTOR),
+                result => return result,
+            }
+        }
     }
 }

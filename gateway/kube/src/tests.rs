@@ -198,3 +198,27 @@ async fn only_a_429_is_retried_and_not_forever() {
     );
     assert_eq!(script.uris.lock().unwrap().len(), 5);
 }
+
+#[tokio::test]
+async fn a_page_shrinks_until_it_fits_or_has_one_item() {
+    let page = r#"{"metadata":{"continue":"a"},"items":[{}]}"#;
+    let script = Script::new(&[(200, page); 5]);
+    let mut pages = Pages::new(Collection::new(PODS.collection(""), Encoding::Json));
+    let mut items = 500;
+    let client = |items| script.client(if items > 10 { 1 } else { page.len() });
+    assert!(
+        pages
+            .next_fitting(client, &mut items)
+            .await
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(items, 8);
+    let failed = pages.next_fitting(|_| script.client(1), &mut items).await;
+    assert!(matches!(failed, Err(Error::TooLarge { .. })), "{failed:?}");
+    let limits = ["500", "63", "8", "8&continue=a", "1&continue=a"];
+    assert_eq!(
+        *script.uris.lock().unwrap(),
+        limits.map(|limit| format!("/api/v1/pods?limit={limit}"))
+    );
+}

@@ -261,16 +261,8 @@ impl<'a> Follower<'a> {
     async fn list(&self, transport: &dyn Transport) -> Result<(), Stop> {
         let (began, mut pages) = (clock::now(), Pages::new(self.collection("")));
         let (mut objects, mut bytes, mut revision, mut limit) = (Vec::new(), 0, 0, PAGE_ITEMS);
-        loop {
-            let page = match pages.next(Client::new(transport, PAGE), limit).await {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                Err(Error::TooLarge { .. }) if limit > 1 => {
-                    limit = limit.div_ceil(8);
-                    continue;
-                }
-                Err(error) => return Err(error.into()),
-            };
+        let client = Client::new(transport, PAGE);
+        while let Some(page) = pages.next_fitting(|_| client, &mut limit).await? {
             revision = revision_of(&page.list.resource_version)?;
             for item in &page.list.items {
                 let object = self.decode(item)?;

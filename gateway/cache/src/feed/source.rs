@@ -38,7 +38,6 @@ const PAGE_ITEMS_MAX: usize = 5000;
 
 /// Objects further on can be far larger, and an apiserver reads all of a page that is then refused.
 const PAGE_GROWTH_MAX: usize = 4;
-const PAGE_SHRINK: usize = 8;
 
 /// For discovery documents, probes and single objects.
 const SMALL_BYTES_MAX: usize = 4 << 20;
@@ -292,15 +291,9 @@ impl Pages<'_> {
             permit,
         };
         let client = Client::new(&transport, limits);
-        let page = loop {
-            match Box::pin(self.pages.next(client, self.limit)).await {
-                Ok(Some(page)) => break page,
-                Ok(None) => return Ok(None),
-                Err(Error::TooLarge { .. }) if self.limit > 1 => {
-                    self.limit = self.limit.div_ceil(PAGE_SHRINK);
-                }
-                Err(error) => return Err(error.into()),
-            }
+        let next = self.pages.next_fitting(|_| client, &mut self.limit);
+        let Some(page) = Box::pin(next).await? else {
+            return Ok(None);
         };
         self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
         self.bytes_read += page.bytes;
