@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use sluice_kube::{Client, Collection, Encoding, Error, Limits, Resource};
+use sluice_kube::{ApiService, Client, Collection, Encoding, Error, Limits};
 use sluice_proxy::upstream::Cluster;
 
 use crate::snapshot::RoutingSnapshot;
@@ -23,23 +21,8 @@ const LIMITS: Limits = Limits {
     ..Limits::SMALL
 };
 
-const API_SERVICES: Resource<'_> = Resource::new("apiregistration.k8s.io", "v1", "apiservices");
-
 /// The apiserver labels the APIServices of built-in groups and custom resources.
 const NOT_LOCAL: &str = "!kube-aggregator.kubernetes.io/automanaged";
-
-#[derive(Deserialize)]
-struct ApiService {
-    spec: Spec,
-}
-
-#[derive(Deserialize)]
-struct Spec {
-    group: String,
-    version: String,
-    /// Absent if the apiserver serves the API itself.
-    service: Option<IgnoredAny>,
-}
 
 /// Runs until it is dropped.
 pub(crate) async fn poll(snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
@@ -76,11 +59,12 @@ async fn refresh(snapshot: &RoutingSnapshot, failing: &BTreeSet<String>) -> BTre
 
 /// The group and version of each aggregated API.
 async fn list(cluster: &Cluster) -> Result<Vec<(String, String)>, Error> {
-    let collection = Collection::new(API_SERVICES.collection(""), Encoding::Json).labels(NOT_LOCAL);
+    let collection =
+        Collection::new(ApiService::RESOURCE.collection(""), Encoding::Json).labels(NOT_LOCAL);
     let page = Client::new(cluster, LIMITS).list(&collection).await?;
     let aggregated = |item: &bytes::Bytes| {
-        let ApiService { spec } = serde_json::from_slice(item).ok()?;
-        spec.service.map(|_| (spec.group, spec.version))
+        let api = ApiService::decode(item).ok()?;
+        api.is_aggregated().then_some((api.group, api.version))
     };
     Ok(page.list.items.iter().filter_map(aggregated).collect())
 }

@@ -11,19 +11,13 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use foldhash::HashMap;
 use http::StatusCode;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use sluice_core::runtime::clock;
-use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Resource};
-use sluice_objects::raw;
+use sluice_kube::{ApiService, Client, Collection, Encoding, Error, Event, Limits};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Shared;
 use crate::upstream::back_off;
-
-const API_SERVICES: Resource<'static> =
-    Resource::new("apiregistration.k8s.io", "v1", "apiservices");
 
 /// Room for several thousand APIServices.
 const LIMITS: Limits = Limits {
@@ -52,19 +46,6 @@ pub(crate) enum Origin {
     Unknown,
 }
 
-#[derive(Deserialize)]
-struct ApiService {
-    spec: Spec,
-}
-
-#[derive(Deserialize)]
-struct Spec {
-    #[serde(default)]
-    group: String,
-    version: String,
-    service: Option<IgnoredAny>,
-}
-
 /// By group, then by version.
 #[derive(Clone, Default)]
 struct Origins(HashMap<String, HashMap<String, Origin>>);
@@ -79,12 +60,12 @@ impl Origins {
     }
 
     fn update(&mut self, object: &[u8], exists: bool) -> Result<(), Error> {
-        let ApiService { spec } = raw::typed(object)?;
-        let versions = self.0.entry(spec.group).or_default();
-        match (exists, spec.service) {
-            (true, Some(_)) => versions.insert(spec.version, Origin::Aggregated),
-            (true, None) => versions.insert(spec.version, Origin::Local),
-            (false, _) => versions.remove(&spec.version),
+        let api = ApiService::decode(object)?;
+        let versions = self.0.entry(api.group.clone()).or_default();
+        match (exists, api.is_aggregated()) {
+            (true, true) => versions.insert(api.version, Origin::Aggregated),
+            (true, false) => versions.insert(api.version, Origin::Local),
+            (false, _) => versions.remove(&api.version),
         };
         Ok(())
     }
@@ -206,7 +187,7 @@ impl Aggregation {
         };
         let transport = shared.cluster.at(endpoint);
         let client = Client::new(&*transport, LIMITS);
-        let all = Collection::new(API_SERVICES.collection(""), Encoding::Json);
+        let all = Collection::new(ApiService::RESOURCE.collection(""), Encoding::Json);
         let (page, mut origins) = (client.list(&all).await?, Origins::default());
         for item in &page.list.items {
             origins.update(item, true)?;

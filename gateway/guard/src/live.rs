@@ -6,18 +6,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use sluice_cache::{Cache, Object, View};
 use sluice_core::body::Body;
 use sluice_core::json::Share;
 use sluice_core::status::Refusal;
 use sluice_kube::{
-    Client, Collection, Encoding, Error, Inventory, Limits, Malformed, Pages, Path, ResponseFuture,
-    Search, SendOptions, StoredResource, Transport, send_with_retries,
+    ApiService, Client, Collection, Encoding, Error, Inventory, Limits, Malformed, Pages, Path,
+    ResponseFuture, Search, SendOptions, StoredResource, Transport, send_with_retries,
 };
-use sluice_objects::raw;
 use sluice_proxy::upstream::Cluster;
 
 use crate::rules::{Labelled, List, Page, ReadError, Reader, Resource, Snapshot};
@@ -66,23 +63,13 @@ impl LiveReader<'_> {
     /// Whether the apiservers serve the resource themselves. Some aggregated servers store a dry run.
     /// False if that cannot be read.
     pub(crate) async fn honours_dry_runs(&self, resource: Resource<'_>) -> Result<bool, Refusal> {
-        #[derive(Deserialize)]
-        struct ApiService {
-            spec: Spec,
-        }
-        #[derive(Deserialize)]
-        struct Spec {
-            service: Option<IgnoredAny>,
-        }
         if !sluice_kube::is_custom_group(resource.group) {
             return Ok(true);
         }
-        let services = sluice_kube::Resource::new("apiregistration.k8s.io", "v1", "apiservices");
-        let path = services.object("", &format!("{}.{}", resource.version, resource.group));
+        let name = format!("{}.{}", resource.version, resource.group);
+        let path = ApiService::RESOURCE.object("", &name);
         match self.fetch(path, Encoding::Json.media_type()).await {
-            Ok(Some(bytes)) => Ok(
-                raw::typed::<ApiService>(&bytes).is_ok_and(|found| found.spec.service.is_none())
-            ),
+            Ok(Some(bytes)) => Ok(ApiService::decode(&bytes).is_ok_and(|api| !api.is_aggregated())),
             // A new CRD is served before it has an APIService.
             Ok(None) => Ok(true),
             Err(ReadError::Shed(refusal)) => Err(*refusal),

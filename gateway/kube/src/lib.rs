@@ -10,6 +10,7 @@
 //! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
 
 pub mod admission;
+mod api_service;
 mod busy;
 mod client;
 mod discovery;
@@ -26,6 +27,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use api_service::ApiService;
 pub use busy::send_with_retries;
 pub use client::{Client, Limits, Response};
 pub use discovery::{ApiGroup, ApiResource, GroupVersion};
