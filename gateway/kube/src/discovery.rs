@@ -1,7 +1,9 @@
 //! API discovery: the groups of a cluster, and the resources of a group version.
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use sluice_objects::raw;
+use serde_json::Value;
+use sluice_objects::raw::{self, Malformed};
 
 use crate::{Client, Error, Path, Request};
 
@@ -29,6 +31,7 @@ pub struct GroupVersion {
 
 /// A resource or subresource of a group version.
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ApiResource {
     /// `pods`, or `pods/log`.
@@ -40,6 +43,62 @@ pub struct ApiResource {
     /// What it supports.
     #[serde(default, deserialize_with = "nullable")]
     pub verbs: Vec<String>,
+    singular_name: Option<String>,
+    #[serde(default, deserialize_with = "nullable")]
+    short_names: Vec<String>,
+}
+
+impl ApiGroup {
+    /// The groups in a decoded `/apis`, for a caller that cannot use [`Client::groups`].
+    ///
+    /// # Errors
+    /// An entry is invalid.
+    pub fn all_in(document: &Value) -> Result<Vec<Self>, Malformed> {
+        entries(document, "groups")
+    }
+}
+
+impl ApiResource {
+    /// The resources in a decoded document, for a caller that cannot use [`Client::resources`].
+    ///
+    /// # Errors
+    /// An entry is invalid.
+    pub fn all_in(document: &Value) -> Result<Vec<Self>, Malformed> {
+        entries(document, "resources")
+    }
+
+    /// True for `pods/log`.
+    #[must_use]
+    pub fn is_subresource(&self) -> bool {
+        self.name.contains('/')
+    }
+
+    /// Whether it has this verb.
+    #[must_use]
+    pub fn supports(&self, verb: &str) -> bool {
+        self.verbs.iter().any(|supported| supported == verb)
+    }
+
+    /// The other names that kubectl accepts: `pod` and `po`.
+    pub fn aliases(&self) -> impl Iterator<Item = &str> {
+        let aliases = self.singular_name.iter().chain(&self.short_names);
+        aliases.map(String::as_str)
+    }
+}
+
+/// The group and version of the core API, then of each version of the wanted groups. A group's
+/// preferred version comes first, but may lack some of its resources.
+pub fn api_versions(groups: &[ApiGroup], is_wanted: impl Fn(&str) -> bool) -> Vec<[String; 2]> {
+    let mut apis = vec![[String::new(), "v1".to_owned()]];
+    for group in groups.iter().filter(|group| is_wanted(&group.name)) {
+        let versions = group.versions.iter();
+        apis.extend(versions.map(|served| [group.name.clone(), served.version.clone()]));
+    }
+    apis
+}
+
+fn entries<T: DeserializeOwned>(document: &Value, field: &str) -> Result<Vec<T>, Malformed> {
+    Ok(nullable(document.get(field).unwrap_or(&Value::Null))?)
 }
 
 /// Go writes an empty list as `null`.

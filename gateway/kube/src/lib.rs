@@ -30,7 +30,7 @@ mod tests;
 pub use api_service::ApiService;
 pub use busy::send_with_retries;
 pub use client::{Client, Limits, Response};
-pub use discovery::{ApiGroup, ApiResource, GroupVersion};
+pub use discovery::{ApiGroup, ApiResource, GroupVersion, api_versions};
 pub use error::Error;
 pub use framer::{EventBoundaries, Framer};
 pub use inventory::{

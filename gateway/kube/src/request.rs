@@ -77,7 +77,9 @@ impl Path {
         path.split('/').skip(1).fold(root, Path::join)
     }
 
-    pub(crate) fn group_version(group: &str, version: &str) -> Self {
+    /// The root of an API version, which is its discovery document. The core group is empty.
+    #[must_use]
+    pub fn group_version(group: &str, version: &str) -> Self {
         match group {
             "" => Path::fixed("/api").join(version),
             _ => Path::fixed("/apis").join(group).join(version),

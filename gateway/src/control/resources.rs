@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use sluice_config::{Part, ResourceName, RuleSet};
-use sluice_kube::{Client, Limits, Path, Request};
+use sluice_kube::{ApiResource, Client, Error, Limits, Path, api_versions};
 use sluice_proxy::upstream::Cluster;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,28 +37,15 @@ pub(super) fn spawn_checks(
 
 async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
     for attempt in 0..ATTEMPTS_MAX {
-        let read = |path: Path| {
-            let client = Client::new(&*cluster, Limits::SMALL);
-            async move {
-                let response = client.send(Request::get(path)).await;
-                match response.map(|it| (it.status, it.body)) {
-                    Ok((StatusCode::OK, body)) => Ok(body.to_vec()),
-                    Ok((status, _)) if status.is_client_error() && status != 429 => {
-                        Err(Failure::Permanent)
-                    }
-                    _ => Err(Failure::Temporary),
-                }
-            }
-        };
-        match warnings(named.clone(), read).await {
+        match warnings(named.clone(), Client::new(&*cluster, Limits::SMALL)).await {
             Ok(warnings) => {
                 for warning in warnings {
                     tracing::warn!(cluster = name, "{warning}");
                 }
                 return;
             }
-            Err(Failure::Permanent) => break,
-            Err(Failure::Temporary) => tokio::time::sleep(RETRY_AFTER * (1 << attempt)).await,
+            Err(error) if is_permanent(&error) => break,
+            Err(_) => tokio::time::sleep(RETRY_AFTER * (1 << attempt)).await,
         }
     }
     tracing::info!(
@@ -69,43 +54,11 @@ async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
     );
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Failure {
-    Temporary,
-    Permanent,
-}
-
-#[derive(Deserialize)]
-struct GroupList {
-    groups: Vec<Group>,
-}
-
-#[derive(Deserialize)]
-struct Group {
-    name: String,
-    versions: Vec<Version>,
-}
-
-#[derive(Deserialize)]
-struct Version {
-    version: String,
-}
-
-#[derive(Deserialize)]
-struct ResourceList {
-    resources: Option<Vec<Resource>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Resource {
-    name: String,
-    singular_name: Option<String>,
-    short_names: Option<Vec<String>>,
-}
-
-fn parse<T: DeserializeOwned>(body: Result<Vec<u8>, Failure>) -> Result<T, Failure> {
-    serde_json::from_slice(&body?).map_err(|_| Failure::Permanent)
+fn is_permanent(error: &Error) -> bool {
+    match error.status() {
+        Some(status) => status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS,
+        None => matches!(error, Error::Malformed(_)),
+    }
 }
 
 fn may_be_in_group(name: &ResourceName, group: &str) -> bool {
@@ -116,23 +69,13 @@ fn may_be_in_group(name: &ResourceName, group: &str) -> bool {
 }
 
 /// Reads the discovery documents one at a time, until every name has been found.
-async fn warnings<F>(
+async fn warnings(
     mut missing: Vec<RuleResource>,
-    read: impl Fn(Path) -> F,
-) -> Result<Vec<String>, Failure>
-where
-    F: Future<Output = Result<Vec<u8>, Failure>>,
-{
-    let list: GroupList = parse(read(Path::fixed("/apis")).await)?;
-    let mut documents = vec![(String::new(), Path::fixed("/api/v1"))];
-    for Group { name, versions } in list.groups {
-        let paths = versions
-            .iter()
-            .map(|it| Path::fixed("/apis").join(&name).join(&it.version));
-        documents.extend(paths.map(|path| (name.clone(), path)));
-    }
+    client: Client<'_>,
+) -> Result<Vec<String>, Error> {
+    let apis = api_versions(&client.groups().await?, |_| true);
     let (mut served, mut unreadable) = (Vec::new(), Vec::new());
-    for (group, path) in documents {
+    for [group, version] in apis {
         if !missing
             .iter()
             .any(|(_, name)| may_be_in_group(name, &group))
@@ -140,21 +83,19 @@ where
             continue;
         }
         // An aggregated API that is down must not silence the warnings about all other groups.
-        let Ok(list) = parse::<ResourceList>(read(path.clone()).await) else {
+        let Ok(resources) = client.resources(&group, &version).await else {
+            let path = Path::group_version(&group, &version);
             unreadable.push((group, path));
             continue;
         };
-        for resource in list.resources.unwrap_or_default() {
+        for resource in resources {
             missing.retain(|(_, name)| !name.matches_discovered(&group, &resource.name));
             served.push((group.clone(), resource));
         }
     }
     let warning = |(rule, name): &RuleResource| {
-        let is_alias = |(group, resource): &&(String, Resource)| {
-            let mut aliases = resource
-                .singular_name
-                .iter()
-                .chain(resource.short_names.iter().flatten());
+        let is_alias = |(group, resource): &&(String, ApiResource)| {
+            let mut aliases = resource.aliases();
             aliases.any(|alias| name.matches_discovered(group, alias))
         };
         let intended = served.iter().find(is_alias);
@@ -175,23 +116,40 @@ where
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use sluice_core::body::Body;
+    use sluice_kube::{ResponseFuture, SendOptions, Transport};
+
     use super::*;
 
-    async fn read(path: Path) -> Result<Vec<u8>, Failure> {
-        let body = match path.to_string().as_str() {
+    /// Returns a status and a body for each path.
+    struct Server<F>(F);
+
+    impl<F: Fn(&str) -> (u16, &'static str) + Sync> Transport for Server<F> {
+        fn request(&self, request: http::Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
+            let (code, body) = self.0(request.uri().path());
+            let body = Body::from(body.as_bytes().to_vec());
+            let response = http::Response::builder().status(code).body(body);
+            Box::pin(std::future::ready(Ok(response.unwrap())))
+        }
+    }
+
+    fn discovery(path: &str) -> (u16, &'static str) {
+        let body = match path {
             "/apis" => {
                 r#"{"groups":[{"name":"metrics.k8s.io","versions":[{"version":"v1beta1"}]},
                 {"name":"example.com","versions":[{"version":"v2"},{"version":"v1"}]}]}"#
             }
-            "/api/v1" => r#"{"resources":[{"name":"pods","singularName":"pod"}]}"#,
+            "/api/v1" => r#"{"resources":[{"name":"pods","kind":"Pod","namespaced":true}]}"#,
             "/apis/example.com/v2" => r#"{"resources":null}"#,
             "/apis/example.com/v1" => {
-                r#"{"resources":[{"name":"widgets","singularName":"widget","shortNames":["wd"]},
-                {"name":"widgets/status","singularName":""}]}"#
+                r#"{"resources":[{"name":"widgets","kind":"Widget","namespaced":true,
+                "singularName":"widget","shortNames":["wd"]},
+                {"name":"widgets/status","kind":"Widget","namespaced":true,"singularName":""}]}"#
             }
-            _ => return Err(Failure::Temporary),
+            _ => return (503, ""),
         };
-        Ok(body.into())
+        (200, body)
     }
 
     #[tokio::test]
@@ -219,12 +177,16 @@ mod tests {
         let expected = expected.map(|(name, advice)| {
             format!("rule r/a names resource `{name}`, which API discovery does not list; {advice}")
         });
-        assert_eq!(warnings(named.to_vec(), read).await.unwrap(), expected);
+        let client = Client::new(&Server(discovery), Limits::SMALL);
+        assert_eq!(warnings(named.to_vec(), client).await.unwrap(), expected);
+    }
 
-        let down = |_| async { Err(Failure::Temporary) };
-        assert_eq!(
-            warnings(named.to_vec(), down).await,
-            Err(Failure::Temporary)
-        );
+    #[tokio::test]
+    async fn only_a_busy_or_failing_apiserver_is_tried_again() {
+        for (code, expected) in [(503, false), (429, false), (403, true), (200, true)] {
+            let server = Server(|_: &str| (code, "<html>"));
+            let result = warnings(Vec::new(), Client::new(&server, Limits::SMALL)).await;
+            assert_eq!(is_permanent(&result.unwrap_err()), expected, "{code}");
+        }
     }
 }

@@ -6,8 +6,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use sluice_kube::fields::{items, strings, text};
-use sluice_kube::{Error, METADATA_LIST, Path, Request, Resource, is_metrics_group};
+use sluice_kube::fields::{items, text};
+use sluice_kube::{
+    ApiGroup, ApiResource, Error, METADATA_LIST, Malformed, Path, Request, Resource,
+    is_metrics_group,
+};
 
 use super::batch::Key;
 use super::plan::CRD;
@@ -27,23 +30,6 @@ pub(super) fn keys(reference: &Value, namespace: &str) -> [Key; 2] {
 
 fn group_version(api_version: &str) -> (&str, &str) {
     api_version.split_once('/').unwrap_or(("", api_version))
-}
-
-fn discovery(api_version: &str) -> Path {
-    match group_version(api_version) {
-        ("", version) => Path::fixed("/api").join(version),
-        (group, version) => Path::fixed("/apis").join(group).join(version),
-    }
-}
-
-/// The resources in a discovery document, without subresources.
-fn resources(document: &Value) -> impl Iterator<Item = &Value> {
-    let all = items(document, "/resources").iter();
-    all.filter(|it| !text(it, "/name").contains('/'))
-}
-
-fn is_namespaced(resource: &Value) -> bool {
-    resource.get("namespaced") == Some(&Value::Bool(true))
 }
 
 /// The owners of one object.
@@ -102,14 +88,14 @@ impl Run<'_> {
         if let Some(known) = self.lookups.borrow().get(&key) {
             return Ok(known.clone());
         }
-        let api_version = text(reference, "/apiVersion");
-        let document = self.session.get(discovery(api_version)).await?;
-        let document = document.unwrap_or_default();
+        let (group, version) = group_version(text(reference, "/apiVersion"));
+        let path = Path::group_version(group, version);
+        let resources = ApiResource::all_in(&self.session.get(path).await?.unwrap_or_default())?;
+        let is_owner = |found: &&ApiResource| !found.is_subresource() && found.kind == key.kind;
         let mut uid = None;
-        if let Some(found) = resources(&document).find(|it| text(it, "/kind") == key.kind) {
-            let (group, version) = group_version(api_version);
-            let namespace = if is_namespaced(found) { namespace } else { "" };
-            let resource = Resource::new(group, version, text(found, "/name"));
+        if let Some(found) = resources.iter().find(is_owner) {
+            let namespace = if found.namespaced { namespace } else { "" };
+            let resource = Resource::new(group, version, &found.name);
             let owner = (self.session.get(resource.object(namespace, &key.name))).await?;
             uid = owner
                 .filter(|it| it.pointer("/metadata/deletionTimestamp").is_none())
@@ -144,22 +130,24 @@ impl Run<'_> {
             Some(_) => "",
         };
         let mut adopted = Vec::new();
-        let groups = self.read_or_warn(Path::fixed("/apis")).await;
-        let preferred = items(&groups, "/groups").iter();
-        let preferred = preferred.filter(|it| !is_metrics_group(text(it, "/name")));
-        let preferred = preferred.map(|it| text(it, "/preferredVersion/groupVersion"));
-        for api_version in ["v1"].into_iter().chain(preferred) {
-            let (group, version) = group_version(api_version);
-            let document = self.read_or_warn(discovery(api_version)).await;
-            for found in resources(&document) {
-                let (name, verbs) = (text(found, "/name"), strings(found, "/verbs"));
+        let groups = self.discover(Path::fixed("/apis"), ApiGroup::all_in).await;
+        let preferred = groups
+            .iter()
+            .filter(|group| !is_metrics_group(&group.name))
+            .filter_map(|group| Some((&*group.name, &*group.preferred_version.as_ref()?.version)));
+        for (group, version) in [("", "v1")].into_iter().chain(preferred) {
+            let path = Path::group_version(group, version);
+            for found in self.discover(path, ApiResource::all_in).await {
+                let name = found.name.as_str();
                 let is_relevant = name != "events"
-                    && (namespace.is_empty() || is_namespaced(found))
-                    && ["list", "patch"].iter().all(|it| verbs.contains(it));
+                    && !found.is_subresource()
+                    && (namespace.is_empty() || found.namespaced)
+                    && found.supports("list")
+                    && found.supports("patch");
                 if !is_relevant {
                     continue;
                 }
-                let scope = Key::new(group, text(found, "/kind"), namespace, "");
+                let scope = Key::new(group, &found.kind, namespace, "");
                 let resource = Resource::new(group, version, name);
                 if let Err(error) = self.adopt(resource, &scope, &uids, &mut adopted).await {
                     let warning = format!("warning: cannot look for dependents in {name}: {error}");
@@ -170,12 +158,18 @@ impl Run<'_> {
         adopted
     }
 
-    async fn read_or_warn(&self, path: Path) -> Value {
+    /// The entries of a discovery document; none, with a warning, if it cannot be read.
+    async fn discover<T>(
+        &self,
+        path: Path,
+        decode: fn(&Value) -> Result<Vec<T>, Malformed>,
+    ) -> Vec<T> {
         let read = self.session.try_once(Request::get(path.clone())).await;
-        read.unwrap_or_else(|error| {
+        let entries = read.and_then(|document| Ok(decode(&document)?));
+        entries.unwrap_or_else(|error| {
             let warning = format!("warning: cannot look for dependents in {path}: {error}");
             self.session.say(&warning);
-            Value::Null
+            Vec::new()
         })
     }
 

@@ -1,9 +1,11 @@
 //! What the deletion of a namespace, a CRD or a claim would take with it, found by live reads.
 
 use futures_util::future::try_join_all;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
-use sluice_kube::{ApiGroup, ApiResource, Malformed, Path};
+use sluice_kube::{
+    ApiGroup, ApiResource, Contents, Malformed, Path, StoredResource, api_versions,
+    is_metrics_group,
+};
 
 use super::object::{Labelled as _, condition, is_terminating, items, replicas, text, uid};
 use super::operation::Resource;
@@ -200,39 +202,19 @@ async fn in_namespace(
     reader: &impl Reader,
 ) -> Result<Option<String>, ReadError> {
     let shared = (reader.resources_in(namespace, &|group| scope.has_group(group))).await;
-    let discovered = match shared {
-        Some(_) => Vec::new(),
+    let resources = match shared {
+        Some(resources) => resources,
         None => discover(scope, reader).await?,
     };
-    let mut resources: Vec<Resource<'_>> = Vec::new();
-    for found in shared.iter().flatten() {
-        resources.push(Resource {
-            group: &found.group,
-            version: &found.version,
-            plural: &found.plural,
-        });
-    }
-    for (group, version, list) in &discovered {
-        for entry in list {
-            let plural = entry.name.as_str();
-            let has_verb = |verb: &str| entry.verbs.iter().any(|it| it == verb);
-            if entry.namespaced
-                && has_verb("list")
-                && has_verb("delete")
-                && !resources.iter().any(|it| it.is(group, plural))
-            {
-                resources.push(Resource {
-                    group,
-                    version,
-                    plural,
-                });
-            }
-        }
-    }
     for batch in resources.chunks(READS_MAX) {
         let mut searches = Vec::new();
-        for resource in batch {
-            searches.push(protected_in(scope, *resource, namespace, reader));
+        for found in batch {
+            let resource = Resource {
+                group: &found.group,
+                version: &found.version,
+                plural: &found.plural,
+            };
+            searches.push(protected_in(scope, resource, namespace, reader));
         }
         if let Some(found) = try_join_all(searches).await?.into_iter().flatten().next() {
             return Ok(Some(found));
@@ -241,47 +223,34 @@ async fn in_namespace(
     Ok(None)
 }
 
-/// The resources of every group version, each group's preferred version first.
-async fn discover(
-    scope: &Scope,
-    reader: &impl Reader,
-) -> Result<Vec<(String, String, Vec<ApiResource>)>, ReadError> {
-    let root = Path::fixed("/apis");
-    let groups: Vec<ApiGroup> = entries(root.clone(), "groups", reader).await?;
-    let mut versions = vec![("", "v1", Path::fixed("/api/v1"))];
-    for group in &groups {
-        let name = group.name.as_str();
-        // Metrics APIs store nothing, and are often unavailable.
-        if name.ends_with("metrics.k8s.io") || !scope.has_group(name) {
-            continue;
-        }
-        for version in &group.versions {
-            let version = version.version.as_str();
-            versions.push((name, version, root.clone().join(name).join(version)));
-        }
-    }
-    let mut found = Vec::new();
-    for batch in versions.chunks(READS_MAX) {
+/// All stored resources that are namespaced. Unlike the shared search, it fails if an API is unread.
+async fn discover(scope: &Scope, reader: &impl Reader) -> Result<Vec<StoredResource>, ReadError> {
+    let groups = entries(Path::fixed("/apis"), ApiGroup::all_in, reader).await?;
+    let apis = api_versions(&groups, |group| {
+        !is_metrics_group(group) && scope.has_group(group)
+    });
+    let mut contents = Contents::default();
+    for batch in apis.chunks(READS_MAX) {
         let mut reads = Vec::new();
-        for (_, _, path) in batch {
-            reads.push(entries(path.clone(), "resources", reader));
+        for [group, version] in batch {
+            let path = Path::group_version(group, version);
+            reads.push(entries(path, ApiResource::all_in, reader));
         }
-        let lists = try_join_all(reads).await?;
-        for ((group, version, _), list) in batch.iter().zip(lists) {
-            found.push(((*group).to_owned(), (*version).to_owned(), list));
+        let documents = try_join_all(reads).await?;
+        for ([group, version], document) in batch.iter().zip(documents) {
+            contents.add(group, version, &document);
         }
     }
-    Ok(found)
+    contents.resources.retain(|found| found.is_namespaced);
+    Ok(contents.resources)
 }
 
-/// The list in one field of a discovery document; empty if the document is gone.
-async fn entries<T: DeserializeOwned>(
+/// The entries of a discovery document; none if the document is gone.
+async fn entries<T>(
     path: Path,
-    field: &str,
+    decode: fn(&Value) -> Result<Vec<T>, Malformed>,
     reader: &impl Reader,
 ) -> Result<Vec<T>, ReadError> {
-    let mut document = reader.get(path.clone()).await?.unwrap_or_default();
-    let list = document.get_mut(field).map(Value::take).unwrap_or_default();
-    let list = serde_json::from_value::<Option<Vec<T>>>(list).map(Option::unwrap_or_default);
-    list.map_err(|it| ReadError::Failed(path, Box::new(Malformed::from(it).into())))
+    let document = reader.get(path.clone()).await?.unwrap_or_default();
+    decode(&document).map_err(|error| ReadError::Failed(path, Box::new(error.into())))
 }

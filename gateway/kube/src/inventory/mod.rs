@@ -19,7 +19,9 @@ use tokio::sync::{OnceCell, RwLock};
 use tokio::time::{timeout, timeout_at};
 
 use crate::busy::read_with_retries;
-use crate::{ApiGroup, ApiResource, Client, Error, Limits, Request, Resource, Transport};
+use crate::{
+    ApiGroup, ApiResource, Client, Error, Limits, Request, Resource, Transport, api_versions,
+};
 
 /// The `Accept` header for a list of metadata. An aggregated API may return whole objects instead.
 pub const METADATA_LIST: &str =
@@ -146,6 +148,28 @@ pub struct Contents {
     pub resources: Vec<StoredResource>,
     /// The APIs whose resources are missing from `resources`.
     pub unread: Vec<UnreadApi>,
+}
+
+impl Contents {
+    /// Adds the stored resources of a discovery document, except those that an earlier version of
+    /// the group has. Call it in the order of [`api_versions`].
+    pub fn add(&mut self, group: &str, version: &str, entries: &[ApiResource]) {
+        for entry in entries {
+            let is_stored =
+                !entry.is_subresource() && entry.supports("list") && entry.supports("delete");
+            let latest = self.resources.iter().rev();
+            let mut of_group = latest.take_while(|known| known.group == group);
+            if is_stored && !of_group.any(|known| known.plural == entry.name) {
+                self.resources.push(StoredResource {
+                    group: group.to_owned(),
+                    version: version.to_owned(),
+                    plural: entry.name.clone(),
+                    kind: entry.kind.clone(),
+                    is_namespaced: entry.namespaced,
+                });
+            }
+        }
+    }
 }
 
 type Document<T> = Result<Arc<Vec<T>>, Arc<Error>>;
@@ -282,7 +306,6 @@ impl Reader<'_> {
 
     async fn discover(&self) -> Contents {
         let mut contents = Contents::default();
-        let mut apis = vec![[String::new(), "v1".to_owned()]];
         let groups = self.groups().await.unwrap_or_else(|error| {
             contents.unread.push(UnreadApi {
                 group: String::new(),
@@ -291,19 +314,14 @@ impl Reader<'_> {
             });
             Arc::default()
         });
-        for group in groups.iter() {
-            if !is_metrics_group(&group.name) && (self.search.wants_group)(&group.name) {
-                // The preferred version is listed first, but may lack some of the group's resources.
-                let versions = group.versions.iter();
-                apis.extend(versions.map(|it| [group.name.clone(), it.version.clone()]));
-            }
-        }
+        let apis = api_versions(&groups, |group| {
+            !is_metrics_group(group) && (self.search.wants_group)(group)
+        });
         let mut reads = Vec::new();
         for api in &apis {
             reads.push(self.resources(api));
         }
         let documents = in_order(reads).await;
-        let mut seen = HashSet::new();
         for ([group, version], document) in apis.iter().zip(documents) {
             let entries = document.unwrap_or_else(|error| {
                 contents.unread.push(UnreadApi {
@@ -313,23 +331,10 @@ impl Reader<'_> {
                 });
                 Arc::default()
             });
-            for entry in entries.iter() {
-                let has = |verb| entry.verbs.iter().any(|it| it == verb);
-                let is_stored = !entry.name.contains('/') && has("list") && has("delete");
-                if is_stored
-                    && (self.search.wants_resource)(group, &entry.name)
-                    && seen.insert((group, entry.name.clone()))
-                {
-                    contents.resources.push(StoredResource {
-                        group: group.clone(),
-                        version: version.clone(),
-                        plural: entry.name.clone(),
-                        kind: entry.kind.clone(),
-                        is_namespaced: entry.namespaced,
-                    });
-                }
-            }
+            contents.add(group, version, &entries);
         }
+        let is_wanted = self.search.wants_resource;
+        (contents.resources).retain(|found| is_wanted(&found.group, &found.plural));
         contents
     }
 

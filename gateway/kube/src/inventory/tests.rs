@@ -75,3 +75,23 @@ async fn searches_share_only_reads_that_started_after_they_arrived() {
     assert_eq!(find("a", clock::now()).await, "configmaps");
     assert_eq!(rounds(), 3);
 }
+
+#[test]
+fn a_stored_resource_counts_once_in_the_first_version_that_has_it() {
+    let mut contents = Contents::default();
+    for (group, version, name, verb) in [
+        ("a", "v2", "pools", "delete"),
+        ("a", "v2", "pools/status", "delete"),
+        ("a", "v2", "views", "get"),
+        ("a", "v1", "queues", "delete"),
+        ("a", "v1", "pools", "delete"),
+        ("b", "v1", "pools", "delete"),
+    ] {
+        let entry = json!({"name": name, "kind": "A", "namespaced": true, "verbs": ["list", verb]});
+        let entries = ApiResource::all_in(&json!({"resources": [entry]})).unwrap();
+        contents.add(group, version, &entries);
+    }
+    let name = |found: StoredResource| [found.group, found.version, found.plural].join("/");
+    let names = Vec::from_iter(contents.resources.into_iter().map(name));
+    assert_eq!(names, ["a/v2/pools", "a/v1/queues", "b/v1/pools"]);
+}

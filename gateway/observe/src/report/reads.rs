@@ -37,7 +37,7 @@ pub(super) fn obstacle(info: &RequestInfo) -> Option<&'static str> {
         ("" | "events.k8s.io", "events")
     ) {
         Some("unsupported")
-    } else if info.group().ends_with("metrics.k8s.io") {
+    } else if sluice_kube::is_metrics_group(info.group()) {
         Some("aggregated")
     } else if is_narrow && is_consistent(info) {
         Some("narrow")
