@@ -182,8 +182,10 @@ async fn concurrent_deletions_share_writes(fleet: &Fleet) {
     let codes = join_all(paths.iter().map(|it| delete(&a.client, it))).await;
     assert_eq!(codes, [200; 40]);
     let after = state().await;
-    let counted = at(&after, "/limits/default~1bulk/deletions").as_array();
-    assert_eq!(counted.unwrap().len(), 40);
+    let named = at(&after, "/limits/default~1bulk/deletions").as_array();
+    let unnamed = at(&after, "/limits/default~1bulk/unnamed").as_object();
+    let unnamed: u64 = unnamed.unwrap().values().filter_map(Value::as_u64).sum();
+    assert_eq!(named.unwrap().len() as u64 + unnamed, 40);
     let serial = |state| at(state, "/serial").as_u64().unwrap();
     let writes = serial(&after) - serial(&before);
     println!("40 deletions took {writes} writes");

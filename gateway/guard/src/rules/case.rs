@@ -28,6 +28,12 @@ pub(super) struct Charge<'a> {
     pub(super) population: Option<Population>,
 }
 
+impl Charge<'_> {
+    fn is_enforced(&self) -> bool {
+        self.guard.mode == Mode::Enforce
+    }
+}
+
 /// A request, with the results of all reads.
 pub(crate) struct Case<'a> {
     op: &'a Operation<'a>,
@@ -85,9 +91,9 @@ impl<'a> Case<'a> {
         findings
     }
 
-    /// Whether a limit counts it, or it may use an override.
+    /// Whether an enforcing limit counts it, or it may use an override.
     fn needs_shared_state(&self, book: &mut LedgerState, now: u64) -> bool {
-        !self.charges.is_empty()
+        self.charges.iter().any(Charge::is_enforced)
             || self.findings(book).iter().any(Finding::is_enforced)
             || (!self.owners.is_empty() && book.has_override(self.op, now))
     }
@@ -153,7 +159,7 @@ impl Guards {
         why: &str,
         now: Duration,
     ) -> Decision {
-        for charge in std::mem::take(&mut case.charges) {
+        for charge in case.charges.extract_if(.., |charge| charge.is_enforced()) {
             let problem = format!("the deletion cannot be counted: {why}");
             let once = self.override_command(case.op);
             let remedy = format!("Retry later. To allow it once, run: {once} --local");
@@ -191,7 +197,13 @@ impl Guards {
         } else if !op.is_dry_run {
             let receipt = &mut decision.receipt;
             for charge in &case.charges {
-                book.charge(&charge.guard.id, op.resource, &charge.objects, now, receipt);
+                book.charge(charge.guard, op.resource, &charge.objects, now, receipt);
+                if let Some(population) = &charge.population
+                    && book.has_excess_names(charge.guard)
+                {
+                    book.limit_of(charge.guard)
+                        .drop_finished_names(op.resource, population);
+                }
             }
             for (_, claim) in &case.claims {
                 book.reservations.reserve(claim, now, receipt);
@@ -215,7 +227,7 @@ impl Guards {
         let mut exceeded = Vec::new();
         for charge in &case.charges {
             let (guard, population) = (charge.guard, charge.population.as_ref());
-            let limit = book.limit(&guard.id);
+            let limit = book.limit_of(guard);
             let (reason, is_latched) =
                 match limit.check(charge.spec, op.resource, &charge.objects, population, now) {
                     Verdict::Within => continue,

@@ -139,6 +139,8 @@ impl Guards {
                 let mut population = None;
                 if spec.keep_percent.is_some() && !is_latched {
                     population = Some(limit::population(guard, op.resource, reader).await?);
+                } else if self.ledger.lock().has_excess_names(guard) {
+                    population = limit::cached(guard, op.resource, reader);
                 }
                 case.charges.push(Charge {
                     guard,

@@ -4,7 +4,8 @@
 //! milliseconds since the Unix epoch for that reason.
 //!
 //! If replicas share their state, the limits and overrides here are a copy of it. Decisions that
-//! depend on them run on a fresh draft instead, in [`LedgerState::with_draft`]. Peaks are never shared.
+//! depend on them run on a fresh draft instead, in [`LedgerState::with_draft`]. Peaks are never shared,
+//! and neither are limits that only observe.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sluice_core::mode::Mode;
 
 use super::budget::Reservations;
 use super::cascade::Cause;
@@ -21,7 +23,7 @@ use super::object::{Labelled as _, uid};
 use super::operation::{Operation, Resource};
 use super::overrides::{Override, Overrides, TooManyOverrides};
 use super::shared::{Reset, SharedState};
-use super::table::Decision;
+use super::table::{Decision, Guard};
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -57,6 +59,9 @@ struct Saved {
     /// Granted at this replica only, although it shares its state.
     #[serde(default)]
     local_overrides: Overrides,
+    /// The limits that only observe, while the others are shared.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    local_limits: BTreeMap<String, Limit>,
     /// The ID and serial of the shared state that includes these limits and overrides.
     copy_of: Option<(String, u64)>,
 }
@@ -76,6 +81,8 @@ pub(super) struct LedgerState {
     revision: u64,
     /// The limits and overrides are a copy of the shared state, and must not be charged.
     is_copy: bool,
+    /// Unlike `is_copy`, also set during a draft.
+    is_shared: bool,
     /// What the limits in this replica's rules need.
     periods: HashMap<String, Periods>,
     pub(super) reservations: Reservations,
@@ -86,6 +93,7 @@ pub(super) struct LedgerState {
 #[derive(Debug, Default)]
 pub struct Receipt {
     deletions: Vec<(Arc<str>, Vec<String>)>,
+    local_deletions: Vec<(Arc<str>, Vec<String>)>,
     owners: Vec<String>,
     deliberate: Vec<String>,
     /// Budget UID and pod UID.
@@ -178,6 +186,11 @@ impl Ledger {
             } = &mut book.saved;
             receipt.refund(limits, overrides);
         }
+        for (guard, uids) in &receipt.local_deletions {
+            if let Some(limit) = book.saved.local_limits.get_mut(&**guard) {
+                limit.refund(uids);
+            }
+        }
         for owner in &receipt.owners {
             book.saved.owners.remove(owner);
         }
@@ -189,6 +202,7 @@ impl Ledger {
             book.saved.local_overrides.release(id);
         }
         let is_saved = receipt.has_shared_part()
+            || !receipt.local_deletions.is_empty()
             || !receipt.owners.is_empty()
             || !receipt.deliberate.is_empty();
         book.revision += u64::from(is_saved || receipt.used_local_override.is_some());
@@ -233,7 +247,7 @@ impl Ledger {
 impl Ledger {
     pub(crate) fn set_shared(&self, is_shared: bool) {
         let mut book = self.lock();
-        book.is_copy = is_shared;
+        (book.is_copy, book.is_shared) = (is_shared, is_shared);
         // What it counts from now on must be added, should sharing be turned on again.
         book.saved.copy_of.take_if(|_| !is_shared);
     }
@@ -269,6 +283,13 @@ impl Ledger {
             // A reset at another replica clears the peak here too.
             if limit.reset_ms == old.reset_ms {
                 limit.peaks = old.peaks;
+            }
+        }
+        for (guard, local) in &mut book.saved.local_limits {
+            let reset_ms = limits.get(guard).map_or(0, |limit| limit.reset_ms);
+            if reset_ms > local.reset_ms {
+                local.reset();
+                local.reset_ms = reset_ms;
             }
         }
         book.saved.limits = limits;
@@ -334,6 +355,10 @@ impl LedgerState {
         for (guard, limit) in self.saved.limits.iter_mut().filter(|_| !self.is_copy) {
             limit.periods = periods.get(guard).copied().or(limit.periods);
         }
+        self.saved.local_limits.retain(|guard, limit| {
+            limit.periods = periods.get(guard).copied();
+            limit.periods.is_some()
+        });
         self.periods = periods;
     }
 
@@ -342,7 +367,30 @@ impl LedgerState {
         !self.is_copy && self.latch(guard).is_some()
     }
 
-    pub(super) fn limit(&mut self, guard: &str) -> &mut Limit {
+    /// A warning is not worth a write to etcd.
+    fn is_local(&self, guard: &Guard) -> bool {
+        self.is_shared && guard.mode != Mode::Enforce
+    }
+
+    /// Whether the shared state names more of the guard's deletions than it should.
+    pub(super) fn has_excess_names(&self, guard: &Guard) -> bool {
+        let limit = self.saved.limits.get(&*guard.id);
+        self.is_shared && !self.is_local(guard) && limit.is_some_and(Limit::has_excess_names)
+    }
+
+    /// Where the guard counts deletions.
+    pub(super) fn limit_of(&mut self, guard: &Guard) -> &mut Limit {
+        if !self.is_local(guard) {
+            return self.limit(&guard.id);
+        }
+        // A reset from before it existed must not clear it later.
+        let mut new = Limit::default();
+        new.reset_ms = self.limit(&guard.id).reset_ms;
+        let entry = self.saved.local_limits.entry(guard.id.to_string());
+        entry.or_insert(new)
+    }
+
+    fn limit(&mut self, guard: &str) -> &mut Limit {
         self.saved.limits.entry(guard.to_owned()).or_default()
     }
 
@@ -361,15 +409,18 @@ impl LedgerState {
 
     pub(super) fn charge(
         &mut self,
-        guard: &Arc<str>,
+        guard: &Guard,
         resource: Resource<'_>,
         objects: &[&Value],
         now: u64,
         receipt: &mut Receipt,
     ) {
         self.revision += 1;
-        let uids = self.limit(guard).charge(resource, objects, now);
-        receipt.deletions.push((Arc::clone(guard), uids));
+        let uids = self.limit_of(guard).charge(resource, objects, now);
+        match self.is_local(guard) {
+            true => receipt.local_deletions.push((Arc::clone(&guard.id), uids)),
+            false => receipt.deletions.push((Arc::clone(&guard.id), uids)),
+        }
     }
 
     /// Notes a pod whose deletion will not be retried, if this limit is latched.

@@ -21,12 +21,18 @@ const DELETIONS_MAX: usize = 100_000;
 /// Abandoned pods remembered per limit: those of about ten full nodes.
 const ABANDONED_MAX: usize = 1000;
 
-/// How long the shared state names every deletion: an apiserver's request timeout, within which the
-/// webhook reviews it.
+/// How long the shared state names a deletion that may be unfinished: an apiserver's request
+/// timeout, within which the webhook reviews it.
 const NAMED_FOR_MS: u64 = 60_000;
 
 /// Older deletions that it names too, for clients that retry after a server error.
 const NAMED_MIN: usize = 100;
+
+/// The latest deletions stay named when they have finished, for requests that race for one object.
+const FINISHED_NAMED: usize = 32;
+
+/// So that a fast series of deletions does not get an entry each.
+const UNNAMED_STEP_MIN_MS: u64 = 1024;
 
 /// The time of an unnamed deletion is rounded up by at most this fraction of its age.
 const UNNAMED_STEPS: u64 = 50;
@@ -53,6 +59,14 @@ struct Deletion {
     uid: String,
     /// False after a reset. The entry stays, since the object may still be in the cache.
     counts: bool,
+}
+
+impl Deletion {
+    /// Its object as JSON, if that still exists.
+    fn object_in<'a>(&self, snapshot: &'a dyn Snapshot) -> Option<&'a [u8]> {
+        let json = snapshot.json(&self.namespace, &self.name)?;
+        (json_path::text(json, &json_path::path("metadata.uid")) == self.uid).then_some(json)
+    }
 }
 
 /// A pod that the taint controller could not delete while the limit was latched.
@@ -94,6 +108,9 @@ pub(super) struct Limit {
     /// By time, the number of deletions whose objects the shared state has no room to name.
     #[serde(default)]
     unnamed: BTreeMap<u64, usize>,
+    /// Per resource, the revision by which names were last dropped, and the objects left since.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    remaining: BTreeMap<String, (u64, usize)>,
     pub(super) periods: Option<Periods>,
     /// When it was last reset in the shared state.
     #[serde(default)]
@@ -149,11 +166,8 @@ impl Population {
                 uids.len().saturating_sub(pending.count())
             }
             Population::Cached(count, snapshot) => {
-                let path = json_path::path("metadata.uid");
-                let pending = deletions.filter(|it| {
-                    let json = snapshot.json(&it.namespace, &it.name);
-                    json.is_some_and(|json| json_path::text(json, &path) == it.uid)
-                });
+                let pending =
+                    deletions.filter(|deletion| deletion.object_in(&**snapshot).is_some());
                 count.saturating_sub(pending.count())
             }
         }
@@ -214,11 +228,23 @@ impl Limit {
     ) -> (usize, usize) {
         self.expire(spec, now);
         let resource = resource.qualified();
-        let alive = population.without(self.deletions.iter().filter(|it| it.resource == resource));
+        let alive = self.alive(&resource, population);
         let samples = self.peaks.entry(resource).or_default();
         samples.retain(|&(_, count)| count > alive);
         samples.push_back((now, alive));
         (alive, samples.front().map_or(alive, |&(_, peak)| peak))
+    }
+
+    fn alive(&self, resource: &str, population: &Population) -> usize {
+        // An older snapshot still has objects whose deletions are no longer named.
+        if let Population::Cached(_, snapshot) = population
+            && let Some(&(revision, left)) = self.remaining.get(resource)
+            && snapshot.revision() < revision
+        {
+            return left;
+        }
+        let deletions = self.deletions.iter();
+        population.without(deletions.filter(|deletion| deletion.resource == resource))
     }
 
     fn expire(&mut self, spec: &LimitSpec, now: u64) {
@@ -267,6 +293,9 @@ impl Limit {
             })
             .collect();
         let uids = new.iter().map(|it| it.uid.clone()).collect();
+        if let Some((_, left)) = self.remaining.get_mut(&resource.qualified()) {
+            *left = left.saturating_sub(new.len());
+        }
         self.deletions.extend(new);
         let excess = self.deletions.len().saturating_sub(DELETIONS_MAX);
         self.deletions.drain(..excess);
@@ -286,13 +315,20 @@ impl Limit {
 
     pub(super) fn refund(&mut self, uids: &[String]) {
         let uids: HashSet<&String> = uids.iter().collect();
-        self.deletions.retain(|it| !uids.contains(&it.uid));
+        self.deletions.retain(|deletion| {
+            let is_refunded = uids.contains(&deletion.uid);
+            if let Some((_, left)) = self.remaining.get_mut(&deletion.resource) {
+                *left = left.saturating_add(is_refunded.into());
+            }
+            !is_refunded
+        });
     }
 
     /// Starts over: no latch, no deletions counted, and the present population as the peak.
     pub(super) fn reset(&mut self) -> Option<Latch> {
         self.peaks.clear();
         self.unnamed.clear();
+        self.remaining.clear();
         for deletion in &mut self.deletions {
             deletion.counts = false;
         }
@@ -311,8 +347,43 @@ impl Limit {
             && self.abandoned.is_empty()
     }
 
+    pub(super) fn has_excess_names(&self) -> bool {
+        self.deletions.len() >= FINISHED_NAMED
+    }
+
+    /// Keeps only the count of deletions that the cache shows. etcd stores the whole state for each
+    /// deletion, so a growing list of names would cost the square of their number.
+    pub(super) fn drop_finished_names(&mut self, resource: Resource<'_>, population: &Population) {
+        let Population::Cached(_, snapshot) = population else {
+            return;
+        };
+        let resource = resource.qualified();
+        let left = self.alive(&resource, population);
+        let remaining = self.remaining.entry(resource.clone()).or_default();
+        if snapshot.revision() < remaining.0 {
+            return;
+        }
+        *remaining = (snapshot.revision(), left);
+        // `keepPercent` would take a terminating object without a name for a live one.
+        let has_floor = self.periods.is_none_or(|periods| periods.peak_ms > 0);
+        let timestamp = json_path::path("metadata.deletionTimestamp");
+        let is_pending = |json: &[u8]| has_floor || json_path::text(json, &timestamp).is_empty();
+        let older = self.deletions.len().saturating_sub(FINISHED_NAMED);
+        let latest = self.deletions.split_off(older);
+        self.deletions.retain(|deletion| {
+            let is_needed = deletion.resource != resource
+                || deletion.object_in(&**snapshot).is_some_and(is_pending);
+            if !is_needed && deletion.counts {
+                let count = self.unnamed.entry(deletion.at_ms).or_default();
+                *count = count.saturating_add(1);
+            }
+            is_needed
+        });
+        self.deletions.extend(latest);
+    }
+
     /// Names at most `max` deletions and abandoned pods. Older deletions still count, and expire
-    /// up to 2% late, whatever the period.
+    /// up to 2% or a second late, whatever the period.
     pub(super) fn shorten(&mut self, max: usize, now: u64) {
         self.abandoned.truncate(max);
         let mut named = max;
@@ -327,7 +398,8 @@ impl Limit {
         let unnamed = std::mem::take(&mut self.unnamed).into_iter();
         for (at, added) in unnamed.chain(dropped.map(|it| (it.at_ms, 1))) {
             // Powers of two, so that rounding again adds no error.
-            let step = 1 << (now.saturating_sub(at) / UNNAMED_STEPS).max(1).ilog2();
+            let error_max = (now.saturating_sub(at) / UNNAMED_STEPS).max(UNNAMED_STEP_MIN_MS);
+            let step = 1 << error_max.ilog2();
             let count = self.unnamed.entry(at.next_multiple_of(step)).or_default();
             *count = count.saturating_add(added);
         }

@@ -441,7 +441,7 @@ impl Guards {
                     for resource in resources.filter(|it| guard.scope.has_resource(*it)) {
                         if let Some(population) = limit::cached(guard, resource, reader) {
                             let mut book = self.ledger.lock();
-                            book.limit(&guard.id)
+                            book.limit_of(guard)
                                 .sample(spec, resource, &population, now);
                         }
                     }

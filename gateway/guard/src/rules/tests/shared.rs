@@ -163,7 +163,7 @@ fn without_the_state_only_an_enforcing_limit_denies() {
         let decide = |case: Case<'_>| rig.guards.decide_uncounted(case, "it is gone", rig.now);
         let decision = rig.with_case(&op, &nodes, decide);
         assert_eq!(decision.denial.is_some_and(|it| it.is_temporary), is_denied);
-        assert_eq!(decision.observed.is_empty(), is_denied);
+        assert!(decision.observed.is_empty());
         assert!(!decision.has_latched);
 
         let op = operation(Action::Delete, MAPS, &nodes[0], &rig.user);
@@ -196,5 +196,78 @@ fn a_replica_with_a_shorter_period_erases_no_count() {
             long.delete_shared(stored, &[node(999)]),
             "601 deletions in 10m",
         );
+    }
+}
+
+fn observing(max: u32) -> GuardSpec {
+    GuardSpec {
+        id: "all/trial".to_owned(),
+        mode: Mode::Observe,
+        ..limit(max, None)
+    }
+}
+
+#[test]
+fn an_observing_limit_warns_and_resets_without_sharing_its_count() {
+    let (mut rig, stored) = (replica(&[observing(1)]), &mut empty(1));
+    for first in [0, 10] {
+        let mut delete = |number: u32| {
+            rig.round(stored, |_| ());
+            let nodes = [node(first + number)];
+            let op = operation(Action::Delete, NODES, &nodes[0], &rig.user);
+            let decide = |case: Case<'_>| rig.guards.decide_unshared(&case, rig.now);
+            rig.with_case(&op, &nodes, decide).unwrap()
+        };
+        let failed = delete(0).receipt;
+        assert!(!failed.has_shared_part());
+        rig.guards.ledger().release(&failed);
+        assert!(delete(1).observed.is_empty());
+        assert_eq!(delete(2).observed.len(), 1);
+        assert!(!stored.contains("uid-"), "{stored}");
+        rig.now += Duration::from_secs(1);
+        rig.reset_shared(stored, &first.to_string(), "all/trial");
+    }
+}
+
+#[test]
+fn an_observing_limit_stays_out_of_the_draft_of_an_enforcing_one() {
+    let (rig, stored) = (replica(&[limit(5, None), observing(1)]), &mut empty(1));
+    assert!(rig.delete_shared(stored, &[node(1)]).observed.is_empty());
+    assert_eq!(rig.delete_shared(stored, &[node(2)]).observed.len(), 1);
+    assert!(!stored.contains("all/trial"), "{stored}");
+}
+
+#[test]
+fn a_long_scale_down_keeps_the_state_small_and_stays_exact_for_a_lagging_cache() {
+    for (spec, reason) in [
+        (limit(300, None), "301 deletions"),
+        (limit(1000, Some(25)), "99 nodes would remain"),
+    ] {
+        let [mut current, mut lagging] = [spec.clone(), spec].map(|spec| replica(&[spec]));
+        for rig in [&mut current, &mut lagging] {
+            (0..400).for_each(|number| rig.cluster.feed("nodes", &node(number)));
+            rig.guards.tend(&rig.cluster, rig.now);
+        }
+        let stored = &mut empty(1);
+        for number in 0..299 {
+            current.now += Duration::from_millis(30);
+            allowed(current.delete_shared(stored, &[node(number)]));
+            assert!(stored.len() < 5000, "{stored}");
+            // The first deletion does not take effect.
+            if number > 0 {
+                let feed = current.cluster.feeds.get_mut("nodes").unwrap();
+                let key = (String::new(), format!("n{number}"));
+                feed.objects.remove(&key);
+                feed.changes.push(key);
+            }
+        }
+        lagging.now = current.now;
+        let failed = lagging.delete_shared(stored, &[node(399)]);
+        lagging.round(stored, |draft| draft.refund(&failed.receipt));
+        allowed(lagging.delete_shared(stored, &[node(299)]));
+        for rig in [&current, &lagging] {
+            allowed(rig.delete_shared(stored, &[node(0)]));
+            denied(rig.delete_shared(&mut stored.clone(), &[node(300)]), reason);
+        }
     }
 }
