@@ -110,7 +110,10 @@ pub(crate) fn objects(objects: &[WrittenObject], limit: usize) -> String {
     };
     let has_clusters = objects.iter().any(|object| object.cluster != first.cluster);
     let cells = |object: &WrittenObject| {
-        let mut name = format!("{} ", object.resource);
+        let mut name = match object.subresource.as_str() {
+            "" => format!("{} ", object.resource),
+            subresource => format!("{}/{subresource} ", object.resource),
+        };
         if !object.namespace.is_empty() {
             name.extend([&object.namespace, "/"]);
         }

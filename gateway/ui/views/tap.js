@@ -100,20 +100,15 @@ export function Tap() {
 function requests(rows) {
   const status = (/** @type {Row} */ { code }) => badge(code >= 500 || code === 429 ? 'bad' : code >= 400 || code === 0 ? 'warn' : 'good', String(code));
   const notes = (/** @type {Row} */ it) =>
-    Object.entries({ 'rejected by': it.rejectedBy, rule: it.rule, cache: it.cache, 'acting as': it.impersonator && it.user, replica: it.replica })
+    Object.entries({ 'rejected by': it.rejectedBy, rule: it.rule, cache: it.cache, 'impersonated by': it.impersonator, replica: it.replica })
       .filter(([, value]) => value)
       .map(([name, value]) => `${name} ${value}`)
       .join(' · ');
-  // Profiles belong to the real caller.
-  const caller = (/** @type {Row} */ it) => it.impersonator ?? it.user;
-  const client = (/** @type {Row} */ it) => {
-    const name = caller(it);
-    return twoLines(name === null ? '(not authenticated)' : clientLink(name), it.source);
-  };
+  const client = (/** @type {Row} */ { user, source }) => twoLines(user === null ? '(not authenticated)' : clientLink(user), source);
   return table(rows, (it) => String(it.number), [
     { title: 'Time', numeric: true, cell: (it) => new Date(it.time).toLocaleTimeString(), sort: (it) => Date.parse(it.time) },
     { title: 'Status', cell: status, sort: (it) => it.code },
-    { title: 'Client', cell: client, sort: caller },
+    { title: 'Client', cell: client, sort: (row) => row.user },
     { title: 'Request', cell: (it) => twoLines(html`<bdi>${it.verb} ${it.uri}</bdi>`, notes(it)), sort: (it) => `${it.verb} ${it.uri}` },
     { title: 'Took', numeric: true, cell: (it) => (it.stage === 'started' ? 'open' : duration(it.durationSeconds)), sort: (it) => it.durationSeconds },
     { title: 'Sent', numeric: true, cell: (it) => bytes(it.responseBytes), sort: (it) => it.responseBytes },

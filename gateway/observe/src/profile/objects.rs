@@ -55,8 +55,8 @@ impl Writes {
 }
 
 struct Object {
-    /// Cluster, group, resource, namespace and name.
-    key: [Box<str>; 5],
+    /// Cluster, group, resource, subresource, namespace and name.
+    key: [Box<str>; 6],
     head_start: u64,
     writes: Writes,
     writers: Vec<(Box<str>, Writes)>,
@@ -79,6 +79,7 @@ impl Objects {
             sample.cluster,
             info.group(),
             info.resource(),
+            info.subresource(),
             info.namespace(),
             name,
         ];
@@ -139,7 +140,8 @@ impl Objects {
 
 impl Object {
     fn view(&self) -> WrittenObject {
-        let [cluster, group, resource, namespace, name] = self.key.clone().map(String::from);
+        let [cluster, group, resource, subresource, namespace, name] =
+            self.key.clone().map(String::from);
         let writers = self.writers.iter().map(|(client, writes)| ObjectWriter {
             client: client.to_string(),
             writes: writes.count(),
@@ -153,6 +155,7 @@ impl Object {
                 "" => resource,
                 _ => format!("{resource}.{group}"),
             },
+            subresource,
             namespace,
             name,
             writes: self.writes.count(),

@@ -270,6 +270,9 @@ pub struct WrittenObject {
     pub cluster: String,
     /// The resource with its group, such as `deployments.apps`.
     pub resource: String,
+    /// Such as `status`; absent for writes to the object itself.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub subresource: String,
     /// Empty for a cluster-scoped object.
     pub namespace: String,
     /// Empty for all objects that were created in the namespace.

@@ -130,7 +130,8 @@ impl<'a> Sample<'a> {
             values.first().map(String::as_str)
         };
         Some(Sample {
-            client: match caller {
+            // The name that rules match. The pod is still the one that sent the request.
+            client: match &event.user {
                 Some(user) => &user.name,
                 None if event.failed_authentication() => UNAUTHENTICATED_CLIENT,
                 None => return None,

@@ -24,9 +24,9 @@ pub(super) async fn sample(admin: &Fleet, client: &str) -> Result<SourceCounts, 
             if let Some(notice) = line.get("notice").and_then(|it| it.as_str()) {
                 warn(&format!("in the sample of sources, {notice}"));
             }
-            // The tap's filter is a pattern, and also matches those who impersonate the client.
+            // The tap's filter is a pattern, and also matches the users whom the client impersonates.
             if let Ok(TapLine::Request(entry)) = serde_json::from_value(line)
-                && entry.impersonator.as_deref().or(entry.user.as_deref()) == user
+                && entry.user.as_deref() == user
                 && let Ok(address) = entry.source.parse()
             {
                 sources.add(address);
