@@ -54,6 +54,7 @@ export interface RequestRow {
 export interface WrittenObject {
   cluster: string;
   resource: string;
+  subresource?: string;
   namespace: string;
   name: string;
   writes: number;
@@ -146,6 +147,7 @@ export interface Etcd {
   secondsUntilFull: number | null;
   filling: boolean;
   error: string | null;
+  growingResources?: string[];
   heldClients: string[];
 }
 

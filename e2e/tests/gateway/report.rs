@@ -101,6 +101,17 @@ fn is_cached(response: &FullResponse) -> bool {
     origin.is_some_and(|it| it == "cache")
 }
 
+async fn make_administrator(direct: &Client, kind: &str, name: &str) {
+    let binding = json!({
+        "metadata": {"generateName": "administrator-"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": kind, "name": name}],
+    });
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let response = direct.once("POST", bindings, binding.to_string()).await;
+    assert_eq!(response.unwrap().status, 201);
+}
+
 /// The stack's gateway is the first replica.
 struct Replicas {
     stack: Stack,
@@ -129,7 +140,12 @@ impl Replicas {
         };
         let admin = Client::new(admin, &stack.front_ca, Some(&operator));
         let mut second = Gateway::new(&dir.join("b"), &dir.join("b.yaml"), admin);
-        stack.start().await;
+        let apiserver = &mut stack.apiservers[0];
+        apiserver.start();
+        apiserver.ready().await;
+        make_administrator(&apiserver.direct, "User", "system:sluice").await;
+        stack.gateway.start();
+        stack.gateway.ready().await;
         second.start();
         second.ready().await;
         Replicas {
@@ -201,6 +217,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
     let options = StackOptions {
         store: Store::Etcd(etcd.url.clone()),
         apiservers: 1,
+        identity: "frontProxy",
         rules: Some(RULES),
         ..StackOptions::default()
     };

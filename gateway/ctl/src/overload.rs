@@ -118,6 +118,9 @@ pub fn etcd_line(etcd: &EtcdStatus) -> String {
         0 => ", full (database space exceeded) unless etcd.quota is too low".to_owned(),
         _ => format!(", full in {}", HumanDuration(Duration::from_secs(seconds))),
     }));
+    if !etcd.growing_resources.is_empty() {
+        line += &format!("; gaining {}", etcd.growing_resources.join(", "));
+    }
     if !etcd.held_clients.is_empty() {
         let action = match etcd.mode.as_str() {
             "observe" => "would hold back",

@@ -1,7 +1,8 @@
-//! Reads the size of etcd's database from an apiserver's metrics.
+//! Reads the size of etcd's database, and its object counts, from an apiserver's metrics.
 //!
 //! The apiserver asks its store at each scrape, so this works for the metastore too.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -29,7 +30,7 @@ pub(super) enum SizeError {
     NoMetric,
 }
 
-pub(super) async fn read(cluster: &Cluster) -> Result<u64, SizeError> {
+pub(super) async fn read(cluster: &Cluster) -> Result<(u64, BTreeMap<String, u64>), SizeError> {
     // One endpoint and no retries, because a scrape is expensive.
     let endpoints = cluster.endpoints_by_preference();
     let transport = cluster.at(endpoints.first().ok_or(SizeError::NoEndpoint)?);
@@ -38,29 +39,61 @@ pub(super) async fn read(cluster: &Cluster) -> Result<u64, SizeError> {
     if response.status == StatusCode::FORBIDDEN {
         return Err(SizeError::Forbidden);
     }
-    largest(&String::from_utf8_lossy(&response.success()?.body)).ok_or(SizeError::NoMetric)
+    let body = response.success()?.body;
+    let metrics = String::from_utf8_lossy(&body);
+    let size = largest(&metrics).ok_or(SizeError::NoMetric)?;
+    Ok((size, object_counts(&metrics)))
 }
 
-/// With `--etcd-servers-overrides`, there is a series for each etcd cluster.
+/// The labels and value of each series of a metric, if the value is positive.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "a whole number, written as a float"
 )]
+fn series<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+    metrics.lines().filter_map(move |line| {
+        let rest = line.strip_prefix(name)?.strip_prefix('{')?;
+        let (labels, value) = rest.rsplit_once('}')?;
+        let value: f64 = value.split_whitespace().next()?.parse().ok()?;
+        (value.is_finite() && value > 0.0).then_some((labels, value as u64))
+    })
+}
+
+/// With `--etcd-servers-overrides`, an apiserver may have a series for each etcd cluster.
 fn largest(metrics: &str) -> Option<u64> {
-    let size = |line: &str| {
-        let (_, value) = line
-            .strip_prefix(METRIC)?
-            .strip_prefix('{')?
-            .rsplit_once('}')?;
-        let bytes: f64 = value.split_whitespace().next()?.parse().ok()?;
-        (bytes.is_finite() && bytes > 0.0).then_some(bytes as u64)
+    series(metrics, METRIC).map(|(_, bytes)| bytes).max()
+}
+
+/// By `resource[.group]`. Kubernetes 1.34 deprecates the first metric for the second.
+fn object_counts(metrics: &str) -> BTreeMap<String, u64> {
+    let named = |(labels, count): (&str, u64)| {
+        let label = |key: &str| labels.split(',').find_map(|pair| pair.strip_prefix(key));
+        let resource = label("resource=")?.trim_matches('"');
+        match label("group=").unwrap_or_default().trim_matches('"') {
+            "" => Some((resource.to_owned(), count)),
+            group => Some((format!("{resource}.{group}"), count)),
+        }
     };
-    metrics.lines().filter_map(size).max()
+    let names = ["apiserver_storage_objects", "apiserver_resource_objects"];
+    let all = names.into_iter().flat_map(|name| series(metrics, name));
+    all.filter_map(named).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn objects_are_counted_from_either_metric() {
+        let metrics = r#"
+apiserver_storage_objects{resource="jobs.batch"} 7
+apiserver_storage_objects{resource="pods"} -1
+apiserver_resource_objects{group="batch",resource="jobs"} 7
+apiserver_resource_objects{group="",resource="secrets"} 1.2e+06
+"#;
+        let expected = [("jobs.batch".into(), 7), ("secrets".into(), 1_200_000)];
+        assert_eq!(object_counts(metrics), BTreeMap::from(expected));
+    }
 
     #[test]
     fn the_largest_database_counts() {

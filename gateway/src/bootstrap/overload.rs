@@ -1,5 +1,6 @@
 //! Connects overload protection to the rest of the process: endpoints, probes, cache sizes and metrics.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -81,8 +82,13 @@ async fn read_etcd_size(snapshot: Arc<RoutingSnapshot>, index: usize) {
     let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
         return;
     };
-    let size = super::etcd_size::read(cluster).await;
-    overload.record_etcd_size(size, clock::now());
+    match super::etcd_size::read(cluster).await {
+        Ok((size, objects)) => {
+            overload.record_etcd_size(Ok::<_, Infallible>(size), clock::now());
+            overload.record_etcd_objects(objects);
+        }
+        Err(error) => overload.record_etcd_size(Err(error), clock::now()),
+    }
 }
 
 /// Passes the size of each cached resource to the cost model, which estimates the cost of lists.

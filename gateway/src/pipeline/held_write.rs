@@ -46,8 +46,7 @@ async fn may_remove_finalizer(exchange: &mut Exchange) -> Result<bool, Refusal> 
             let live = response.into_body().collect_up_to(OBJECT_BYTES_MAX).await;
             live.ok().is_none_or(|live| check.may_remove_from(&live))
         }
-        // Controllers remove finalizers through the object itself, and often may not get its status.
-        _ => exchange.info.get().subresource().is_empty(),
+        _ => true,
     })
 }
 

@@ -19,12 +19,17 @@ function heldBack({ heldClients, mode }) {
   return heldClients.map((name) => twoLines([clientLink(name), mode === 'observe' && badge('info', 'only observed')], null));
 }
 
+/** @param {Etcd} etcd */
+function gaining({ growingResources }) {
+  return growingResources?.length ? `gaining ${growingResources.join(', ')}` : null;
+}
+
 /** Nothing unless a policy has `etcd`. @param {Overload[]} clusters */
 export function etcdCard(clusters) {
   const rows = clusters.flatMap(({ cluster, etcd }) => (etcd ? [{ cluster, ...etcd }] : []));
   return rows.length > 0 && html`<${Card} title="Space in etcd" note="growth over the last minute">
     ${table(rows, (row) => row.cluster, [
-      { title: 'Cluster', cell: (row) => twoLines([row.cluster, row.filling && badge('bad', 'filling up')], row.error) },
+      { title: 'Cluster', cell: (row) => twoLines([row.cluster, row.filling && badge('bad', 'filling up')], row.error ?? gaining(row)) },
       { title: 'Size', cell: size },
       { title: 'Growth/s', numeric: true, cell: (row) => bytes(row.growthBytesPerSecond) },
       { title: 'Full in', numeric: true, cell: (row) => duration(row.secondsUntilFull) },
@@ -37,7 +42,7 @@ export function etcdCard(clusters) {
 export function objectsCard(objects) {
   if (!objects?.length) return null;
   const name = (/** @type {WrittenObject} */ object) => [object.namespace, object.name || '(new)'].filter(Boolean).join('/');
-  const kind = (/** @type {WrittenObject} */ object) => `${object.resource} · ${object.cluster}`;
+  const kind = (/** @type {WrittenObject} */ object) => `${[object.resource, object.subresource].filter(Boolean).join('/')} · ${object.cluster}`;
   return html`<${Card} title="Most written objects" note="last 5 to 10 minutes">
     ${table(objects, (object) => `${kind(object)} ${name(object)}`, [
       { title: 'Object', cell: (object) => twoLines(name(object), kind(object)), sort: name },

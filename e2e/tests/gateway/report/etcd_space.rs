@@ -57,19 +57,8 @@ async fn flood(clients: &[Client; 2], method: &str, path: &str, mut body: Value)
 }
 
 async fn protect(replicas: &Replicas) {
-    let binding = json!({
-        "metadata": {"name": "everyone"},
-        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
-        "subjects": [{"kind": "Group", "name": "system:authenticated"}],
-    });
-    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-    send(
-        &replicas.stack.apiservers[0].direct,
-        "POST",
-        bindings,
-        &binding,
-    )
-    .await;
+    let direct = &replicas.stack.apiservers[0].direct;
+    make_administrator(direct, "Group", "system:authenticated").await;
     let policy = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: OverloadPolicy\nmetadata: {{name: default}}\n\
          spec: {{cluster: main, etcd: {{quota: {QUOTA}}}}}\n"
@@ -85,6 +74,56 @@ async fn protect(replicas: &Replicas) {
         })
         .await;
     }
+}
+
+/// The gateway may leave such an impersonation to the apiserver.
+async fn many_groups_do_not_lift_a_hold(creator: &Client, object: &Value) {
+    let connection = creator.http2().await.unwrap();
+    for _ in 0..10 {
+        let mut request = creator.request("POST", MAPS).header("content-type", JSON);
+        for group in 0..9 {
+            request = request.header("impersonate-group", format!("group-{group}"));
+        }
+        let request = request.header("impersonate-user", "creator");
+        let request = request.body(Full::from(object.to_string())).unwrap();
+        let response = connection.exchange(request).await.unwrap();
+        if response.status != 201 {
+            let message = response.json()["message"].to_string();
+            assert!(message.contains("about to run out of space"), "{message}");
+            return;
+        }
+    }
+    panic!("the creator is not held back");
+}
+
+/// `proxy` is held back itself. What `top` prints for its tenant works in a trip and in `explain`.
+async fn the_impersonated_user_counts(replicas: &Replicas, proxy: &Client) {
+    const STATUS: &str = "/api/v1/namespaces/default/status";
+    let patch = async |number: u32| {
+        let message = number.to_string().repeat(OBJECT_BYTES);
+        let condition = json!({"type": "Test", "status": "True", "message": message});
+        let body = json!({"status": {"conditions": [condition]}}).to_string();
+        let request = proxy
+            .request("PATCH", STATUS)
+            .header("impersonate-user", "tenant")
+            .header("content-type", "application/merge-patch+json");
+        let connection = proxy.http2().await.unwrap();
+        let response = connection.exchange(request.body(Full::from(body)).unwrap());
+        response.await.unwrap().status
+    };
+    for number in 0..3 {
+        assert_eq!(patch(number).await, 200);
+    }
+    eventually("top to name the tenant's object", LIMIT, || async {
+        let top = replicas.text("top");
+        let is_named = top.contains("namespaces/status default") && top.contains("tenant (3)");
+        is_named.then_some(()).ok_or(top)
+    })
+    .await;
+    replicas.text("breaker trip client tenant --resource namespaces/status --reason looping");
+    assert_eq!(patch(3).await, 429);
+    let explained = replicas.text(&format!("explain --user tenant PATCH {STATUS}"));
+    assert!(explained.contains("reject"), "{explained}");
 }
 
 pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &Replicas) {
@@ -121,7 +160,7 @@ pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &R
         patches
     );
     let unnamed = json!({"metadata": {"generateName": "new-"}, "data": data});
-    flood(&creator, "POST", MAPS, unnamed).await;
+    flood(&creator, "POST", MAPS, unnamed.clone()).await;
     for (command, expected) in [
         ("top", "holding back creator, patcher"),
         ("top", "configmaps default/large"),
@@ -133,17 +172,22 @@ pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &R
         assert!(text.contains(expected), "{expected} is not in {text}");
     }
 
-    // An update that keeps its finalizers is held back, and one that drops any is not.
+    many_groups_do_not_lift_a_hold(&creator[0], &unnamed).await;
+    the_impersonated_user_counts(replicas, &patcher[0]).await;
+
+    // An update that keeps its finalizers is held back, also on a terminating object, and one that
+    // drops any is not.
+    let deleted = send(&patcher[0], "DELETE", &path, &json!({})).await;
+    assert_eq!(deleted.status, 200);
     flood(&patcher, "PUT", &path, object(&["a.io/a", "a.io/b"])).await;
     for (client, method, body) in [
+        (&other[0], "PATCH", json!({"data": {"b": "c"}})),
         (&patcher[0], "PUT", object(&["a.io/a"])),
         (
             &patcher[0],
             "PATCH",
             json!({"metadata": {"finalizers": null}}),
         ),
-        (&other[0], "PATCH", json!({"data": {"b": "c"}})),
-        (&patcher[0], "DELETE", json!({})),
     ] {
         let response = send(client, method, &path, &body).await;
         assert_eq!(response.status, 200, "{method}: {}", response.json());

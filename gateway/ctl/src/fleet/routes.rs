@@ -69,7 +69,7 @@ const PODS: Rows = rows("pod node", &[(TOTALS, Sum)], Order::Descending("request
 const WRITES: &str = "storedBytes writes";
 const WRITERS: Rows = rows("client", &[(WRITES, Sum)], Order::Descending(WRITES));
 const OBJECTS: Rows = rows(
-    "cluster resource namespace name",
+    "cluster resource subresource namespace name",
     &[(WRITES, Sum), ("writers", Rule::Rows(&WRITERS))],
     Order::Descending(WRITES),
 );
@@ -229,7 +229,7 @@ const ETCD: Fields = &[
     ("filling", Any),
     ("mode", Unless("enforce")),
     ("error", Custom(named)),
-    ("heldClients", Custom(distinct_texts)),
+    ("heldClients growingResources", Custom(distinct_texts)),
 ];
 const OVERLOAD: Rows = rows(
     "cluster",

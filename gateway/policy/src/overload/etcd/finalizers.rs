@@ -7,7 +7,6 @@ use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use memchr::memmem;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_objects::protobuf::wire::{self, Fields};
@@ -27,7 +26,6 @@ struct Object<M> {
 struct LiveMetadata<'a> {
     #[serde(default)]
     finalizers: Vec<String>,
-    deletion_timestamp: Option<IgnoredAny>,
     #[serde(borrow, default)]
     managed_fields: Vec<Manager<'a>>,
 }
@@ -65,11 +63,12 @@ impl<'a> FinalizerCheck<'a> {
     pub fn of(info: &RequestInfo, headers: &HeaderMap, body: &'a [u8]) -> Option<Self> {
         let content_type = headers.get(CONTENT_TYPE);
         let is_apply = content_type.is_some_and(|value| contains(value.as_bytes(), "apply-patch"));
-        // The last two can replace the metadata as a whole.
-        let words = ["finalizers", "\"/metadata\"", "\"$patch\""];
-        let is_possible = is_apply
-            || info.verb() == Verb::Update
-            || words.iter().any(|word| contains(body, word));
+        let has_any = |words: [&str; 2]| words.iter().any(|word| contains(body, word));
+        let is_whole = is_apply || info.verb() == Verb::Update;
+        let is_named = !is_whole && has_any(["\"finalizers\"", "/finalizers"]);
+        let may_omit = is_whole || has_any(["\"/metadata\"", "\"$patch\""]);
+        // A status often comes without the metadata, and is not meant to change it.
+        let is_possible = is_named || (may_omit && info.subresource().is_empty());
         let applier = info.query_value("fieldManager").filter(|_| is_apply);
         is_possible.then(|| FinalizerCheck {
             body,
@@ -89,11 +88,9 @@ impl<'a> FinalizerCheck<'a> {
             own.filter_map(|entry| entry.fields_v1)
                 .any(|fields| fields.get().contains(finalizer))
         };
-        metadata.deletion_timestamp.is_some()
-            || metadata.finalizers.iter().any(|finalizer| {
-                (self.applier.is_none() || is_owned(finalizer))
-                    && self.keeps(finalizer) != Some(true)
-            })
+        metadata.finalizers.iter().any(|finalizer| {
+            (self.applier.is_none() || is_owned(finalizer)) && self.keeps(finalizer) != Some(true)
+        })
     }
 
     fn keeps(&self, finalizer: &str) -> Option<bool> {

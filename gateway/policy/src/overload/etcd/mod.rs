@@ -9,6 +9,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -60,6 +61,8 @@ pub struct EtcdStatus {
     pub seconds_until_full: Option<u64>,
     /// Whether it is full, or will be within half an hour.
     pub filling: bool,
+    /// While it is filling, the resources that have gained the most objects.
+    pub growing_resources: Vec<String>,
     /// Why the last reading failed.
     pub error: Option<String>,
     /// The clients that are held back, or would be in observe mode.
@@ -105,9 +108,12 @@ impl EtcdWrite {
 
     /// Counts it as rejected, and returns the response for that.
     #[must_use]
-    pub fn reject(&self, now: Instant) -> Refusal {
+    pub fn reject(&self, _now: Instant) -> Refusal {
         let client = self.writer.as_ref().map_or("", |user| &user.name);
-        self.overload.space.lock().count_rejection(client, now);
+        match self.is_observed {
+            true => self.overload.space.lock().would_reject += 1,
+            false => self.overload.space.lock().rejected += 1,
+        }
         let policy = &self.overload.settings().name;
         let message = format!(
             "etcd was about to run out of space, and OverloadPolicy {policy} holds back the creates and updates of {client:?}, which stored the most; every change stores the whole object, so write less often, or delete objects"
@@ -125,7 +131,7 @@ impl EtcdWrite {
     pub fn record(self, bytes: u64) {
         let mut space = self.overload.space.lock();
         let client = self.writer.as_ref().map(|user| user.name.as_str());
-        space.record(client, bytes, self.allowance);
+        space.record(client, bytes as f64, self.allowance);
         let needs_reading = space.needs_early_reading();
         drop(space);
         if needs_reading {
@@ -150,11 +156,11 @@ impl Overload {
         if settings.quota.is_none() || self.aggregated.load().serves(info) {
             return None;
         }
-        let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
+        // The user that rules see, or one tenant would get all users of its proxy held back.
+        let lane = self.lane(info, caller.user, None);
         // A pod is bound only once, and cannot start without that.
         let is_spared = caller.is_exempt || info.subresource() == "binding";
-        let writer = (lane == Lane::Workload && !is_spared)
-            .then(|| caller.impersonator.unwrap_or(caller.user));
+        let writer = (lane == Lane::Workload && !is_spared).then_some(caller.user);
         let allowance = writer.map(|user| self.space.lock().reserve(&user.name, now));
         Some(EtcdWrite {
             overload: Arc::clone(self),
@@ -173,18 +179,26 @@ impl Overload {
 
     /// Takes the size of the database file, or why it cannot be read.
     pub fn record_etcd_size(&self, size: Result<u64, impl std::error::Error>, now: Instant) {
+        let size = size.map_err(|error| error.to_string());
+        self.update_space(|space| space.finish_reading(size, now));
+    }
+
+    /// Takes the number of objects of each resource; to be called after the size is recorded.
+    pub fn record_etcd_objects(&self, counts: BTreeMap<String, u64>) {
+        self.update_space(|space| space.record_objects(counts));
+    }
+
+    fn update_space(&self, update: impl FnOnce(&mut Space)) {
         let mut space = self.space.lock();
         let before = space.status();
-        space.finish_reading(size.map_err(|error| error.to_string()), now);
+        update(&mut space);
         let after = space.status();
         drop(space);
-        if let Some((before, after)) = before.zip(after) {
-            log_changes(&self.cluster, &before, &after);
-        }
+        log_changes(&self.cluster, &before, &after);
     }
 
     pub(super) fn etcd_status(&self) -> Option<EtcdStatus> {
-        self.space.lock().status()
+        self.settings().etcd.map(|_| self.space.lock().status())
     }
 }
 
@@ -200,6 +214,9 @@ fn log_changes(cluster: &str, before: &EtcdStatus, after: &EtcdStatus) {
             seconds_until_full,
             "etcd is filling up"
         );
+    }
+    if before.growing_resources.is_empty() && !after.growing_resources.is_empty() {
+        tracing::warn!(cluster, resources = ?after.growing_resources, "etcd is gaining objects");
     }
     for client in &after.held_clients {
         if !before.held_clients.contains(client) {

@@ -1,11 +1,9 @@
-//! Decides from the growth of etcd's file which writers are held back. Time is an argument.
+//! Decides which writers are held back, by the rules in `DESIGN.md`. Time is an argument.
 //!
 //! The file never shrinks by itself, and space that a compaction frees is used first, so only growth
-//! shows a danger. A held client is slowed down and not stopped: a stop would end the growth, and each
-//! release would then cost more space. Its allowance is in proportion to the space that is left, so
-//! the file levels off even if the estimates are low, or other replicas allow the same.
+//! shows a danger. Only the bytes that a client has stored count against it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
@@ -15,111 +13,112 @@ use super::{EtcdSettings, EtcdStatus};
 
 /// A reading costs an apiserver as much as a scrape by Prometheus.
 const READ_EVERY: Duration = Duration::from_secs(30);
-/// While somebody is held back, or readings fail.
 const READ_EVERY_WHEN_ALERT: Duration = Duration::from_secs(10);
-/// A reading is early once writes could have taken this part of the free space.
-const EARLY_READING_DIVISOR: u64 = 16;
 /// After an early reading without growth, so that a nearly full file is not read all the time.
 const EARLY_READING_PAUSE: Duration = Duration::from_secs(2);
-/// Each reading is of a random member, and the largest raises the alarm. So many readings miss one
-/// of three members less than once in a hundred.
+/// Each reading is of a random member. So many miss one of three less than once in a hundred.
 const READINGS_KEPT: usize = 12;
+/// Three members of unequal size show up to two rises, although none grows.
+const FALSE_RISES_MAX: usize = 2;
 /// An older size justifies holding nobody back.
 const READING_TTL: Duration = Duration::from_secs(300);
 
 /// The time constant of all rates.
 const RATE_SECONDS: f64 = 60.0;
-/// Writers are held back if they would fill etcd this soon. A single burst must therefore take a
-/// sixth of the free space.
+/// Writers are held back if they would fill etcd this soon: a burst, at a sixth of the free space.
 const DANGER_SECONDS: f64 = 300.0;
 const WARNING_SECONDS: u64 = 1800;
-/// The file grows by more than this replica counts, through other replicas and etcd's overhead.
-/// Growth beyond this factor is taken to come from clients that bypass it.
-const GROWTH_FACTOR_MAX: f64 = 5.0;
+const DAY_SECONDS: f64 = 86_400.0;
+/// Other replicas and etcd's overhead explain growth up to this multiple of the counted bytes.
+const EXPLAINED_FACTOR: f64 = 8.0;
+/// The resources that a warning names, so that it fits a line.
+const GROWING_MAX: usize = 3;
 
 /// The part of the quota at which the allowance becomes a trickle. The rest is for everybody else.
-const CEILING: f64 = 0.9;
-/// The longest that a replaced revision is kept, by an apiserver's default. The space below the
-/// ceiling is spread over this time, and a client is released after as long without a rejection.
-const HISTORY: Duration = Duration::from_secs(600);
-/// The trickle spreads all free space over a day, so that a client that was fixed gets through and is
-/// released. A file that has not grown for [`HISTORY`] has room inside, which allows more.
-const TRICKLE_SECONDS: f64 = 86_400.0;
-const TRICKLE_SECONDS_WITHOUT_GROWTH: f64 = 3600.0;
+const CEILING: f64 = 0.8;
+/// The longest that a replaced revision is kept, by an apiserver's default.
+const HISTORY_SECONDS: f64 = 600.0;
+/// Longer than the history, so that a trial comes before each release.
+const RELEASE_AFTER: Duration = Duration::from_secs(900);
 /// The allowance that a client can save up.
 const BURST_SECONDS: f64 = 10.0;
 
 /// More than the nodes of the largest clusters, in about 2 MB.
 pub(super) const WRITERS_MAX: usize = 16_384;
-/// A client with less than one such part of the growth is not its cause.
+/// A client with less than one such part of the stored bytes is not the cause.
 const HELD_MAX: usize = 32;
 
 /// What a client's allowance means for one write.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Allowance {
     Unlimited,
-    Reserved { bytes: u64 },
+    Reserved { bytes: f64 },
     Exceeded { seconds: u64 },
 }
 
-/// Bytes per second, as an exponential mean that is updated at each reading.
+/// Stored bytes, with an exponential mean that is updated at each reading.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rate {
-    per_second: f64,
-    since_reading: u64,
+    mean: f64,
+    /// Per second, between the last two readings.
+    newest: f64,
+    since_reading: f64,
+    last_write: f64,
 }
 
 impl Rate {
-    fn update(&mut self, seconds: f64) {
-        let newest = std::mem::take(&mut self.since_reading) as f64 / seconds;
-        self.per_second += (newest - self.per_second) * (1.0 - (-seconds / RATE_SECONDS).exp());
+    fn add(&mut self, bytes: f64) {
+        self.since_reading += bytes;
+        self.last_write = bytes;
     }
 
-    fn weight(self) -> f64 {
-        self.per_second * RATE_SECONDS + self.since_reading as f64
+    fn update(&mut self, seconds: f64) -> f64 {
+        self.newest = std::mem::take(&mut self.since_reading) / seconds;
+        self.mean += (self.newest - self.mean) * (1.0 - (-seconds / RATE_SECONDS).exp());
+        self.mean
     }
-}
-
-#[derive(Debug, Default)]
-struct Writer {
-    rate: Rate,
-    /// The estimate for its next write.
-    last_bytes: u64,
 }
 
 #[derive(Debug)]
 struct Hold {
     /// The bytes that it may store; negative after a large write.
     balance: f64,
+    per_second: f64,
     refilled_at: Instant,
-    rejected_at: Instant,
+    /// When its writes last made the file grow.
+    blamed_at: Instant,
+    /// When it last stored too much to be released.
+    renewed_at: Instant,
+    has_failed_trial: bool,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::overload) struct Space {
     settings: Option<EtcdSettings>,
-    readings: VecDeque<u64>,
+    /// Sizes, each with the bytes per second by which it rose above the largest.
+    readings: VecDeque<(u64, f64)>,
     /// The largest of the readings.
     size: Option<u64>,
     read_at: Option<Instant>,
     tried_at: Option<Instant>,
-    grown_at: Option<Instant>,
     is_reading: bool,
+    /// Somebody is held back, or a steep rise is not confirmed yet.
+    is_alert: bool,
     early_pause: Duration,
     error: Option<String>,
     growth: Rate,
     /// Of all writes, also those that are never held back.
     stored: Rate,
-    writers: HashMap<Box<str>, Writer>,
+    writers: HashMap<Box<str>, Rate>,
     held: BTreeMap<Box<str>, Hold>,
-    rejected: u64,
-    would_reject: u64,
+    /// By resource, the number of objects before the warning began.
+    objects: BTreeMap<String, u64>,
+    growing: Vec<String>,
+    pub(super) rejected: u64,
+    pub(super) would_reject: u64,
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "an estimate, which saturates"
-)]
+#[expect(clippy::cast_possible_truncation, reason = "an estimate")]
 fn whole(value: f64) -> u64 {
     value as u64
 }
@@ -132,7 +131,7 @@ impl Space {
         }
     }
 
-    /// A change releases all clients, and the next reading judges them anew.
+    /// A change releases all clients, and the next reading decides anew.
     pub(in crate::overload) fn apply(&mut self, settings: Option<EtcdSettings>) {
         if settings != self.settings {
             (self.settings, self.tried_at) = (settings, None);
@@ -140,104 +139,61 @@ impl Space {
         }
     }
 
-    fn mode(&self) -> Mode {
-        self.settings.map_or(Mode::Off, |settings| settings.mode)
-    }
-
-    fn quota(&self) -> Option<u64> {
-        self.settings?.quota
-    }
-
     /// `None` also beyond the quota: either etcd rejects writes itself, or its quota was raised.
-    fn free(&self) -> Option<u64> {
-        self.quota()?.checked_sub(self.size.unwrap_or(0))
-    }
-
-    /// The bytes per second that each held client may store; `None` if there is none.
-    fn allowance(&self, now: Instant) -> Option<f64> {
-        if self.held.is_empty() {
-            return None;
-        }
-        let below_ceiling = self.quota()? as f64 * CEILING - self.size? as f64;
-        let trickle_seconds = match now < self.grown_at? + HISTORY {
-            true => TRICKLE_SECONDS,
-            false => TRICKLE_SECONDS_WITHOUT_GROWTH,
-        };
-        let trickle = self.free()? as f64 / trickle_seconds;
-        Some(trickle.max(below_ceiling / HISTORY.as_secs_f64()) / self.held.len() as f64)
+    fn free(&self) -> Option<f64> {
+        Some(self.settings?.quota?.checked_sub(self.size.unwrap_or(0))? as f64)
     }
 
     pub(super) fn reserve(&mut self, client: &str, now: Instant) -> Allowance {
-        let (Some(per_second), Some(hold)) = (self.allowance(now), self.held.get_mut(client))
-        else {
+        let Some(hold) = self.held.get_mut(client) else {
             return Allowance::Unlimited;
         };
-        let seconds = now
-            .saturating_duration_since(hold.refilled_at)
-            .as_secs_f64();
-        hold.balance = (hold.balance + per_second * seconds).min(per_second * BURST_SECONDS);
+        let refill = hold.per_second * (now - hold.refilled_at).as_secs_f64();
+        hold.balance = (hold.balance + refill).min(hold.per_second * BURST_SECONDS);
         hold.refilled_at = hold.refilled_at.max(now);
         if hold.balance <= 0.0 {
-            let seconds = whole(((1.0 - hold.balance) / per_second).ceil());
+            let seconds = whole(((1.0 - hold.balance) / hold.per_second).ceil());
             return Allowance::Exceeded { seconds };
         }
         // In advance, so that concurrent writes see each other.
-        let bytes = self
-            .writers
-            .get(client)
-            .map_or(0, |writer| writer.last_bytes);
-        hold.balance -= bytes as f64;
+        let bytes = self.writers.get(client).map_or(0.0, |rate| rate.last_write);
+        hold.balance -= bytes;
         Allowance::Reserved { bytes }
     }
 
-    pub(super) fn count_rejection(&mut self, client: &str, now: Instant) {
-        match self.mode() {
-            Mode::Observe => self.would_reject += 1,
-            _ => self.rejected += 1,
-        }
-        if let Some(hold) = self.held.get_mut(client) {
-            hold.rejected_at = now;
-        }
-    }
-
-    pub(super) fn record(&mut self, client: Option<&str>, bytes: u64, allowance: Allowance) {
-        self.stored.since_reading = self.stored.since_reading.saturating_add(bytes);
+    pub(super) fn record(&mut self, client: Option<&str>, bytes: f64, allowance: Allowance) {
+        self.stored.add(bytes);
         let Some(client) = client else { return };
         if let Allowance::Reserved { bytes: reserved } = allowance
             && let Some(hold) = self.held.get_mut(client)
         {
-            hold.balance += reserved as f64 - bytes as f64;
+            hold.balance += reserved - bytes;
         }
-        let add = |writer: &mut Writer| {
-            writer.rate.since_reading = writer.rate.since_reading.saturating_add(bytes);
-            writer.last_bytes = bytes;
-        };
-        if let Some(writer) = self.writers.get_mut(client) {
-            return add(writer);
+        if let Some(rate) = self.writers.get_mut(client) {
+            return rate.add(bytes);
         }
         if self.writers.len() >= WRITERS_MAX {
             let mut all = Vec::from_iter(self.writers.drain());
-            all.sort_unstable_by(|a, b| b.1.rate.weight().total_cmp(&a.1.rate.weight()));
-            self.writers.extend(all.into_iter().take(WRITERS_MAX / 2));
+            all.sort_by_key(|(_, rate)| whole(rate.mean * RATE_SECONDS + rate.since_reading));
+            self.writers.extend(all.into_iter().skip(WRITERS_MAX / 2));
         }
-        add(self.writers.entry(client.into()).or_default());
+        self.writers.entry(client.into()).or_default().add(bytes);
     }
 
+    /// Whether writes could have taken a noticeable part of the free space.
     pub(super) fn needs_early_reading(&self) -> bool {
-        self.free()
-            .is_some_and(|free| self.stored.since_reading > free / EARLY_READING_DIVISOR)
+        let parts = if self.is_alert { 64.0 } else { 16.0 };
+        self.stored.since_reading * parts > self.free().unwrap_or(f64::INFINITY)
     }
 
     pub(super) fn start_reading(&mut self, now: Instant) -> bool {
         if self.settings.is_none() || self.is_reading {
             return false;
         }
-        let pause = if self.needs_early_reading() {
-            self.early_pause
-        } else if self.error.is_some() || !self.held.is_empty() {
-            READ_EVERY_WHEN_ALERT
-        } else {
-            READ_EVERY
+        let pause = match self.needs_early_reading() {
+            true => self.early_pause,
+            false if self.is_alert || self.error.is_some() => READ_EVERY_WHEN_ALERT,
+            false => READ_EVERY,
         };
         self.is_reading = self.tried_at.is_none_or(|tried| now >= tried + pause);
         self.is_reading
@@ -245,106 +201,134 @@ impl Space {
 
     pub(super) fn finish_reading(&mut self, size: Result<u64, String>, now: Instant) {
         if self.read_at.is_some_and(|read| now >= read + READING_TTL) {
-            *self = Space {
-                rejected: self.rejected,
-                would_reject: self.would_reject,
-                ..Space::new(self.settings)
-            };
+            let old = std::mem::replace(self, Space::new(self.settings));
+            (self.rejected, self.would_reject) = (old.rejected, old.would_reject);
         }
         (self.is_reading, self.tried_at) = (false, Some(now));
-        match size {
-            Ok(size) => {
-                self.error = None;
-                self.update_rates(size, now);
-                self.update_holds(now);
+        self.early_pause = match size {
+            // An apiserver that keeps failing must not be asked more often for it.
+            Err(_) if self.error.is_some() => READ_EVERY_WHEN_ALERT,
+            Ok(size) if Some(size) <= self.size && self.needs_early_reading() => {
+                EARLY_READING_PAUSE
             }
-            Err(error) => {
-                // An apiserver that keeps failing must not be asked more often for it.
-                self.early_pause = match self.error.replace(error) {
-                    Some(_) => READ_EVERY_WHEN_ALERT,
-                    None => Duration::ZERO,
-                };
-            }
-        }
+            _ => Duration::ZERO,
+        };
+        self.error = size.map(|size| self.update(size, now)).err();
     }
 
-    fn update_rates(&mut self, size: u64, now: Instant) {
-        let grown = size.saturating_sub(self.size.unwrap_or(size));
-        if grown > 0 {
-            self.grown_at = Some(now);
-        }
-        let was_in_vain = self.size.is_some() && grown == 0 && self.needs_early_reading();
-        self.early_pause = if was_in_vain {
-            EARLY_READING_PAUSE
-        } else {
-            Duration::ZERO
-        };
-        self.readings.truncate(READINGS_KEPT - 1);
-        self.readings.push_front(size);
-        self.size = self.readings.iter().copied().max();
-
+    fn update(&mut self, size: u64, now: Instant) {
         // What was stored before the first reading has an unknown age, and gets no weight.
-        let since = |read| now.saturating_duration_since(read).as_secs_f64().max(0.001);
-        let seconds = self.read_at.replace(now).map_or(f64::INFINITY, since);
-        self.growth.since_reading = grown;
+        let since = |read| now.duration_since(read).as_secs_f64().max(0.001);
+        let seconds = self.read_at.replace(now).map_or(f64::MAX, since);
+        let rise = size.saturating_sub(self.size.unwrap_or(size)) as f64 / seconds;
+        self.readings.truncate(READINGS_KEPT - 1);
+        self.readings.push_front((size, rise));
+        self.size = self.readings.iter().map(|(size, _)| *size).max();
+
+        let mut rises = Vec::from_iter(self.readings.iter().map(|(_, rise)| *rise));
+        rises.sort_by(|a, b| b.total_cmp(a));
+        let confirmed = rises.get(FALSE_RISES_MAX).unwrap_or(&0.0).min(rise);
+        self.growth.add(confirmed * seconds);
         self.growth.update(seconds);
         self.stored.update(seconds);
-        self.writers.retain(|_, writer| {
-            writer.rate.update(seconds);
-            writer.rate.per_second >= 1.0
+        self.writers.retain(|_, rate| rate.update(seconds) >= 1.0);
+
+        let settings = self.settings.filter(|settings| settings.mode != Mode::Off);
+        match (settings.and_then(|settings| settings.quota), self.free()) {
+            (Some(quota), Some(free)) => self.update_holds(quota as f64, free, rise, now),
+            _ => self.held.clear(),
+        }
+        rises.retain(|rise| self.free().is_some_and(|free| rise * DANGER_SECONDS > free));
+        self.is_alert = !self.held.is_empty() || (1..=FALSE_RISES_MAX).contains(&rises.len());
+    }
+
+    fn update_holds(&mut self, quota: f64, free: f64, rise: f64, now: Instant) {
+        let harmless = quota / DAY_SECONDS;
+        // A single large write is no rate.
+        let is_heavy = |rate: &Rate| rate.mean - rate.last_write / RATE_SECONDS > harmless;
+        let mut heavy = Vec::from_iter(self.writers.iter().filter(|(_, rate)| is_heavy(rate)));
+        let share_min = self.stored.mean / HELD_MAX as f64;
+        heavy.retain(|(name, rate)| rate.mean >= share_min || self.held.contains_key(*name));
+        let explained = heavy.iter().map(|(_, rate)| rate.newest).sum::<f64>() * EXPLAINED_FACTOR;
+        // Also the mean, or the last seconds of another writer's flood would look explained.
+        let is_explained = rise.max(self.growth.mean) <= explained;
+        heavy.retain(|(name, _)| !self.held.contains_key(*name));
+        heavy.sort_by(|a, b| b.1.mean.total_cmp(&a.1.mean));
+
+        // The heaviest first, until the rest is no danger.
+        let mut rest: f64 = heavy.iter().map(|(_, rate)| rate.mean).sum();
+        for (name, rate) in heavy.into_iter().take(HELD_MAX - self.held.len()) {
+            if !is_explained || rest.min(self.growth.newest) * DANGER_SECONDS <= free {
+                break;
+            }
+            rest -= rate.mean;
+            let hold = Hold {
+                balance: 0.0,
+                per_second: 0.0,
+                refilled_at: now,
+                blamed_at: now,
+                renewed_at: now,
+                has_failed_trial: false,
+            };
+            self.held.insert(name.clone(), hold);
+        }
+
+        let (clients, reserve) = (self.held.len() as f64, quota * (1.0 - CEILING));
+        let strict = ((free - reserve) / HISTORY_SECONDS).max(free / DAY_SECONDS) / clients;
+        let trial = (free / HISTORY_SECONDS / clients).max(2.0 * harmless);
+        self.held.retain(|name, hold| {
+            let rate = self.writers.get(name).copied().filter(is_heavy);
+            let rate = rate.unwrap_or_default().mean;
+            let mut periods = (now - hold.blamed_at).as_secs_f64() / HISTORY_SECONDS;
+            if is_explained && rate.min(rise) > harmless.max(strict / 2.0) {
+                hold.has_failed_trial |= periods >= 1.0;
+                (hold.blamed_at, hold.renewed_at, periods) = (now, now, 0.0);
+            }
+            hold.per_second = match periods < 1.0 {
+                true => strict,
+                false if hold.has_failed_trial => trial,
+                false => trial * (periods - 1.0).exp2(),
+            };
+            if rate > hold.per_second.max(trial) / 2.0 {
+                hold.renewed_at = now;
+            }
+            now < hold.renewed_at + RELEASE_AFTER
         });
     }
 
-    /// Holds back the heaviest writers, until the others' part of the growth is no danger.
-    fn update_holds(&mut self, now: Instant) {
-        let Some(free) = self.free().filter(|_| self.mode() != Mode::Off) else {
-            return self.held.clear();
-        };
-        self.held.retain(|_, hold| now < hold.rejected_at + HISTORY);
-        let factor = self.growth.per_second / self.stored.per_second.max(1.0);
-        let factor = factor.min(GROWTH_FACTOR_MAX);
-        let growth_min = self.growth.per_second / HELD_MAX as f64;
-        while self.held.len() < HELD_MAX {
-            let others = self
-                .writers
-                .iter()
-                .filter(|(name, _)| !self.held.contains_key(*name));
-            let rates = others.map(|(name, writer)| (name, writer.rate.per_second));
-            let sum: f64 = rates.clone().map(|(_, rate)| rate).sum();
-            if sum * factor * DANGER_SECONDS <= free as f64 {
-                return;
-            }
-            let causes = rates.filter(|(_, rate)| rate * factor >= growth_min);
-            let Some((heaviest, _)) = causes.max_by(|a, b| a.1.total_cmp(&b.1)) else {
-                return;
-            };
-            let hold = Hold {
-                balance: 0.0,
-                refilled_at: now,
-                rejected_at: now,
-            };
-            self.held.insert(heaviest.clone(), hold);
+    pub(super) fn record_objects(&mut self, counts: BTreeMap<String, u64>) {
+        if self.objects.is_empty() || !(self.is_alert || self.status().filling) {
+            self.objects.clone_from(&counts);
         }
+        let added = |(name, count): (String, u64)| {
+            let before = self.objects.get(&name).copied().unwrap_or(0);
+            (count > before).then(|| (count - before, name))
+        };
+        let grown = BTreeSet::from_iter(counts.into_iter().filter_map(added));
+        let most = grown.into_iter().rev().take(GROWING_MAX);
+        self.growing = most.map(|(_, name)| name).collect();
     }
 
-    pub(super) fn status(&self) -> Option<EtcdStatus> {
-        let (settings, growth) = (self.settings?, whole(self.growth.per_second));
-        let sizes = settings.quota.zip(self.size);
+    pub(super) fn status(&self) -> EtcdStatus {
+        let settings = self.settings.unwrap_or(EtcdSettings::new(None, Mode::Off));
+        let (sizes, growth) = (settings.quota.zip(self.size), whole(self.growth.mean));
         let seconds_until_full = sizes.and_then(|(quota, size)| match quota.saturating_sub(size) {
             0 => Some(0),
             free => free.checked_div(growth),
         });
-        Some(EtcdStatus {
+        let filling = seconds_until_full.is_some_and(|seconds| seconds < WARNING_SECONDS);
+        EtcdStatus {
             mode: settings.mode.as_str().to_owned(),
             size_bytes: self.size,
             quota_bytes: settings.quota,
             growth_bytes_per_second: growth,
             seconds_until_full,
-            filling: seconds_until_full.is_some_and(|seconds| seconds < WARNING_SECONDS),
+            filling,
+            growing_resources: self.growing.iter().filter(|_| filling).cloned().collect(),
             error: self.error.clone(),
             held_clients: self.held.keys().map(ToString::to_string).collect(),
             rejected: self.rejected,
             would_reject: self.would_reject,
-        })
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Writers against a model of etcd's file, under a simulated clock.
 
+mod model;
+
 use std::collections::VecDeque;
 use std::io;
 use std::net::Ipv4Addr;
@@ -60,7 +62,7 @@ impl Cluster {
             .start_write(&request(method, uri), caller, self.now)
     }
 
-    /// Each writer tries to store its bytes once a second.
+    /// Each writer tries to store its bytes once a second, in objects of up to 1 MB.
     fn run(&mut self, seconds: u64, writers: &[(&str, u64)]) -> EtcdStatus {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
@@ -70,11 +72,14 @@ impl Cluster {
                     .record_etcd_size(size.ok_or(io::Error::other("down")), self.now);
             }
             let mut added = 0;
-            for (client, bytes) in writers {
+            let objects = writers.iter().flat_map(|&(client, bytes)| {
+                (0..bytes.div_ceil(MB)).map(move |_| (client, bytes.min(MB)))
+            });
+            for (client, bytes) in objects {
                 let write = self.start(client, Method::PATCH, OBJECT).unwrap();
                 let refusal = write.is_over_allowance().then(|| write.reject(self.now));
                 if refusal.is_none() || write.is_observed() {
-                    write.record(*bytes);
+                    write.record(bytes);
                     added += bytes * self.factor;
                 }
             }
@@ -101,7 +106,7 @@ fn a_flood_of_two_hours_never_fills_etcd_and_is_released_after_it() {
         let status = cluster.run(7200, &FLOOD);
         assert_eq!(status.held_clients, ["flood"]);
         assert!(cluster.file < QUOTA / 100 * 95, "{status:?}");
-        assert!(!cluster.run(620, &FLOOD[1..]).needs_attention());
+        assert!(!cluster.run(1000, &FLOOD[1..]).needs_attention());
     }
 }
 
@@ -109,7 +114,7 @@ fn a_flood_of_two_hours_never_fills_etcd_and_is_released_after_it() {
 fn a_client_that_was_fixed_is_released_although_the_file_stays_large() {
     let mut cluster = Cluster::new(Mode::Enforce);
     cluster.run(7200, &FLOOD);
-    assert!(cluster.file > QUOTA / 10 * 9);
+    assert!(cluster.file > QUOTA / 100 * 80);
     (cluster.in_use, cluster.history) = (100 * MB, Some(VecDeque::new()));
     assert!(!cluster.run(1800, &[("flood", 20_000)]).needs_attention());
 }
@@ -212,7 +217,7 @@ fn observe_mode_names_the_client_among_many_and_rejects_nothing() {
             .overload
             .space
             .lock()
-            .record(Some(&number.to_string()), 1, Allowance::Unlimited);
+            .record(Some(&number.to_string()), 1.0, Allowance::Unlimited);
     }
     let status = cluster.run(60, &FLOOD);
     assert_eq!(status.held_clients, ["flood"]);
@@ -222,7 +227,9 @@ fn observe_mode_names_the_client_among_many_and_rejects_nothing() {
 #[test]
 fn every_way_to_remove_a_finalizer_is_recognized() {
     let owner = json!({"manager": "owner", "fieldsV1": {"f:metadata": {"f:finalizers": {"v:\"a/b\"": {}}}}});
-    let live = json!({"metadata": {"finalizers": ["a/b"], "managedFields": [owner]}}).to_string();
+    let live = json!({"metadata": {
+        "finalizers": ["a/b"], "managedFields": [owner], "deletionTimestamp": "2026-01-05T00:00:00Z",
+    }}).to_string();
     let removes = |kind: &str, manager: &str, body: &str, live: &str| {
         let method = if kind == "put" {
             Method::PUT
@@ -262,4 +269,59 @@ fn every_way_to_remove_a_finalizer_is_recognized() {
         );
         assert!(!removes(kind, manager, body, without), "{kind} {body}");
     }
+}
+
+#[test]
+fn a_status_write_removes_a_finalizer_only_by_a_patch_that_names_it() {
+    for (method, body, expected) in [
+        (Method::PUT, r#"{"metadata":{},"status":{}}"#, false),
+        (Method::PATCH, r#"{"status":{"a":"has finalizers"}}"#, false),
+        (Method::PATCH, r#"{"status":{"$patch":"replace"}}"#, false),
+        (Method::PATCH, r#"{"metadata":{"finalizers":null}}"#, true),
+    ] {
+        let info = request(method, "/api/v1/namespaces/a/services/b/status");
+        let check = FinalizerCheck::of(&info, &HeaderMap::new(), body.as_bytes());
+        assert_eq!(check.is_some(), expected, "{body}");
+    }
+}
+
+#[test]
+fn members_of_unequal_size_are_no_growth() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.factor = 0;
+    for file in [1500, 1700, 1900, 1700, 1900] {
+        cluster.file = file * MB;
+        let status = cluster.run(35, &[("busy", 2 * MB)]);
+        assert!(!status.needs_attention(), "{status:?}");
+    }
+}
+
+#[test]
+fn unexplained_growth_holds_nobody_and_names_the_resources_that_grew() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.factor = 20;
+    for step in 0..18 {
+        let status = cluster.run(10, &[("busy", MB / 2)]);
+        assert!(status.held_clients.is_empty(), "{status:?}");
+        let counts = [
+            ("nodes", 5000),
+            ("pods", 9000 + step),
+            ("secrets", 100 * step),
+        ];
+        let counts = counts.map(|(resource, count)| (resource.to_owned(), count));
+        cluster.overload.record_etcd_objects(counts.into());
+    }
+    assert_eq!(cluster.run(0, &[]).growing_resources, ["secrets", "pods"]);
+    cluster.factor = 0;
+    let status = cluster.run(600, &[("busy", MB / 2)]);
+    assert!(status.growing_resources.is_empty() && status.rejected == 0);
+}
+
+#[test]
+fn a_busy_client_is_released_once_its_writes_fit_into_the_file() {
+    let mut cluster = Cluster::new(Mode::Enforce);
+    cluster.factor = 4;
+    assert_eq!(cluster.run(460, &[("busy", MB)]).held_clients, ["busy"]);
+    cluster.factor = 0;
+    assert!(!cluster.run(3600, &[("busy", MB)]).needs_attention());
 }
