@@ -219,6 +219,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
         apiservers: 1,
         identity: "frontProxy",
         rules: Some(RULES),
+        tokens: &[("patcher", "patcher", &[])],
         ..StackOptions::default()
     };
     let mut it = Replicas::start(Stack::new(&parts, dir.path(), &options)).await;
@@ -245,6 +246,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
     check_watch(&it, &mut seen, &jane[1]).await;
     check_errors(&it);
     etcd_space::a_patcher_and_a_creator_are_named_and_held_back(&it).await;
+    etcd_space::an_unverified_impersonation_is_held_back(&it.stack).await;
 }
 
 async fn send_traffic(it: &Replicas, seen: &mut Seen) {

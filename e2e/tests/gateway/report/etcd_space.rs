@@ -63,6 +63,13 @@ async fn protect(replicas: &Replicas) {
         "apiVersion: sluice.io/v1alpha1\nkind: OverloadPolicy\nmetadata: {{name: default}}\n\
          spec: {{cluster: main, etcd: {{quota: {QUOTA}}}}}\n"
     );
+    let cluster = replicas.stack.rules.join("cluster.yaml");
+    let text = fs::read_to_string(&cluster).unwrap();
+    fs::write(
+        cluster,
+        text.replace("  identity:\n", "  identity:\n    passTokens: true\n"),
+    )
+    .unwrap();
     fs::write(replicas.stack.rules.join("limits.yaml"), policy).unwrap();
     for gateway in [&replicas.stack.gateway, &replicas.second] {
         eventually("the size of etcd", LIMIT, || async {
@@ -197,4 +204,46 @@ pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &R
     for name in ALERT_METRICS {
         assert!(stack.gateway.metric(name).await > 0.0, "{name}");
     }
+}
+
+/// The patcher is still held back.
+pub(super) async fn an_unverified_impersonation_is_held_back(stack: &Stack) {
+    let webhooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    let webhook = json!({"metadata": {"name": "reviews"}, "webhooks": [{
+        "name": "reviews.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "clientConfig": {"service": {"namespace": "default", "name": "missing"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["subjectaccessreviews"]}],
+    }]});
+    let direct = &stack.apiservers[0].direct;
+    assert_eq!(send(direct, "POST", webhooks, &webhook).await.status, 201);
+    eventually("reviews to fail", LIMIT, || async {
+        let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let review = json!({"spec": {"user": "a", "resourceAttributes": {}}});
+        let status = send(direct, "POST", reviews, &review).await.status;
+        (status == 500).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let client = Client::new(stack.front, &stack.front_ca, None).with_token("patcher");
+    let connection = client.http2().await.unwrap();
+    let object =
+        json!({"metadata": {"generateName": "new-"}, "data": {"a": "x".repeat(OBJECT_BYTES)}});
+    loop {
+        let request = client
+            .request("POST", MAPS)
+            .header("content-type", JSON)
+            .header("impersonate-user", "other")
+            .body(Full::from(object.to_string()));
+        let response = connection.exchange(request.unwrap()).await.unwrap();
+        if !response.status.is_success() {
+            let message = response.json()["message"].to_string();
+            assert!(message.contains("about to run out of space"), "{message}");
+            break;
+        }
+    }
+    let errors = stack
+        .gateway
+        .admin
+        .once("GET", "/admin/v1/errors", "")
+        .await;
+    assert!(errors.unwrap().json()["unverified"].as_u64() > Some(0));
 }
