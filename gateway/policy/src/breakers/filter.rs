@@ -225,16 +225,16 @@ impl Selection {
     }
 
     pub(super) fn contains(&self, who: &Who<'_>) -> bool {
-        let is_spared = (self.spares_heartbeats && who.is_essential())
-            // Both, or a proxy that impersonates its users would take all of them through.
-            || who.users().all(|user| self.allows(user));
+        // Both, or a proxy that impersonates its users would take all of them through.
+        let is_spared = who.users().all(|user| self.allows(user));
         !is_spared && self.contains_for_some_caller(who)
     }
 
-    /// The part of [`Selection::contains`] that does not depend on the user.
+    /// The part of [`Selection::contains`] that also holds for a user without a name or groups.
     pub(super) fn contains_for_some_caller(&self, who: &Who<'_>) -> bool {
         let subject = who.subject;
         let is_spared = (self.spares_health_checks && priority::is_health_check(subject.info))
+            || (self.spares_heartbeats && who.is_essential())
             || (is_discovery(subject.info) && who.is_interactive());
         let matches =
             |subject: &Subject<'_>| self.matcher.matches(subject, subject.verbs).is_some();

@@ -353,6 +353,19 @@ impl FlowTable {
         user_agent: Option<&str>,
         now: Instant,
     ) -> bool {
+        self.could_refuse_as(source, info, user_agent, true, now)
+    }
+
+    /// As [`FlowTable::could_refuse`]. Without impersonation, breakers also spare leader election.
+    #[must_use]
+    pub fn could_refuse_as(
+        &self,
+        source: Option<IpAddr>,
+        info: &RequestInfo,
+        user_agent: Option<&str>,
+        is_impersonating: bool,
+        now: Instant,
+    ) -> bool {
         let nobody = UserInfo::default();
         let mut subject = Subject::new(info, &nobody, user_agent);
         subject.source = source;
@@ -367,7 +380,7 @@ impl FlowTable {
             }
             rules.push(&*rule.state.id);
         }
-        let who = Who::new(&self.cluster, &subject, None);
+        let who = Who::new(&self.cluster, &subject, is_impersonating.then_some(&nobody));
         self.live.breakers().could_stop(&who, &rules, now)
     }
 

@@ -8,6 +8,7 @@ use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
 use sluice_policy::rules::{ClientRequest, Entry};
 
+use crate::pipeline::confirm::is_impersonating;
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
 use crate::pipeline::span;
@@ -27,7 +28,13 @@ impl Limit {
 pub(super) fn could_refuse_some_caller(exchange: &Exchange) -> bool {
     let (source, agent) = (Some(exchange.client.ip()), exchange.trace.user_agent());
     let flows = &exchange.route.get().flows;
-    flows.could_refuse(source, exchange.info.get(), agent, clock::now())
+    flows.could_refuse_as(
+        source,
+        exchange.info.get(),
+        agent,
+        is_impersonating(exchange),
+        clock::now(),
+    )
 }
 
 impl RequestStage for Limit {

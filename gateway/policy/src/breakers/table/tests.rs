@@ -281,6 +281,24 @@ fn health_checks_pass_unless_a_clients_heartbeats_are_stopped() {
 }
 
 #[test]
+fn a_trip_spares_the_leader_election_of_an_unverified_caller() {
+    let Tripped { table, now, .. } =
+        tripped(Scope::Client, "bot", &terms(BreakerFilter::default()));
+    for (namespace, is_impersonating, could_refuse) in [
+        ("a", false, false),
+        ("a", true, true),
+        ("kube-node-lease", false, true),
+    ] {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/b");
+        let info = crate::test_request(Method::PUT, &path);
+        assert_eq!(
+            table.could_refuse_as(None, &info, None, is_impersonating, now),
+            could_refuse
+        );
+    }
+}
+
+#[test]
 fn a_trip_is_narrowed_to_a_cluster_and_sources() {
     let (info, bot) = (crate::test_request(Method::GET, PODS), user("bot", &[]));
     for (cluster, source, is_stopped) in [
