@@ -33,7 +33,7 @@ const CLUSTER_KEYS: &str = "/openid/v1/jwks";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 /// The keys of a cluster's service accounts, read with the gateway's own credential.
-pub(crate) struct ClusterKeys(pub(crate) Arc<Cluster>);
+pub(super) struct ClusterKeys(pub(super) Arc<Cluster>);
 
 impl KeySource for ClusterKeys {
     fn fetch(&self) -> KeysFuture<'_> {

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
 use super::cache_memory::fitted_cache;
+use super::issuer::ClusterKeys;
 use super::lower::{file_or_inline, lower_cluster, lower_guards};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
@@ -117,7 +118,8 @@ impl Checks {
                 self.probers.push(prober);
             }
             statuses.push((name.clone(), Arc::clone(&status)));
-            let task = live::monitor(cluster, authenticator, needs, serves_pods, status);
+            let keys = Box::new(ClusterKeys(Arc::clone(&cluster)));
+            let task = live::monitor(cluster, authenticator, keys, needs, serves_pods, status);
             Some(AbortOnDropHandle::new(tokio::spawn(task)))
         });
         self.tasks = tasks.collect();

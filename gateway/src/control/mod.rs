@@ -15,7 +15,7 @@ mod certificates;
 mod digest;
 mod expiry;
 mod guards;
-pub(crate) mod issuer;
+mod issuer;
 mod last_good;
 pub(crate) mod live;
 mod loops;

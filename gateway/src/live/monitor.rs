@@ -11,13 +11,13 @@ use arc_swap::ArcSwap;
 use http::StatusCode;
 use sluice_core::runtime::clock;
 use sluice_policy::authn::Authenticator;
+use sluice_policy::authn::jwt::KeySource;
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
 
 use super::status::Status;
 use super::{
     Logged, Needs, certificates, identity, published_cas, rights, settings, unusable, visit_all,
 };
-use crate::control::issuer::ClusterKeys;
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
 
@@ -38,6 +38,7 @@ const ERRORS_EVERY: Duration = Duration::from_secs(60);
 struct Monitor {
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
+    account_keys: Box<dyn KeySource>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
@@ -56,6 +57,7 @@ struct Monitor {
 pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
+    account_keys: Box<dyn KeySource>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
@@ -63,6 +65,7 @@ pub(crate) async fn monitor(
     let mut monitor = Monitor {
         cluster: Arc::clone(&cluster),
         authenticator,
+        account_keys,
         needs,
         serves_pods,
         status,
@@ -155,8 +158,9 @@ impl Monitor {
         findings.iter_mut().for_each(|it| it.is_error = false);
         let keys = async {
             if !checkable.is_empty() {
-                let source = ClusterKeys(Arc::clone(cluster));
-                self.authenticator.refresh_account_keys(&source).await;
+                self.authenticator
+                    .refresh_account_keys(&*self.account_keys)
+                    .await;
             }
         };
         let (visits, ()) = tokio::join!(visit_all(cluster, needs, &checkable), keys);
