@@ -18,7 +18,6 @@ use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::recent::Recent;
 use crate::scope::Scope;
-use crate::surveys::Surveys;
 use crate::unconfirmed::UnconfirmedDeletion;
 
 /// Returns the active bins, by cluster name.
@@ -35,6 +34,9 @@ const SEARCH_LISTS_MAX: usize = 32;
 /// Helm releases that are being uninstalled at once. A record takes up to 1.5 MiB.
 const RELEASES_MAX: usize = 16;
 const RELEASE_LIFETIME: Duration = Duration::from_secs(30 * 60);
+
+/// Cluster-scoped kinds whose objects controllers keep deleting. A cluster has a few.
+const KINDS_MAX: usize = 256;
 
 /// Between searches for retained volumes that have expired.
 pub(crate) const VOLUMES_INTERVAL: Duration = Duration::from_secs(60);
@@ -80,8 +82,8 @@ pub struct Bin {
     pub(crate) store: Arc<Store>,
     pub(crate) cluster: Arc<dyn Transport + Send>,
     pub(crate) live: Arc<Live>,
-    /// They depend on `match`, so a reload forgets them.
-    pub(crate) surveys: Surveys,
+    /// When a large search last found that a cluster-scoped kind owns no data.
+    pub(crate) kinds_without_data: Mutex<Recent<Instant>>,
 }
 
 pub(crate) struct Live {
@@ -146,7 +148,7 @@ impl Bin {
             store,
             cluster,
             live,
-            surveys: Surveys::new(),
+            kinds_without_data: Mutex::new(Recent::new(KINDS_MAX, Duration::MAX)),
         })
     }
 

@@ -30,10 +30,8 @@ pub(crate) enum SaveError {
     Search(Box<SaveError>),
     #[error("there are more than {0} owner references")]
     References(usize),
-    #[error(
-        "a controller's further deletions of a cluster-scoped kind search only the resources that its first one found"
-    )]
-    Narrowed,
+    #[error("it was skipped, because no object of this kind owned data a few minutes earlier")]
+    Skipped,
 }
 
 /// The values of the metric's `reason` label.
@@ -70,7 +68,7 @@ impl SaveError {
         match self {
             Self::Forbidden(_) | Self::Read { .. } | Self::Unconfirmed | Self::Unseen => 0,
             Self::TooLarge(_) | Self::References(_) => 1,
-            Self::Timeout(_) | Self::Narrowed => 2,
+            Self::Timeout(_) | Self::Skipped => 2,
             Self::Disk(_) | Self::SlowDisk => 3,
             Self::Retain(_) => 4,
             Self::Search(cause) => cause.reason(),

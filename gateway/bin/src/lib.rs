@@ -23,11 +23,13 @@ mod reader;
 mod recent;
 mod save;
 mod scope;
-mod surveys;
 mod target;
 mod unconfirmed;
 pub mod volumes;
 pub mod webhook;
+
+#[cfg(test)]
+mod tests;
 
 pub use bin::{Bin, Bins, Settings, Statistics};
 pub use disk::{Bounds, Store};

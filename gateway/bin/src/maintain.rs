@@ -19,11 +19,16 @@ const SCAN_REST: u32 = 100;
 
 /// Keeps the active bins within their bounds, until `stop`.
 pub async fn maintain(bins: Bins, stop: CancellationToken) {
+    stop.run_until_cancelled(run(bins, clock::wall)).await;
+}
+
+/// `wall` returns the time since the Unix epoch.
+pub(crate) async fn run(bins: Bins, wall: impl Fn() -> Duration) {
     // Separate loops, so that a slow apiserver does not delay the bounds.
     let files = async {
         loop {
             for bin in bins().into_values() {
-                tidy(&bin).await;
+                tidy(&bin, wall()).await;
             }
             sleep(INTERVAL).await;
         }
@@ -39,22 +44,20 @@ pub async fn maintain(bins: Bins, stop: CancellationToken) {
     let volumes = async {
         loop {
             let bins = bins();
-            join_all(bins.values().map(|it| release_volumes(it))).await;
+            join_all(bins.values().map(|bin| release_volumes(bin, wall()))).await;
             drop(bins);
             sleep(INTERVAL).await;
         }
     };
-    stop.run_until_cancelled(join3(files, unconfirmed, volumes))
-        .await;
+    join3(files, unconfirmed, volumes).await;
 }
 
-async fn tidy(bin: &Bin) {
+async fn tidy(bin: &Bin, now: Duration) {
     if let Err(error) = bin.store.refresh(SCAN_REST).await
         && may_warn()
     {
         tracing::warn!("the recycle bin cannot read its directory in stateDir: {error}");
     }
-    let now = clock::wall();
     bin.store.trim(now).await;
     bin.live.releases.lock().expire(now);
 }
@@ -75,14 +78,14 @@ async fn verify(bin: &Bin) {
 }
 
 /// After `retainVolumes` is turned off, this goes on until no marked volume is left.
-async fn release_volumes(bin: &Bin) {
+async fn release_volumes(bin: &Bin, now: Duration) {
     let due = *bin.live.volumes_due.lock();
     if due.is_none_or(|it| it > Instant::now()) {
         return;
     }
     let keep_for = bin.settings.bounds.keep_for();
     let has_batch = |id: &str| bin.store.index.lock().catalog.has_batch(id);
-    let has_any = volumes::expire(&*bin.cluster, clock::wall(), keep_for, has_batch).await;
+    let has_any = volumes::expire(&*bin.cluster, now, keep_for, has_batch).await;
     let has_any = has_any.unwrap_or_else(|error| {
         // A gateway that may not read volumes has never retained one.
         if matches!(error, SaveError::Forbidden(_)) && !bin.settings.retains_volumes {

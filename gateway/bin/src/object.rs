@@ -1,8 +1,5 @@
 //! The few fields of an object that the bin reads. The rest stays the apiserver's bytes.
 
-use std::time::Duration;
-
-use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sluice_kube::Path;
@@ -58,7 +55,6 @@ pub(crate) struct Metadata {
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) resource_version: String,
-    creation_timestamp: Option<String>,
     deletion_timestamp: Option<String>,
     owner_references: Option<Vec<Owner>>,
     labels: Option<Labels>,
@@ -66,8 +62,9 @@ pub(crate) struct Metadata {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Owner {
+    api_version: String,
     uid: String,
     kind: String,
     controller: Option<bool>,
@@ -96,12 +93,6 @@ impl Metadata {
         self.deletion_timestamp.is_some()
     }
 
-    /// Since the Unix epoch.
-    pub(crate) fn created(&self) -> Option<Duration> {
-        let time: Timestamp = self.creation_timestamp.as_ref()?.parse().ok()?;
-        time.as_duration().try_into().ok()
-    }
-
     /// For the Endpoints of a Service without a selector, which keep the label from when it had one.
     pub(crate) fn ignore_endpoints_manager(&mut self) {
         if let Some(labels) = &mut self.labels {
@@ -114,15 +105,12 @@ impl Metadata {
         owners.map(|it| it.uid.as_str())
     }
 
-    pub(crate) fn owner_kinds(&self) -> impl Iterator<Item = &str> {
-        let owners = self.owner_references.iter().flatten();
-        owners.map(|owner| owner.kind.as_str())
-    }
-
-    pub(crate) fn owners_of_kind(&self, kind: &str) -> impl Iterator<Item = &str> {
-        let owners = self.owner_references.iter().flatten();
-        let owners = owners.filter(move |owner| owner.kind == kind);
-        owners.map(|owner| owner.uid.as_str())
+    /// The group and kind of each owner.
+    pub(crate) fn owner_kinds(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.owner_references.iter().flatten().map(|owner| {
+            let (group, _) = owner.api_version.split_once('/').unwrap_or_default();
+            (group, owner.kind.as_str())
+        })
     }
 
     pub(crate) fn is_owned_by(&self, kind: &str) -> bool {

@@ -450,9 +450,11 @@ async fn a_definition_brings_its_objects_and_their_dependents(rig: &Rig) {
         (status == 200).then_some(()).ok_or(status.to_string())
     })
     .await;
-    a_series_of_deletions_shares_one_survey(rig, pools).await;
+    a_custom_resource_lists_only_what_leads_to_data(rig, pools).await;
     let pool = json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "p"}});
     let pool = rig.create(pools, pool).await;
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    rig.create(accounts, owned("no-data", &[&pool])).await;
     let other = rig.config_map("other-owner", 1).await;
     let child = rig.create(MAPS, owned("of-pool", &[&pool])).await;
     rig.create(SECRETS, owned("grandchild", &[&child])).await;
@@ -465,35 +467,16 @@ async fn a_definition_brings_its_objects_and_their_dependents(rig: &Rig) {
         "CustomResourceDefinition/pools.example.com",
         "Pool/p",
         "Secret/grandchild",
+        "ServiceAccount/no-data",
     ];
     assert_eq!(rig.saved_by("dina").await, expected);
 }
 
-async fn a_series_of_deletions_shares_one_survey(rig: &Rig, pools: &str) {
-    let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let names = ["s1", "s2", "s3"];
-    for name in names {
-        let pool =
-            json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": name}});
-        let pool = rig.create(pools, pool).await;
-        rig.create(accounts, owned(name, &[&pool])).await;
-    }
+async fn a_custom_resource_lists_only_what_leads_to_data(rig: &Rig, pools: &str) {
     let late =
         json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "late"}});
     let late = rig.create(pools, late).await;
-    // A survey applies only to owners of this age.
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    let (lists, serena) = (
-        rig.calls("LIST", "podtemplates").await,
-        rig.person("serena"),
-    );
-    for name in names {
-        assert_eq!(delete(&serena, &format!("{pools}/{name}")).await, None);
-    }
-    assert_eq!(rig.saved_by("serena").await.len(), 2 * names.len());
-    assert_eq!(rig.calls("LIST", "podtemplates").await, lists + 1);
-
-    // An owner that the survey covers gains data, through a kind that the survey has not seen.
+    let lists = rig.calls("LIST", "podtemplates").await;
     let middle = rig
         .create(
             "/api/v1/namespaces/default/limitranges",
@@ -508,6 +491,7 @@ async fn a_series_of_deletions_shares_one_survey(rig: &Rig, pools: &str) {
         rig.saved_by("lars").await,
         ["LimitRange/middle", "Pool/late", "Secret/data"]
     );
+    assert_eq!(rig.calls("LIST", "podtemplates").await, lists);
 }
 
 async fn a_namespace_is_saved_despite_a_broken_api(rig: &Rig) {

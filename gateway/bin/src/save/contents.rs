@@ -91,7 +91,7 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
             Ok(()) => {}
         }
     }
-    let mut discovery = job.discover(namespace, job.reader.part(2)).await;
+    let mut discovery = job.discover(namespace, |_| true, job.reader.part(2)).await;
     (discovery.resources).retain(|it| !(has_claims && (&*it.group, &*it.plural) == CLAIMS));
     for api in &discovery.unread {
         let group = Resource::new(&api.group, &api.version, "");

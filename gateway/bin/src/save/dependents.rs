@@ -26,7 +26,7 @@ pub(super) async fn save(job: &Job<'_>, owners: &Owners) -> Result<(), SaveError
             &job.deletion.target,
             SaveError::Search(Box::new(cause.clone())),
         );
-        if !matches!(cause, SaveError::Narrowed) {
+        if !matches!(cause, SaveError::Skipped) {
             job.bin
                 .record_failure(&job.deletion.user.name, &target.path().to_string(), &error);
         }

@@ -288,13 +288,18 @@ impl<'a> Job<'a> {
     }
 
     /// The resources in scope that may have objects in `namespace`; all of them if that is empty.
-    pub(super) async fn discover(&self, namespace: &str, reader: Reader<'_>) -> Contents {
+    pub(super) async fn discover(
+        &self,
+        namespace: &str,
+        wants_group: impl Fn(&str) -> bool + Sync,
+        reader: Reader<'_>,
+    ) -> Contents {
         let (settings, scope) = (&self.bin.settings, &self.bin.settings.scope);
         let search = Search {
             namespace,
             since: self.deletion.arrived.0,
             limit: reader.remaining(),
-            wants_group: &|group| scope.has_group(group),
+            wants_group: &|group| scope.has_group(group) && wants_group(group),
             wants_resource: &|group, plural| scope.has_resource((group, plural)),
         };
         // Not queued as the caller's, because other deletions share these reads.

@@ -1,7 +1,8 @@
-//! Reads the owner references of everything that could depend on some owners.
+//! Reads the owner references that lead from data to some owners.
 //!
-//! The API has no index by owner, so this lists the metadata of each resource. It reads from the
-//! apiserver's cache, since the garbage collector's view is no newer.
+//! The API has no index by owner, so this lists the metadata of the kinds that hold data, then of the
+//! kinds that own those, and so on. Only for the objects of a CRD does it list every resource. It reads
+//! from the apiserver's cache, since the garbage collector's view is no newer.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -12,16 +13,15 @@ use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_kube::is_custom_group;
 use sluice_objects::raw;
-use tokio::time::timeout_at;
+use tokio::time::Instant;
 
 use super::graph::Graph;
 use super::job::Job;
 use crate::error::SaveError;
-use crate::object::{CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS};
+use crate::object::{CLAIMS, DEFINITIONS, Head, Metadata, NAMESPACES, Resource, SECRETS};
 use crate::reader::{List, Reader, Selection};
 use crate::recent::Key;
 use crate::scope::Class;
-use crate::surveys::Survey;
 
 /// With owners in more namespaces than this, one list of the whole cluster is cheaper.
 const NAMESPACES_MAX: usize = 4;
@@ -29,16 +29,15 @@ const NAMESPACES_MAX: usize = 4;
 /// Most of these lists are empty.
 const LISTS_AT_ONCE: usize = 8;
 
-const CONFIG_MAPS: (&str, &str) = ("", "configmaps");
+/// No controller can make the contents of these again. Claims come first, because a volume is
+/// retained only if its claim is saved before time or space runs out.
+const NAMESPACED_DATA: [(&str, &str); 3] = [CLAIMS, SECRETS, ("", "configmaps")];
+const CLUSTER_DATA: [(&str, &str); 3] = [NAMESPACES, ("", "persistentvolumes"), DEFINITIONS];
 
-/// No controller can make these again, so a search lists them whatever a survey says.
-const DATA: [(&str, &str); 5] = [
-    CLAIMS,
-    SECRETS,
-    CONFIG_MAPS,
-    NAMESPACES,
-    ("", "persistentvolumes"),
-];
+/// Some controllers delete cluster-scoped objects all day, and each search reads every Secret's
+/// metadata. One that has read more objects than this in vain is not repeated for a while.
+const CHEAP_OBJECTS_MAX: usize = 1000;
+const REPEAT_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// Whether the dependents of this resource's objects are saved. Other built-in kinds rarely own
 /// what their controllers do not make again, and their deletions must stay cheap.
@@ -61,7 +60,6 @@ pub(super) struct Owners {
     pub(super) target_kind: Option<String>,
     /// The empty one stands for cluster-scoped owners.
     namespaces: BTreeSet<String>,
-    last_created: Duration,
 }
 
 impl Owners {
@@ -69,9 +67,6 @@ impl Owners {
         if self.namespaces.len() <= NAMESPACES_MAX || owner.namespace.is_empty() {
             self.namespaces.insert(owner.namespace.clone());
         }
-        self.last_created = self
-            .last_created
-            .max(owner.created().unwrap_or(Duration::MAX));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -93,8 +88,6 @@ pub(super) struct Listed {
     /// Empty for the whole cluster.
     pub(super) namespace: String,
     pub(super) objects: usize,
-    owner_kinds: HashSet<Key>,
-    is_complete: bool,
 }
 
 #[derive(Default)]
@@ -103,47 +96,18 @@ pub(super) struct Found {
     pub(super) graph: Graph,
     /// The first reason why the graph is incomplete.
     pub(super) failure: Option<SaveError>,
-    /// The kind of each resource, if discovery was read.
-    kinds: Vec<(Resource, Key)>,
-    /// The UIDs of all owners that have the targets' kind.
-    peers: HashSet<Key>,
+    /// The groups and kinds that own a listed object.
+    owner_kinds: HashSet<(Key, Key)>,
 }
 
 impl Found {
-    /// What later searches must list: the descendants of the targets' kind, and unless those searches
-    /// are churn, all that leads to data.
-    fn survey(&self, time: Duration, is_churn: bool) -> Survey {
-        let descendants = self.graph.removed_with(&self.peers);
-        let used: HashSet<_> = descendants.iter().map(|dependent| dependent.list).collect();
-        let (mut resources, mut owner_kinds) = (Vec::new(), HashSet::new());
-        let mut rest: Vec<_> = self.lists.iter().enumerate().collect();
-        loop {
-            let leads_to_data = |resource: &Resource| {
-                let mut kinds = self.kinds.iter();
-                DATA.contains(&resource.id())
-                    || kinds.any(|(of, kind)| of == resource && owner_kinds.contains(kind))
-            };
-            let is_needed = |(index, list): &mut (usize, &Listed)| {
-                used.contains(index) || (!is_churn && leads_to_data(&list.resource))
-            };
-            let needed: Vec<_> = rest.extract_if(.., is_needed).collect();
-            if needed.is_empty() {
-                return Survey {
-                    time,
-                    resources,
-                    owner_kinds,
-                    failure: self.failure.clone(),
-                };
-            }
-            for (_, list) in needed {
-                owner_kinds.extend(list.owner_kinds.iter().copied());
-                // A resource that is down must not delay every deletion.
-                if list.is_complete || !is_custom_group(&list.resource.group) {
-                    resources.push(list.resource.clone());
-                }
-            }
-        }
+    fn has_owner(&self, group: &str, kind: &str) -> bool {
+        self.owner_kinds.contains(&(Key::of(group), Key::of(kind)))
     }
+}
+
+fn in_v1((group, plural): (&str, &str)) -> Resource {
+    Resource::new(group, "v1", plural)
 }
 
 pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
@@ -154,20 +118,38 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
         owners,
         reader,
     };
-    match (
-        &owners.target_kind,
-        revisions(&job.deletion.target.resource),
-    ) {
-        (None, _) => Box::pin(search.everything()).await,
-        (Some(_), None) => Box::pin(search.with_survey()).await,
-        (Some(_), Some(revisions)) => {
-            let data = [CLAIMS, SECRETS, CONFIG_MAPS]
-                .map(|(group, plural)| Resource::new(group, "v1", plural));
-            search
-                .only(data.into_iter().chain([revisions]).collect(), None)
-                .await
-        }
+    let (mut found, mut data) = (Found::default(), Vec::from(NAMESPACED_DATA.map(in_v1)));
+    let target = &job.deletion.target.resource;
+    if let Some(revisions) = revisions(target) {
+        data.push(revisions);
+        search.list(data, &mut found).await;
+        return found;
     }
+    if owners.is_cluster_scoped() {
+        data.extend(CLUSTER_DATA.map(in_v1));
+    }
+    let is_churn = owners.is_cluster_scoped() && job.deletion.class() != Class::Person;
+    let churning_kind = owners.target_kind.as_ref().filter(|_| is_churn);
+    let (without_data, key) = (&job.bin.kinds_without_data, Key::of(target.id()));
+    let is_recent = |searched: &Instant| searched.elapsed() < REPEAT_AFTER;
+    if churning_kind.is_some() && without_data.lock().get(key).is_some_and(is_recent) {
+        found.failure = Some(SaveError::Skipped);
+        return found;
+    }
+    let mut resources = data;
+    // No resource is listed twice, so this ends.
+    while !resources.is_empty() {
+        search.list(resources, &mut found).await;
+        resources = Box::pin(search.next_resources(&mut found)).await;
+    }
+    if churning_kind.is_some_and(|kind| !found.has_owner(&target.group, kind))
+        && found.lists.iter().map(|list| list.objects).sum::<usize>() > CHEAP_OBJECTS_MAX
+    {
+        without_data
+            .lock()
+            .insert(key, Instant::now(), clock::wall());
+    }
+    found
 }
 
 struct Search<'a> {
@@ -177,112 +159,73 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Searches everything, unless a recent search has shown where to look.
-    async fn with_survey(&self) -> Found {
-        let (deletion, owners) = (self.job.deletion, self.owners);
-        let (target, surveys) = (&deletion.target, &self.job.bin.surveys);
-        let is_controller = deletion.class() != Class::Person;
-        let is_churn = is_controller && owners.is_cluster_scoped();
-        let slot = surveys.slot(
-            (target.resource.id(), &target.namespace, is_churn),
-            clock::wall(),
-        );
-        let mut outdated = None;
-        // It ends with a survey that began after the request arrived, at the latest.
-        loop {
-            let Ok(mut slot) = timeout_at(self.reader.deadline, slot.lock()).await else {
-                return Found {
-                    failure: Some(self.reader.timed_out()),
-                    ..Found::default()
-                };
-            };
-            let now = clock::wall();
-            let is_fresh = |survey: &Survey| (deletion.arrived.1..now).contains(&survey.time);
-            let is_usable = |survey: &Survey| {
-                // A controller may delete new objects many times a second.
-                let created = if is_controller {
-                    Duration::ZERO
-                } else {
-                    owners.last_created
-                };
-                Some(survey.time) != outdated
-                    && (is_fresh(survey) || survey.covers(created, is_churn, now))
-            };
-            let Some(survey) = slot.clone().filter(is_usable) else {
-                let found = self.everything().await;
-                *slot = Some(found.survey(now, is_churn));
-                return found;
-            };
-            drop(slot);
-            let is_fresh = is_fresh(&survey);
-            let narrowed = (is_churn && !is_fresh).then_some(SaveError::Narrowed);
-            let found = self
-                .only(survey.resources, survey.failure.or(narrowed))
-                .await;
-            let is_explained = |list: &Listed| list.owner_kinds.is_subset(&survey.owner_kinds);
-            if is_fresh || is_churn || found.lists.iter().all(is_explained) {
-                return found;
-            }
-            outdated = Some(survey.time);
+    /// The resources that are not listed yet, and own what is. For a CRD, all that are not listed.
+    async fn next_resources(&self, found: &mut Found) -> Vec<Resource> {
+        let wants_all = self.owners.target_kind.is_none();
+        let groups: HashSet<Key> = found.owner_kinds.iter().map(|(group, _)| *group).collect();
+        let mut resources = Vec::new();
+        if groups.is_empty() && !wants_all {
+            return resources;
         }
-    }
-
-    async fn everything(&self) -> Found {
-        let scope = &self.job.bin.settings.scope;
-        let discovery = self.job.discover("", self.reader.part(2)).await;
-        let (mut resources, mut kinds) = (Vec::new(), Vec::new());
+        let wants_group = |group: &str| wants_all || groups.contains(&Key::of(group));
+        let discovery = self
+            .job
+            .discover("", wants_group, self.reader.part(2))
+            .await;
+        if let Some(api) = discovery.unread.first() {
+            found.failure.get_or_insert(SaveError::unread(api));
+        }
+        // Such a workload may be saved too, and cannot run as it did without these.
+        let has_workload = ["Deployment", "StatefulSet"]
+            .iter()
+            .any(|kind| found.has_owner("apps", kind));
+        let for_workload = ["ReplicaSet", "ControllerRevision", "ServiceAccount"];
         for stored in discovery.resources {
             let resource = Resource::new(&stored.group, &stored.version, &stored.plural);
+            let is_wanted = wants_all
+                || found.has_owner(&stored.group, &stored.kind)
+                || (has_workload && for_workload.contains(&stored.kind.as_str()));
             // All pods and endpoints of a cluster would take long, and controllers make them again.
             let is_too_large = self.owners.is_cluster_wide()
-                && scope.is_derived(resource.id())
+                && self.job.bin.settings.scope.is_derived(resource.id())
                 && resource.group != "apps";
             // A namespaced object cannot own one that is not.
-            if (stored.is_namespaced || self.owners.is_cluster_scoped()) && !is_too_large {
-                kinds.push((resource.clone(), Key::of(&stored.kind)));
+            let can_depend = stored.is_namespaced || self.owners.is_cluster_scoped();
+            let is_listed = |list: &Listed| list.resource.id() == resource.id();
+            if is_wanted && can_depend && !is_too_large && !found.lists.iter().any(is_listed) {
                 resources.push(resource);
             }
         }
-        let failure = discovery.unread.first().map(SaveError::unread);
-        Found {
-            kinds,
-            ..self.only(resources, failure).await
-        }
+        resources
     }
 
-    async fn only(&self, mut resources: Vec<Resource>, failure: Option<SaveError>) -> Found {
+    async fn list(&self, mut resources: Vec<Resource>, found: &mut Found) {
         let namespaces = match self.owners.is_cluster_wide() {
             true => vec![String::new()],
             false => self.owners.namespaces.iter().cloned().collect(),
         };
         resources.retain(|resource| self.job.bin.settings.scope.has_resource(resource.id()));
-        // A volume is retained only if its claim is saved before time or space runs out.
-        resources.sort_by_key(|resource| resource.id() != CLAIMS);
-        let mut lists = Vec::new();
+        let (first, mut lists) = (found.lists.len(), Vec::new());
         for resource in &resources {
             lists.extend(namespaces.iter().map(|namespace| Listed {
                 resource: resource.clone(),
                 namespace: namespace.clone(),
                 objects: 0,
-                owner_kinds: HashSet::new(),
-                is_complete: false,
             }));
         }
-        let found = Mutex::new(Found {
-            failure,
-            ..Found::default()
-        });
-        let mut reads = Vec::new();
-        for (index, list) in lists.iter_mut().enumerate() {
-            reads.push(self.read(index, list, &found));
+        let (shared, mut reads) = (Mutex::new(std::mem::take(found)), Vec::new());
+        for (index, list) in (first..).zip(&mut lists) {
+            reads.push(self.read(index, list, &shared));
         }
-        let results: Vec<_> = stream::iter(reads)
-            .buffer_unordered(LISTS_AT_ONCE)
-            .collect()
-            .await;
-        let mut found = found.into_inner();
-        found.failure = found.failure.or(results.into_iter().find_map(Result::err));
-        Found { lists, ..found }
+        let reads = stream::iter(reads).buffer_unordered(LISTS_AT_ONCE);
+        let failure = reads
+            .collect::<Vec<_>>()
+            .await
+            .into_iter()
+            .find_map(Result::err);
+        *found = shared.into_inner();
+        found.failure = found.failure.take().or(failure);
+        found.lists.extend(lists);
     }
 
     async fn read(
@@ -294,14 +237,12 @@ impl Search<'_> {
         let _permit = self.reader.permit(&self.job.bin.live.searches).await?;
         let path = list.resource.collection(&list.namespace);
         if let Some(objects) = self.reader.cached_list(&path).await? {
-            list.is_complete = true;
             return self.insert(index, list, &objects, &mut found.lock());
         }
         let mut pages = List::new(path, &Selection::default());
         while let Some(items) = pages.next(&self.reader).await? {
             self.insert(index, list, &items.objects, &mut found.lock())?;
         }
-        list.is_complete = true;
         Ok(())
     }
 
@@ -322,9 +263,8 @@ impl Search<'_> {
                 )
             };
             let object = raw::typed::<Head>(json).map_err(malformed)?.metadata;
-            list.owner_kinds.extend(object.owner_kinds().map(Key::of));
-            if let Some(kind) = &self.owners.target_kind {
-                found.peers.extend(object.owners_of_kind(kind).map(Key::of));
+            for (group, kind) in object.owner_kinds() {
+                found.owner_kinds.insert((Key::of(group), Key::of(kind)));
             }
             let is_wanted =
                 !object.is_terminating() && scope.has_object(list.resource.id(), &object, true);

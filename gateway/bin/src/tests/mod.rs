@@ -1,0 +1,202 @@
+//! A whole bin on paused time, against an apiserver in memory.
+
+mod expiry;
+mod search;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
+use sluice_kube::{ResponseFuture, SendOptions, Transport};
+use tokio::time::{Instant, sleep};
+
+use crate::disk::format::Origin;
+use crate::object::Resource;
+use crate::reader::Selection;
+use crate::save::{Deletion, SaveOutcome, save};
+use crate::target::DeletionTarget;
+use crate::{Bin, Bounds, Settings, Store};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const KEEP_FOR: Duration = Duration::from_secs(30 * 60);
+
+const CLAIM: &str = "PersistentVolumeClaim";
+const VOLUME: &str = "PersistentVolume";
+
+/// The group, kind and namespace of each resource.
+const KINDS: [(&str, &str, &str); 10] = [
+    ("", CLAIM, "shop"),
+    ("", VOLUME, ""),
+    ("", "Secret", "shop"),
+    ("", "ServiceAccount", "shop"),
+    ("apps", "StatefulSet", "shop"),
+    ("apps", "ControllerRevision", "shop"),
+    ("example.com", "Machine", "shop"),
+    ("example.com", "Disk", "shop"),
+    ("example.com", "Route", "shop"),
+    ("example.com", "Tenant", ""),
+];
+
+fn target(kind: &str, name: &str) -> DeletionTarget {
+    let (group, _, namespace) = KINDS.into_iter().find(|row| row.1 == kind).unwrap();
+    DeletionTarget {
+        resource: Resource::new(group, "v1", &format!("{}s", kind.to_lowercase())),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        selection: Selection::default(),
+    }
+}
+
+#[derive(Default)]
+struct Cluster {
+    /// By plural and name.
+    objects: BTreeMap<(String, String), Value>,
+    /// The plural of each list that was served.
+    lists: Vec<String>,
+    is_down: bool,
+}
+
+impl Cluster {
+    fn respond(&mut self, request: &http::Request<Bytes>) -> Option<Value> {
+        let path = request.uri().path().replace("/api/", "/apis//");
+        let path = path.replace("/namespaces/shop/", "/");
+        match path.split('/').skip(2).collect::<Vec<_>>()[..] {
+            [] => {
+                let group = |name| json!({"name": name, "versions": [{"version": "v1"}]});
+                Some(json!({"groups": [group("apps"), group("example.com")]}))
+            }
+            [group, _] => {
+                let rows = KINDS.iter().filter(|row| row.0 == group);
+                let resources = rows.map(|(_, kind, namespace)| {
+                    json!({"name": target(kind, "").resource.plural, "kind": kind,
+                        "namespaced": !namespace.is_empty(), "verbs": ["list", "delete"]})
+                });
+                Some(json!({"resources": Vec::from_iter(resources)}))
+            }
+            [_, _, plural] => {
+                self.lists.push(plural.to_owned());
+                let entries = self.objects.iter().filter(|(key, _)| key.0 == plural);
+                let items = Vec::from_iter(entries.map(|(_, object)| object));
+                Some(json!({"metadata": {}, "items": items}))
+            }
+            [_, _, plural, name] => {
+                let object = self.objects.get_mut(&(plural.into(), name.into()))?;
+                if request.method() == http::Method::PATCH {
+                    merge(object, serde_json::from_slice(request.body()).unwrap());
+                }
+                Some(object.clone())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn merge(object: &mut Value, patch: Value) {
+    match patch {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                merge(&mut object[name], value);
+            }
+        }
+        value => *object = value,
+    }
+}
+
+#[derive(Default)]
+struct Server(Mutex<Cluster>);
+
+impl Transport for Server {
+    fn request(&self, request: http::Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
+        let mut cluster = self.0.lock();
+        let (code, body) = match cluster.is_down {
+            true => (503, Value::Null),
+            false => cluster
+                .respond(&request)
+                .map_or((404, Value::Null), |body| (200, body)),
+        };
+        let response = http::Response::builder().status(code);
+        let response = response.body(Body::from(body.to_string().into_bytes()));
+        Box::pin(std::future::ready(Ok(response.unwrap())))
+    }
+}
+
+struct Rig {
+    bin: Arc<Bin>,
+    server: Arc<Server>,
+    dir: tempfile::TempDir,
+    /// The same moment on the paused clock and on the wall clock.
+    started: (Instant, Duration),
+}
+
+impl Rig {
+    fn new() -> Self {
+        let (dir, server) = (tempfile::tempdir().unwrap(), Arc::<Server>::default());
+        let mut settings = Settings::new(Bounds::new(KEEP_FOR, 1 << 30), MINUTE);
+        settings.retains_volumes = true;
+        Rig {
+            bin: Bin::new(
+                settings,
+                Store::new(dir.path(), "main"),
+                server.clone(),
+                None,
+            ),
+            server,
+            dir,
+            started: (Instant::now(), clock::wall()),
+        }
+    }
+
+    /// Creates an object whose UID is its name. An owner is a kind and a name.
+    fn create(&self, kind: &str, name: &str, owner: Option<(&str, &str)>, spec: Value) {
+        let owners = Vec::from_iter(owner.map(|(kind, name)| {
+            let version = format!("{}/v1", target(kind, name).resource.group);
+            json!({"apiVersion": version.trim_start_matches('/'), "kind": kind, "uid": name})
+        }));
+        let target = target(kind, name);
+        let metadata = json!({"name": name, "uid": name, "namespace": target.namespace, "ownerReferences": owners});
+        let object = json!({"kind": kind, "metadata": metadata, "spec": spec});
+        let key = (target.resource.plural, target.name);
+        self.server.0.lock().objects.insert(key, object);
+    }
+
+    async fn save(&self, user: &str, kind: &str, name: &str) -> SaveOutcome {
+        let deletion = Deletion {
+            target: target(kind, name),
+            user: &UserInfo {
+                name: user.to_owned(),
+                ..UserInfo::default()
+            },
+            origin: Origin {
+                user: user.to_owned(),
+                ..Origin::default()
+            },
+            arrived: (clock::now(), clock::wall()),
+            is_collection: false,
+            is_unverified: false,
+            reviewed: None,
+        };
+        Box::pin(save(
+            &self.bin,
+            &deletion,
+            &*self.server,
+            Duration::ZERO,
+            MINUTE,
+        ))
+        .await
+    }
+
+    /// How many objects the listed batches have, and how many they lack.
+    fn saved_and_missing(&self) -> (u64, u64) {
+        let index = self.bin.store.index.lock();
+        let summaries = index.catalog.batches().map(|(_, batch)| batch.summary());
+        summaries.fold((0, 0), |sum, batch| {
+            (sum.0 + batch.objects, sum.1 + batch.not_saved)
+        })
+    }
+}
