@@ -65,6 +65,7 @@ async fn deletions_are_undone_with_one_command() {
         timed(workloads::the_claim_of_a_scale_down_comes_back(c)),
         timed(custom::an_owner_has_its_secret_and_the_operator_decides_about_runs(c)),
         timed(custom::a_machine_has_its_disk(c)),
+        timed(custom::nothing_is_written_while_finalizers_are_pending(c)),
         timed(custom::a_tenant_has_its_namespaces(c)),
         timed(incomplete::a_partly_saved_namespace_is_a_failure(c)),
         timed(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
@@ -154,7 +155,7 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
     let mut find_helm = Command::new(package.join("../.ci/tool.sh"));
     find_helm.arg("helm");
     let program = succeeds(find_helm).await;
-    let helm_of = |operator: &Operator<'_>, line: &str| {
+    let command_of = |operator: &Operator<'_>, line: &str| {
         let mut command = Command::new(program.trim());
         command
             .env_clear()
@@ -162,8 +163,9 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
             .env("KUBECONFIG", &operator.kubectl.config)
             .current_dir(package.join("tests/gateway/bin"))
             .args(line.split(' '));
-        succeeds(command)
+        command
     };
+    let helm_of = |operator: &Operator<'_>, line: &str| succeeds(command_of(operator, line));
     let helm = |line: &str| helm_of(&operator, line);
     let paths = [
         "/apis/apps/v1/namespaces/default/deployments/released",
@@ -193,6 +195,21 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
     assert_has(&report, &["run `helm rollback kept 1 -n kept`"]);
     helm_of(&keeper, "rollback kept 1 -n kept").await;
     helm_of(&keeper, "upgrade kept ./chart -n kept").await;
+
+    let denied = Operator::new(cluster, "denied-user");
+    denied
+        .kubectl("-n kept label service released sluice.io/critical=true")
+        .await;
+    let mut uninstall = command_of(&denied, "uninstall kept -n kept");
+    let output = tokio::task::spawn_blocking(move || uninstall.output().unwrap());
+    assert!(!output.await.unwrap().status.success());
+    let (_, report) = denied.fail_to_restore(&[]).await;
+    assert_has(
+        &report,
+        &["as uninstalling; run `helm rollback kept 3 -n kept`"],
+    );
+    helm_of(&denied, "rollback kept 3 -n kept").await;
+    assert_has(&helm("status kept -n kept").await, &["STATUS: deployed"]);
     restored
 }
 

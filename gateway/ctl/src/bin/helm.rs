@@ -3,6 +3,7 @@
 //! `helm uninstall` marks the newest revision `uninstalling` before it deletes anything. Restored
 //! like that, the release would have no deployed revision and could not be upgraded. With
 //! `--keep-history` the record is never deleted, so it is not in the bin and stays `uninstalled`.
+//! Nor is it if a deletion is denied, and then it stays `uninstalling`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{Read as _, Write as _};
@@ -54,18 +55,19 @@ pub(super) fn installer(object: &Value) -> Option<Release> {
     Some((annotation("namespace")?, annotation("name")?))
 }
 
-/// Adds a note to one object of each release that Helm takes as uninstalled.
+/// Adds a note to one object of each release that Helm takes as uninstalled, or as uninstalling.
 pub(super) async fn note_uninstalled(session: &Session<'_>, plan: &Plan, report: &mut Report) {
     for (release, key) in &plan.installed {
         let Some(item) = report.items.get_mut(key) else {
             continue;
         };
-        if let Some(revision) = Box::pin(uninstalled_revision(session, release)).await {
+        if let Some((revision, status)) = Box::pin(uninstalled_revision(session, release)).await {
             let (namespace, name) = release.clone();
             let note = Note::Uninstalled {
                 namespace,
                 name,
                 revision,
+                status,
             };
             if !item.notes.contains(&note) {
                 item.notes.push(note);
@@ -74,8 +76,11 @@ pub(super) async fn note_uninstalled(session: &Session<'_>, plan: &Plan, report:
     }
 }
 
-/// The newest revision of a release in the cluster, if that says `uninstalled`.
-async fn uninstalled_revision(session: &Session<'_>, (namespace, name): &Release) -> Option<u64> {
+/// The newest revision of a release in the cluster and its status, if an uninstallation set that.
+async fn uninstalled_revision(
+    session: &Session<'_>,
+    (namespace, name): &Release,
+) -> Option<(u64, String)> {
     let mut records = Vec::new();
     for storage in ["secrets", "configmaps"] {
         let list = Request::get(Resource::new("", "v1", storage).collection(namespace));
@@ -87,11 +92,12 @@ async fn uninstalled_revision(session: &Session<'_>, (namespace, name): &Release
             .filter(|it| !is_terminating(it))
         {
             let revision = text(record, "/metadata/labels/version").parse::<u64>().ok();
-            let is_uninstalled = text(record, "/metadata/labels/status") == "uninstalled";
-            records.extend(revision.map(|it| (it, is_uninstalled)));
+            let status = text(record, "/metadata/labels/status").to_owned();
+            records.extend(revision.map(|revision| (revision, status)));
         }
     }
-    records.into_iter().max().filter(|it| it.1).map(|it| it.0)
+    let newest = records.into_iter().max();
+    newest.filter(|(_, status)| matches!(status.as_str(), "uninstalled" | "uninstalling"))
 }
 
 /// Gives an `uninstalling` record its earlier status back.

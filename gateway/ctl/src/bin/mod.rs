@@ -9,6 +9,7 @@ mod controllers;
 mod diff;
 mod dry_run;
 mod existing;
+mod finalizers;
 mod helm;
 mod identity;
 mod kinds;

@@ -51,12 +51,13 @@ pub(super) enum Note {
     #[error("this Helm record cannot be read and stays `uninstalling`; run `helm rollback`")]
     UnknownRelease,
     #[error(
-        "Helm takes its release as uninstalled; run `helm rollback {name} {revision} -n {namespace}`"
+        "Helm takes its release as {status}; run `helm rollback {name} {revision} -n {namespace}`"
     )]
     Uninstalled {
         namespace: String,
         name: String,
         revision: u64,
+        status: String,
     },
     #[error(
         "had the external address {0}, and its load balancer may get another; check it, and update \
@@ -144,6 +145,12 @@ pub(super) enum Failure {
     Needs(Key),
     #[error("it is still being deleted: {0}")]
     Terminating(String),
+    #[error("it waits for its finalizers; to remove it without their clean-up, run: {0}")]
+    Finalizing(String),
+    #[error(
+        "cannot check whether it waits for its finalizers ({0}); --skip-kind restores the rest without that check"
+    )]
+    FinalizersUnknown(sluice_kube::Error),
     #[error("the user of --target cannot {0} it")]
     Forbidden(&'static str),
     #[error(

@@ -19,7 +19,7 @@ use super::prepare::Skip;
 use super::report::{self, Failure, Item, Note, Report, RestoreOutcome};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
-use super::{BinError, RestoreArgs, batch, controllers, helm, identity, startup};
+use super::{BinError, RestoreArgs, batch, controllers, finalizers, helm, identity, startup};
 use crate::fleet::Fleet;
 
 /// A busy garbage collector deletes twenty objects a second, so a batch that has not grown for this
@@ -36,8 +36,13 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     if !args.any_cluster {
         Box::pin(identity::require_same(&session, &entries)).await?;
     }
+    let pending = Box::pin(finalizers::find_pending(&session, &entries)).await;
     let mut plan = Plan::new(entries, only, &choices);
-    let preview = Box::pin(preview(&session, &plan)).await;
+    let mut preview = Box::pin(preview(&session, &plan)).await;
+    if finalizers::stop_restore(&session, &plan, pending, &mut preview) {
+        preview.is_dry_run = args.dry_run;
+        return Ok(preview);
+    }
     choices.announce(&session, &plan);
     if args.dry_run {
         return Ok(preview);
@@ -77,12 +82,8 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
                 break;
             }
         }
-        announce(
-            &session,
-            &plan,
-            &report,
-            "The garbage collector has deleted more:",
-        );
+        let title = "The garbage collector has deleted more:";
+        announce(&session, &plan, &report, title);
     }
     Box::pin(controllers::check_repeats(&session, &plan, &mut report)).await;
     Box::pin(startup::note_missing(&session, &plan, &mut report)).await;

@@ -8,7 +8,7 @@ use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
-use super::{BinError, controllers, service};
+use super::{BinError, controllers, finalizers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
 fn line(path: &str, owners: &[&str], mut object: Value) -> Value {
@@ -431,4 +431,16 @@ fn a_controller_is_named_unless_it_only_finished_a_cascade() {
             expected
         );
     }
+}
+
+#[test]
+fn only_an_operators_finalizers_are_removed_and_names_stay_text() {
+    let saved = entries(&[line("a.io/Widget//it's", &[], json!({}))]);
+    let command = |names: &[&str]| {
+        finalizers::removal_command(&saved[0], &json!({"metadata": {"finalizers": names}}))
+    };
+    assert_eq!(command(&["foregroundDeletion"]), None);
+    let command = command(&["a.io/disk", "orphan"]).unwrap();
+    assert!(command.starts_with(r"kubectl delete 'widgets.a.io/it'\''s' --cascade=orphan"));
+    assert_eq!(command.matches("remove").count(), 1);
 }

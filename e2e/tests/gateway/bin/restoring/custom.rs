@@ -22,7 +22,7 @@ fn collection(kind: &str) -> String {
 pub(super) async fn define_kinds(cluster: &Cluster) {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
-    for kind in ["Run", "Machine", "Disk", "Tenant"] {
+    for kind in ["Run", "Machine", "Disk", "Tenant", "Database"] {
         let plural = format!("{}s", kind.to_lowercase());
         let scope = if kind == "Tenant" {
             "Cluster"
@@ -193,11 +193,65 @@ pub(super) async fn a_tenant_has_its_namespaces(cluster: &Cluster) {
     }
 }
 
+pub(super) async fn nothing_is_written_while_finalizers_are_pending(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "database-user");
+    let metadata =
+        json!({"name": "orders", "finalizers": ["example.com/disks", "example.com/backups"]});
+    let database = create(cluster, "Database", json!({"metadata": metadata})).await;
+    let volume = create_disk(cluster, "default", owned("orders", &database)).await;
+    let claim = format!("{NAMESPACES}/default/persistentvolumeclaims/orders");
+    let survivors = Snapshot::take(cluster, &[&volume, &claim]).await;
+    let accounts = format!("{NAMESPACES}/default/serviceaccounts");
+    cluster.create(&accounts, &named("db-operator")).await;
+    let account = format!("{accounts}/db-operator");
+    operator
+        .kubectl(&format!(
+            "delete sa/db-operator crd/databases.{GROUP} --wait=false"
+        ))
+        .await;
+
+    let mut commands = Vec::new();
+    for options in [
+        &["--dry-run"][..],
+        &["--only=ServiceAccount/db-operator"],
+        &[],
+    ] {
+        let (steps, report) = operator.fail_to_restore(options).await;
+        assert_has(
+            &steps,
+            &["Nothing is restored", "Keep their operator stopped"],
+        );
+        assert_eq!(get(cluster, &account).await["code"], 404);
+        let (_, rest) = report.split_once("run: ").unwrap();
+        commands.push(rest.lines().next().unwrap().replace('\'', ""));
+    }
+    commands.dedup();
+    assert_eq!(commands.len(), 1, "{commands:?}");
+    for command in commands[0].split(" && ") {
+        operator
+            .kubectl(command.strip_prefix("kubectl ").unwrap())
+            .await;
+    }
+    until_gone(cluster, &format!("{CRDS}/databases.{GROUP}")).await;
+    assert_has(&operator.restore(&[]).await, &["Restored: 3\n"]);
+    survivors.assert_none_was_removed(cluster).await;
+}
+
 /// The API stays down, so this runs last.
 pub(super) async fn an_incomplete_search_is_a_failure(cluster: &Cluster) {
     let operator = Operator::new(cluster, "unlucky-user");
     create(cluster, "Machine", named("late")).await;
     register_dead_api(cluster, "down.example.com").await;
+    // Nobody can tell whether this Secret's owner belongs to the machine.
+    let owner = json!({"apiVersion": "down.example.com/v1beta1", "kind": "Vault", "metadata": {"name": "a", "uid": "a"}});
+    let secrets = "/api/v1/namespaces/default/secrets";
+    cluster.create(secrets, &owned("of-vault", &owner)).await;
+    let cached = format!("{secrets}/of-vault?resourceVersion=0");
+    cluster
+        .until("the apiserver's cache", &cached, |secret| {
+            secret["kind"] == "Secret"
+        })
+        .await;
     operator
         .kubectl(&format!("delete --raw {}/late", collection("Machine")))
         .await;

@@ -1,0 +1,120 @@
+//! Stops a restore while saved custom resources wait for their finalizers.
+//!
+//! What such an object manages survives for as long as its operator is gone. Nothing says which
+//! Deployment, role or Secret brings that operator back, so no write is safe.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+use sluice_kube::fields::strings;
+
+use super::batch::{Entry, Key};
+use super::plan::{CRD, NAMESPACE, Plan, is_custom};
+use super::prepare::{Skip, is_terminating};
+use super::report::{Failure, Item, Report, RestoreOutcome};
+use super::session::Session;
+use super::step::CONCURRENCY;
+
+const STEPS: &str = "\
+Nothing is restored while custom resources wait for their finalizers: a restored operator would run them, and could erase data that has survived.
+  1. Keep their operator stopped. If a volume below is about to be erased, patch that first.
+  2. Run the command beside each object. It keeps what the object owns, unless its namespace is being deleted.
+  3. Repeat the restore.";
+
+/// Without the garbage collector's, which no restore sets off.
+fn operator_finalizers(object: &Value) -> Vec<&str> {
+    let mut finalizers = strings(object, "/metadata/finalizers");
+    finalizers.retain(|name| !matches!(*name, "orphan" | "foregroundDeletion"));
+    finalizers
+}
+
+fn definition(entry: &Entry) -> String {
+    format!("{}.{}", entry.record.resource, entry.key.group)
+}
+
+/// Checks all entries, because an operator also finalizes those that `--only` leaves out.
+pub(super) async fn find_pending(
+    session: &Session<'_>,
+    entries: &[Entry],
+) -> BTreeMap<Key, Failure> {
+    let had_finalizers = |saved: Value| !operator_finalizers(&saved).is_empty();
+    let is_candidate =
+        |entry: &&Entry| is_custom(&entry.key.group) && entry.object().is_some_and(had_finalizers);
+    let candidates: Vec<_> = entries.iter().filter(is_candidate).collect();
+    // The deletion of a namespace or CRD may not have reached its objects yet.
+    let mut containers = Vec::new();
+    for entry in entries {
+        if !candidates.is_empty()
+            && matches!(entry.key.group_kind(), NAMESPACE | CRD)
+            && let Ok(Some(live)) = session.get(entry.path()).await
+            && is_terminating(&live)
+        {
+            containers.push(&entry.key.name);
+        }
+    }
+    let reads = stream::iter(candidates)
+        .map(|entry| async move { (entry, session.get(entry.path()).await) });
+    let (mut reads, mut pending) = (reads.buffer_unordered(CONCURRENCY), BTreeMap::new());
+    while let Some((entry, live)) = reads.next().await {
+        let loses_container =
+            containers.contains(&&entry.key.namespace) || containers.contains(&&definition(entry));
+        let failure = match live {
+            Ok(Some(live)) if is_terminating(&live) || loses_container => {
+                removal_command(entry, &live).map(Failure::Finalizing)
+            }
+            Ok(_) => None,
+            Err(error) => Some(Failure::FinalizersUnknown(error)),
+        };
+        pending.extend(failure.map(|failure| (entry.key.clone(), failure)));
+    }
+    pending
+}
+
+/// Returns whether the restore must stop, and then leaves only failures in its `preview`.
+pub(super) fn stop_restore(
+    session: &Session<'_>,
+    plan: &Plan,
+    pending: BTreeMap<Key, Failure>,
+    preview: &mut Report,
+) -> bool {
+    // An unreadable object can be left out, because its API may need the rest of the batch.
+    let is_waiting = |failure: &Failure| matches!(failure, Failure::Finalizing(_));
+    let mut wanted = plan
+        .steps()
+        .filter(|step| step.skip != Some(Skip::Declined));
+    if pending.values().any(is_waiting) {
+        STEPS.lines().for_each(|line| session.say(line));
+    } else if !wanted.any(|step| pending.contains_key(&step.entry.key)) {
+        return false;
+    }
+    preview.items.retain(|_, item| item.failure().is_some());
+    for (key, failure) in pending {
+        let item = Item {
+            outcome: RestoreOutcome::Failed(failure),
+            uid: None,
+            notes: Vec::new(),
+        };
+        preview.items.insert(key, item);
+    }
+    true
+}
+
+/// Removes an object without its operator and keeps its dependents; `None` if it waits for no operator.
+pub(super) fn removal_command(entry: &Entry, live: &Value) -> Option<String> {
+    // One by one, because the deletion appends the finalizer `orphan`, which must stay.
+    let (first, mut patch) = ("/metadata/finalizers/0", Vec::new());
+    for name in operator_finalizers(live) {
+        patch.push(json!({"op": "test", "path": first, "value": name}));
+        patch.push(json!({"op": "remove", "path": first}));
+    }
+    let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
+    let mut object = quote(&format!("{}/{}", definition(entry), entry.key.name));
+    if !entry.key.namespace.is_empty() {
+        object += &format!(" -n {}", quote(&entry.key.namespace));
+    }
+    (!patch.is_empty()).then(|| {
+        let patch = quote(&json!(patch).to_string());
+        format!("kubectl delete {object} --cascade=orphan --wait=false && kubectl patch {object} --type=json -p {patch}")
+    })
+}
