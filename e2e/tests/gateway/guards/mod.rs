@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 mod admission;
+mod corrupt;
 mod differential;
 mod harmless;
 mod incidents;

@@ -71,6 +71,7 @@ async fn guards_check_every_form_of_request() {
     a_deletion_through_both_entrances_counts_once(&rig).await;
     harmless::routine_deletions_pass(&rig, "both");
     a_denied_update_counts_once_with_the_webhook_on(&rig).await;
+    corrupt::only_an_unreadable_object_can_be_deleted_unsafely(&mut rig).await;
     latches_survive_a_restart(&mut rig).await;
 }
 

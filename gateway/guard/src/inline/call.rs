@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, USER_AGENT, WARNING};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use serde_json::json;
 use sluice_core::body::Body;
 use sluice_core::buffer::buffer_body;
 use sluice_core::json::Share;
@@ -13,6 +14,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
 use super::body::{self, ANY_TYPE, JSON};
+use super::options::{NO_UID, UNSAFE};
 use super::query::Query;
 use super::{Access, Caller, Upstream, access};
 use crate::live::{LiveReader, ReadQueue};
@@ -147,6 +149,27 @@ impl<'a> Call<'a> {
             media_type: None,
         })?;
         self.upstream.dry_run(request).await
+    }
+
+    /// Whether the apiserver honours [`UNSAFE`], and so deletes only what it cannot read either.
+    /// Without the feature gate it ignores the option, and would delete a protected object.
+    pub(super) async fn honours_unsafe_deletion(
+        &mut self,
+        op: &Operation<'_>,
+    ) -> Result<bool, Refusal> {
+        let share = Share::default();
+        if !self.reader(&share).honours_dry_runs(op.resource).await? {
+            return Ok(false);
+        }
+        // A precondition is invalid with the option, and fails before admission without it.
+        let options = json!({UNSAFE: true, "dryRun": ["All"], "preconditions": {"uid": NO_UID}});
+        let request = self.request(&Variant {
+            query: Some(self.query.only(&["timeout"])),
+            body: options.to_string().into(),
+            media_type: Some(JSON),
+        })?;
+        let response = self.upstream.dry_run(request).await?;
+        Ok(response.status() == StatusCode::UNPROCESSABLE_ENTITY)
     }
 
     /// Sends the client's update as a dry run.

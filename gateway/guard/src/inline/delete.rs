@@ -156,6 +156,11 @@ pub(super) async fn run(
             Err(ReadError::Shed(refusal)) if call.guards.table.enforces(&op) => {
                 return Err(*refusal);
             }
+            Err(ReadError::Status(_, StatusCode::INTERNAL_SERVER_ERROR))
+                if options.is_unsafe && Box::pin(call.honours_unsafe_deletion(&op)).await? =>
+            {
+                return call.send(&call.original()).await;
+            }
             Err(why) => return call.unverified(&op, &why.to_string()).await,
         };
         let (request, is_pinned) = pinned(call, &op, &options, &pin);

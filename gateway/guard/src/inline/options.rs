@@ -12,6 +12,9 @@ use crate::rules::{Operation, text};
 /// No object has this UID, so a deletion that requires it can only fail.
 pub(super) const NO_UID: &str = "00000000-0000-0000-0000-000000000000";
 
+/// The option that deletes an object which cannot be decrypted or decoded.
+pub(super) const UNSAFE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+
 /// The preconditions of one attempt.
 #[derive(PartialEq, Eq)]
 pub(super) struct Pin {
@@ -26,6 +29,8 @@ pub(super) struct Options {
     pub(super) is_dry_run: bool,
     /// Whether the dependents stay.
     pub(super) orphans: bool,
+    /// Whether the DELETE of one object sets [`UNSAFE`].
+    pub(super) is_unsafe: bool,
     /// The UID that the deletion requires, or nothing.
     pub(super) uid: String,
     body: Bytes,
@@ -48,6 +53,7 @@ impl Options {
                 "dryRun": [query.get("dryRun")],
                 "orphanDependents": query.get("orphanDependents").map(is_true),
                 "propagationPolicy": query.get("propagationPolicy"),
+                UNSAFE: query.get(UNSAFE).map(is_true),
             }))
         } else {
             // In protobuf, another kind gives the same field numbers another meaning.
@@ -61,6 +67,9 @@ impl Options {
             is_dry_run: text(&options, "/dryRun/0") == "All"
                 || (op.is_eviction() && query.is_dry_run()),
             orphans: by_field.unwrap_or(text(&options, "/propagationPolicy") == "Orphan"),
+            is_unsafe: options.get(UNSAFE) == Some(&Value::Bool(true))
+                && !op.is_eviction()
+                && !op.is_collection(),
             uid: text(&options, "/preconditions/uid").to_owned(),
             body: body.clone(),
             is_protobuf: media_type == protobuf::MEDIA_TYPE,
@@ -133,6 +142,18 @@ mod tests {
         assert!(options.orphans && options.is_dry_run);
         let options = read("", query, JSON, br#"{"propagationPolicy": "Orphan"}"#);
         assert!(options.orphans && !options.is_dry_run && options.uid.is_empty());
+    }
+
+    #[test]
+    fn a_deletion_is_unsafe_only_if_an_apiserver_reads_it_so() {
+        let query = format!("{UNSAFE}=true");
+        assert!(read("", &query, JSON, b"").is_unsafe);
+        assert!(read("", "", protobuf::MEDIA_TYPE, b"k8s\0\x12\x02\x30\x01").is_unsafe);
+        assert!(!read("", "", protobuf::MEDIA_TYPE, b"k8s\0\x12\x04\x30\x01\x30\0").is_unsafe);
+        assert!(!read("", &query, JSON, b"{}").is_unsafe);
+        assert!(!read("", &format!("{UNSAFE}=false&{query}"), JSON, b"").is_unsafe);
+        let eviction = json!({"deleteOptions": {UNSAFE: true}}).to_string();
+        assert!(!read("eviction", "", JSON, eviction.as_bytes()).is_unsafe);
     }
 
     #[test]
