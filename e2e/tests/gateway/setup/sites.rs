@@ -37,7 +37,11 @@ async fn init_fits_the_cluster_that_it_finds() {
     let (first, printed) = plane.set_up("first", &options).await;
     contains(
         &printed,
-        &["impersonates certificate", "--no-cache-secrets"],
+        &[
+            "impersonates certificate",
+            "--no-cache-secrets",
+            "returns no disks",
+        ],
     );
     contains(
         &printed,
@@ -136,12 +140,19 @@ async fn front_proxy(plane: &K3sLikeCluster, options: &str) -> RunningGateway {
     for file in ["front-proxy-ca.crt", "front-proxy-ca.key"] {
         plane.copy(&format!("proxy/{file}"), file);
     }
-    let options = format!("{options} --no-cache-secrets");
+    let options = format!("{options} --no-cache-secrets --retain-volumes");
     let (site, printed) = plane.set_up("second", &options).await;
     contains(
         &printed,
         &["front-proxy headers, with a certificate issued"],
     );
+    assert!(!printed.contains("returns no disks"), "{printed}");
+    let retains = |site| {
+        plane
+            .read(&format!("{site}/rbac.yaml"))
+            .contains("sluice-retain-volumes")
+    };
+    assert_eq!(["first", "second"].map(retains), [false, true]);
     let cache = plane.read("second/rules/cache.yaml");
     contains(&cache, &["automatic: true", "exclude: [secrets]"]);
     assert!(!cache.contains("- secrets"));

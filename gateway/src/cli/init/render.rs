@@ -27,7 +27,7 @@ pub(super) fn files(
         File::public("sluice.yaml", process(args, &name)),
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
         File::public("rules/cache.yaml", cache(args, &name, survey)),
-        File::public("rules/bin.yaml", of_cluster(BIN)),
+        File::public("rules/bin.yaml", of_cluster(BIN) + &volumes(args)),
         File::public("rules/overload.yaml", of_cluster(OVERLOAD) + &etcd(args)),
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
         File::public("admin.kubeconfig", admin_kubeconfig(args)),
@@ -262,6 +262,14 @@ spec:
 BIN_MODE
   secretsKeyFile: ../tls/bin.key    # without it, Secrets are not saved
 ";
+
+fn volumes(args: &InitArgs) -> String {
+    let off = if args.retain_volumes { "" } else { "# " };
+    format!(
+        "  # Without this, a restore returns no disks. Kept disks cost money and quota until they expire.\n  \
+         {off}retainVolumes: true    # apply `sluice check --print-rbac` after you turn it on\n"
+    )
+}
 
 const OVERLOAD: &str = "\
 # When the apiservers are overloaded, holds back the heaviest clients and lets heartbeats through.
