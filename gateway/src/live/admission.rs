@@ -49,7 +49,9 @@ enum Mismatch {
     Outdated,
     #[error("the admission policy is outdated: it only warns, but the guards enforce")]
     OnlyWarns,
-    #[error("the admission policy is outdated: it denies, but the guards only observe")]
+    #[error(
+        "the admission policy is outdated: it denies, but the guards only observe; once it only warns, Kubernetes deletes the labelled objects whose owner or namespace was deleted"
+    )]
     Denies,
 }
 

@@ -28,7 +28,8 @@ spec:
   - expression: has(oldObject.metadata.deletionTimestamp)
     reason: Forbidden
     messageExpression: >-
-      'it is protected by a label. If a guard denies the next step, follow its message.
+      'it is protected by a label. Without that, Kubernetes deletes it with its data if its owner or
+      namespace was deleted. If a guard denies the next step, follow its message.
       To remove the label, run: kubectl label ' + request.resource.resource + ' ' + oldObject.metadata.name
       + (request.resource.resource == 'persistentvolumeclaims' ? ' -n ' + request.namespace : '')
       + ' sluice.io/critical-'

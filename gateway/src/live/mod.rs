@@ -12,6 +12,7 @@ pub(crate) mod certificates;
 pub(crate) mod client_cas;
 pub(crate) mod identity;
 mod monitor;
+mod orphans;
 mod published_cas;
 pub(crate) mod rights;
 pub(crate) mod service;
@@ -207,6 +208,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         if let Some(policy) = &needs.admission {
             let finding = Box::pin(admission::check(api, policy, &subject(needs))).await;
             report.findings.extend(finding);
+            let orphans = Box::pin(orphans::check(api, &subject(needs))).await;
+            report.findings.extend(orphans);
         }
         if needs.pods.as_ref().is_some_and(|it| it.is_wildcard) {
             let finding = Box::pin(service::check_address(api, &responding)).await;

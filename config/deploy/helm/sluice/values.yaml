@@ -44,6 +44,8 @@ observe: false
 # Makes the apiservers deny the deletion of namespaces, CRDs, claims and volumes with the label
 # sluice.io/critical=true, also for clients that bypass the gateway. It only warns while the
 # cascadingDelete guard observes. Needs Kubernetes 1.30, and takes the place of site/admission.yaml.
+# When you turn it off or uninstall the chart, Kubernetes deletes the labelled objects whose owner or
+# namespace was deleted. `sluice check --live` names them.
 admissionPolicy: false
 
 # Only for mode inCluster.

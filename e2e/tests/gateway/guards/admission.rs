@@ -22,7 +22,62 @@ pub(super) async fn the_policy_is_checked_and_its_steps_work(rig: &Rig) {
         direct.config.display()
     );
     rig.until("the policy", &is_denied).await;
+    assert!(
+        rig.denied(delete, "default/roots")
+            .contains("Everything in it will be deleted")
+    );
     rig.deliberately(delete, "default/roots");
+    kept_claims_are_named_with_their_patch(rig, check, &direct);
+}
+
+fn kept_claims_are_named_with_their_patch(rig: &Rig, check: &str, direct: &Kubectl) {
+    rig.ok("kubectl create namespace kept");
+    let uid = rig.ok("kubectl -n kept create configmap db-1 -o jsonpath={.metadata.uid}");
+    let owner = |kind: &str, uid: &str| json!({"apiVersion": "v1", "kind": kind, "name": "db-1", "uid": uid});
+    let claim = |name: &str, owners: &[Value]| {
+        json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": name, "namespace": "kept", "labels": labels(name, true), "ownerReferences": owners},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+        })
+    };
+    let set = workload("StatefulSet", "db", false);
+    rig.ok(&format!(
+        "kubectl -n kept create --validate=false -f - <<< '{set}'"
+    ));
+    rig.create(&[
+        claim("data-db-1", &[owner("Pod", "gone")]),
+        claim("replaced", &[owner("ConfigMap", "earlier")]),
+        claim("shared", &[owner("Pod", "gone"), owner("ConfigMap", &uid)]),
+    ]);
+    let denial = rig.denied(
+        "kubectl -n kept label pvc replaced sluice.io/critical-",
+        "default/roots",
+    );
+    assert!(denial.contains("deletes if its owner is gone"), "{denial}");
+    let report = rig.ok(check);
+    let names = |claim| report.contains(&format!("/{claim} -n kept still names its deleted owner"));
+    assert_eq!(
+        ["data-db-1", "replaced", "shared"].map(names),
+        [true, true, false],
+        "{report}"
+    );
+    for line in report
+        .lines()
+        .filter(|line| line.contains("ownerReferences"))
+    {
+        rig.ok(line.strip_prefix("  fix: ").unwrap());
+    }
+    assert!(!rig.ok(check).contains("deleted owner"));
+    assert!(
+        rig.ok("kubectl -n kept get statefulset db -o yaml")
+            .contains("sluice.io/resync")
+    );
+    direct.ok(&["delete", "namespace", "kept", "--wait=false"]);
+    assert!(
+        rig.ok(check)
+            .contains("/shared -n kept is in a deleted namespace")
+    );
 }
 
 pub(super) async fn a_failed_review_stops_only_what_guards_would(rig: &Rig) {

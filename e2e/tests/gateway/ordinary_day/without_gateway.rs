@@ -76,6 +76,7 @@ pub(super) async fn the_label_still_protects(cluster: &mut Cluster) {
         let delete = ["delete", kind, name, "--wait=false", "--ignore-not-found"];
         let message = String::from_utf8(kubectl.run(&delete).stderr).unwrap();
         assert!(message.contains(DENIAL), "{message}");
+        assert!(message.contains("deletes it with its data"), "{message}");
         let (_, step) = message.split_once("run: kubectl ").unwrap();
         kubectl.ok(&step.split_whitespace().collect::<Vec<_>>());
         kubectl.ok(&delete);

@@ -174,11 +174,19 @@ impl Guards {
             let arguments = op.arguments(name);
             commands += &format!(" && {allow} && kubectl label {arguments} {CRITICAL}-");
         }
-        let claims = match op.resource.is("", "namespaces") {
-            true => "Remove the label from any claim in it first. ",
-            false => "",
+        let loss = match (op.resource.group, op.resource.plural) {
+            ("", "namespaces") => {
+                "Everything in it will be deleted, including its claims and their disks; remove the label from those claims first. "
+            }
+            ("", "persistentvolumeclaims" | "persistentvolumes") => {
+                "Its disk will be erased, unless the reclaim policy is Retain. "
+            }
+            ("apiextensions.k8s.io", "customresourcedefinitions") => {
+                "All its objects will be deleted, and what they own. "
+            }
+            _ => "",
         };
-        format!("{claims}To allow it once, run: {commands}")
+        format!("{loss}To allow it once, run: {commands}")
     }
 
     async fn cascading_delete(

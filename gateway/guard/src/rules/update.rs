@@ -74,8 +74,11 @@ fn check<'g>(
     let (before, after) = (guard.scope.protection(old), guard.scope.protection(new));
     let is_weakened = (before.is_marked && !after.is_marked) || after.kruise < before.kruise;
     if is_weakened && !is_terminating(old) && !is_callers_copy(&guard.scope, op, manager, old) {
-        let problem = "it removes the label that protects this object";
-        return Some(Finding::new(guard, problem.to_owned()));
+        let mut problem = "it removes the label that protects this object".to_owned();
+        if old.pointer("/metadata/ownerReferences/0").is_some() {
+            problem += ", which the garbage collector then deletes if its owner is gone";
+        }
+        return Some(Finding::new(guard, problem));
     }
     if !guard.restricts_update(op) {
         return None;
