@@ -14,6 +14,7 @@ mod http1;
 mod http2;
 mod linger;
 mod options;
+mod paced;
 mod proxy_protocol;
 mod request_body;
 mod tls;

@@ -20,6 +20,7 @@ use super::ConnectionState;
 use crate::header_size;
 use crate::listener::Handler;
 use crate::listener::connection::Serving;
+use crate::listener::paced::Paced;
 use crate::listener::request_body::RequestBody;
 
 /// Of a body with a known length, this much is received before the request is handled. A small write
@@ -52,9 +53,9 @@ impl Http1Service {
 }
 
 impl hyper::service::Service<Request<Incoming>> for Http1Service {
-    type Response = Response<Body>;
+    type Response = Response<Paced>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Future = BoxFuture<'static, Result<Response<Paced>, Infallible>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.state.has_seen_request.store(true, Ordering::Relaxed);
@@ -68,7 +69,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
                 format!("the request has {bytes} bytes of headers; the limit is {bytes_max}");
             let refusal = header_size::too_large(Stage::Request, message);
             let response = closing(refusal.into_response(request.headers()));
-            return Box::pin(std::future::ready(Ok(response)));
+            return Box::pin(std::future::ready(Ok(response.map(Paced::new))));
         }
         request.extensions_mut().insert(Arc::clone(&self.info));
         let state = Arc::clone(&self.state);
@@ -86,7 +87,7 @@ async fn serve(
     handler: Handler,
     state: Arc<ConnectionState>,
     body_timeout: Duration,
-) -> Result<Response<Body>, Infallible> {
+) -> Result<Response<Paced>, Infallible> {
     let (mut parts, incoming) = request.into_parts();
     // The guard checks nothing after such a request, so no further request may follow it.
     let wants_tunnel = parts.headers.contains_key(UPGRADE) || parts.method == Method::CONNECT;
@@ -105,6 +106,7 @@ async fn serve(
         (Body::boxed(body), Some(completion))
     };
     let response = handler.oneshot(Request::from_parts(parts, body)).await?;
+    let response = response.map(Paced::new);
     if wants_tunnel && response.status() == StatusCode::SWITCHING_PROTOCOLS {
         state.is_upgrading.store(true, Ordering::Relaxed);
         return Ok(response);
@@ -116,7 +118,7 @@ async fn serve(
     Ok(response)
 }
 
-fn closing(mut response: Response<Body>) -> Response<Body> {
+fn closing<B>(mut response: Response<B>) -> Response<B> {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(CONNECTION, close);
     response

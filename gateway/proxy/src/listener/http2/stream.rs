@@ -19,6 +19,7 @@ use tokio::time::{Instant, Sleep};
 use super::SEND_BUFFER_BYTES;
 use super::service::HeaderCharge;
 use crate::backpressure::SpaceWaiter;
+use crate::listener::paced::Paced;
 
 /// Reading less than this within the timeout counts as not reading: about 300 bytes a second.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
@@ -87,7 +88,7 @@ fn poll_unread(
 
 /// A response body that records its progress. A long one may pause while the socket is full.
 pub(super) struct ResponseBody {
-    body: Body,
+    body: Paced,
     /// Its client may pause for as long as it likes, as a pager on a log does.
     has_no_write_timeout: bool,
     sent_bytes: usize,
@@ -103,7 +104,7 @@ impl ResponseBody {
     ) -> Response<Self> {
         let has_no_write_timeout = response.extensions().get::<NoWriteTimeout>().is_some();
         response.map(|body| ResponseBody {
-            body,
+            body: Paced::new(body),
             has_no_write_timeout,
             sent_bytes: 0,
             space,
