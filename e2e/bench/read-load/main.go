@@ -16,6 +16,7 @@ var (
 	pair      = flag.String("client", "", "client certificate: PATH of PATH.crt and PATH.key")
 	admin     = flag.String("admin", "", "client certificate for writes (default: --client)")
 	nodePair  = flag.String("node", "", "storm: client certificate of a node")
+	tokens    = flag.String("tokens", "", "daemonset: file with one pod's bearer token on each line")
 	recovery  = flag.Bool("recovery", false, "storm: measure how soon lists are fast again")
 	etcd      = flag.String("etcd", "", "fill: plain HTTP URL of the apiserver's etcd, to write copies of one pod to")
 	protobuf  = flag.Bool("protobuf", false, "read protobuf instead of JSON")
@@ -42,10 +43,10 @@ func main() {
 	modes := map[string]func(){
 		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare,
 		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
-		"agents": agents, "burst": burst, "source": source, "nodes": nodes,
+		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
