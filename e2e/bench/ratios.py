@@ -170,7 +170,7 @@ def gateway():
     print("\nSluice over a peer (median of the rounds, least to greatest; less CPU is better):")
     for case, who in rows:
         found, rate = ratio(case, who, "cpu_us"), ratio(case, who, "rate")
-        if who not in ("haproxy", "nginx", "envoy") or not (found and rate):
+        if who not in ("haproxy", "nginx", "envoy", "baseline") or not (found and rate):
             continue
         verdict = ""
         if case in APISERVER:

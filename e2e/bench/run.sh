@@ -6,7 +6,7 @@
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   SLUICE=/path/to/sluice run.sh       a binary built already
-#   BASELINE=/old/sluice run.sh writes  beside another binary
+#   BASELINE=/old/sluice run.sh writes  beside another binary; also for gateway
 #
 # Peers and Sluice take turns within a round. Except in apiserver.sh and cache.sh, the server under test has
 # core 0, and load and origin core 1 (the direct row's load has core 0). CPU per operation is what is compared,
@@ -149,6 +149,15 @@ bench_gateway() {
     sluice_config "$dir" $front $base
     taskset -c 0 "$SLUICE" run --config "$dir/sluice.yaml" >"$dir/sluice.log" 2>&1 &
     echo $! >"$dir/run/sluice.pid"
+    if [ -n "${BASELINE:-}" ]; then
+        FRONTS+=(baseline)
+        ports[baseline]=$((front + 2))
+        sluice_config "$dir/baseline" "${ports[baseline]}" $base
+        ln -s ../pki "$dir/baseline/pki"
+        taskset -c 0 "$BASELINE" run --config "$dir/baseline/sluice.yaml" >"$dir/baseline.log" 2>&1 &
+        echo $! >"$dir/run/baseline.pid"
+        PIDS+=($!)
+    fi
     # What is compared is the same job, so ask first whether each does it.
     local told
     for who in "${FRONTS[@]}" sluice; do
