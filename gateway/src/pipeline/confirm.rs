@@ -45,7 +45,10 @@ pub(super) async fn may_serve(exchange: &mut Exchange, is_stale: bool) -> bool {
 
 async fn is_token_valid(exchange: &mut Exchange, digest: TokenDigest, is_outage: bool) -> bool {
     // The lists and watches of a rollout cost a slow apiserver far more than their reviews.
-    let wait = match exchange.info.get().verb() {
+    let info = exchange.info.get();
+    let wait = match info.verb() {
+        // A hung admission webhook could use up its time, although the list itself would succeed.
+        Verb::List if info.has_timeout() => ReviewWait::Short,
         Verb::List | Verb::Watch => ReviewWait::First,
         _ => ReviewWait::Short,
     };
@@ -138,7 +141,7 @@ async fn review_caller(exchange: &mut Exchange) -> Result<Option<Caller>, Refusa
 /// authorizes.
 pub(super) fn record_unreviewed(exchange: &mut Exchange, real: &Arc<UserInfo>) {
     match Caller::requested(real, exchange.request.headers()) {
-        Some(requested) => exchange.trace.set_impersonation(&requested),
+        Some(requested) => exchange.trace.set_unreviewed_impersonation(&requested),
         None => exchange.trace.set_user(real),
     }
 }

@@ -299,7 +299,14 @@ impl Trace {
             self.event_mut()
                 .impersonator
                 .clone_from(&verdict.impersonator);
+            self.details.is_target_unreviewed = false;
         }
+    }
+
+    /// Records a target that anybody could name, so that no profile blames it.
+    pub(super) fn set_unreviewed_impersonation(&mut self, requested: &Caller) {
+        self.set_impersonation(requested);
+        self.details.is_target_unreviewed = true;
     }
 
     pub(super) fn set_admission(&mut self, admission: &Admission) {
@@ -424,6 +431,11 @@ impl Trace {
     fn record_response(&mut self, code: u16) {
         let head_took = clock::now().saturating_duration_since(self.started);
         self.record_attempts();
+        // As in an apiserver's log, an impersonation that may have been denied has no target.
+        if matches!(code, 401 | 403) && std::mem::take(&mut self.details.is_target_unreviewed) {
+            let event = self.event_mut();
+            event.user = event.impersonator.take();
+        }
         let event = self.event_mut();
         event.head_took = head_took;
         event.code = code;

@@ -114,6 +114,8 @@ pub struct Details {
     pub stored_bytes: Option<u64>,
     /// In observe mode, it would have been rejected to protect etcd's space.
     pub would_hold_back: bool,
+    /// The gateway has not authorized its impersonation, so the user is only what the caller claims.
+    pub is_target_unreviewed: bool,
     /// The profiles have counted its bytes as they were sent.
     pub(crate) is_metered: bool,
 }
@@ -150,6 +152,14 @@ pub struct AdminChange {
 }
 
 impl Event {
+    /// The user whom rules and profiles count it for.
+    pub(crate) fn client(&self, details: &Details) -> Option<&Arc<UserInfo>> {
+        match details.is_target_unreviewed {
+            true => self.impersonator.as_ref(),
+            false => self.user.as_ref(),
+        }
+    }
+
     /// Whether it was rejected before its caller was known.
     pub(crate) fn failed_authentication(&self) -> bool {
         self.user.is_none() && self.facts.refused_by == Some(Stage::Authn.as_str())

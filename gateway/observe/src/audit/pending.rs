@@ -37,7 +37,7 @@ impl StreamMeter {
     pub(super) fn new(pending: &Arc<Pending>, event: &Event, details: &Details) -> Option<Self> {
         let info = event.info.as_ref().filter(|info| info.is_resource())?;
         let stream = Stream {
-            client: Arc::clone(event.user.as_ref()?),
+            client: Arc::clone(event.client(details)?),
             verb: info.verb(),
             resource: [info.group(), info.resource(), info.subresource()].map(Box::from),
             cache: details.cache,

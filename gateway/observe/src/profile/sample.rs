@@ -131,7 +131,7 @@ impl<'a> Sample<'a> {
         };
         Some(Sample {
             // The name that rules match. The pod is still the one that sent the request.
-            client: match &event.user {
+            client: match event.client(details) {
                 Some(user) => &user.name,
                 None if event.failed_authentication() => UNAUTHENTICATED_CLIENT,
                 None => return None,

@@ -125,6 +125,10 @@ async fn unverified_callers_are_reported(plane: &K3sLikeCluster, site: &RunningG
     .await;
     assert_eq!(event["user"]["username"], "root");
     assert_eq!(event["impersonatedUser"]["username"], "erin");
+    // Anybody can name a target, so the requests count for their caller.
+    let top = plane.sluice("top -o json --kubeconfig site/admin.kubeconfig", 0);
+    assert!(top.contains(r#""root""#), "{top}");
+    assert!(!top.contains(r#""erin""#), "{top}");
 }
 
 async fn read_as(client: &Client, target: Option<&str>) -> u16 {
