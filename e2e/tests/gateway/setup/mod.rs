@@ -12,3 +12,4 @@ mod nodes;
 mod peers;
 mod plane;
 mod sites;
+mod slow;
