@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::Client;
 use sluice_e2e::kubectl::{Credential, Kubectl};
@@ -181,10 +182,12 @@ fn set_up_node(dir: &Path, parts: &Parts, pki: &ClusterPki, port: u16) {
 async fn flood(client: Client) {
     let connection = client.http2().await.unwrap();
     let mut pace = tokio::time::interval(Duration::from_millis(25));
-    loop {
-        pace.tick().await;
-        connection.send("GET", PODS, "").await.unwrap();
-    }
+    // On a busy machine, one list at a time would be too few to stand out.
+    futures_util::stream::poll_fn(|cx| pace.poll_tick(cx).map(Some))
+        .for_each_concurrent(8, |_| async {
+            connection.send("GET", PODS, "").await.unwrap();
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
