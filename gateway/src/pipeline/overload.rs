@@ -26,9 +26,9 @@ use super::held_write;
 use super::trace::Trace;
 
 /// Records a wait in a queue when it is dropped, and so also if the client gives up.
-pub(super) struct QueueWait<'a> {
-    pub(super) trace: &'a mut Trace,
-    pub(super) since: Option<Instant>,
+struct QueueWait<'a> {
+    trace: &'a mut Trace,
+    since: Option<Instant>,
 }
 
 impl Drop for QueueWait<'_> {
