@@ -38,6 +38,8 @@ pub(super) struct Probe {
     pub(super) key: FileOrInline,
     /// Empty if the files are missing, or do not belong together.
     chain: Vec<CertificateDer<'static>>,
+    /// The CAs that a shorter chain of the same certificate tests.
+    nearer: Vec<CertificateDer<'static>>,
     /// The CAs that it tests; none if it is unusable.
     pub(super) roots: Vec<CertificateDer<'static>>,
     /// The last result of each endpoint, and when that probe was sent.
@@ -56,29 +58,62 @@ pub(crate) fn chains(pem: &[u8]) -> Vec<Vec<CertificateDer<'static>>> {
 }
 
 impl Probe {
+    fn new(file: &FileOrInline, key: &FileOrInline, chain: Vec<CertificateDer<'static>>) -> Self {
+        let pem = certificates::to_pem(&chain);
+        Probe {
+            certificate: FileOrInline::inline(file.location().into(), pem.as_bytes().into()),
+            key: key.clone(),
+            chain,
+            nearer: Vec::new(),
+            roots: Vec::new(),
+            responses: HashMap::new(),
+        }
+    }
+
     /// At least one, so that an unusable file is reported.
     pub(super) fn read_all(file: &FileOrInline, key: &FileOrInline) -> Vec<Probe> {
         let chains = match certificates::is_pair(file, key) {
             true => chains(&file.read().unwrap_or_default()),
             false => vec![Vec::new()],
         };
-        let probes = chains.into_iter().map(|chain| {
-            let pem = certificates::to_pem(&chain);
-            Probe {
-                certificate: FileOrInline::inline(file.location().into(), pem.as_bytes().into()),
-                key: key.clone(),
-                chain,
-                roots: Vec::new(),
-                responses: HashMap::new(),
-            }
-        });
+        let probes = chains.into_iter().map(|chain| Probe::new(file, key, chain));
         probes.collect()
+    }
+
+    /// One probe for each level of configured CAs above the certificate, with just enough of a chain
+    /// to reach it. A client can send any CA as an intermediate, so each level may be its anchor.
+    pub(super) fn for_each_level(self, authority: &ClientAuthority, wall: Duration) -> Vec<Probe> {
+        let (mut levels, mut nearer) = (Vec::new(), Vec::new());
+        let (mut chain, mut from_file) = (Vec::new(), self.chain.iter());
+        loop {
+            let mut issuers = authority.issuers_of(&chain, wall + CLOCK_SKEW);
+            issuers.retain(|root| !nearer.contains(root));
+            if !issuers.is_empty() {
+                let mut level = Probe::new(&self.certificate, &self.key, chain.clone());
+                level.nearer.clone_from(&nearer);
+                levels.push(level);
+                nearer.extend_from_slice(&issuers);
+                chain.extend(issuers);
+            } else if let Some(next) = from_file.find(|next| !chain.contains(next)) {
+                chain.push(next.clone());
+            } else if levels.is_empty() {
+                return vec![self];
+            } else {
+                return levels;
+            }
+        }
+    }
+
+    /// Whether no other configured CA lies between the certificate and those that it tests.
+    pub(super) fn is_direct(&self) -> bool {
+        self.nearer.is_empty()
     }
 
     pub(super) fn find_roots(&mut self, authority: &ClientAuthority, wall: Duration) {
         let at_first = authority.issuers_of(&self.chain, wall);
         self.roots = authority.issuers_of(&self.chain, wall + CLOCK_SKEW);
-        self.roots.retain(|root| at_first.contains(root));
+        self.roots
+            .retain(|root| at_first.contains(root) && !self.nearer.contains(root));
     }
 
     pub(super) fn has_expired(&self, wall: Duration) -> bool {

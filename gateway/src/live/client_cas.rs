@@ -3,6 +3,9 @@
 //! Kubernetes publishes every client CA that it ever had, so the only proof is to present a
 //! certificate. Such a probe counts only while it is valid by the gateway's own verification, so
 //! that an expired one cannot lock a CA's users out.
+//!
+//! A CA that has signed no probe is tested through the probes of the CAs below it. A rejection then
+//! shows that it is gone, but an acceptance may be owed to one of those.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -65,7 +68,8 @@ impl<'a> Prober<'a> {
         let probes = files
             .probes
             .iter()
-            .flat_map(|(file, key)| Probe::read_all(file, key));
+            .flat_map(|(file, key)| Probe::read_all(file, key))
+            .flat_map(|probe| probe.for_each_level(authority, clock::wall()));
         Prober {
             cluster,
             authority,
@@ -150,11 +154,10 @@ impl<'a> Prober<'a> {
 
     fn proofs(&self, before: &CaProofs) -> CaProofs {
         let mut proofs = CaProofs::new();
-        for probe in &self.probes {
-            for root in &probe.roots {
-                let last = before.get(root).copied().flatten();
-                let sent = proofs.entry(root.clone()).or_insert(last);
-                *sent = probe.accepted_at().max(*sent);
+        for root in self.authority.roots() {
+            let accepted = |is_direct| self.probes_of(root, is_direct).map(Probe::accepted_at);
+            if let Some(sent) = accepted(true).max().or_else(|| accepted(false).min()) {
+                proofs.insert(root.clone(), sent.max(before.get(root).copied().flatten()));
             }
         }
         // An expired proof allows stale reads, so keep it only if an outage has made it expire.
@@ -166,11 +169,25 @@ impl<'a> Prober<'a> {
         proofs
     }
 
+    fn probes_of(&self, root: &Root, is_direct: bool) -> impl Iterator<Item = &Probe> {
+        let probes = self.probes.iter();
+        probes.filter(move |probe| probe.is_direct() == is_direct && probe.roots.contains(root))
+    }
+
+    fn unusable_probes(&self) -> impl Iterator<Item = &Probe> {
+        let probes = self.probes.iter();
+        probes.filter(|probe| probe.is_direct() && probe.roots.is_empty())
+    }
+
     /// `None` if the CA has no usable probe.
     fn response(&self, root: &Root) -> Option<Response> {
-        let probes = self.probes.iter().filter(|it| it.roots.contains(root));
-        let responses = probes.map(|it| it.response(&self.endpoints));
-        responses.min()
+        let responses = |is_direct| {
+            let probes = self.probes_of(root, is_direct);
+            probes.map(|probe| probe.response(&self.endpoints))
+        };
+        let rejection = || responses(false).find(|response| *response == Response::Rejected);
+        let direct = responses(true).min();
+        direct.or_else(rejection).or_else(|| responses(false).max())
     }
 
     /// Where there is no result, the last one stays.
@@ -180,7 +197,7 @@ impl<'a> Prober<'a> {
             Some(Response::Rejected) => true,
             Some(Response::Unknown) => before.contains(root),
             // Removing a probe brings its CA back, but its expiry must not.
-            None => before.contains(root) && self.probes.iter().any(|it| it.roots.is_empty()),
+            None => before.contains(root) && self.unusable_probes().next().is_some(),
         };
         let roots = self.authority.roots().iter();
         roots.filter(is_retired).cloned().collect()
@@ -189,7 +206,7 @@ impl<'a> Prober<'a> {
     fn findings(&self, retired: &[Root]) -> Vec<Finding> {
         let subject = format!("cluster {}: spec.clients", self.cluster.name());
         let (file, mut findings) = (self.file.location().display(), Vec::new());
-        for probe in self.probes.iter().filter(|it| it.roots.is_empty()) {
+        for probe in self.unusable_probes() {
             if probe.has_expired(clock::wall()) {
                 let problem = format!(
                     "a probe in {} has expired",
@@ -224,7 +241,7 @@ impl<'a> Prober<'a> {
                 );
                 let fix = "check that spec.tls.caFile has the CA of the apiservers' current serving certificates";
                 findings.push(Finding::error(&subject, problem, fix));
-            } else if self.response(root).is_none() {
+            } else if self.probes_of(root, true).next().is_none() {
                 let problem = format!(
                     "the client CA {name} is unproven: the gateway would still trust it after the apiservers have retired it"
                 );

@@ -129,8 +129,13 @@ impl Probes {
         let (mut pem, mut covered, mut issued) = (String::new(), Vec::new(), Vec::new());
         for chain in chains(&old) {
             let leaf = chain.first().and_then(|leaf| parse_shallow(leaf));
-            let issuers = issuers_among(trusted, &chain);
-            if leaf.is_some_and(|leaf| is_key_of(&key, &leaf)) && !issuers.is_empty() {
+            // A probe proves only the nearest CAs, so those above them still get their own.
+            let issuers = (1..=chain.len())
+                .filter_map(|length| Some(issuers_among(trusted, chain.get(..length)?)))
+                .find(|issuers| !issuers.is_empty());
+            if leaf.is_some_and(|leaf| is_key_of(&key, &leaf))
+                && let Some(issuers) = issuers
+            {
                 pem += &to_pem(&chain);
                 covered.extend(issuers);
             }

@@ -2,6 +2,7 @@
 
 mod callers;
 mod changes;
+mod cross_signed;
 mod failing_reviews;
 mod rotation;
 mod trail;

@@ -126,7 +126,7 @@ async fn set_up(plane: &K3sLikeCluster) -> (RunningGateway, [Authority; 2]) {
     (plane.set_up("rotated", &options).await.0, cas)
 }
 
-fn replace(plane: &K3sLikeCluster, name: &str, text: &str) {
+pub(super) fn replace(plane: &K3sLikeCluster, name: &str, text: &str) {
     fs::write(plane.path("next"), text).unwrap();
     fs::rename(plane.path("next"), plane.path(name)).unwrap();
 }
