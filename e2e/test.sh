@@ -201,6 +201,7 @@ all)
     find_unrunnable_replica_tests
     optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
     has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
+    has_tools "the chart's releases" helm && include deploy::releases
     has_tools 'the chart in mode inCluster' helm &&
         include_if deploy::in_cluster 'a mount namespace' unshare --map-root-user --mount true
     has_tools 'an ordinary day' helm && include an_ordinary_day

@@ -15,7 +15,7 @@ spec:
   priority: 2000001000
   automountServiceAccountToken: false
   # Longer than shutdownDelay plus drainTimeout.
-  terminationGracePeriodSeconds: 60
+  terminationGracePeriodSeconds: 90
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532

@@ -4,4 +4,5 @@ description: A gateway for kube-apiserver with rate limits, circuit breakers, a 
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
+# Sluice supports 1.29 and newer. This is lower so that existing releases can still be upgraded.
 kubeVersion: ">=1.27.0-0"

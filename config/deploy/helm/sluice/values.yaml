@@ -1,13 +1,21 @@
 # controlPlane: on the control-plane nodes of your own cluster, with the files of `sluice init`.
 # inCluster: an ordinary Deployment with its own CA and service account, for pods that are labelled
-# sluice.io/gateway=on. It works on managed clusters, and needs Kubernetes 1.36.
+# sluice.io/gateway=on. It works on managed clusters.
 mode: controlPlane
+
+# 2: the drain of `sluice init` (50 s) and, in mode inCluster, its automatic cache, Secrets included.
+# 1: a drain of 30 s, and a cache of pods, ConfigMaps, nodes and EndpointSlices.
+# If unset, an installation gets the newest, and an upgrade keeps what the release has. Set it if you
+# use `helm template` or Argo CD, for which every rendering is an installation.
+# defaultsVersion: 2
 
 image:
   # No image is published. Load or push the one that `make dist` writes, and name it here.
   repository: sluice
   # Defaults to the chart's appVersion.
   tag: ""
+  # As sha256:HEX. It takes the place of the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -20,6 +28,17 @@ imagePullSecrets: []
 # admin-ca.crt and, to notice a retired CA, client-ca-probe.crt and client-ca-probe.key. Rules
 # refer to them as ../tls/NAME. In mode inCluster, the chart creates it.
 tlsSecret: sluice-tls
+
+# Existing Secrets with tls.crt, tls.key and ca.crt, as cert-manager writes them. Each takes the
+# place of some files of tlsSecret. In mode inCluster, they need inCluster.gatewayCA.
+certificateSecrets:
+  # server.crt and server.key, and in mode inCluster ca.crt.
+  server: ""
+  # admin-server.crt, admin-server.key and admin-ca.crt. That CA also verifies the operators, so
+  # give it an issuer of its own.
+  admin: ""
+  # gateway.crt and gateway.key. Only for mode controlPlane.
+  gateway: ""
 
 cluster:
   # The UpstreamCluster's name.
@@ -53,11 +72,12 @@ inCluster:
   # Which files of the chart's rules directory to use. Your own file of the same name replaces one,
   # and so does your own CachePolicy or OverloadPolicy. Guards can read every object, Secrets too.
   defaultRules: [cache, overload, guards]
-  # The admission policy that sends labelled pods to the gateway. Without it, Kubernetes 1.29 is enough.
+  # The admission policy that sends labelled pods to the gateway. Needs Kubernetes 1.36.
   admission: true
-  # Your own CA certificates, as PEM. The chart then creates no certificates, and tlsSecret must have
-  # ca.crt, server.crt, server.key, admin-ca.crt, admin-server.crt and admin-server.key. Set this if the chart
-  # is rendered without access to the cluster, as by Argo CD, or each rendering makes a new CA.
+  # Your own CA certificates, as PEM. The chart then creates no certificates, and tlsSecret or
+  # certificateSecrets must provide ca.crt, server.crt, server.key, admin-ca.crt, admin-server.crt and
+  # admin-server.key. Set this if the chart is rendered without access to the cluster, as by Argo CD,
+  # or each rendering makes a new CA.
   gatewayCA: ""
   # The cluster's CA certificates, which pods go on trusting. The default is the ConfigMap
   # kube-root-ca.crt, read by Helm or, failing that, by the admission policy.
@@ -122,13 +142,25 @@ resources:
   limits: { memory: 2Gi }
 
 # Longer than shutdownDelay plus drainTimeout.
-terminationGracePeriodSeconds: 60
+terminationGracePeriodSeconds: 90
 # The default is system-cluster-critical, and none in mode inCluster.
 # priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
 # This entry matches the label with any value, and is ignored in mode inCluster.
 nodeSelector:
   node-role.kubernetes.io/control-plane: ""
 # By default the DaemonSet tolerates every taint, as kube-proxy does. A Deployment tolerates that of
 # control-plane nodes, and none in mode inCluster. publishService adds those of a node without a network.
 # tolerations: []
+# Applies in addition to the chart's own, which keeps the pods on control-plane nodes and gives each
+# hostPath to one replica.
+affinity: {}
+# Replaces the default, which spreads replicas over nodes if possible. An entry without a
+# labelSelector selects the gateway's pods.
+topologySpreadConstraints: []
+
+# For further files that the configuration or the rules name. The check before an upgrade mounts them
+# too, but gets an emptyDir in place of a claim that is not readOnly.
+extraVolumes: []
+extraVolumeMounts: []

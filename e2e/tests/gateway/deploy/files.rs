@@ -8,7 +8,7 @@ use sluice_e2e::sluice::binary;
 
 use super::{deploy, fails_with, read, repository, succeeds, tool};
 
-fn yaml_files(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn yaml_files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
     let found = paths.flat_map(|path| match path.is_dir() {
         true => yaml_files(&path),
@@ -82,6 +82,11 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("mode=inCluster,observe={bin}", "observe"),
         ("service.clusterIP=None", "clusterIP"),
         ("stateClaim.storageClassName=a", "resources"),
+        ("image.digest=latest", "digest"),
+        ("defaultsVersion=3", "defaultsVersion"),
+        (r"podLabels.app\.kubernetes\.io/name=a", "selects its pods"),
+        ("mode=inCluster,certificateSecrets.server=a", "gatewayCA"),
+        ("mode=inCluster,certificateSecrets.gateway=a", "its service"),
     ] {
         fails_with(&mut helm("template", values), expected);
     }
@@ -212,6 +217,34 @@ fn helm_says_how_much_memory_a_replica_needs() {
         ),
     ];
     assert_renderings(dir.path(), &cases);
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn helm_fits_the_defaults_to_the_cluster_and_warns_of_a_short_grace_period() {
+    let dir = tempfile::tempdir().unwrap();
+    let (warning, drain) = ("still draining", "drainTimeout: 50s");
+    let cases: [(&str, &[&str], &[&str]); 4] = [
+        ("--set=mode=controlPlane", &[drain], &[warning]),
+        ("--set=config.drainTimeout=1m25s", &["take 90 s"], &[drain]),
+        (
+            "--set=mode=inCluster,defaultsVersion=1,terminationGracePeriodSeconds=40",
+            &["resources: [pods, configmaps"],
+            &["automatic:", drain, warning],
+        ),
+        (
+            "--set=certificateSecrets.admin=own,serviceMonitor.enabled=true,admin.readOnlyUsers={a}",
+            &[r#"{ name: "own", key: ca.crt }"#],
+            &["key: admin-ca.crt"],
+        ),
+    ];
+    assert_renderings(dir.path(), &cases);
+    for (version, is_off) in [("1.30.9-eks-1", true), ("1.31.0-gke.1", false)] {
+        let mut helm = tool("helm", dir.path());
+        helm.arg("template").arg(deploy("helm/sluice"));
+        let objects = succeeds(helm.args(["--set=mode=inCluster", "--kube-version", version]));
+        assert_eq!(objects.contains(r#"mode: "off""#), is_off, "{version}");
+    }
 }
 
 /// Each case has Helm's flags, and what the objects and notes must and must not contain.

@@ -73,9 +73,22 @@ impl MountedPod {
             return keys.map(|(key, it)| (key, text(&it, "").into())).collect();
         }
         if let Some(secret) = source.get("secret") {
-            let name = text(secret, "/secretName");
-            let read = |key: String| (key.clone(), secret_key(kubectl, namespace, name, &key));
-            return keys("secret", name).map(|(key, _)| read(key)).collect();
+            let name = text(secret.get("secretName").or(secret.get("name")).unwrap(), "");
+            let get = ["-n", namespace, "get", "secret", name];
+            if secret.get("optional") == Some(&Value::Bool(true))
+                && !kubectl.run(&get).status.success()
+            {
+                return Vec::new();
+            }
+            let read = |key: &str, path: &str| {
+                (path.to_owned(), secret_key(kubectl, namespace, name, key))
+            };
+            return match items(secret, "/items") {
+                [] => (keys("secret", name).map(|(key, _)| read(&key, &key))).collect(),
+                listed => (listed.iter())
+                    .map(|item| read(text(item, "/key"), text(item, "/path")))
+                    .collect(),
+            };
         }
         if let Some(token) = source.get("serviceAccountToken") {
             let account = text(&self.pod, "/spec/serviceAccountName");

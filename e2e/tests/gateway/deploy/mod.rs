@@ -8,6 +8,7 @@ mod files;
 mod in_cluster;
 mod kubelet;
 mod metrics;
+mod releases;
 mod roles;
 
 use std::path::{Path, PathBuf};

@@ -1,8 +1,31 @@
+{{- $isAutomatic := ge (include "sluice.defaultsVersion" . | int) 2 -}}
 apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
 metadata: {name: default}
 spec:
   cluster: {{ .Values.cluster.name | quote }}
+  {{- if and $isAutomatic (semverCompare "<1.31.0-0" .Capabilities.KubeVersion.Version) }}
+  mode: "off"    # the watch cache needs Kubernetes 1.31
+  {{- else }}
   mode: {{ include "sluice.ruleMode" (list . "cache") }}
+  {{- end }}
+  {{- if $isAutomatic }}
+  resources:    # from their first read
+  - pods
+  - nodes
+  - namespaces
+  - configmaps
+  - secrets    # held unencrypted in the gateway's memory
+  - services
+  - endpointslices.discovery.k8s.io
+  - csidrivers.storage.k8s.io
+  - runtimeclasses.node.k8s.io
+  {{- if .Capabilities.APIVersions.Has "networking.k8s.io/v1/ServiceCIDR" }}
+  - servicecidrs.networking.k8s.io
+  {{- end }}
+  automatic: true    # any other, while that saves the apiservers more than it costs
+  batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
+  {{- else }}
   resources: [pods, configmaps, nodes, endpointslices.discovery.k8s.io]
+  {{- end }}
   memoryLimit: 1Gi    # a resource that does not fit is forwarded

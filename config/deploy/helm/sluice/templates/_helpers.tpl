@@ -24,6 +24,17 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ include "sluice.name" . }}.{{ .Release.Namespace }}
 {{- end }}
 
+{{/* An upgrade keeps the release's. It is stored in the cluster, because Helm stores no defaults. */}}
+{{- define "sluice.defaultsVersion" -}}
+{{- if .Values.defaultsVersion }}
+{{- .Values.defaultsVersion }}
+{{- else if .Release.IsInstall }}
+{{- 2 }}
+{{- else }}
+{{- lookup "v1" "ConfigMap" .Release.Namespace (print (include "sluice.name" .) "-config") | dig "metadata" "annotations" "sluice.io/defaults-version" 1 }}
+{{- end }}
+{{- end }}
+
 {{/* Paths are relative to /etc/sluice/config. */}}
 {{- define "sluice.generatedConfig" -}}
 apiVersion: sluice.io/v1alpha1
@@ -59,6 +70,9 @@ audit: { path: ../state/audit.log }
 shutdownDelay: {{ empty $isAlone | ternary "5s" "0s" }}
 {{- if $isAlone }}
 singleGateway: true
+{{- end }}
+{{- if ge (include "sluice.defaultsVersion" . | int) 2 }}
+drainTimeout: 50s
 {{- end }}
 {{- end }}
 

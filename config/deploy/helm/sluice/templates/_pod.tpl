@@ -20,7 +20,11 @@
 {{- end }}
 
 {{- define "sluice.image" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $version := print ":" (.Values.image.tag | default .Chart.AppVersion) }}
+{{- with .Values.image.digest }}
+{{- $version = print "@" . }}
+{{- end -}}
+image: {{ print .Values.image.repository $version | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
@@ -77,11 +81,50 @@ securityContext:
   seccompProfile: { type: RuntimeDefault }
 {{- end }}
 
-{{- define "sluice.nodeAffinity" -}}
-nodeAffinity:
-  requiredDuringSchedulingIgnoredDuringExecution:
-    nodeSelectorTerms:
-    - matchExpressions: [{ key: node-role.kubernetes.io/control-plane, operator: Exists }]
+{{/* The given affinity, narrowed to control-plane nodes if the pods belong there. As JSON. */}}
+{{- define "sluice.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- if (include "sluice.layout" . | fromJson).onControlPlane }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $role := dict "key" "node-role.kubernetes.io/control-plane" "operator" "Exists" }}
+{{- /* A node needs to match only one term, so each gets the expression. */}}
+{{- $terms := dig "nodeAffinity" $required "nodeSelectorTerms" list $affinity | default (list dict) }}
+{{- range $terms }}
+{{- $_ := set . "matchExpressions" (append (.matchExpressions | default list) $role) }}
+{{- end }}
+{{- $_ := set $affinity "nodeAffinity" (set ($affinity.nodeAffinity | default dict) $required (dict "nodeSelectorTerms" $terms)) }}
+{{- end }}
+{{- toJson $affinity }}
+{{- end }}
+
+{{/* The source of /etc/sluice/tls: tlsSecret, and over it the files of certificateSecrets. */}}
+{{- define "sluice.tlsVolume" -}}
+{{- $inCluster := include "sluice.inCluster" . }}
+{{- $secrets := .Values.certificateSecrets | default dict }}
+{{- if or $secrets.server $secrets.admin $secrets.gateway -}}
+projected:
+  defaultMode: 288 # 0440
+  sources:
+  - secret:
+      name: {{ .Values.tlsSecret | quote }}
+      optional: {{ and $inCluster $secrets.server $secrets.admin | empty | not }}
+  {{- range $key, $file := dict "server" "server" "admin" "admin-server" "gateway" "gateway" }}
+  {{- with get $secrets $key }}
+  - secret:
+      name: {{ quote . }}
+      items:
+      - { key: tls.crt, path: {{ $file }}.crt }
+      - { key: tls.key, path: {{ $file }}.key }
+      {{- if eq $key "admin" }}
+      - { key: ca.crt, path: admin-ca.crt }
+      {{- else if $inCluster }}
+      - { key: ca.crt, path: ca.crt }
+      {{- end }}
+  {{- end }}
+  {{- end }}
+{{- else -}}
+secret: { secretName: {{ .Values.tlsSecret | quote }}, defaultMode: 288 } # 0440
+{{- end }}
 {{- end }}
 
 {{- define "sluice.volumeMounts" -}}
@@ -91,5 +134,8 @@ nodeAffinity:
 - { name: state, mountPath: /etc/sluice/state }
 {{- if include "sluice.inCluster" . }}
 - { name: account, mountPath: /etc/sluice/account, readOnly: true }
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+- {{ toJson . }}
 {{- end }}
 {{- end }}

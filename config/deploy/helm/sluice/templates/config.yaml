@@ -17,12 +17,26 @@
 {{- if and (or .Values.cluster.endpoints .Values.cluster.spec) (hasKey .Values.rules "cluster") }}
 {{- fail "rules.cluster replaces cluster.endpoints and cluster.spec; keep one or the other" }}
 {{- end }}
+{{- $secrets := .Values.certificateSecrets | default dict }}
+{{- if and $inCluster $secrets.gateway }}
+{{- fail "certificateSecrets.gateway needs mode=controlPlane; in mode inCluster, the gateway uses its service account" }}
+{{- end }}
+{{- if and $inCluster (or $secrets.server $secrets.admin) (not .Values.inCluster.gatewayCA) }}
+{{- fail "in mode inCluster, certificateSecrets needs inCluster.gatewayCA: the CA of the server's certificate, which pods must trust" }}
+{{- end }}
+{{- range keys (include "sluice.selector" . | fromYaml) }}
+{{- if hasKey ($.Values.podLabels | default dict) . }}
+{{- fail (printf "podLabels must not set %s, by which the chart selects its pods" .) }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "sluice.name" . }}-config
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
+  annotations:
+    sluice.io/defaults-version: {{ include "sluice.defaultsVersion" . | quote }}
 data:
   sluice.yaml: |
     {{- include "sluice.config" . | nindent 4 }}

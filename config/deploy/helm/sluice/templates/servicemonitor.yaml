@@ -28,5 +28,9 @@ spec:
     tlsConfig:
       serverName: {{ .Values.serviceMonitor.serverName | quote }}
       ca:
+        {{- with (.Values.certificateSecrets).admin }}
+        secret: { name: {{ quote . }}, key: ca.crt }
+        {{- else }}
         secret: { name: {{ .Values.tlsSecret | quote }}, key: admin-ca.crt }
+        {{- end }}
 {{- end }}

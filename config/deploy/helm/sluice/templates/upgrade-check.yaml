@@ -43,13 +43,14 @@ spec:
   template:
     metadata:
       # Not the gateway's labels, which its Services select.
-      labels: { app.kubernetes.io/name: sluice-check }
+      labels: {{ merge (dict "app.kubernetes.io/name" "sluice-check") (.Values.podLabels | default dict) | toJson }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       restartPolicy: Never
       {{- include "sluice.podSettings" . | nindent 6 }}
-      {{- if (include "sluice.layout" . | fromJson).onControlPlane }}
-      affinity: {{- include "sluice.nodeAffinity" . | nindent 8 }}
+      {{- /* An anti-affinity to the gateways could leave it no node. */}}
+      {{- with pick (include "sluice.affinity" . | fromJson) "nodeAffinity" }}
+      affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
       - name: check
@@ -67,7 +68,19 @@ spec:
       - name: rules
         configMap: { name: {{ $name }}-rules }
       - name: tls
-        secret: { secretName: {{ empty $issuesCertificates | ternary .Values.tlsSecret $name | quote }}, defaultMode: 288 } # 0440
+        {{- if $issuesCertificates }}
+        secret: { secretName: {{ quote $name }}, defaultMode: 288 } # 0440
+        {{- else }}
+        {{- include "sluice.tlsVolume" . | nindent 8 }}
+        {{- end }}
+      {{- range .Values.extraVolumes }}
+      {{- /* A gateway on another node may hold the claim. */}}
+      {{- if and .persistentVolumeClaim (not .persistentVolumeClaim.readOnly) }}
+      - {{ dict "name" .name "emptyDir" dict | toJson }}
+      {{- else }}
+      - {{ toJson . }}
+      {{- end }}
+      {{- end }}
       - name: state
         emptyDir: {}
       {{- if $inCluster }}

@@ -7,7 +7,18 @@
 {{- fail "stateClaim replaces stateVolume; keep one or the other" }}
 {{- end }}
 {{- /* On the host network, the ports already keep the replicas apart. */}}
-{{- $needsAntiAffinity := and $state.hostPath (not $layout.hostNetwork) (gt $replicas 1) -}}
+{{- $needsAntiAffinity := and $state.hostPath (not $layout.hostNetwork) (gt $replicas 1) }}
+{{- $selector := dict "matchLabels" (include "sluice.selector" . | fromYaml) }}
+{{- $affinity := include "sluice.affinity" . | fromJson }}
+{{- if $needsAntiAffinity }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $terms := append (dig "podAntiAffinity" $required list $affinity) (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+{{- $_ := set $affinity "podAntiAffinity" (set ($affinity.podAntiAffinity | default dict) $required $terms) }}
+{{- end }}
+{{- $spread := .Values.topologySpreadConstraints }}
+{{- if not (or $spread $perNode) }}
+{{- $spread = list (dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway") }}
+{{- end -}}
 
 apiVersion: apps/v1
 kind: {{ $layout.kind }}
@@ -40,7 +51,7 @@ spec:
   {{- end }}
   template:
     metadata:
-      labels: {{- include "sluice.labels" . | nindent 8 }}
+      labels: {{- merge (deepCopy (.Values.podLabels | default dict)) (include "sluice.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # Not the rules, which reload.
         checksum/config: {{ include "sluice.config" . | sha256sum | quote }}
@@ -53,26 +64,14 @@ spec:
       serviceAccountName: {{ include "sluice.name" . }}
       {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      {{- if or $layout.onControlPlane $needsAntiAffinity }}
-      affinity:
-        {{- if $layout.onControlPlane }}
-        {{- include "sluice.nodeAffinity" . | nindent 8 }}
-        {{- end }}
-        {{- if $needsAntiAffinity }}
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-          - topologyKey: kubernetes.io/hostname
-            labelSelector:
-              matchLabels: {{- include "sluice.selector" . | nindent 16 }}
-        {{- end }}
+      {{- with $affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- if not $perNode }}
+      {{- with $spread }}
       topologySpreadConstraints:
-      - maxSkew: 1
-        topologyKey: kubernetes.io/hostname
-        whenUnsatisfiable: ScheduleAnyway
-        labelSelector:
-          matchLabels: {{- include "sluice.selector" . | nindent 12 }}
+      {{- range . }}
+      - {{ hasKey . "labelSelector" | ternary . (merge (dict "labelSelector" $selector) .) | toJson }}
+      {{- end }}
       {{- end }}
       {{- if $state.hostPath }}
       # The kubelet creates a hostPath for root, and ignores fsGroup there.
@@ -126,7 +125,10 @@ spec:
       - name: rules
         configMap: { name: {{ include "sluice.name" . }}-rules }
       - name: tls
-        secret: { secretName: {{ .Values.tlsSecret | quote }}, defaultMode: 288 } # 0440
+        {{- include "sluice.tlsVolume" . | nindent 8 }}
+      {{- range .Values.extraVolumes }}
+      - {{ toJson . }}
+      {{- end }}
       {{- with $state }}
       - name: state
         {{- toYaml . | nindent 8 }}

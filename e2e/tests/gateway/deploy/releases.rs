@@ -1,0 +1,289 @@
+//! Releases of the chart on a real apiserver: their defaults beside those of `init`, what an upgrade
+//! keeps, and the values for the pod.
+#![expect(clippy::indexing_slicing, reason = "tests fail loudly")]
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use sluice_e2e::kubectl::{Credential, Kubectl};
+use sluice_e2e::parts::Parts;
+use sluice_e2e::sluice::binary;
+use sluice_e2e::stack::Stack;
+
+use super::files::yaml_files;
+use super::kubelet::MountedPod;
+use super::{deploy, items, json_of, read, repository, stack, succeeds, text, tool};
+
+/// After the drain, the gateway cuts off requests and flushes its audit log.
+const EXIT_SECONDS: u64 = 6;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+struct Cluster {
+    stack: Stack,
+    kubectl: Kubectl,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs helm"]
+async fn the_chart_equals_init_and_takes_the_usual_values() {
+    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut stack = stack(&parts, dir.path(), None, "admin:\n");
+    stack.start().await;
+    let (port, admin) = (
+        stack.apiservers[0].port,
+        Credential::Certificate(&stack.pki.admin),
+    );
+    let ca = &stack.pki.authority.ca;
+    let kubectl = Kubectl::new(&parts, dir.path(), "direct", port, ca, &admin);
+    let cluster = Cluster { stack, kubectl };
+    cluster.create(&json!({"apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "extra"}, "data": {"ca.crt": "text"}}));
+
+    cluster.init("single", "");
+    cluster.init("published", "--publish-service");
+    cluster.helm("install", "--set=mode=inCluster,inCluster.admission=false");
+    the_defaults_are_those_of_init(&cluster);
+    every_grace_period_outlasts_every_shutdown(&cluster);
+    an_upgrade_keeps_the_defaults(&cluster);
+    secrets_of_cert_manager_are_mounted(&cluster);
+    the_pod_takes_the_usual_values(&cluster);
+}
+
+impl Cluster {
+    fn create(&self, object: &Value) {
+        (self.kubectl).ok_with(&["create", "-f", "-"], &object.to_string());
+    }
+
+    fn init(&self, out: &str, options: &str) {
+        let (stack, mut init) = (&self.stack, Command::new(binary()));
+        fs::write(stack.dir.join("ca.key"), stack.pki.authority.key_pem()).unwrap();
+        let port = stack.apiservers[0].port;
+        let line = format!(
+            "init --name kubernetes --out {out} --apiserver https://127.0.0.1:{port} --ca-key ca.key {options} --ca-cert"
+        );
+        init.args(line.split_whitespace());
+        init.arg(&stack.pki.authority.ca).current_dir(&stack.dir);
+        succeeds(init.env("KUBECONFIG", &self.kubectl.config));
+    }
+
+    /// No kubelet would run the check before an upgrade.
+    fn helm(&self, verb: &str, flags: &str) -> String {
+        let mut helm = tool("helm", &self.stack.dir);
+        helm.env("KUBECONFIG", &self.kubectl.config);
+        helm.args([verb, "sluice"]).arg(deploy("helm/sluice"));
+        helm.args((verb == "upgrade").then_some("--no-hooks"));
+        succeeds(helm.args(flags.split_whitespace()))
+    }
+
+    /// Returns the pods of the workload and of the check before an upgrade.
+    fn upgrade(&self, kind: &str, values: &Value) -> [Value; 2] {
+        fs::write(self.stack.dir.join("values.json"), values.to_string()).unwrap();
+        self.helm("upgrade", "-f values.json");
+        let flags = "-f values.json --is-upgrade -s templates/upgrade-check.yaml";
+        let hooks = self.helm("template", flags);
+        let job = hooks
+            .split("\n---\n")
+            .find(|hook| hook.contains("kind: Job"));
+        let create = ["create", "--dry-run=server", "-ojson", "-f", "-"];
+        let job = serde_json::from_str(&self.kubectl.ok_with(&create, job.unwrap())).unwrap();
+        [json_of(&self.kubectl, &["get", kind, "sluice"]), job].map(|object: Value| {
+            let mut pod = object["spec"]["template"].clone();
+            pod["metadata"]["namespace"] = json!("default");
+            pod
+        })
+    }
+
+    /// The release's configuration file, and the spec of its cache.
+    fn installed(&self) -> [Value; 2] {
+        let file = |map, file: &str| {
+            let map = json_of(&self.kubectl, &["get", "configmap", map]);
+            yaml(text(&map["data"][file], ""))
+        };
+        let cache = file("sluice-rules", "cache.yaml");
+        [file("sluice-config", "sluice.yaml"), cache["spec"].clone()]
+    }
+
+    fn site(&self, file: &str) -> Value {
+        yaml(&read(self.stack.dir.join(file)))
+    }
+}
+
+fn yaml(text: &str) -> Value {
+    serde_saphyr::from_str(text).unwrap()
+}
+
+fn the_defaults_are_those_of_init(cluster: &Cluster) {
+    let [config, mut cache] = cluster.installed();
+    let site = cluster.site("published/sluice.yaml");
+    for key in ["shutdownDelay", "drainTimeout"] {
+        assert_eq!(text(&config[key], ""), site[key], "{key}");
+    }
+    let mut of_init = cluster.site("single/rules/cache.yaml")["spec"].clone();
+    // Only `init` can see the apiservers' authorizers.
+    of_init.as_object_mut().unwrap().remove("authorization");
+    let mode = cache.as_object_mut().unwrap().remove("mode");
+    assert_eq!(mode.unwrap(), "enforce");
+    assert_eq!(cache, of_init);
+    assert_eq!(cache["automatic"], true);
+}
+
+/// The values of a key in a file, in seconds.
+fn seconds(text: &str, key: &str) -> Vec<u64> {
+    let lines = text.lines().map(str::trim_start);
+    let values = lines.filter_map(|line| line.strip_prefix(key)?.split_whitespace().next());
+    let parse = |value: &str| value.trim_end_matches('s').parse().unwrap();
+    values.map(parse).collect()
+}
+
+/// Any site or example may run under any supervisor, and take a delay from the manual.
+fn every_grace_period_outlasts_every_shutdown(cluster: &Cluster) {
+    let chart = cluster.helm("template", "");
+    let pages = fs::read_dir(repository("docs")).unwrap();
+    let mut files: Vec<_> = pages.map(|page| page.unwrap().path()).collect();
+    files.retain(|file| file.extension().is_some_and(|suffix| suffix == "md"));
+    files.extend(yaml_files(&repository("config/examples")));
+    let sites = ["single", "published"];
+    files.extend(sites.map(|site| cluster.stack.dir.join(site).join("sluice.yaml")));
+    let all = files.iter().map(read).collect::<Vec<_>>().join("\n") + &chart;
+    let longest = |key| seconds(&all, key).into_iter().max().unwrap();
+    let needed = longest("shutdownDelay:") + longest("drainTimeout:") + EXIT_SECONDS;
+    let grace = "terminationGracePeriodSeconds:";
+    for (file, key) in [
+        (chart, grace),
+        (read(deploy("static-pod.yaml")), grace),
+        (read(deploy("systemd/sluice.service")), "TimeoutStopSec="),
+    ] {
+        let allowed = seconds(&file, key)[0];
+        assert!(allowed > needed, "{needed} s do not fit in:\n{file}");
+    }
+}
+
+fn an_upgrade_keeps_the_defaults(cluster: &Cluster) {
+    let values = "--set=mode=inCluster,inCluster.admission=false";
+    let upgrades_keep = |expected: &[Value; 2]| {
+        for flags in [&format!("--reset-values {values}"), "--reuse-values"] {
+            cluster.helm("upgrade", flags);
+            assert_eq!(&cluster.installed(), expected, "{flags}");
+        }
+    };
+    let new = cluster.installed();
+    upgrades_keep(&new);
+
+    // A release of a chart that had no such annotation.
+    cluster.helm("upgrade", &format!("{values},defaultsVersion=1"));
+    let annotation = "sluice.io/defaults-version-";
+    (cluster.kubectl).ok(&["annotate", "configmap", "sluice-config", annotation]);
+    let old = cluster.installed();
+    assert!(old[0]["drainTimeout"].is_null() && old[1]["automatic"].is_null());
+    upgrades_keep(&old);
+
+    cluster.helm("upgrade", "--reuse-values --set=defaultsVersion=2");
+    upgrades_keep(&new);
+}
+
+/// Mounts the volumes, except the service account's, and compares the certificates.
+#[track_caller]
+fn mount(cluster: &Cluster, mut pod: Value, expected: &[(&str, &Path)]) -> MountedPod {
+    let mounts = pod["spec"]["containers"][0]["volumeMounts"].as_array_mut();
+    mounts.unwrap().retain(|mount| mount["name"] != "account");
+    let pod = MountedPod::new(&cluster.kubectl, pod, &cluster.stack.dir.join("pod"));
+    for (name, source) in expected {
+        let mounted = read(pod.path("/etc/sluice/tls").join(name));
+        assert_eq!(mounted, read(source), "{name}");
+    }
+    pod
+}
+
+fn secrets_of_cert_manager_are_mounted(cluster: &Cluster) {
+    let authority = &cluster.stack.pki.authority;
+    let ca = authority.ca.as_path();
+    let [server, admin, gateway] = ["for-server", "for-admin", "for-gateway"].map(|name| {
+        let leaf = authority.issue(name, &[], &[]);
+        let data =
+            json!({"tls.crt": read(&leaf.cert), "tls.key": read(&leaf.key), "ca.crt": read(ca)});
+        cluster.create(
+            &json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+            "metadata": {"name": name}, "stringData": data}),
+        );
+        leaf
+    });
+    let listeners = [
+        ("server.crt", server.cert.as_path()),
+        ("server.key", &server.key),
+        ("admin-server.crt", &admin.cert),
+        ("admin-server.key", &admin.key),
+        ("admin-ca.crt", ca),
+    ];
+    let mut secrets = json!({"server": "for-server", "admin": "for-admin"});
+    let values = json!({"mode": "inCluster", "certificateSecrets": secrets,
+        "inCluster": {"admission": false, "gatewayCA": read(ca)}});
+    let [pod, _] = cluster.upgrade("deployment", &values);
+    mount(cluster, pod, &[&listeners[..], &[("ca.crt", ca)]].concat());
+
+    let files = cluster.stack.dir.join("single/tls");
+    let files = format!("--from-file={}", files.display());
+    (cluster.kubectl).ok(&["create", "secret", "generic", "site", &files]);
+    secrets["gateway"] = json!("for-gateway");
+    let values = json!({"tlsSecret": "site", "certificateSecrets": secrets});
+    let [pod, check] = cluster.upgrade("daemonset", &values);
+    assert_eq!(pod["spec"]["volumes"][2], check["spec"]["volumes"][2]);
+    let expected = [&listeners[..], &[("gateway.crt", &gateway.cert)]].concat();
+    let config = mount(cluster, pod, &expected).config();
+    let mut check = Command::new(binary());
+    succeeds(check.args(["check", "--config"]).arg(config));
+}
+
+fn the_pod_takes_the_usual_values(cluster: &Cluster) {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    let zone = |name| json!({"key": "zone", "operator": "In", "values": [name]});
+    let terms = ["a", "b"].map(|name| json!({"matchExpressions": [zone(name)]}));
+    let apart = json!({"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "db"}}});
+    let values = json!({
+        "tlsSecret": "site",
+        "hostNetwork": false,
+        "cluster": {"endpoints": ["https://127.0.0.1:1"]},
+        "stateVolume": {"hostPath": {"path": "/state"}},
+        "image": {"digest": digest},
+        "podLabels": {"team": "1", "enabled": "true"},
+        "affinity": {
+            "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": terms}},
+            "podAntiAffinity": {REQUIRED: [apart]},
+        },
+        "topologySpreadConstraints":
+            [{"maxSkew": 2, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
+        "extraVolumes": [
+            {"name": "extra", "configMap": {"name": "extra"}},
+            {"name": "logs", "persistentVolumeClaim": {"claimName": "logs"}},
+        ],
+        "extraVolumeMounts":
+            [{"name": "extra", "mountPath": "/extra"}, {"name": "logs", "mountPath": "/logs"}],
+    });
+    let [pod, check] = cluster.upgrade("deployment", &values);
+    let role = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
+    let narrowed = ["a", "b"].map(|name| json!({"matchExpressions": [zone(name), role]}));
+    for pod in [&pod, &check] {
+        let (spec, labels) = (&pod["spec"], &pod["metadata"]["labels"]);
+        assert!(labels["team"] == "1" && labels["enabled"] == "true");
+        assert_eq!(spec["containers"][0]["image"], format!("sluice@{digest}"));
+        let required = &spec["affinity"]["nodeAffinity"][REQUIRED];
+        assert_eq!(required["nodeSelectorTerms"], json!(narrowed));
+        let mounts = items(spec, "/containers/0/volumeMounts");
+        assert_eq!(mounts.last().unwrap()["mountPath"], "/logs");
+    }
+    let has_claim = |pod: &Value| pod.to_string().contains("claimName");
+    assert!(has_claim(&pod) && !has_claim(&check));
+    assert!(check["spec"]["affinity"]["podAntiAffinity"].is_null());
+    let anti_affinity = &pod["spec"]["affinity"]["podAntiAffinity"][REQUIRED];
+    assert_eq!(anti_affinity[0], apart);
+    assert_eq!(anti_affinity[1]["topologyKey"], "kubernetes.io/hostname");
+    let spread = items(&pod, "/spec/topologySpreadConstraints");
+    assert!(spread.len() == 1 && spread[0]["maxSkew"] == 2, "{spread:?}");
+    let selector = &anti_affinity[1]["labelSelector"];
+    assert_eq!(&spread[0]["labelSelector"], selector);
+    let pod = mount(cluster, pod, &[]);
+    assert_eq!(read(pod.path("/extra/ca.crt")), "text");
+}
