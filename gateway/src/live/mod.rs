@@ -7,7 +7,7 @@
 pub(crate) mod admission;
 mod authorizers;
 pub(crate) mod ca_probe;
-mod cache;
+pub(crate) mod cache;
 pub(crate) mod certificates;
 pub(crate) mod client_cas;
 pub(crate) mod identity;
@@ -194,10 +194,20 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             let line = format!("{} authenticates the gateway as {user}", visit.endpoint);
             report.passed.push(line);
         }
-        if let Some((api, _)) = visit.session.as_ref().filter(|_| needs.authorizes_locally) {
-            let finding = authorizers::check(api, &visit.endpoint).await;
+        let (Some((api, _)), endpoint) = (&visit.session, &visit.endpoint) else {
+            continue;
+        };
+        if needs.authorizes_locally {
+            let finding = authorizers::check(api, endpoint).await;
             report.findings.extend(finding);
         }
+        Box::pin(cache::check_support(
+            api,
+            endpoint,
+            &needs.cache,
+            &mut report,
+        ))
+        .await;
     }
     let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
     report.findings.extend(of_cas);

@@ -223,7 +223,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
             path("rules")
         ));
     }
-    if !args.no_cache_secrets {
+    if !args.no_cache_secrets && survey.no_cache.is_none() {
         notes.push(
             "the watch cache holds every Secret in the gateway's memory; leave them out with --no-cache-secrets".to_owned(),
         );

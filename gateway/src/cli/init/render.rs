@@ -221,7 +221,10 @@ fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => "  - servicecidrs.networking.k8s.io\n",
         false => "",
     };
-    let mode = with_modes("POLICY_MODE\n", args);
+    let mode = match survey.no_cache {
+        Some(reason) => format!("  mode: off    # {reason}\n"),
+        None => with_modes("POLICY_MODE\n", args),
+    };
     let limit = survey.size.cache_limit();
     let is_local = survey.has_only_node_and_rbac;
     format!(

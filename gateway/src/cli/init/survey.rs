@@ -24,6 +24,7 @@ use super::pki::names_in;
 use super::sizing::ClusterSize;
 use crate::cli::kubeconfig::{KubeconfigTarget, TargetError};
 use crate::direct_api::{Api, items, strings, text};
+use crate::live::cache::{self, Unsupported};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
 use crate::live::{certificates, until_probed};
@@ -91,6 +92,8 @@ pub(super) struct Survey {
     pub(super) has_only_node_and_rbac: bool,
     pub(super) has_service_cidrs: bool,
     pub(super) has_admission_policies: bool,
+    /// Set if the cluster cannot support the watch cache.
+    pub(super) no_cache: Option<Unsupported>,
     pub(super) size: ClusterSize,
     /// The apiservers that respond, with the administrator's credential.
     pub(super) reached: Option<ClusterSpec>,
@@ -202,6 +205,7 @@ impl Survey {
         let mut reached = survey.find(args, &api, &seed, server.as_deref()).await?;
         (survey.names).extend(named_server(target.server()).map(|it| it.host().to_owned()));
         survey.read_names(&reached).await;
+        Box::pin(survey.read_cache_support(&reached)).await?;
         survey.reached = Some(reached.clone());
         reached.credentials = CredentialsSpec::default();
         survey.read_anonymous(reached).await?;
@@ -296,6 +300,23 @@ impl Survey {
                 "not every apiserver's /flagz shows that only Node and RBAC authorize, so the cache sends access reviews; see `authorization` in rules/cache.yaml".to_owned(),
             );
         }
+    }
+
+    /// Asks each apiserver, since a feed may use any. They differ during an upgrade.
+    async fn read_cache_support(&mut self, reached: &ClusterSpec) -> Result<(), SurveyError> {
+        let cluster = Cluster::spawn(reached.clone())?;
+        for EndpointSpec { url, .. } in &reached.endpoints {
+            if let Ok(api) = Api::connect(&cluster, url).await
+                && let Some(reason) = cache::unsupported(&api).await
+            {
+                self.no_cache = Some(reason);
+                let note =
+                    format!("the cache is off in rules/cache.yaml because of {url}: {reason}");
+                self.notes.push(note);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Takes `urls` as the endpoints if one of them is an apiserver that responds, and returns a spec
