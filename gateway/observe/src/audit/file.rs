@@ -3,10 +3,10 @@
 //! Rotated files carry the time of their rotation in their name, like a kube-apiserver's:
 //! `audit.log` becomes `audit-2026-01-31T13-00-00.000.log`. A disk that refuses does not stop the
 //! process: the refusal is logged once, what was lost is counted, and writing is tried again with
-//! each event. Standard output, pipes and devices are never rotated.
+//! each event. It leaves no partial line in a file. Standard output, pipes and devices are never rotated.
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{BufWriter, Write as _};
+use std::io::{ErrorKind, Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -18,6 +18,13 @@ use super::recorder::Sink;
 
 /// The path that stands for standard output, as in kube-apiserver's `--audit-log-path`.
 const STDOUT: &str = "-";
+
+/// Lines are written once this many bytes have gathered, or at the end of a batch.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// A full disk still takes the short lines that fit into the file's last block. A failure is
+/// therefore logged again only after more than a block has been written.
+const RECOVERY_BYTES: usize = 64 * 1024;
 
 /// Where, and how much is kept.
 #[derive(Clone, Debug)]
@@ -35,13 +42,16 @@ pub struct FileSink {
     options: FileOptions,
     policy: Option<Policy>,
     is_rotated: bool,
-    file: Option<BufWriter<File>>,
+    file: Option<File>,
+    /// The file's size, with the buffer.
     written: u64,
-    failing: bool,
+    failure: Option<String>,
+    /// The bytes to write before another failure is logged.
+    until_recovered: usize,
     /// The line being written; kept for its room.
     text: Vec<u8>,
-    /// Lines that are in the buffer, or may be.
-    unflushed: u64,
+    /// Whole lines that are not in the file yet.
+    buffer: Vec<u8>,
     lost: u64,
 }
 
@@ -53,86 +63,81 @@ impl FileSink {
     pub fn open(options: FileOptions) -> std::io::Result<Self> {
         let (file, written) = open(&options.path)?;
         Ok(FileSink {
-            is_rotated: can_rotate(&options.path, file.get_ref())?,
+            is_rotated: can_rotate(&options.path, &file)?,
             options,
             policy: None,
             file: Some(file),
             written,
-            failing: false,
+            failure: None,
+            until_recovered: 0,
             text: Vec::new(),
-            unflushed: 0,
+            buffer: Vec::new(),
             lost: 0,
         })
     }
 
     /// Writes only the events that the policy selects, among them the starts of watches.
     #[must_use]
-    pub fn with_policy(self, policy: Option<Policy>) -> Self {
-        FileSink { policy, ..self }
+    pub fn with_policy(mut self, policy: Option<Policy>) -> Self {
+        self.policy = policy;
+        self
     }
 
     fn line(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.text.clear();
         write(&mut self.text);
-        match self.append() {
-            Ok(()) => self.failing = false,
-            Err(e) => {
-                self.lost += 1;
-                self.fail(&e);
-            }
-        }
-    }
-
-    /// What is in the buffer goes with the file.
-    fn fail(&mut self, error: &std::io::Error) {
-        if !self.failing {
-            let path = self.options.path.display();
-            tracing::error!(%path, %error, "audit events cannot be written");
-        }
-        self.failing = true;
-        self.file = None;
-        self.lost += std::mem::take(&mut self.unflushed);
-    }
-
-    fn append(&mut self) -> std::io::Result<()> {
         let length = self.text.len() as u64;
         if self.is_rotated && self.written > 0 && self.written + length > self.options.bytes_max {
-            self.rotate()?;
-        }
-        let file = match &mut self.file {
-            Some(file) => file,
-            None => {
-                let (file, written) = open(&self.options.path)?;
-                self.written = written;
-                self.is_rotated = can_rotate(&self.options.path, file.get_ref())?;
-                self.file.insert(file)
+            self.flush();
+            // After a failure, the size is known only once the file is open again.
+            if self.file.is_some() {
+                self.rotate();
             }
-        };
-        file.write_all(&self.text)?;
+        }
+        if let Err(error) = self.reopen() {
+            self.lost += 1;
+            return self.fail(&error);
+        }
+        self.buffer.extend_from_slice(&self.text);
         self.written += length;
-        self.unflushed += 1;
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.flush();
+        }
+    }
+
+    fn fail(&mut self, error: &std::io::Error) {
+        let path = self.options.path.display();
+        if self.until_recovered == 0 {
+            tracing::error!(%path, %error, "audit events cannot be written");
+        }
+        self.failure = Some(format!("{path} cannot be written: {error}"));
+        self.until_recovered = RECOVERY_BYTES;
+        self.file = None;
+    }
+
+    fn reopen(&mut self) -> std::io::Result<()> {
+        if self.file.is_none() {
+            let (file, written) = open(&self.options.path)?;
+            self.is_rotated = can_rotate(&self.options.path, &file)?;
+            (self.file, self.written) = (Some(file), written);
+        }
         Ok(())
     }
 
     /// Begins a new file. One that cannot be moved is written on, and one that cannot be removed
     /// stays: neither costs an event.
-    fn rotate(&mut self) -> std::io::Result<()> {
-        if let Some(file) = &mut self.file {
-            file.flush()?;
-            self.unflushed = 0;
-        }
+    fn rotate(&mut self) {
         // Also where it fails: it is tried again when as much has been written once more.
         self.written = 0;
         let path = &self.options.path;
         if let Err(error) = std::fs::rename(path, rotated_name(path)) {
             tracing::error!(path = %path.display(), %error, "the audit file cannot be rotated");
-            return Ok(());
+            return;
         }
         self.file = None;
         if let Err(error) = self.remove_surplus() {
             tracing::warn!(path = %path.display(), %error, "an old audit file cannot be removed");
         }
-        Ok(())
     }
 
     fn remove_surplus(&self) -> std::io::Result<()> {
@@ -173,16 +178,77 @@ impl Sink for FileSink {
     }
 
     fn flush(&mut self) {
-        match self.file.as_mut().map(std::io::Write::flush) {
-            Some(Err(e)) => self.fail(&e),
-            Some(Ok(())) => self.unflushed = 0,
-            None => {}
+        let Some(file) = self.file.as_mut().filter(|_| !self.buffer.is_empty()) else {
+            return;
+        };
+        match write_lines(file, &self.buffer) {
+            Ok(()) => {
+                self.until_recovered = self.until_recovered.saturating_sub(self.buffer.len());
+                self.failure = None;
+            }
+            Err((lost, error)) => {
+                self.lost += lost;
+                self.fail(&error);
+            }
         }
+        self.buffer.clear();
     }
 
     fn take_lost(&mut self) -> u64 {
         std::mem::take(&mut self.lost)
     }
+
+    fn failure(&self) -> Option<String> {
+        self.failure.clone()
+    }
+}
+
+impl Drop for FileSink {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+/// Fails with the number of lines that were lost, after it has removed a partial one.
+fn write_lines(file: &mut File, lines: &[u8]) -> Result<(), (u64, std::io::Error)> {
+    let mut done = 0;
+    let error = loop {
+        match lines
+            .get(done..)
+            .filter(|rest| !rest.is_empty())
+            .map(|rest| file.write(rest))
+        {
+            None => return Ok(()),
+            Some(Ok(0)) => break ErrorKind::WriteZero.into(),
+            Some(Ok(bytes)) => done += bytes,
+            Some(Err(error)) if error.kind() == ErrorKind::Interrupted => {}
+            Some(Err(error)) => break error,
+        }
+    };
+    let (written, rest) = lines.split_at(done);
+    let partial = written
+        .iter()
+        .rev()
+        .take_while(|byte| **byte != b'\n')
+        .count();
+    if partial > 0 {
+        // A pipe cannot take anything back.
+        let _ = truncate_by(file, partial as u64);
+    }
+    Err((
+        rest.split_inclusive(|byte| *byte == b'\n').count() as u64,
+        error,
+    ))
+}
+
+fn truncate_by(file: &mut File, bytes: u64) -> std::io::Result<()> {
+    let end = file.stream_position()?;
+    // During an upgrade, the other process may have appended its own lines.
+    if file.metadata()?.len() == end {
+        let start = file.seek(SeekFrom::Start(end.saturating_sub(bytes)))?;
+        file.set_len(start)?;
+    }
+    Ok(())
 }
 
 fn can_rotate(path: &Path, file: &File) -> std::io::Result<bool> {
@@ -192,11 +258,10 @@ fn can_rotate(path: &Path, file: &File) -> std::io::Result<bool> {
     Ok(path != Path::new(STDOUT) && !is_descriptor && file.metadata()?.is_file())
 }
 
-fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
-    const BUFFER: usize = 64 * 1024;
+fn open(path: &Path) -> std::io::Result<(File, u64)> {
     if path == Path::new(STDOUT) {
         let file = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
-        return Ok((BufWriter::with_capacity(BUFFER, file), 0));
+        return Ok((file, 0));
     }
     if let Some(directory) = path.parent() {
         DirBuilder::new()
@@ -211,7 +276,7 @@ fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
         .mode(0o640)
         .open(path)?;
     let length = file.metadata()?.len();
-    Ok((BufWriter::with_capacity(BUFFER, file), length))
+    Ok((file, length))
 }
 
 fn parts(path: &Path) -> (String, String) {

@@ -58,6 +58,10 @@ pub trait Sink: Send {
     fn take_lost(&mut self) -> u64 {
         0
     }
+    /// Why its last write failed, if it did. It has logged that itself.
+    fn failure(&self) -> Option<String> {
+        None
+    }
 }
 
 enum Message {
@@ -89,6 +93,8 @@ struct Shared {
     queued_bytes: AtomicUsize,
     /// Of the last events that were to be written, some were not.
     is_failing: AtomicBool,
+    /// See [`Sink::failure`].
+    failure: Mutex<Option<String>>,
     last_writes: LastWrites,
     /// What the profiles count without an event.
     unreported: OnceLock<Arc<Pending>>,
@@ -220,6 +226,17 @@ impl Recorder {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
+    /// Why events are being lost, unless only those of unauthenticated clients are.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        let is_behind = || {
+            self.shared
+                .is_full_by(2)
+                .then(|| "the writer cannot keep up".to_owned())
+        };
+        self.shared.failure.lock().clone().or_else(is_behind)
+    }
+
     /// Waits until everything handed over so far is written; for the end of the process and tests.
     /// Blocks, up to `limit`.
     pub fn flush(&self, limit: Duration) {
@@ -301,6 +318,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         pending: AtomicUsize::new(0),
         queued_bytes: AtomicUsize::new(0),
         is_failing: AtomicBool::new(false),
+        failure: Mutex::default(),
         last_writes: LastWrites::default(),
         unreported: OnceLock::new(),
     });
@@ -341,9 +359,13 @@ impl Writer {
             self.flush();
             let lost: u64 = self.sinks.iter_mut().map(|sink| sink.take_lost()).sum();
             self.shared.is_failing.store(lost > 0, Ordering::Relaxed);
-            if lost > 0 {
+            let failure = self.sinks.iter().find_map(|sink| sink.failure());
+            if failure.is_some() {
+                self.shared.dropped.fetch_add(lost, Ordering::Relaxed);
+            } else if lost > 0 {
                 self.shared.lose(lost, "they cannot be written");
             }
+            *self.shared.failure.lock() = failure;
         }
     }
 
