@@ -6,6 +6,12 @@ export interface Replica {
   error?: string;
 }
 
+export interface Health {
+  needsAttention: boolean;
+  readiness: { name: string; problem: string | null }[];
+  sections: { name: string; lines: { text: string; needsAttention: boolean; fix?: string }[] }[];
+}
+
 export interface Point {
   time: number;
   ratePerSecond: number;
@@ -266,6 +272,7 @@ export interface Report {
 export interface TapEntry {
   replica?: string;
   time: string;
+  id: string;
   stage: string;
   user: string | null;
   impersonator: string | null;
@@ -334,6 +341,7 @@ export interface Routes {
   metastore: { store: Store | null; replica?: string };
   overload: { items: Overload[] };
   report: Report;
+  status: Health;
   traffic: Traffic;
 }
 

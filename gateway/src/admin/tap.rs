@@ -106,7 +106,7 @@ impl TapEntry {
             user: event.user.as_ref().map(|it| cut(&it.name)),
             impersonator: event.impersonator.as_ref().map(|it| cut(&it.name)),
             user_agent: event.agent().map(cut),
-            source: event.source.ip().to_string(),
+            source: event.source.ip().to_canonical().to_string(),
             verb: cut(verb),
             uri: cut(uri),
             code: event.code,
@@ -265,7 +265,14 @@ impl audit::Sink for Tap {
     }
 
     fn stream_started(&mut self, event: &Event, details: &Details) {
-        self.detailed_event(event, details);
+        // The audit log also has the start of a large response, which would appear twice here.
+        if event
+            .info
+            .as_ref()
+            .is_some_and(|info| info.is_long_running())
+        {
+            self.detailed_event(event, details);
+        }
     }
 
     fn admin(&mut self, _change: &audit::AdminChange) {}

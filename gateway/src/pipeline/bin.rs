@@ -86,7 +86,7 @@ fn save<B: Backend>(
         let user = Arc::clone(&exchange.caller.get().user);
         let mut call = Call::new(&bin, &info, &user).sent_by(
             exchange.trace.user_agent().unwrap_or_default(),
-            exchange.client.ip(),
+            exchange.client.ip().to_canonical(),
             exchange.trace.id().to_string(),
         );
         call = call.identified_in(clock::since(started));

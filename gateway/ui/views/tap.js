@@ -25,6 +25,11 @@ function useIsVisible() {
   return isVisible;
 }
 
+/** A client can choose its ID, so that alone names no request. @param {TapEntry} row @param {TapEntry} end */
+function isStartOf(row, end) {
+  return row.stage === 'started' && end.stage !== 'started' && row.id === end.id && row.time === end.time && row.replica === end.replica;
+}
+
 /** @param {string} query @param {boolean} isOn */
 function useTap(query, isOn) {
   const [state, setState] = useState(/** @type {{ rows: Row[], dropped: number, notices?: string[], error?: string }} */ ({ rows: [], dropped: 0 }));
@@ -42,7 +47,7 @@ function useTap(query, isOn) {
       if ('dropped' in line) dropped += line.dropped;
       else if (line.included) missing.delete(line.replica);
       else if ('notice' in line) missing.set(line.replica, line.notice);
-      else rows = [{ ...line, number: number++ }, ...rows.slice(0, ROWS_MAX - 1)];
+      else rows = [{ ...line, number: number++ }, ...rows.filter((row) => !isStartOf(row, line)).slice(0, ROWS_MAX - 1)];
     }).catch((error) => {
       clearInterval(timer);
       if (!stop.signal.aborted) setState({ rows, dropped, error: error.message });
@@ -79,7 +84,7 @@ export function Tap() {
   };
   const skipped = dropped > 0 ? `; ${count(dropped)} were too fast to be sent` : '';
   return html`
-    <${Heading} title="Live tap" note="A request appears when it ends. A watch also appears when it starts.">
+    <${Heading} title="Live tap" note="A request appears when it ends. A watch is shown as open until then.">
       <button onClick=${() => setIsPaused(!isPaused)}>${isPaused ? 'Resume' : 'Pause'}</button>
     <//>
     <form class="filter" onSubmit=${submit}>

@@ -66,6 +66,23 @@ fn all_filters_must_match() {
 }
 
 #[tokio::test]
+async fn a_large_response_appears_once_and_with_an_ipv4_address() {
+    let (mut tap, stop) = (Tap::default(), CancellationToken::new());
+    let mut body = tap.listen(Filter::default(), stop).unwrap();
+    let mut list = event("jane", "/api/v1/pods", 200);
+    list.source = "[::ffff:192.0.2.7]:1".parse().unwrap();
+    let start = Event {
+        stage: EventStage::Started,
+        ..list.clone()
+    };
+    tap.stream_started(&start, &Details::default());
+    tap.event(&list);
+    let line = body.frame().await.unwrap().unwrap().into_data().unwrap();
+    let first: TapEntry = serde_json::from_slice(&line).unwrap();
+    assert_eq!((&*first.stage, &*first.source), ("complete", "192.0.2.7"));
+}
+
+#[tokio::test]
 async fn a_listener_that_does_not_read_loses_entries_and_learns_how_many() {
     const SENT: u64 = 5_000;
     let mut tap = Tap::default();
