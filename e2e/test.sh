@@ -224,6 +224,7 @@ all)
     include_with nginx_and_the_gateway_see_the_same_requests nginx
     include_with haproxy_and_the_gateway_see_the_same_requests haproxy
     include_if a_full_disk_refuses_writes_until_there_is_room 'the right to mount' can_mount
+    include_if a_full_disk_is_named_tears_no_audit_line 'the right to mount' can_mount
     include_if cgroup_memory_limit_sheds_load 'a cgroup v1 memory controller' can_make_cgroup
     ;;
 *)

@@ -89,6 +89,7 @@ pub(crate) struct Counters {
     pub(crate) snapshots: AtomicU64,
     pub(crate) snapshots_failed: AtomicU64,
     pub(crate) snapshot_at: AtomicU64,
+    pub(crate) snapshot_error: parking_lot::Mutex<Option<String>>,
 }
 
 impl Counters {

@@ -364,6 +364,12 @@ impl Store {
         self.shared().is_full() || leader_alarm().is_some()
     }
 
+    /// Why the last scheduled snapshot failed, if it did.
+    #[must_use]
+    pub fn snapshot_error(&self) -> Option<String> {
+        self.shared().counters.snapshot_error.lock().clone()
+    }
+
     /// Forgets the puts that were too large for the free space. Returns whether the store was full
     /// only because of them.
     pub fn forget_refused(&self) -> bool {

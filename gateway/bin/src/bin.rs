@@ -20,6 +20,9 @@ use crate::recent::Recent;
 use crate::scope::Scope;
 use crate::unconfirmed::UnconfirmedDeletion;
 
+/// How long a failure is reported, as by the alert on its metric.
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(15 * 60);
+
 /// Returns the active bins, by cluster name.
 pub type Bins = Arc<dyn Fn() -> BTreeMap<String, Arc<Bin>> + Send + Sync>;
 
@@ -99,6 +102,7 @@ pub(crate) struct Live {
     /// When to look for retained volumes; `None` once there can be none.
     pub(crate) volumes_due: Mutex<Option<Instant>>,
     failures: [AtomicU64; REASONS.len()],
+    last_failure: Mutex<Option<(Instant, SaveError)>>,
 }
 
 /// The values of a bin's metrics.
@@ -137,6 +141,7 @@ impl Bin {
                 // An earlier process may have had `retainVolumes`.
                 volumes_due: Mutex::new(Some(Instant::now() + VOLUMES_INTERVAL)),
                 failures: Default::default(),
+                last_failure: Mutex::default(),
             })
         };
         let live = previous.map_or_else(new, |it| Arc::clone(&it.live));
@@ -171,7 +176,18 @@ impl Bin {
         }
     }
 
+    /// Why the last deletion that was not saved failed, if that was within 15 minutes.
+    #[must_use]
+    pub fn recent_failure(&self) -> Option<String> {
+        let (at, error) = self.live.last_failure.lock().clone()?;
+        (at.elapsed() < FAILURE_REPORTED_FOR).then(|| error.to_string())
+    }
+
     pub(crate) fn record_failure(&self, user: &str, path: &str, error: &SaveError) {
+        // A client can cause these by its timing, and an operator cannot prevent them.
+        if !matches!(error, SaveError::Unseen | SaveError::Unconfirmed) {
+            *self.live.last_failure.lock() = Some((Instant::now(), error.clone()));
+        }
         if let Some(count) = self.live.failures.get(error.reason()) {
             count.fetch_add(1, Relaxed);
         }

@@ -29,6 +29,7 @@ mod hints;
 pub(crate) mod metastore;
 mod openapi;
 pub(crate) mod overload;
+pub(crate) mod problems;
 mod query;
 pub(crate) mod report;
 mod roles;
@@ -36,6 +37,7 @@ pub(crate) mod rules;
 mod serve;
 mod slots;
 mod starting;
+pub(crate) mod status;
 pub(crate) mod tap;
 pub(crate) mod ui;
 mod views;
@@ -83,7 +85,8 @@ pub fn router(handles: AdminHandles) -> Router {
 /// As [`router`], with further routes behind the same access check.
 pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> Router {
     let access = Arc::clone(&handles.access);
-    more.route("/livez", get(health::live))
+    let routes = more
+        .route("/livez", get(health::live))
         .route("/livez/{check}", get(health::live_one))
         .route("/readyz", get(health::ready))
         .route("/readyz/{check}", get(health::ready_one))
@@ -98,7 +101,10 @@ pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> 
         .route("/admin/v1/config", get(views::config))
         .route("/admin/v1/reload", post(views::reload))
         .route("/admin/v1/drain", post(views::drain))
-        .route("/admin/v1/openapi.json", get(openapi::document))
+        .route("/admin/v1/openapi.json", get(openapi::document));
+    let status = status::routes(routes.clone().with_state(handles.clone()));
+    routes
+        .merge(status)
         .merge(ui::routes())
         .fallback(answer::no_such_path)
         .method_not_allowed_fallback(answer::no_such_method)

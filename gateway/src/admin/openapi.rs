@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sluice_observe::{profile, report};
 use sluice_policy::overload;
 
-use super::{answer, explain, metastore, tap};
+use super::{answer, explain, metastore, problems, status, tap};
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut document: Value =
@@ -20,6 +20,8 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut generator = settings.into_generator();
     generator.subschema_for::<explain::Explanation>();
     generator.subschema_for::<metastore::Metastore>();
+    generator.subschema_for::<problems::Problems>();
+    generator.subschema_for::<status::Health>();
     generator.subschema_for::<tap::TapLine>();
     generator.subschema_for::<profile::ClientList>();
     generator.subschema_for::<profile::ClientDetail>();

@@ -49,6 +49,18 @@ paths:
     get:
       summary: This document
       responses: { "200": { description: OpenAPI 3.1., content: { application/json: {} } }, default: *error }
+  /admin/v1/status:
+    get:
+      summary: What needs attention, as `sluice status` shows it
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Health" } } } }
+        default: *error
+  /admin/v1/problems:
+    get:
+      summary: The problems that no other route shows, and what replicas should have in common
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Problems" } } } }
+        default: *error
   /admin/v1/breakers:
     get:
       summary: Breakers that are not closed
@@ -285,6 +297,7 @@ components:
       properties:
         items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, cause: *string, count: *integer } } }
         unverified: { type: integer, description: "Requests whose caller's review failed or timed out" }
+        severalClients: { type: boolean, description: "More than one client got a 5xx, or the gateway could not authenticate one" }
     RuleFiles:
       type: object
       required: [generation, digest, items]

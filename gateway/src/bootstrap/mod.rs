@@ -27,6 +27,7 @@ mod monitoring;
 mod notify;
 mod overload;
 pub(crate) mod preflight;
+mod problems;
 mod process;
 mod profiles;
 mod reachability;

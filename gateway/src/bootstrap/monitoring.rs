@@ -43,9 +43,9 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
         CredentialMetric::TokenIssued => token_times(&snapshot.load(), |it| it.issued),
         CredentialMetric::LockedOut => lockouts(&snapshot.load(), &statuses),
         CredentialMetric::CheckErrors => per_cluster(&statuses, Status::all_errors),
-        CredentialMetric::MissingCas => per_cluster(&statuses, |status| {
-            status.missing_cas.load(Ordering::Relaxed)
-        }),
+        CredentialMetric::MissingCas => {
+            per_cluster(&statuses, |status| status.missing_cas.lock().len())
+        }
         _ => reviews(&snapshot.load(), metric),
     }));
 }

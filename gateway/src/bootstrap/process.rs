@@ -308,6 +308,19 @@ impl<'a> BaseComponents<'a> {
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
         monitoring::register_metrics(&telemetry, Arc::clone(&snapshot), control.check_statuses());
+        let is_cut_off = Arc::<AtomicBool>::default();
+        let problems = super::problems::Sources {
+            config: config.clone(),
+            snapshot: Arc::clone(&snapshot),
+            checks: control.check_statuses(),
+            manual: Arc::clone(&manual),
+            replicas: replicas.clone(),
+            recorder: recorder.clone(),
+            memory: Arc::clone(&memory),
+            store: store.clone(),
+            is_cut_off: Arc::clone(&is_cut_off),
+        };
+        let problems = Arc::new(move |names_objects| problems.find(names_objects));
         let control = control.spawn(stop_background.child_token());
         let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_background);
         breakers.register_metrics(&telemetry);
@@ -348,6 +361,7 @@ impl<'a> BaseComponents<'a> {
             SavedReport::serve(config, collector, &snapshot, &recorder, &stop_background);
         let routes = routes
             .merge(report_routes)
+            .merge(admin::problems::routes(problems))
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
             .merge(admin::errors::routes(Arc::clone(&snapshot)))
             .merge(admin::rules::routes(Arc::clone(&snapshot)))
@@ -355,7 +369,6 @@ impl<'a> BaseComponents<'a> {
         let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let status = Arc::new(move || super::overload::status(&reported.load()));
         let routes = routes.merge(admin::overload::routes(status));
-        let is_cut_off = Arc::<AtomicBool>::default();
         let handles = admin_handles::handles(admin_handles::Sources {
             is_cut_off: Arc::clone(&is_cut_off),
             config,

@@ -249,7 +249,7 @@ fn cells(item: BreakerItem) -> [String; 10] {
     ]
 }
 
-pub(super) fn span(seconds: u64) -> String {
+fn span(seconds: u64) -> String {
     let span = Duration::from_secs(seconds);
     jiff::SignedDuration::try_from(span)
         .map_or_else(|_| format!("{span:?}"), |it| format!("{it:#}"))

@@ -1,8 +1,4 @@
 //! `sluice status`: the health of a running gateway on one screen.
-//!
-//! Each section comes from its own admin routes, so one that fails does not hide the others.
-
-mod sections;
 
 use std::error::Error;
 use std::io::Write as _;
@@ -12,18 +8,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Method;
 use http_body_util::{BodyExt as _, Limited};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::ConnectionArgs;
-use super::fleet::{self, Fleet, Replica};
+use super::fleet::{Fleet, Replica};
 use super::output::{OutputFormat, elide, printable, structured};
+use super::{AdminClientError, ConnectionArgs};
+use crate::admin::status::{self, Health, Readiness, Routes, Section};
 
-/// Seven sections of this many lines fit on a terminal of 24.
-const SECTION_LINES_MAX: usize = 3;
+/// The lines of a section, unless it has more problems. `-o json` has all of them.
+const LINES_MAX: usize = 3;
+const PROBLEMS_MAX: usize = 10;
 
-/// Enough for an error with its file and line. `-o json` has the whole text.
+/// Of a line that needs no attention. A problem is never shortened.
 const LINE_CHARS_MAX: usize = 180;
 
 /// As long as other reads wait for a replica.
@@ -41,63 +37,28 @@ pub(super) struct StatusArgs {
     output: OutputFormat,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Line {
-    text: String,
-    needs_attention: bool,
-}
-
-impl Line {
-    fn new(needs_attention: bool, text: impl Into<String>) -> Self {
-        let text = text.into();
-        Line {
-            text,
-            needs_attention,
+fn render(section: &Section) -> String {
+    let problems = section.lines.iter().filter(|line| line.needs_attention);
+    let shown = problems.count().clamp(LINES_MAX, PROBLEMS_MAX);
+    let (mut title, mut rows) = (format!("{}:", section.name), Vec::new());
+    let mut lines = section.lines.iter().take(shown).peekable();
+    while let Some(line) = lines.next() {
+        let (mut mark, mut text) = match line.needs_attention {
+            true => ('!', line.text.clone()),
+            false => (' ', elide(&line.text.replace('\n', " "), LINE_CHARS_MAX)),
+        };
+        // Problems with the same fix share it.
+        if lines.peek().is_none_or(|next| next.fix != line.fix) {
+            text.extend(line.fix.iter().map(|fix| format!("\nfix: {fix}")));
+        }
+        for part in text.lines().map(printable) {
+            rows.push(format!("{mark} {:<12}{part}", std::mem::take(&mut title)));
+            mark = ' ';
         }
     }
-
-    fn info(text: impl Into<String>) -> Self {
-        Line::new(false, text)
-    }
-
-    fn problem(text: impl Into<String>) -> Self {
-        Line::new(true, text)
-    }
-}
-
-#[derive(Serialize)]
-struct Section {
-    name: &'static str,
-    lines: Vec<Line>,
-}
-
-impl Section {
-    /// Puts the problems first, so that shortening does not hide them.
-    fn new(name: &'static str, mut lines: Vec<Line>, if_empty: &str) -> Self {
-        lines.sort_by_key(|line| !line.needs_attention);
-        if lines.is_empty() {
-            lines.push(Line::info(if_empty));
-        }
-        Section { name, lines }
-    }
-
-    fn needs_attention(&self) -> bool {
-        self.lines.iter().any(|line| line.needs_attention)
-    }
-
-    fn render(&self) -> String {
-        let (mut title, mut rows) = (format!("{}:", self.name), Vec::new());
-        for line in self.lines.iter().take(SECTION_LINES_MAX) {
-            let mark = if line.needs_attention { '!' } else { ' ' };
-            let text = line.text.lines().next().unwrap_or_default();
-            let text = printable(&elide(text, LINE_CHARS_MAX));
-            rows.push(format!("{mark} {:<12}{text}", std::mem::take(&mut title)));
-        }
-        match self.lines.len() - rows.len() {
-            0 => format!("{}\n", rows.join("\n")),
-            more => format!("{} (and {more} more)\n", rows.join("\n")),
-        }
+    match section.lines.len().saturating_sub(shown) {
+        0 => format!("{}\n", rows.join("\n")),
+        more => format!("{} (and {more} more)\n", rows.join("\n")),
     }
 }
 
@@ -106,83 +67,44 @@ impl Section {
 struct NeedsAttention(Vec<&'static str>);
 
 pub(super) async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
-    let fleet = args.connection.open_all()?;
-    // If this fails on every replica, its error says more than seven unknown sections would.
-    let config = fleet.read("/admin/v1/config").await?;
-    let missing = fleet::missing(&config);
-    let (replicas, mut endpoints, overloaded, breakers, cache, mut etcd, store, errors) = tokio::join!(
-        replicas(&fleet, missing),
-        read(&fleet, "endpoints", sections::apiservers),
-        read(&fleet, "overload", sections::overloaded),
-        read(&fleet, "breakers", sections::breakers),
-        read(&fleet, "cache", sections::cache),
-        read(&fleet, "overload", sections::etcd),
-        read(&fleet, "metastore", sections::metastore),
-        read(&fleet, "errors", sections::errors),
-    );
-    endpoints.extend(overloaded);
-    etcd.extend(store);
-    let all = [
-        Section::new("Replicas", replicas, "none"),
-        Section::new("Apiservers", endpoints, "none"),
-        Section::new(
-            "Reload",
-            sections::reload(serde_json::from_value(config)?),
-            "none",
-        ),
-        Section::new("Breakers", breakers, "all closed"),
-        Section::new("Cache", cache, "nothing is cached"),
-        Section::new(
-            "etcd",
-            etcd,
-            "not monitored; set spec.etcd in an OverloadPolicy",
-        ),
-        Section::new("Errors", errors, "none from apiservers in 5 minutes"),
-    ];
-    let failing = all.iter().filter(|section| section.needs_attention());
-    let failing: Vec<_> = failing.map(|section| section.name).collect();
-    let status = json!({ "needsAttention": !failing.is_empty(), "sections": all });
-    let text = structured(args.output, &status);
-    let text = text.unwrap_or_else(|| all.iter().map(Section::render).collect());
+    let health = read(&args.connection.open_all()?).await?;
+    let text = structured(args.output, &json!(health));
+    let text = text.unwrap_or_else(|| health.sections.iter().map(render).collect());
     std::io::stdout().write_all(text.as_bytes())?;
+    let failing = health
+        .sections
+        .iter()
+        .filter(|section| section.needs_attention());
+    let failing: Vec<_> = failing.map(|section| section.name).collect();
     match failing.is_empty() {
         true => Ok(()),
         false => Err(NeedsAttention(failing).into()),
     }
 }
 
-async fn read<T: DeserializeOwned>(
-    fleet: &Fleet,
-    route: &str,
-    describe: fn(T) -> Vec<Line>,
-) -> Vec<Line> {
-    let response = fleet.read(&format!("/admin/v1/{route}")).await;
-    match response.map(serde_json::from_value) {
-        Ok(Ok(response)) => describe(response),
-        Ok(Err(error)) => vec![Line::problem(format!("unexpected response: {error}"))],
-        Err(error) => vec![Line::problem(format!("unknown: {error}"))],
+impl Routes for Fleet {
+    async fn read(&self, route: &str) -> Result<Value, AdminClientError> {
+        Fleet::read(self, &format!("/admin/v1/{route}")).await
     }
 }
 
-/// `missing` describes the replicas that did not return their configuration.
-async fn replicas(fleet: &Fleet, missing: Vec<String>) -> Vec<Line> {
+/// The health of all replicas, also for the dashboard's proxy.
+pub(super) async fn read(fleet: &Fleet) -> Result<Health, AdminClientError> {
     let replicas = fleet.replicas().await;
-    let checks = replicas.iter().map(async |replica| {
-        let problem = match tokio::time::timeout(READINESS_TIMEOUT, failed_checks(replica)).await {
-            Ok(Ok(failed)) => failed?,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {READINESS_TIMEOUT:?}"),
-        };
-        Some(Line::problem(format!("{}: {problem}", replica.name)))
-    });
-    let mut lines: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
-    let (ready, all) = (replicas.len() - lines.len(), replicas.len());
-    if lines.is_empty() {
-        // `/readyz` needs no credentials, so a ready replica can still have rejected ours.
-        lines.extend(missing.into_iter().map(Line::problem));
-    }
-    lines.insert(0, Line::new(ready < all, format!("{ready} of {all} ready")));
-    lines
+    let checks = join_all(replicas.iter().map(|replica| readiness(replica)));
+    let (config, readiness) = tokio::join!(fleet.read("/admin/v1/config"), checks);
+    // If this fails on every replica, its error says more than a page of unknown sections would.
+    Ok(Box::pin(status::collect(fleet, config?, readiness)).await)
+}
+
+async fn readiness(replica: &Replica) -> Readiness {
+    let problem = match tokio::time::timeout(READINESS_TIMEOUT, failed_checks(replica)).await {
+        Ok(Ok(failed)) => failed,
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
+    };
+    let name = replica.name.clone();
+    Readiness { name, problem }
 }
 
 /// `None` if the replica is ready.
@@ -204,14 +126,26 @@ async fn failed_checks(replica: &Replica) -> Result<Option<String>, Box<dyn Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::status::Line;
 
     #[test]
-    fn a_long_section_is_shortened_and_shows_its_problem_as_plain_text() {
-        let mut lines: Vec<_> = (0..50).map(|_| Line::info("fine")).collect();
-        lines.push(Line::problem("bad\u{1b}[2J\nsecond line"));
+    fn a_long_section_is_shortened_but_shows_its_problem_in_full_as_plain_text() {
+        let cause = "x".repeat(300);
+        let mut lines = vec![Line::problem(format!("bad\u{1b}[2J\n{cause}"), "retry")];
+        lines.extend((0..50).map(|_| Line::new(false, "fine")));
+        let rows = [
+            "! Cache:      bad?[2J",
+            &cause,
+            "fix: retry",
+            "fine",
+            "fine (and 48 more)\n",
+        ];
         assert_eq!(
-            Section::new("Cache", lines, "").render(),
-            "! Cache:      bad?[2J\n              fine\n              fine (and 48 more)\n"
+            render(&Section {
+                name: "Cache",
+                lines
+            }),
+            rows.join("\n              ")
         );
     }
 }

@@ -12,14 +12,17 @@ mod breaker_store;
 mod report;
 mod session;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_metastore_client::{Access, AccessError, Address, TlsFiles};
 use sluice_policy::rules::LiveState;
+use sluice_ratelimit::Moment;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -27,6 +30,9 @@ use self::session::SessionError;
 
 /// Before the next endpoint is tried: short enough that the loss of one member costs no touch.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// Far longer than a replica that is in touch stays silent.
+const PEER_TTL: Duration = Duration::from_secs(10);
 
 /// Where replicas meet.
 #[derive(Clone, Debug)]
@@ -48,6 +54,9 @@ pub(crate) struct Replicas {
     heard: AtomicU64,
     /// Versions of the key that were no report.
     unreadable: AtomicU64,
+    /// When each other replica was last heard, within [`PEER_TTL`].
+    peers: Mutex<HashMap<u128, Moment>>,
+    last_error: Mutex<String>,
 }
 
 impl Replicas {
@@ -64,6 +73,8 @@ impl Replicas {
             echoed: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             unreadable: AtomicU64::new(0),
+            peers: Mutex::default(),
+            last_error: Mutex::new("not connected yet".to_owned()),
         }))
     }
 
@@ -75,6 +86,7 @@ impl Replicas {
             for address in self.addresses.iter().cycle() {
                 let echoed = self.echoed.load(Ordering::Relaxed);
                 let Err(error) = session::run(&self, address).await;
+                *self.last_error.lock() = format!("{}: {error}", address.url);
                 // Two that came back were touch.
                 if self.echoed.load(Ordering::Relaxed) > echoed + 1 {
                     failures = 0;
@@ -106,6 +118,28 @@ impl Replicas {
         self.live
             .global
             .is_connected(self.live.moment(clock::now()))
+    }
+
+    /// The endpoints and the key.
+    pub(crate) fn address(&self) -> String {
+        let urls = Vec::from_iter(self.addresses.iter().map(|address| &*address.url));
+        format!("key {} at {}", self.key.escape_ascii(), urls.join(","))
+    }
+
+    pub(crate) fn last_error(&self) -> String {
+        self.last_error.lock().clone()
+    }
+
+    /// This replica's ID, and those of the others that it hears.
+    pub(crate) fn members(&self) -> (String, Vec<String>) {
+        let peers = self.peers.lock().keys().map(u128::to_string).collect();
+        (self.id.to_string(), peers)
+    }
+
+    fn record_peer(&self, id: u128, now: Moment) {
+        let mut peers = self.peers.lock();
+        peers.retain(|_, heard| now.since(*heard) < PEER_TTL);
+        peers.insert(id, now);
     }
 
     /// Reports that were read so far, by kind.

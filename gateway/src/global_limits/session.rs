@@ -138,6 +138,7 @@ async fn receive_usage(
                     &replicas.echoed
                 }
                 Some(report) => {
+                    replicas.record_peer(report.by, now);
                     report
                         .spent
                         .iter()

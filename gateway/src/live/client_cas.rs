@@ -9,7 +9,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
@@ -286,7 +285,7 @@ pub(crate) async fn monitor(
             cas.finish_round();
             logged.update(prober.findings(&cas.retired()));
             let errors = logged.0.iter().filter(|finding| finding.is_error);
-            status.probe_errors.store(errors.count(), Ordering::Relaxed);
+            *status.probe_errors.lock() = errors.cloned().collect();
         }
         if files.probes.is_empty() {
             return;

@@ -86,7 +86,7 @@ pub(crate) async fn monitor(
         if clock::now() >= due || states != known {
             known = states;
             monitor.round().await;
-            monitor.count_errors();
+            monitor.publish_errors();
             due = clock::now() + monitor.interval();
             tokio::time::sleep(PAUSE_MIN).await;
         }
@@ -105,10 +105,10 @@ impl Monitor {
         }
     }
 
-    fn count_errors(&self) {
+    fn publish_errors(&self) {
         let all = [&self.of_certificates, &self.of_endpoints, &self.of_settings];
         let errors = all.iter().flat_map(|it| &it.0).filter(|it| it.is_error);
-        self.status.errors.store(errors.count(), Ordering::Relaxed);
+        *self.status.errors.lock() = errors.cloned().collect();
     }
 
     /// Losing this permission locks out every client with a token, so it is checked in each round.
@@ -128,9 +128,7 @@ impl Monitor {
             || clock::since(self.cas_checked) >= SETTINGS_EVERY;
         if is_due && let Some(findings) = Box::pin(published_cas::check(api, &self.needs)).await {
             self.cas_checked = clock::now();
-            self.status
-                .missing_cas
-                .store(findings.len(), Ordering::Relaxed);
+            self.status.missing_cas.lock().clone_from(&findings);
             self.of_published_cas.update(findings);
         }
     }

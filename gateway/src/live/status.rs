@@ -1,26 +1,33 @@
-//! The current results of a running gateway's checks, for the metrics.
+//! The current results of a running gateway's checks, for the metrics and `sluice status`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+
+use super::Finding;
 
 /// The results for one cluster.
 #[derive(Default)]
 pub(crate) struct Status {
     /// The findings that `check --live` would report as errors, apart from unreachable endpoints.
-    pub(crate) errors: AtomicUsize,
+    pub(crate) errors: Mutex<Vec<Finding>>,
     /// The same for the probes of the client CAs, which run in a task of their own.
-    pub(crate) probe_errors: AtomicUsize,
+    pub(crate) probe_errors: Mutex<Vec<Finding>>,
     /// The new CAs that the cluster publishes, once for each file that lacks them.
-    pub(crate) missing_cas: AtomicUsize,
+    pub(crate) missing_cas: Mutex<Vec<Finding>>,
     /// The gateway may not create TokenReviews.
     pub(crate) cannot_review_tokens: AtomicBool,
 }
 
 impl Status {
     pub(crate) fn all_errors(&self) -> usize {
-        self.errors.load(Ordering::Relaxed) + self.probe_errors.load(Ordering::Relaxed)
+        self.errors.lock().len() + self.probe_errors.lock().len()
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let all = [&self.errors, &self.probe_errors, &self.missing_cas];
+        all.iter().flat_map(|list| list.lock().clone()).collect()
     }
 }
 

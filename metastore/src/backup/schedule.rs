@@ -62,6 +62,7 @@ pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
             return;
         }
         let counters = &store.shared().counters;
+        *counters.snapshot_error.lock() = taken.as_ref().err().map(ToString::to_string);
         match taken {
             Ok(file) => {
                 counters.snapshots.fetch_add(1, Ordering::Relaxed);

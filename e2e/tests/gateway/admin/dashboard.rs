@@ -127,7 +127,7 @@ async fn fight_over_an_object(rig: &Rig) {
     }
 }
 
-async fn latch_a_guard(rig: &Rig) {
+pub(super) async fn latch_a_guard(rig: &Rig) {
     let guards = "apiVersion: sluice.io/v1alpha1\nkind: Guards\nmetadata: { name: bulk }\n\
         spec: { cluster: prod, guards: [{ name: secrets, deletionLimit: { resources: [secrets], max: 1, per: 1h } }] }\n";
     rig.site.write("rules/bulk.yaml", guards);
@@ -165,11 +165,16 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
         let leaf = rig.site.users.issue(name, &["team"], &[]);
         json!({"name": name, "cert": leaf.cert, "key": leaf.key})
     });
+    // The same gateway, beside a replica that is gone.
+    let (admin, gone) = (rig.site.ports[1], sluice_e2e::ports::free());
+    let servers = format!("https://127.0.0.1:{admin},https://127.0.0.1:{gone}");
+    let fleet = rig.spawn("fleet", &format!("dashboard --server {servers}"));
     let home = tempfile::tempdir().unwrap();
     let mut bare = Dev::new(home.path());
     let greeting = bare.start().await;
     let settings = json!({
         "page": printed(&proxy, "Dashboard: ").await,
+        "fleetPage": printed(&fleet, "Dashboard: ").await,
         "barePage": dashboard_of(&greeting),
         "port": rig.site.ports[0],
         "ca": rig.site.own.ca,

@@ -1,4 +1,4 @@
-//! What operators use: the connection options, `tap`, `explain`, the dashboard and the OpenAPI
+//! What operators use: the connection options, `status`, `tap`, `explain`, the dashboard and the OpenAPI
 //! document.
 //!
 //! The gateway under test stands in front of a `sluice run --dev`, which starts much faster than a
@@ -14,6 +14,7 @@ mod connection;
 mod dashboard;
 mod openapi;
 mod replicas;
+mod status;
 
 use std::path::Path;
 use std::process::Command;

@@ -115,7 +115,7 @@ impl K3sLikeCluster {
     }
 
     /// The exit code and all output. `KUBECONFIG` is the administrator's.
-    fn try_sluice(&self, arguments: &str) -> (Option<i32>, String) {
+    pub(super) fn try_sluice(&self, arguments: &str) -> (Option<i32>, String) {
         let mut command = Command::new(binary());
         command.args(arguments.split_whitespace());
         command.env("KUBECONFIG", &self.kubectl.config);

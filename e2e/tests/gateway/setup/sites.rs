@@ -303,6 +303,7 @@ async fn lockouts_are_visible(plane: &K3sLikeCluster, site: &RunningGateway, tok
     for series in [REJECTED, UNREVIEWED, ERRORS] {
         site.until_metric(series, |it| it == 0.0).await;
     }
+    until_status_exits(plane, 0, "1 of 1 ready").await;
     plane.kubectl("delete clusterrolebinding sluice-impersonates");
     until_status(&plane.client(site.port, Some(&plane.admin)), "/api", 403).await;
     tokens_need_no_impersonation(plane, site, token).await;
@@ -315,12 +316,24 @@ async fn lockouts_are_visible(plane: &K3sLikeCluster, site: &RunningGateway, tok
         &plane.check("first", 1).await,
         &["impersonate users", "create tokenreviews"],
     );
+    until_status_exits(plane, 1, "create tokenreviews").await;
 
     let rbac = plane.path("first/rbac.yaml");
     plane.kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
     for series in [REJECTED, UNREVIEWED, ERRORS] {
         site.until_metric(series, |it| it == 0.0).await;
     }
+    until_status_exits(plane, 0, "1 of 1 ready").await;
+}
+
+async fn until_status_exits(plane: &K3sLikeCluster, code: i32, text: &str) {
+    eventually(text, LIMIT, || async {
+        let (actual, status) = plane.try_sluice("status --kubeconfig first/admin.kubeconfig");
+        (actual == Some(code) && status.contains(text))
+            .then_some(())
+            .ok_or(status)
+    })
+    .await;
 }
 
 async fn tokens_need_no_impersonation(plane: &K3sLikeCluster, site: &RunningGateway, token: &str) {

@@ -6,6 +6,7 @@
 mod change;
 mod differences;
 mod merge;
+mod problems;
 mod replica;
 mod report;
 mod routes;
@@ -24,6 +25,7 @@ use super::audit_files::warn;
 use replica::ReplicaOutcome;
 
 pub use change::{ensure_complete, is_fleet_change, print_change};
+pub use problems::problems_of_older_release;
 pub use replica::Replica;
 pub(super) use service::{Service, ServiceName};
 
@@ -155,6 +157,23 @@ pub fn origin(response: &Value, row: &Value) -> Option<String> {
         return Some("all".to_owned());
     }
     Some(Vec::from_iter(names.iter().filter_map(Value::as_str)).join(","))
+}
+
+/// Such as ` (on 1 of 2: NAME)`; empty unless only some replicas have a merged row.
+pub fn partial_origin(response: &Value, row: &Value) -> String {
+    let (some, all) = (
+        merge::list(row, "replicas").len(),
+        merge::list(response, "replicas").len(),
+    );
+    let names = origin(response, row).filter(|_| some < all);
+    names.map_or_else(String::new, |names| {
+        format!(" (on {some} of {all}: {names})")
+    })
+}
+
+/// Whether a route is unknown to the gateway, turned off, or closed to the caller's role.
+pub fn is_unavailable(error: &AdminClientError) -> bool {
+    has_status(error, StatusCode::NOT_FOUND) || has_status(error, StatusCode::FORBIDDEN)
 }
 
 fn has_status(error: &AdminClientError, status: StatusCode) -> bool {

@@ -259,12 +259,17 @@ fn rule(route: &str) -> Option<Rule> {
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
         "endpoints" => Object(&[("items", Rule::Rows(&ENDPOINTS))]),
-        "errors" => Object(&[("items", Rule::Rows(&ERRORS)), ("unverified", Sum)]),
+        "errors" => Object(&[
+            ("items", Rule::Rows(&ERRORS)),
+            ("unverified", Sum),
+            ("severalClients", Any),
+        ]),
         "explain" => Custom(first),
         "flows" => Object(&[("items", Rule::Rows(&FLOWS))]),
         "guards" => Object(GUARDS),
         "metastore" => Custom(metastore),
         "overload" => Object(&[("items", Rule::Rows(&OVERLOAD))]),
+        "problems" => Custom(super::problems::merge),
         "report" => Custom(super::report::merge),
         "traffic" => Object(TRAFFIC),
         _ => return None,
@@ -321,6 +326,10 @@ impl Route {
         if self.name == "client" && error.is_some_and(|it| has_status(it, StatusCode::NOT_FOUND)) {
             // The client has not used this replica, unless its profiles are disabled.
             outcome.is_harmless = replica.get("/admin/v1/clients?limit=0").await.is_ok();
+        } else if self.name == "problems"
+            && error.is_some_and(|it| has_status(it, StatusCode::NOT_FOUND))
+        {
+            outcome.result = Ok(super::problems_of_older_release());
         }
         outcome
     }

@@ -60,6 +60,10 @@ async fn read(fleet: &Fleet, path: &str, target: &str) -> Result<Response, Admin
         let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
         return Ok((headers, Body::from_stream(lines)).into_response());
     }
+    if path == "/admin/v1/status" {
+        let health = crate::cli::status::read(fleet).await?;
+        return Ok(json(StatusCode::OK, &json!(health)));
+    }
     if fleet::is_fleet_read(target) {
         return Ok(json(StatusCode::OK, &fleet.read(target).await?));
     }

@@ -33,7 +33,11 @@ impl RequestStage for Authenticate {
         let started = exchange.trace.start_span();
         let verdict = identify(exchange).await;
         exchange.trace.end_span(span::AUTHN, started);
-        let mut verdict = verdict?;
+        let mut verdict = verdict.inspect_err(|refusal| {
+            if let Some(cluster) = cluster(exchange).filter(|_| refusal.code.is_server_error()) {
+                cluster.recent_errors().count_unauthenticated(refusal);
+            }
+        })?;
         // Only now, so that the audit log names the slow client.
         reject_overdue_body(&exchange.request)?;
         // The embedded API server authorizes impersonation by its own RBAC.

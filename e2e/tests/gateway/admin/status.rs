@@ -1,0 +1,490 @@
+//! Causes each problem that `sluice status` reports, and then removes it.
+//!
+//! The apiservers are scripted, because the tests choose etcd's size and which requests fail.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Value, json};
+use sluice_e2e::client::Client;
+use sluice_e2e::fake::{Fake, answer};
+use sluice_e2e::ports;
+use sluice_e2e::process::eventually;
+use sluice_e2e::site::Site;
+use sluice_e2e::sluice::Gateway;
+use sluice_e2e::store::Store;
+
+use super::{LIMIT, Rig, kubeconfig, run, sluice};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+/// `sluice status` of the replicas with these admin ports.
+struct Status {
+    dir: PathBuf,
+    ports: Vec<u16>,
+}
+
+impl Status {
+    fn of(site: &Site) -> Status {
+        site.write("kubeconfig", &kubeconfig(site.ports[1]).to_string());
+        Status {
+            dir: site.dir.path().to_owned(),
+            ports: vec![site.ports[1]],
+        }
+    }
+
+    async fn until(&self, code: i32, parts: &[&str]) -> String {
+        let mut command = sluice(&self.dir, "status --kubeconfig kubeconfig");
+        command.args(
+            self.ports
+                .iter()
+                .map(|port| format!("--server=https://127.0.0.1:{port}")),
+        );
+        let text = eventually(&format!("exit code {code} with {parts:?}"), LIMIT, || {
+            let output = command.output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            let has_all = parts.iter().all(|part| text.contains(part));
+            let is_expected = output.status.code() == Some(code) && has_all;
+            std::future::ready(if is_expected { Ok(text) } else { Err(text) })
+        })
+        .await;
+        println!("{text}");
+        text
+    }
+
+    async fn names(&self, parts: &[&str]) {
+        assert!(self.until(1, parts).await.contains("fix: "));
+    }
+
+    async fn is_healthy(&self) {
+        self.until(0, &[]).await;
+    }
+}
+
+/// It stores 99 MiB, fails every PATCH, and confirms client CAs while `confirms_cas` is set.
+async fn apiserver(site: &Site, port: u16, confirms_cas: &Arc<AtomicBool>) -> Fake {
+    let (leaf, confirms_cas) = (
+        site.own.issue("upstream", &[], &[]),
+        Arc::clone(confirms_cas),
+    );
+    Fake::start(port, &leaf, move |request| {
+        let is_probe = request.uri().path() == "/api" && confirms_cas.load(Ordering::Relaxed);
+        std::future::ready(match (request.method().as_str(), request.uri().path()) {
+            _ if is_probe => answer(400, "sluice-authentication-check"),
+            ("PATCH", _) => answer(500, r#"{"kind":"Status","message":"bad patch"}"#),
+            (_, "/metrics") => answer(200, "apiserver_storage_size_bytes{id=\"0\"} 103809024\n"),
+            _ => answer(200, "{}"),
+        })
+    })
+    .await
+}
+
+async fn start(site: &Site, more: &str) -> Gateway {
+    // The client listener has its own certificate, so that the admin listener outlives its expiry.
+    let _ = site.own.issue("serving", &[], &[]);
+    let config = site.proxy_config().replacen(
+        "sluice.crt, keyFile: sluice",
+        "serving.crt, keyFile: serving",
+        1,
+    );
+    site.write("sluice.yaml", &(config + more));
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    gateway
+}
+
+fn user(site: &Site, name: &str) -> Client {
+    site.client(Some(&site.users.issue(name, &[], &[])))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
+    let (site, confirms_cas) = (Site::create(), Arc::new(AtomicBool::new(true)));
+    let upstream = apiserver(&site, 0, &confirms_cas).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let _gateway = start(&site, "stateDir: state\n").await;
+    let status = Status::of(&site);
+    status.is_healthy().await;
+
+    let expired =
+        |params: &mut rcgen::CertificateParams| params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let _ = site.own.issue_with("serving", &[], &["a.test"], expired);
+    status
+        .names(&[
+            "! Access:",
+            "serving.crt expired at 2020-01-01",
+            "sluice init --renew",
+        ])
+        .await;
+    let _ = site.own.issue("serving", &[], &["a.test"]);
+    status.is_healthy().await;
+
+    let policy = "apiVersion: sluice.io/v1alpha1\nkind: OverloadPolicy\nmetadata: { name: a }\n\
+                  spec: { cluster: main, etcd: { quota: 100MiB } }\n";
+    site.write("rules/overload.yaml", policy);
+    status
+        .names(&["! etcd:", "99% of the quota", "defragment"])
+        .await;
+    site.write("rules/overload.yaml", &policy.replace("100MiB", "2GiB"));
+    status.until(0, &["99.00 MiB of 2.00 GiB"]).await;
+
+    site.write("rules/broken.yaml", "kind: Nothing\n");
+    status.names(&["! Reload:", "broken.yaml"]).await;
+    std::fs::remove_file(site.path("rules/broken.yaml")).unwrap();
+    status.is_healthy().await;
+
+    let (one, other) = (user(&site, "one"), user(&site, "other"));
+    assert_eq!(other.once("GET", PODS, "").await.unwrap().status, 200);
+    for _ in 0..20 {
+        assert_eq!(
+            one.once("PATCH", &format!("{PODS}/a"), "{}")
+                .await
+                .unwrap()
+                .status,
+            500
+        );
+    }
+    status.until(0, &["20 x 500 from main: bad patch"]).await;
+    other
+        .once("PATCH", &format!("{PODS}/a"), "{}")
+        .await
+        .unwrap();
+    status.names(&["! Errors:     21 x 500"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_gives_every_node_503_says_why() {
+    let (site, confirms_cas) = (Site::create(), Arc::new(AtomicBool::new(false)));
+    let upstream = apiserver(&site, 0, &confirms_cas).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let _ = site.users.issue("probe", &[], &[]);
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let probes = "users.crt, clientCAProbes: [{ certFile: ../probe.crt, keyFile: ../probe.key }]";
+    site.write("rules/main.yaml", &cluster.replace("users.crt", probes));
+    let _gateway = start(&site, "").await;
+    let (status, node) = (Status::of(&site), user(&site, "system:node:a"));
+    assert_eq!(node.once("GET", PODS, "").await.unwrap().status, 503);
+    let expected = [
+        "! Access:",
+        "no apiserver responds to the probe of the client CA",
+        "nodes and other clients with its certificates get 503",
+        "1 x 503 from main: the client certificate could not be verified",
+    ];
+    status.names(&expected).await;
+    confirms_cas.store(true, Ordering::Relaxed);
+    status.is_healthy().await;
+    assert_eq!(node.once("GET", PODS, "").await.unwrap().status, 200);
+}
+
+/// Starts replica `name` on new ports.
+async fn replica(site: &mut Site, name: &str, more: &str) -> (Gateway, u16) {
+    site.ports = [ports::free(), ports::free(), 0];
+    let config = format!("{name}.yaml");
+    site.write(&config, &(site.proxy_config() + more));
+    std::fs::create_dir_all(site.path(name)).unwrap();
+    let admin = Client::new(site.ports[1], &site.own.ca, Some(&site.operator));
+    let mut gateway = Gateway::new(&site.path(name), &site.path(&config), admin);
+    gateway.start();
+    gateway.ready().await;
+    (gateway, site.ports[1])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_do_not_act_as_one_are_told_apart() {
+    let mut site = Site::create();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let mut store = Store::new(site.dir.path(), None);
+    store.start(&[]).await;
+    let shared = format!(
+        "globalLimits: {{ endpoints: [{:?}], replicas: 2 }}\n",
+        store.url()
+    );
+    let (_a, a) = replica(&mut site, "a", &shared).await;
+    // Another address of the same store is no difference.
+    let (_b, b) = replica(&mut site, "b", &shared.replace("127.0.0.1", "localhost")).await;
+    let mut status = Status::of(&site);
+    status.ports = vec![a, b];
+    status.until(0, &["2 of 2 ready"]).await;
+
+    let breaker = |line: &str| {
+        let line = format!("breaker {line} --kubeconfig kubeconfig --server=https://127.0.0.1:{a}");
+        run(&mut sluice(site.dir.path(), &line)).unwrap()
+    };
+    breaker("trip client bob --reason flood");
+    status
+        .names(&[&format!(
+            "client bob admits 0%: flood (on 1 of 2: 127.0.0.1:{a})"
+        )])
+        .await;
+    breaker("reset client bob");
+
+    store.process.take().unwrap().kill();
+    status
+        .names(&["! Replicas:", "the shared store", "is unavailable"])
+        .await;
+    store.start(&[]).await;
+    status.is_healthy().await;
+
+    let copied = shared.replace("replicas", "key: other, replicas") + "singleGateway: true\n";
+    let (_c, c) = replica(&mut site, "c", &copied).await;
+    status.ports = vec![a, c];
+    let single = format!("singleGateway is set on 127.0.0.1:{c},");
+    status
+        .names(&[&single, "different stores: globalLimits is", "key other"])
+        .await;
+    status.ports = vec![c];
+    status.is_healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_cut_off_is_named() {
+    let (mut site, confirms_cas) = (Site::create(), Arc::default());
+    let upstreams = [
+        apiserver(&site, 0, &confirms_cas).await,
+        apiserver(&site, 0, &confirms_cas).await,
+    ];
+    site.cluster("main", upstreams[0].port, "own.crt", "  default: true\n");
+    let (_a, a) = replica(&mut site, "a", "").await;
+    // The second replica reaches the cluster by another port, which can then be closed.
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let [first, second] = upstreams
+        .each_ref()
+        .map(|upstream| format!(":{}\"", upstream.port));
+    let mut other = Site::create();
+    for file in ["own.crt", "sluice.crt", "sluice.key"] {
+        std::fs::copy(site.path(file), other.path(file)).unwrap();
+    }
+    other.write("rules/main.yaml", &cluster.replace(&first, &second));
+    other.operator = site.operator.clone();
+    let (_b, b) = replica(&mut other, "b", "").await;
+    let mut status = Status::of(&site);
+    status.ports = vec![a, b];
+    assert!(!status.until(1, &["2 of 2 ready"]).await.contains("cut off"));
+    let [_first, second] = upstreams;
+    second.stop().await;
+    status
+        .names(&["1 of 2 ready", &format!("127.0.0.1:{b} is cut off")])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filling_metastore_failing_snapshots_and_few_descriptors_are_named() {
+    let site = Site::create();
+    let settings = "dataDir: data\n  quotaBytes: 16MiB\n  snapshots: { dir: snapshots, interval: 1s, keep: 1 }";
+    site.write(
+        "sluice.yaml",
+        &site.all_in_one().replace("dataDir: data", settings),
+    );
+    let mut gateway = site.gateway();
+    gateway.start_after("ulimit -n 256");
+    gateway.ready().await;
+    let (status, client) = (Status::of(&site), site.superuser_client());
+    status.is_healthy().await;
+
+    eventually("a file in place of the directory", LIMIT, || async {
+        let _ = std::fs::remove_dir_all(site.path("snapshots"));
+        std::fs::write(site.path("snapshots"), "").map_err(|error| error.to_string())
+    })
+    .await;
+    status
+        .names(&["! etcd:", "the last snapshot was not saved: "])
+        .await;
+    std::fs::remove_file(site.path("snapshots")).unwrap();
+    status.is_healthy().await;
+
+    let connect = |port| std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let connections: Vec<_> = (0..160).map(|n| connect(site.ports[n % 2 * 2])).collect();
+    status.names(&["! Host:", "of 256 file descriptors"]).await;
+    drop(connections);
+    status.is_healthy().await;
+
+    for n in 0..11 {
+        let map =
+            json!({"metadata": {"name": format!("m{n}")}, "data": {"a": "x".repeat(1_000_000)}});
+        let created = client.once(
+            "POST",
+            "/api/v1/namespaces/default/configmaps",
+            map.to_string(),
+        );
+        assert_eq!(created.await.unwrap().status, 201);
+    }
+    status.names(&["over 60% of its quota"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_memory_is_named() {
+    let site = Site::create();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let _gateway = start(&site, "memoryLimit: 8MiB\n").await;
+    Status::of(&site)
+        .names(&["! Host:", "memory is near its limit"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_latch_and_a_lost_deletion_are_named_also_to_the_read_only_role() {
+    let mut rig = Rig::start().await;
+    let status = Status::of(&rig.site);
+    status.is_healthy().await;
+    super::dashboard::latch_a_guard(&rig).await;
+    status
+        .names(&["! Deletions:", "sluice guard reset prod bulk/secrets"])
+        .await;
+    run(&mut rig.command("guard reset prod bulk/secrets")).unwrap();
+    status.is_healthy().await;
+
+    let config = std::fs::read_to_string(rig.site.path("sluice.yaml")).unwrap();
+    rig.site.write(
+        "sluice.yaml",
+        &config.replace("admin:\n", "admin:\n  readOnlyUsers: [reader]\n"),
+    );
+    let bin = "apiVersion: sluice.io/v1alpha1\nkind: RecycleBin\nmetadata: { name: a }\nspec: { cluster: prod }\n";
+    rig.site.write("rules/bulk.yaml", bin);
+    rig.gateway.kill();
+    rig.gateway.start();
+    rig.gateway.ready().await;
+    status.is_healthy().await;
+    let _ = std::fs::remove_dir_all(rig.site.path("state/bin"));
+    rig.site
+        .write("state/bin", "a file where the directory belongs");
+    let (jane, maps) = (rig.user("jane"), "/api/v1/namespaces/default/configmaps");
+    jane.once("POST", maps, r#"{"metadata": {"name": "a"}}"#)
+        .await
+        .unwrap();
+    jane.once("DELETE", &format!("{maps}/a"), "").await.unwrap();
+    status
+        .names(&["did not save a deletion: stateDir cannot be written"])
+        .await;
+
+    let reader = rig.site.own.issue("reader", &[], &[]);
+    let reader = Client::new(rig.site.ports[1], &rig.site.own.ca, Some(&reader));
+    let seen = reader
+        .once("GET", "/admin/v1/status", "")
+        .await
+        .unwrap()
+        .json();
+    let sections = seen["sections"].as_array().unwrap();
+    let failing = sections
+        .iter()
+        .filter(|section| section["lines"][0]["needsAttention"] == true);
+    assert_eq!(
+        Vec::from_iter(failing.map(|section| &section["name"])),
+        ["Deletions"]
+    );
+    let text = seen.to_string();
+    assert!(
+        text.contains("see the gateway's log") && text.contains("read-only role"),
+        "{text}"
+    );
+    // A gateway says of itself what the command says of it.
+    let own = rig
+        .gateway
+        .admin
+        .once("GET", "/admin/v1/status", "")
+        .await
+        .unwrap()
+        .json();
+    let printed = rig.command("status -o json").output().unwrap().stdout;
+    let printed: Value = serde_json::from_slice(&printed).unwrap();
+    assert_eq!(own["sections"][9], printed["sections"][9]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_of_an_older_release_is_healthy_without_the_new_routes() {
+    let site = Site::create();
+    let older = Fake::start(0, &site.own.issue("older", &[], &[]), |request| {
+        let mut response = match request.uri().path().trim_start_matches("/admin/v1/") {
+            "problems" | "traffic" => answer(
+                404,
+                r#"{"kind":"Status","reason":"NotFound","message":"no such path"}"#,
+            ),
+            _ => answer(200, r#"{"items": []}"#),
+        };
+        response
+            .headers_mut()
+            .insert("x-sluice-origin", "admin".parse().unwrap());
+        std::future::ready(response)
+    })
+    .await;
+    let mut status = Status::of(&site);
+    status.ports = vec![older.port];
+    status.until(0, &["1 of 1 ready", "an older release"]).await;
+
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    status.ports.push(site.ports[1]);
+    status
+        .until(0, &["2 of 2 ready", "an older release", "(on 1 of 2: "])
+        .await;
+}
+
+/// Unmounts a tmpfs.
+struct Mount(PathBuf);
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount; `make test` runs it as root"]
+async fn a_full_disk_is_named_tears_no_audit_line_and_is_logged_once() {
+    let site = Site::create();
+    let state = Mount(site.path("state"));
+    std::fs::create_dir(&state.0).unwrap();
+    run(Command::new("mount")
+        .args(["-t", "tmpfs", "-o", "size=1m", "tmpfs"])
+        .arg(&state.0))
+    .unwrap();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let mut gateway = start(&site, "stateDir: state\naudit: { path: state/audit.log }\n").await;
+    let (status, jane) = (Status::of(&site), user(&site, "jane"));
+    let audited = || std::fs::read_to_string(site.path("state/audit.log")).unwrap();
+    jane.once("GET", PODS, "").await.unwrap();
+    eventually("the first line", LIMIT, || async {
+        audited().find('\n').map(drop).ok_or(String::new())
+    })
+    .await;
+    status.is_healthy().await;
+
+    assert!(std::fs::write(site.path("state/filler"), vec![1; 2 << 20]).is_err());
+    // Each of these lines needs a new block, and each is written alone.
+    for lost in 1..=5 {
+        jane.once("GET", &format!("{PODS}?x={}", "y".repeat(5_000)), "")
+            .await
+            .unwrap();
+        eventually("a lost event", LIMIT, || async {
+            let dropped = gateway.metric("sluice_audit_events_dropped_total").await;
+            (dropped >= f64::from(lost))
+                .then_some(())
+                .ok_or(dropped.to_string())
+        })
+        .await;
+    }
+    status
+        .names(&[
+            "! Host:",
+            "is on a full disk",
+            "audit.log cannot be written: No space left",
+        ])
+        .await;
+
+    std::fs::remove_file(site.path("state/filler")).unwrap();
+    jane.once("GET", PODS, "").await.unwrap();
+    status.is_healthy().await;
+    let events: Vec<Value> = audited()
+        .lines()
+        .map(|line| line.parse().unwrap())
+        .collect();
+    assert_eq!(events.len(), 2);
+    let log = std::fs::read_to_string(&gateway.process().unwrap().log).unwrap();
+    assert_eq!(log.matches("audit events").count(), 1, "{log}");
+}

@@ -1,0 +1,76 @@
+//! Merges the problems of several replicas, and adds those that only a comparison shows.
+
+use serde_json::{Value, json};
+
+use super::merge::{Order, Part, Rows, column, elements, list, text};
+
+const PROBLEMS: Rows = Rows {
+    key: "section text",
+    fields: &[],
+    order: Order::AsReported,
+    names_replicas: true,
+};
+
+/// Stands in for the response of a gateway that lacks the route.
+pub fn problems_of_older_release() -> Value {
+    let text = "an older release does not report the problems of Access, Host and Deletions";
+    json!({"items": [{"section": "Replicas", "text": text, "fix": "upgrade it", "needsAttention": false}]})
+}
+
+pub(super) fn merge(parts: &[Part<'_>]) -> Value {
+    let mut items = elements(&PROBLEMS.merge(&column(parts, "items"))).to_vec();
+    let mut add = |text: String, fix: &str| {
+        items
+            .push(json!({"section": "Replicas", "text": text, "fix": fix, "needsAttention": true}));
+    };
+    let with = |flag: &str, value: bool| {
+        let replicas = column(parts, flag).into_iter().filter(|it| *it.1 == value);
+        Vec::from_iter(replicas.map(|it| it.0)).join(", ")
+    };
+    let single = with("singleGateway", true);
+    if parts.len() > 1 && !single.is_empty() {
+        add(
+            format!(
+                "singleGateway is set on {single}, which would keep its clients if it lost the apiservers"
+            ),
+            "remove singleGateway from the configuration file of every replica, and restart them",
+        );
+    }
+    let (cut_off, others) = (with("cutOff", true), with("cutOff", false));
+    if !cut_off.is_empty() && !others.is_empty() {
+        add(
+            format!("{cut_off} is cut off: no apiserver responds there, unlike on {others}"),
+            "check the network between that replica and the apiservers",
+        );
+    }
+    for (index, (replica, response)) in parts.iter().enumerate() {
+        for store in list(response, "stores") {
+            let setting = text(store, "setting");
+            let first = parts.iter().take(index).find_map(|(name, response)| {
+                let mut stores = list(response, "stores").iter();
+                Some((name, stores.find(|it| text(it, "setting") == setting)?))
+            });
+            if let Some((name, other)) = first.filter(|it| !is_same_store(store, it.1)) {
+                let (theirs, own) = (text(other, "address"), text(store, "address"));
+                add(
+                    format!(
+                        "the replicas use different stores: {setting} is {theirs} on {name}, and {own} on {replica}"
+                    ),
+                    &format!(
+                        "make {setting} name the same store on every replica, and restart them"
+                    ),
+                );
+            }
+        }
+    }
+    json!({ "items": items })
+}
+
+fn is_same_store(one: &Value, other: &Value) -> bool {
+    let knows = |store, peer| {
+        list(store, "members")
+            .iter()
+            .any(|it| it == text(peer, "id"))
+    };
+    knows(one, other) || knows(other, one)
+}

@@ -1,0 +1,69 @@
+//! `GET /admin/v1/problems`: the problems of this process that no other route shows, and what a
+//! client needs in order to compare it with the other replicas.
+
+use std::sync::Arc;
+
+use axum::routing::get;
+use axum::{Extension, Router};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::AdminHandles;
+use super::access::Caller;
+use super::answer::json;
+use super::status::Line;
+
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Problems {
+    items: Vec<Problem>,
+    /// The setting of that name.
+    pub(crate) single_gateway: bool,
+    /// No apiserver responds to this process.
+    pub(crate) cut_off: bool,
+    /// Without those that it cannot reach.
+    pub(crate) stores: Vec<SharedStore>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Problem {
+    /// The section of `/admin/v1/status`.
+    section: &'static str,
+    #[serde(flatten)]
+    line: Line,
+}
+
+/// State that replicas should share. Two do if either has the other's `id` among its `members`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SharedStore {
+    /// The configuration key.
+    pub(crate) setting: &'static str,
+    /// For messages only, since one store can have several addresses.
+    pub(crate) address: String,
+    pub(crate) id: String,
+    pub(crate) members: Vec<String>,
+}
+
+impl Problems {
+    pub(crate) fn add(&mut self, section: &'static str, text: impl Into<String>, fix: &str) {
+        let line = Line::problem(text, fix);
+        self.items.push(Problem { section, line });
+    }
+}
+
+/// `find` may block. It is told whether the caller may see the names of objects.
+pub(crate) fn routes(find: Arc<dyn Fn(bool) -> Problems + Send + Sync>) -> Router<AdminHandles> {
+    let handler = async move |Extension(caller): Extension<Caller>| {
+        let found = tokio::task::spawn_blocking(move || find(caller.is_operator)).await;
+        json(&found.unwrap_or_else(|error| {
+            let mut problems = Problems::default();
+            problems.add(
+                "Host",
+                format!("the checks failed: {error}"),
+                "read the log",
+            );
+            problems
+        }))
+    };
+    Router::new().route("/admin/v1/problems", get(handler))
+}

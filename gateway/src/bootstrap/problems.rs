@@ -1,0 +1,299 @@
+//! Finds the problems of this process in the state that its components already keep.
+//!
+//! Nothing here is remembered, so a problem clears with its cause. Thresholds are those of
+//! `config/deploy/alerts.yaml`. What any one client can cause at will is not a problem.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use indicatif::BinaryBytes;
+use rustix::process::{Resource, getrlimit};
+use sluice_config::GatewayConfig;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::{Level, Memory};
+use sluice_ctl::audit_files::timestamp;
+use sluice_metastore::store::Store;
+use sluice_observe::audit::Recorder;
+use sluice_policy::authn::ClientCas;
+use sluice_policy::breakers::Manual;
+use sluice_proxy::upstream::Access;
+
+use super::gauges;
+use crate::admin::problems::{Problems, SharedStore};
+use crate::global_limits::Replicas;
+use crate::live::status::Statuses;
+use crate::live::token::Lifetime;
+use crate::snapshot::{Certificate, RoutingSnapshot};
+
+const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
+
+/// Of the metastore's quota, and of the limit of open files.
+const USED_PERCENT_MAX: u64 = 60;
+
+/// State files are replaced by writing a copy, so a disk fails them before it is quite full. A small
+/// one needs only a twentieth of its size.
+const FREE_BYTES_MIN: u64 = 16 << 20;
+
+/// The components that are inspected.
+pub(super) struct Sources {
+    pub(super) config: GatewayConfig,
+    pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    pub(super) checks: Arc<Statuses>,
+    pub(super) manual: Arc<Manual>,
+    pub(super) replicas: Option<Arc<Replicas>>,
+    pub(super) recorder: Recorder,
+    pub(super) memory: Arc<Memory>,
+    pub(super) store: Option<Store>,
+    pub(super) is_cut_off: Arc<AtomicBool>,
+}
+
+impl Sources {
+    /// Blocking.
+    pub(super) fn find(&self, names_objects: bool) -> Problems {
+        let (snapshot, mut found) = (self.snapshot.load(), Problems::default());
+        found.single_gateway = self.config.single_gateway;
+        found.cut_off = self.is_cut_off.load(Ordering::Relaxed);
+        self.sharing(&mut found);
+        self.access(&snapshot, &mut found);
+        self.host(&mut found);
+        deletions(&snapshot, names_objects, &mut found);
+        if let Some(store) = &self.store {
+            metastore(store, &mut found);
+        }
+        found
+    }
+
+    fn sharing(&self, found: &mut Problems) {
+        let by_name = |setting, name: String| SharedStore {
+            setting,
+            address: name.clone(),
+            members: vec![name.clone()],
+            id: name,
+        };
+        let lease = self.config.shared_guard_state.as_ref();
+        let lease = lease.map_or("none".to_owned(), |it| {
+            format!("{}/{}", *it.namespace, *it.name)
+        });
+        found.stores.push(by_name("sharedGuardState", lease));
+        let Some(replicas) = &self.replicas else {
+            return found
+                .stores
+                .push(by_name("globalLimits", "none".to_owned()));
+        };
+        let (address, is_in_sync) = (replicas.address(), self.manual.is_in_sync());
+        let shares = is_in_sync.is_some().to_string();
+        found
+            .stores
+            .push(by_name("globalLimits.shareBreakers", shares));
+        let fix = "start the store, or correct globalLimits; until then, send changes of breakers to every replica";
+        if !replicas.is_in_touch() {
+            let text = format!(
+                "the shared store ({address}) is unavailable, so each replica enforces only its share of global limits: {}",
+                replicas.last_error()
+            );
+            return found.add("Replicas", text, fix);
+        }
+        if is_in_sync == Some(false) {
+            let text = format!("breakers are not in sync with the shared store ({address})");
+            found.add("Replicas", text, "read the error in the gateway's log");
+        }
+        let (id, members) = replicas.members();
+        found.stores.push(SharedStore {
+            setting: "globalLimits",
+            address,
+            id,
+            members,
+        });
+    }
+
+    fn access(&self, snapshot: &RoutingSnapshot, found: &mut Problems) {
+        let checks = self.checks.lock().clone();
+        let findings = Vec::from_iter(checks.iter().flat_map(|(_, status)| status.findings()));
+        for finding in &findings {
+            let text = format!("{}: {}", finding.subject, finding.problem);
+            found.add("Access", text, &finding.fix);
+        }
+        for file in snapshot.certificates() {
+            let subject = format!("cluster {}: {}", file.cluster, file.key);
+            if findings.iter().all(|finding| finding.subject != subject) {
+                expiry(file, found);
+            }
+        }
+        let check = "run `sluice check --live`, which names the cause";
+        for cluster in gauges::clusters(snapshot) {
+            let name = cluster.name();
+            if let Some(Access::Rejected(reason)) = cluster.access() {
+                let text = format!("no apiserver of {name} accepts the gateway: {reason}");
+                found.add("Access", text, check);
+            }
+            if cluster.endpoints().is_empty() {
+                let text = format!("{name} has no apiserver, so its requests get 503");
+                found.add("Apiservers", text, "check spec.discovery");
+            }
+        }
+        for route in snapshot.routes() {
+            let proofs = route.authenticator.client_cas().map(|cas| cas.proofs());
+            let mut ages = proofs
+                .iter()
+                .flatten()
+                .map(|(_, sent)| sent.map(clock::since));
+            if ages.any(|age| age.is_none_or(|age| age >= ClientCas::PROOF_LIFETIME)) {
+                let text = format!(
+                    "no apiserver of {} has recently confirmed a client CA, so nodes and other clients with its certificates get 503",
+                    route.name
+                );
+                found.add("Access", text, check);
+            }
+        }
+    }
+
+    fn host(&self, found: &mut Problems) {
+        let state_dir = self.config.state_dir.as_ref().map(|it| it.as_path());
+        if let Some((path, why)) = state_dir.and_then(|path| Some((path, disk_problem(path)?))) {
+            let path = path.display();
+            let text = format!(
+                "stateDir {path} {why}, so breakers, latches and deleted objects may not be saved"
+            );
+            found.add("Host", text, "free space on its disk, and keep it writable");
+        }
+        if let Some(why) = self.recorder.failure() {
+            let fix =
+                "check the disk of audit.path; this clears with the next event that is written";
+            found.add("Host", format!("audit events are lost: {why}"), fix);
+        }
+        if self.memory.level() != Level::Calm {
+            let limit = BinaryBytes(self.memory.limit().unwrap_or_default());
+            let text = format!("memory is near its limit of {limit}, so requests are rejected");
+            let fix = "raise the limit, shrink the watch cache, or limit concurrent lists";
+            found.add("Host", text, fix);
+        }
+        let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+        let limit = getrlimit(Resource::Nofile).current;
+        if let Some(limit) = limit.filter(|limit| is_mostly_used(open as u64, *limit)) {
+            let text = format!("over {USED_PERCENT_MAX}% of {limit} file descriptors are in use");
+            let fix = "raise LimitNOFILE, or find the client that leaks connections with `ss -tn`";
+            found.add("Host", text, fix);
+        }
+    }
+}
+
+fn is_mostly_used(used: u64, limit: u64) -> bool {
+    used.saturating_mul(100) > limit.saturating_mul(USED_PERCENT_MAX)
+}
+
+fn disk_problem(path: &Path) -> Option<String> {
+    let writable = rustix::fs::access(path, rustix::fs::Access::WRITE_OK);
+    let disk = match writable.and_then(|()| rustix::fs::statvfs(path)) {
+        Ok(disk) => disk,
+        Err(error) => return Some(format!("cannot be written ({error})")),
+    };
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+    let lacks_inodes = disk.f_files > 0 && disk.f_favail == 0;
+    (free < FREE_BYTES_MIN.min(size / 20) || lacks_inodes).then(|| "is on a full disk".to_owned())
+}
+
+fn expiry(file: &Certificate, found: &mut Problems) {
+    let (what, end, notice, fix) = if file.key == Certificate::TOKEN {
+        let Some(token) = Lifetime::of(&file.pem) else {
+            return;
+        };
+        // The kubelet replaces a projected token with a fifth of its lifetime left.
+        let notice = EXPIRY_NOTICE_SECONDS.min(token.expires.abs_diff(token.issued) / 10);
+        ("token", token.expires.try_into().ok(), notice, "replace it")
+    } else {
+        let fix = "replace it, for example with `sluice init --renew`; no restart is needed";
+        ("certificate", file.expires(), EXPIRY_NOTICE_SECONDS, fix)
+    };
+    let now = clock::wall().as_secs();
+    if let Some(end) = end.filter(|end| *end < now + notice) {
+        let verb = if end < now { "expired" } else { "expires" };
+        let (key, path, end) = (file.key, file.pem.location().display(), timestamp(end));
+        let text = format!("{key}: the {what} in {path} {verb} at {end}");
+        found.add("Access", text, fix);
+    }
+}
+
+fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Problems) {
+    for (cluster, guards) in snapshot.all_guards() {
+        for guard in guards.table().status() {
+            let (name, Some(latch)) = (guard.name, guard.latch) else {
+                continue;
+            };
+            let text = format!(
+                "guard {name} of {cluster} has reached its limit: {}",
+                latch.reason
+            );
+            let fix = format!(
+                "stop {}, then run `sluice guard reset {cluster} {name}`",
+                latch.user
+            );
+            found.add("Deletions", text, &fix);
+        }
+        if let Some(error) = guards.shared_error() {
+            let text = format!(
+                "the guards of {cluster} cannot use their shared state, so deletion limits deny what they would count: {error}"
+            );
+            let fix = "run `sluice check --live`, and check the Lease of sharedGuardState";
+            found.add("Deletions", text, fix);
+        }
+    }
+    for (cluster, bin) in snapshot.bins() {
+        if let Some(error) = bin.recent_failure() {
+            let why = if names_objects {
+                &error
+            } else {
+                "see the gateway's log"
+            };
+            let text = format!("the recycle bin of {cluster} did not save a deletion: {why}");
+            let fix = "remove that cause; this clears 15 minutes after the last failure";
+            found.add("Deletions", text, fix);
+        }
+    }
+}
+
+fn metastore(store: &Store, found: &mut Problems) {
+    if is_mostly_used(store.size().in_use, store.quota_bytes()) {
+        let text = format!(
+            "the metastore uses over {USED_PERCENT_MAX}% of its quota, and its log needs room too"
+        );
+        let fix = "check that it is compacted, find the writer with `sluice top`, or raise metastore.quotaBytes";
+        found.add("etcd", text, fix);
+    }
+    if let Some(error) = store.snapshot_error() {
+        let fix = "check space and permissions in metastore.snapshots.dir";
+        found.add(
+            "etcd",
+            format!("the last snapshot was not saved: {error}"),
+            fix,
+        );
+    }
+    let (id, members) = match store.replica_status() {
+        None => ("this process".to_owned(), Vec::new()),
+        Some(replica) => {
+            if replica.is_engine_full {
+                let fix = "make room in it; see docs/metastore-replication.md";
+                found.add(
+                    "etcd",
+                    "the metastore's engine is full, so writes fail",
+                    fix,
+                );
+            } else if let Some(error) = &replica.engine_error {
+                let text = format!("the metastore cannot use its engine: {error}");
+                found.add("etcd", text, "start the engine, or check the network to it");
+            }
+            if replica.unready_reason().is_some() {
+                return;
+            }
+            let members = replica.members.into_iter().map(|(_, url)| url);
+            (replica.url, members.collect())
+        }
+    };
+    found.stores.push(SharedStore {
+        setting: "metastore",
+        address: id.clone(),
+        id,
+        members,
+    });
+}
