@@ -12,7 +12,7 @@ const { chromium } = require('playwright-core');
 /** @import { Page } from 'playwright-core' */
 /** @typedef {{ name: string, cert: string, key: string }} User */
 
-/** @type {{ page: string, barePage: string, port: number, ca: string, clients: [User, User, User] }} */
+/** @type {{ page: string, fleetPage: string, barePage: string, port: number, ca: string, clients: [User, User, User] }} */
 const settings = JSON.parse(process.argv[2] ?? '');
 const screenshots = process.env.SLUICE_SCREENSHOTS;
 const TIMEOUT_MS = 60_000;
@@ -211,6 +211,40 @@ async function findWriters(page) {
 }
 
 /** @param {Page} page */
+async function readHealth(page) {
+  const card = (/** @type {string} */ name) => page.getByRole('region', { name, exact: true });
+  await page.goto(settings.fleetPage);
+  await card('Replicas').getByText('1 of 2 ready').waitFor();
+  assert.match(await card('Replicas').innerText(), /127\.0\.0\.1:\d+\s+ready\s+127\.0\.0\.1:\d+\s+not ready/);
+  assert.match(await card('Health').innerText(), /Needs attention[^]*lists pods in a loop \(on 1 of 2: /);
+  await screenshot(page, 'overview-replicas');
+
+  await page.goto(settings.page);
+  await card('Replicas').getByText('1 of 1 ready').waitFor();
+  assert.deepEqual((await page.locator('main h2').allInnerTexts()).slice(0, 3), ['Health', 'Replicas', 'Apiservers']);
+  assert.match(await card('Health').innerText(), /has reached its limit[^]*Fix: stop cleaner, then run sluice guard reset prod bulk\/secrets/);
+  console.log('ok: the overview begins with the problems and their fixes');
+}
+
+/** @param {Page} page */
+async function tapWatch(page) {
+  const [, , jane] = settings.clients;
+  await visit(page, 'Live tap', 'Requests');
+  await page.getByLabel('Verbs').fill('watch');
+  const started = page.waitForResponse((response) => response.url().endsWith('/tap?verb=watch'));
+  await page.getByRole('button', { name: 'Filter' }).click();
+  await started;
+  const [ca, cert, key] = [settings.ca, jane.cert, jane.key].map((file) => fs.readFileSync(file));
+  const watch = https.get({ host: '127.0.0.1', port: settings.port, path: '/api/v1/namespaces?watch=true', ca, cert, key });
+  const rows = page.locator('tbody tr').filter({ hasText: 'namespaces?watch=true' });
+  await rows.getByText('open', { exact: true }).waitFor();
+  watch.on('error', () => {}).destroy();
+  await rows.getByText('open', { exact: true }).waitFor({ state: 'detached' });
+  assert.equal(await rows.count(), 1);
+  console.log('ok: the tap shows a watch once');
+}
+
+/** @param {Page} page */
 async function resetLatch(page) {
   await visit(page, 'Overview', 'Guard bulk/secrets of cluster prod is latched');
   await page.getByRole('button', { name: 'Reset latch' }).click();
@@ -218,6 +252,7 @@ async function resetLatch(page) {
   await page.getByRole('dialog').getByText('guard bulk/secrets is reset').waitFor();
   await page.getByRole('button', { name: 'Close' }).click();
   await page.getByText('is latched').waitFor({ state: 'detached' });
+  await page.getByText('has reached its limit').waitFor({ state: 'detached' });
 }
 
 /** @param {Page} page */
@@ -252,6 +287,7 @@ async function visitAllViews(page) {
   await page.goto(settings.barePage);
   await visit(page, 'Overview', 'An OverloadPolicy');
   await visit(page, 'Overview', 'no upstream cluster');
+  await visit(page, 'Overview', 'Nothing needs attention');
   await screenshot(page, 'overview-bare');
   await visit(page, 'Rules and guards', 'No guards are configured');
   await visit(page, 'Rules and guards', 'samples/lists');
@@ -282,7 +318,7 @@ async function main() {
     page.setDefaultTimeout(TIMEOUT_MS);
     /** @type {string[]} */
     const problems = [];
-    const origins = [settings.page, settings.barePage].map((url) => new URL(url).origin);
+    const origins = [settings.page, settings.fleetPage, settings.barePage].map((url) => new URL(url).origin);
     page.on('pageerror', (error) => problems.push(String(error)));
     page.on('request', (request) => {
       if (!origins.includes(new URL(request.url()).origin)) problems.push(`outside request: ${request.url()}`);
@@ -296,6 +332,8 @@ async function main() {
       await sortAndTap(page);
       await readReport(page);
       await findWriters(page);
+      await readHealth(page);
+      await tapWatch(page);
       await visitAllViews(page);
     } catch (error) {
       console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));

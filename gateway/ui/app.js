@@ -70,8 +70,8 @@ function App() {
     </nav>
     <main>
       ${missing.map((it) => notice('bad', `Replica ${it.name} is not included: ${it.error}`))}
-      ${config.data?.rulesDiffer && notice('warn', 'The replicas have different rules.')}
-      ${config.data?.lastError
+      ${page !== OVERVIEW && config.data?.rulesDiffer && notice('warn', 'The replicas have different rules.')}
+      ${page !== OVERVIEW && config.data?.lastError
         && notice('warn', `The last reload failed, so the previous configuration is active.\n${config.data.lastError}`)}
       <${Boundary} key=${fragment}>
         <${name === null ? page.view : ClientDetail} name=${name} breakers=${breakers} generation=${config.data?.generation} />

@@ -49,6 +49,7 @@ const FILES: &[(&str, &[u8])] = files![
     "views/cache.js",
     "views/client.js",
     "views/clients.js",
+    "views/health.js",
     "views/metastore.js",
     "views/overview.js",
     "views/report.js",

@@ -1,4 +1,4 @@
-// Rate, latency and rejections of all traffic, and its balance over the apiservers.
+// The health of the gateway and its apiservers, then the rate, latency and rejections of all traffic.
 
 import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
@@ -8,6 +8,7 @@ import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice,
 import { count, duration, percent, sum } from '../format.js';
 import { latchNotice } from '../guard-controls.js';
 import { table } from '../table.js';
+import { HealthCards } from './health.js';
 import { ReportCard } from './report.js';
 import { etcdCard } from './storage.js';
 
@@ -25,7 +26,9 @@ export function Overview({ breakers }) {
   const note = isMerged ? 'The sum of all replicas. Latency is the highest of any replica.' : 'All traffic through this gateway process.';
   return html`
     <${Heading} title="Overview" note=${note} />
+    <${HealthCards} />
     ${guards.data?.items.map(latchNotice)}
+    <${Apiservers} breakers=${breakers.data?.items} />
     ${loaded(traffic, (data) => html`
       ${data.anomalies.slice(0, ANOMALIES_SHOWN).map((it) => notice('warn', [clientLink(it.client), ' ', it.reason]))}
       ${stats([
@@ -42,7 +45,6 @@ export function Overview({ breakers }) {
       </div>`)}
     ${etcdCard(overload.data?.items ?? [])}
     <${ReportCard} />
-    <${Apiservers} breakers=${breakers.data?.items} />
     <div class="columns">
       <${Card} title="Overload protection">
         ${loaded(overload, ({ items }) => items.length > 0
