@@ -314,6 +314,26 @@ fn source_files_are_short_documented_and_ascii() {
 }
 
 #[test]
+fn no_product_code_uses_the_print_macros() {
+    let mut faults = Vec::new();
+    for path in files(&root(), "rs") {
+        let name = shown(&path);
+        if is_test(&path) || name.starts_with("e2e/") || name.ends_with("/build.rs") {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let prints = |line: &&str| line.contains("print!(") || line.contains("println!(");
+        let lines = code_lines(text).filter(prints);
+        faults.extend(lines.map(|line| format!("{name}: {}", line.trim())));
+    }
+    report(
+        "the print macros panic on a closed pipe; use output::print and output::note",
+        &faults,
+    );
+}
+
+#[test]
 fn documents_name_every_metric() {
     let reference = fs::read_to_string(root().join("gateway/METRICS.md")).unwrap();
     let mut sources = files(&root().join("gateway/observe/src/telemetry"), "rs");

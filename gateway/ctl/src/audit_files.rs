@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use sluice_migrate::Report as _;
 use sluice_observe::audit_log::{BadLine, Entry, LogError, LogFiles, LogSummary, Ordered, Request};
 
-use super::output::printable;
+use super::output::{note, printable};
 use super::progress::Progress;
 
 /// A smaller log is read before a progress bar could be seen.
@@ -54,7 +54,7 @@ pub fn read(
     });
     if summary.duplicates > 0 {
         let events = plural(summary.duplicates, "duplicate event");
-        eprintln!("note: ignored {events}");
+        note(format!("note: ignored {events}"));
     }
     if summary.clusters.len() > 1 {
         let names: Vec<&str> = summary.clusters.iter().map(String::as_str).collect();
@@ -96,7 +96,7 @@ fn warn_of_files(files: &[BadLine], describe: impl Fn(&BadLine) -> String) {
 }
 
 pub fn warn(text: &str) {
-    eprintln!("warning: {}", printable(text));
+    note(format!("warning: {}", printable(text)));
 }
 
 pub fn plural(count: u64, word: &str) -> String {

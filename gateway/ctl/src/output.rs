@@ -1,6 +1,10 @@
 //! How commands print what they were told: a table for people, JSON or YAML for programs.
+//!
+//! `println!` and `eprintln!` panic when the reader has gone, as in `sluice status | head -1`, so
+//! commands use [`print()`] and [`note`]. SIGPIPE stays ignored, because it would end a server too.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
+use std::io::{self, Write};
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -19,6 +23,34 @@ pub enum OutputFormat {
     Json,
     /// The same as YAML.
     Yaml,
+}
+
+/// Standard output that discards what a closed pipe does not take. The command then finishes its
+/// work, and its exit code is that of the work.
+pub struct Stdout;
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut out = io::stdout();
+        match out.write_all(bytes).and_then(|()| out.flush()) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+            _ => Ok(bytes.len()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes text to [`Stdout`].
+pub fn print(text: &str) -> io::Result<()> {
+    Stdout.write_all(text.as_bytes())
+}
+
+/// Writes a line to standard error. A failure has nowhere to be reported.
+pub fn note(line: impl Display) {
+    let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// Prints a value for programs; `None` when a table is wanted.

@@ -1,13 +1,12 @@
 //! `sluice overload`: the limits, queues and heaviest clients of a running gateway.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use indicatif::{BinaryBytes, HumanDuration};
 use sluice_policy::overload::{EtcdStatus, Status};
 
 use super::ConnectionArgs;
-use super::output::{OutputFormat, printable, structured, table};
+use super::output::{OutputFormat, print, printable, structured, table};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct OverloadArgs {
@@ -36,7 +35,7 @@ pub async fn run(args: OverloadArgs) -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    Ok(print(&text)?)
 }
 
 fn render(status: &Status) -> String {

@@ -1,7 +1,6 @@
 //! `sluice reload`: makes every replica read its rules and certificates now.
 
 use std::error::Error;
-use std::io::Write as _;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -10,7 +9,7 @@ use serde_json::json;
 use super::ConnectionArgs;
 use super::audit_files::{plural, warn};
 use super::fleet::Replica;
-use super::output::{OutputFormat, printable, structured};
+use super::output::{OutputFormat, print, printable, structured};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReloadArgs {
@@ -70,7 +69,7 @@ pub async fn run(args: ReloadArgs) -> Result<(), Box<dyn Error>> {
         warn("the replicas have different rule files");
     }
     let text = structured(args.output, &json!({ "replicas": items })).unwrap_or(text);
-    std::io::stdout().write_all(text.as_bytes())?;
+    print(&text)?;
     if errors.is_empty() {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! `sluice top`: the clients of a running gateway, by load.
 
 use std::error::Error;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
@@ -11,7 +11,7 @@ use sluice_policy::overload::Status;
 
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
-use super::output::{OutputFormat, elide, printable, structured, table};
+use super::output::{OutputFormat, elide, print, printable, structured, table};
 use super::overload::etcd_line;
 use super::profile::{baseline, number, objects};
 
@@ -58,17 +58,16 @@ pub struct TopArgs {
 
 pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
     let admin = args.connection.open_all()?;
-    let mut out = std::io::stdout();
     if args.output != OutputFormat::Table {
         let clients = admin
             .get(&path(args.limit.unwrap_or(STRUCTURED_ROWS)))
             .await?;
         let text = structured(args.output, &clients).unwrap_or_default();
-        return Ok(out.write_all(text.as_bytes())?);
+        return Ok(print(&text)?);
     }
     let limit = args.limit.unwrap_or(TABLE_ROWS);
-    if args.once || !out.is_terminal() {
-        return Ok(out.write_all(screen(&admin, limit, None).await?.as_bytes())?);
+    if args.once || !std::io::stdout().is_terminal() {
+        return Ok(print(&screen(&admin, limit, None).await?)?);
     }
     let terminal = console::Term::stdout();
     let columns = || Some(usize::from(terminal.size().1));

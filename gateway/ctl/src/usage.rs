@@ -10,7 +10,7 @@ pub fn exit(error: &clap::Error) -> ! {
     if hidden == text || !error.use_stderr() {
         error.exit();
     }
-    eprint!("{hidden}");
+    super::output::note(hidden.trim_end());
     std::process::exit(error.exit_code())
 }
 

@@ -39,6 +39,7 @@ mod sockets;
 mod store;
 mod warm_up;
 
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -141,7 +142,8 @@ async fn run_until_shutdown(
         limits = Some(process.limits.clone());
         notify("READY=1");
         if let Some(greeting) = greeting.take() {
-            println!("{greeting}");
+            // The gateway serves whether or not anybody reads this.
+            let _ = writeln!(std::io::stdout(), "{greeting}");
         }
         match process.serve(&mut signals, &mut upgrades, spare).await? {
             ServeOutcome::Ended(cut @ Ended::Cut(_)) => return Ok(cut),

@@ -1,12 +1,10 @@
 //! `sluice cache status`: what the watch cache of a running gateway holds and serves.
 
-use std::io::Write as _;
-
 use indicatif::BinaryBytes;
 use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus};
 
 use super::ConnectionArgs;
-use super::output::{OutputFormat, structured, table};
+use super::output::{OutputFormat, print, structured, table};
 use crate::admin::cache::ResourceReads;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -46,7 +44,7 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
             text
         }
     };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    Ok(print(&text)?)
 }
 
 fn render(feeds: &[FeedStatus], reads: &[ResourceReads]) -> String {

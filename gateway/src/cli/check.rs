@@ -130,15 +130,13 @@ fn faults_word(count: usize) -> String {
 
 /// Prints the outcome and turns it into an exit code.
 pub(super) fn finish(outcome: Result<String, impl Display>) -> ExitCode {
-    let (written, code) = match outcome {
-        Ok(text) => (io::stdout().write_all(text.as_bytes()), ExitCode::SUCCESS),
-        Err(error) => (
-            io::stderr().write_all(error.to_string().as_bytes()),
-            ExitCode::FAILURE,
-        ),
-    };
-    // Nobody reads any more: the code is all there is left to say.
-    written.map_or(ExitCode::FAILURE, |()| code)
+    match outcome {
+        Ok(text) => super::succeed(&text),
+        Err(error) => {
+            let _ = write!(io::stderr(), "{error}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ pub(super) struct CompletionArgs {
 }
 
 pub(super) fn run(args: &CompletionArgs) -> ExitCode {
-    let mut command = super::Cli::command();
-    clap_complete::generate(args.shell, &mut command, "sluice", &mut std::io::stdout());
-    ExitCode::SUCCESS
+    // The generator panics if a write fails.
+    let (mut command, mut script) = (super::Cli::command(), Vec::new());
+    clap_complete::generate(args.shell, &mut command, "sluice", &mut script);
+    super::succeed(&String::from_utf8_lossy(&script))
 }

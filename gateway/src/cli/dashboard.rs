@@ -45,8 +45,10 @@ pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
     // Wrong settings are easier to fix here than from an error page.
     client.get("/admin/v1/config").await?;
     let (proxy, listener) = Proxy::bind(client, args.port)?;
-    println!("Dashboard: {}", proxy.url);
-    eprintln!("Anyone on this machine who has the address can use your credentials. Ctrl-C stops.");
+    super::output::print(&format!("Dashboard: {}\n", proxy.url))?;
+    super::output::note(
+        "Anyone on this machine who has the address can use your credentials. Ctrl-C stops.",
+    );
     if !args.no_open && io::stdout().is_terminal() {
         open_browser(&proxy.url);
     }

@@ -1,13 +1,12 @@
 //! `sluice explain`: what a running gateway would do with a request.
 
 use std::error::Error;
-use std::io::Write as _;
 
 use sluice_policy::rules::{MatchedRule, RuleOutcome};
 
 use super::ConnectionArgs;
 use super::admin_client::with_query;
-use super::output::{OutputFormat, printable, structured};
+use super::output::{OutputFormat, note, print, printable, structured};
 use crate::admin::explain::{ExplainedRequest, Explanation};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -52,13 +51,13 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
     let path = with_query("/admin/v1/explain", query);
     let response = args.connection.open_all()?.get(&path).await?;
     if let Some(replica) = response.get("replica").and_then(|it| it.as_str()) {
-        eprintln!("as replica {replica} would handle it:");
+        note(format!("as replica {replica} would handle it:"));
     }
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => render(&serde_json::from_value(response)?),
     };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    Ok(print(&text)?)
 }
 
 fn render(explained: &Explanation) -> String {

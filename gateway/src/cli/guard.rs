@@ -1,7 +1,6 @@
 //! `sluice guard`: list guards, grant overrides, reset latches, and print the webhook registration.
 
 use std::error::Error;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,7 +14,7 @@ use sluice_guard::GuardStatus;
 use sluice_guard::admin::{GuardList, OverrideRow};
 
 use super::audit_files::warn;
-use super::output::{OutputFormat, printable, structured, table_with_replicas};
+use super::output::{OutputFormat, Stdout, print, printable, structured, table_with_replicas};
 use super::{ConnectionArgs, fleet};
 
 const GUARDS: &str = "/admin/v1/guards";
@@ -89,7 +88,7 @@ enum GuardCommand {
 }
 
 pub(super) fn run(args: GuardArgs) -> ExitCode {
-    let printed = output(args).and_then(|text| Ok(std::io::stdout().write_all(text.as_bytes())?));
+    let printed = output(args).and_then(|text| Ok(print(&text)?));
     printed.map_or_else(super::fail, |()| ExitCode::SUCCESS)
 }
 
@@ -155,7 +154,7 @@ fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
         }
     })?;
     if change.is_some() {
-        fleet::print_change(&response, args.output, &mut std::io::stdout())?;
+        fleet::print_change(&response, args.output, &mut Stdout)?;
         fleet::ensure_complete(&response)?;
         return Ok(String::new());
     }

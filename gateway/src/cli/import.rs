@@ -57,7 +57,7 @@ pub fn run(args: &ImportArgs) -> ExitCode {
     } = &args.from;
     let imported = import(files, secrets.as_deref(), *global_limits);
     finish(imported.map(|(text, notes)| {
-        eprint!("{notes}");
+        let _ = write!(std::io::stderr(), "{notes}");
         text
     }))
 }

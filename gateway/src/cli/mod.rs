@@ -106,7 +106,7 @@ pub fn main() -> ExitCode {
         Command::Check(args) => check::run(&args),
         Command::Status(args) => call_admin(status::run(args)),
         Command::Reload(args) => call_admin(reload::run(args)),
-        Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
+        Command::Breaker(args) => call_admin(breaker::run(args, &mut output::Stdout)),
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Overload(args) => call_admin(overload::run(args)),
         Command::Guard(args) => guard::run(args),
@@ -139,7 +139,7 @@ fn forgo_core_dumps() {
         ..getrlimit(Resource::Core)
     };
     if let Err(error) = setrlimit(Resource::Core, none) {
-        eprintln!("sluice: cannot disable core dumps: {error}");
+        output::note(format!("sluice: cannot disable core dumps: {error}"));
     }
 }
 
@@ -154,9 +154,14 @@ fn ended(served: Result<Ended, BootstrapError>) -> ExitCode {
     }
 }
 
+/// Prints the result of a command that has done its work.
+fn succeed(text: &str) -> ExitCode {
+    output::print(text).map_or_else(fail, |()| ExitCode::SUCCESS)
+}
+
 /// Prints why a command failed, in one line to standard error, and answers with exit code 1.
 fn fail(why: impl std::fmt::Display) -> ExitCode {
-    eprintln!("sluice: {why}");
+    output::note(format!("sluice: {why}"));
     ExitCode::FAILURE
 }
 

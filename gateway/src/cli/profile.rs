@@ -3,7 +3,6 @@
 mod sources;
 
 use std::error::Error;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use sluice_observe::report::LogEstimate;
 use super::admin_client::with_query;
 use super::audit_files::AuditError;
 use super::fleet::{self, Fleet};
-use super::output::{OutputFormat, structured};
+use super::output::{OutputFormat, print, structured};
 use super::{ConnectionArgs, audit_files};
 
 const TABLE_ROWS: usize = 20;
@@ -70,7 +69,7 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
         }
         _ => report(&args)?,
     };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    Ok(print(&text)?)
 }
 
 async fn live(admin: &Fleet, client: &ClientDetail, limit: usize) -> String {

@@ -2,13 +2,11 @@
 
 pub(super) mod render;
 
-use std::io::Write as _;
-
 use sluice_observe::report::Report;
 
 use super::admin_client::with_query;
 use super::audit_files::warn;
-use super::output::{OutputFormat, structured};
+use super::output::{OutputFormat, print, structured};
 use super::{ConnectionArgs, fleet};
 use crate::admin::report::{InvalidPeriod, parse_period};
 
@@ -40,5 +38,5 @@ pub(super) async fn run(args: ReportArgs) -> Result<(), Box<dyn std::error::Erro
             render::report(&report, replicas.as_deref())
         }
     };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    Ok(print(&text)?)
 }

@@ -4,7 +4,6 @@ mod simulate;
 mod suggest;
 
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -41,7 +40,7 @@ pub fn run(args: &RulesArgs) -> ExitCode {
         RulesCommand::Lint { dir } => finish(lint(dir).map_err(|it| format_diagnostics(&it))),
         RulesCommand::Suggest(args) => super::call_admin(async {
             let text = suggest::run(args).await?;
-            std::io::stdout().write_all(text.as_bytes())?;
+            super::output::print(&text)?;
             Ok::<_, Box<dyn std::error::Error>>(())
         }),
         RulesCommand::Simulate(args) => {

@@ -58,8 +58,8 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
     } = args;
     // `make run` puts its binary where `make build` does.
     if option_env!("SLUICE_BUILD_UNOPTIMIZED").is_some() {
-        eprintln!(
-            "note: this build is not optimized; use `make build` for benchmarks and production"
+        super::output::note(
+            "note: this build is not optimized; use `make build` for benchmarks and production",
         );
     }
     if let Some(config) = config {

@@ -1,7 +1,6 @@
 //! `sluice schema`: JSON Schemas of the configuration, for editors.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -39,12 +38,7 @@ pub(super) fn run(args: &SchemaArgs) -> ExitCode {
 
 fn print(kind: Option<&str>) -> Result<(), SchemaError> {
     let schema = kind.and_then(schema).unwrap_or_else(schema_of_any_kind);
-    match writeln!(std::io::stdout(), "{schema:#}") {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(SchemaError::Print(error))
-        }
-        _ => Ok(()),
-    }
+    super::output::print(&format!("{schema:#}\n")).map_err(SchemaError::Print)
 }
 
 fn write_all(dir: &Path) -> Result<(), SchemaError> {

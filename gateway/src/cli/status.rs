@@ -1,7 +1,6 @@
 //! `sluice status`: the health of a running gateway on one screen.
 
 use std::error::Error;
-use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 
 use super::fleet::{Fleet, Replica};
-use super::output::{OutputFormat, elide, printable, structured};
+use super::output::{OutputFormat, elide, print, printable, structured};
 use super::{AdminClientError, ConnectionArgs};
 use crate::admin::status::{self, Health, Readiness, Routes, Section};
 
@@ -70,7 +69,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
     let health = read(&args.connection.open_all()?).await?;
     let text = structured(args.output, &json!(health));
     let text = text.unwrap_or_else(|| health.sections.iter().map(render).collect());
-    std::io::stdout().write_all(text.as_bytes())?;
+    print(&text)?;
     let failing = health
         .sections
         .iter()

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::admin_client::with_query;
 use super::audit_files::warn;
-use super::output::{OutputFormat, json_line, printable, structured};
+use super::output::{OutputFormat, json_line, note, printable, structured};
 use super::{ConnectionArgs, clusters};
 use crate::admin::tap::{TapEntry, TapLine};
 
@@ -85,7 +85,7 @@ pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
             clusters::warn_if_unknown(name, &known);
         }
     }
-    eprintln!("waiting for requests; Ctrl-C stops");
+    note("waiting for requests; Ctrl-C stops");
     let mut header = (args.output == OutputFormat::Table)
         .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));
     let mut printed = 0;
@@ -101,7 +101,9 @@ pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
             TapLine::Dropped { dropped } => {
                 let of = text("replica").map(|it| format!(" of {it}"));
                 let of = of.unwrap_or_default();
-                eprintln!("{dropped} requests{of} were not shown; use a narrower filter");
+                note(format!(
+                    "{dropped} requests{of} were not shown; use a narrower filter"
+                ));
                 continue;
             }
         };

@@ -3,6 +3,5 @@
 use std::process::ExitCode;
 
 pub(super) fn run() -> ExitCode {
-    println!("sluice {}", env!("CARGO_PKG_VERSION"));
-    ExitCode::SUCCESS
+    super::succeed(concat!("sluice ", env!("CARGO_PKG_VERSION"), "\n"))
 }

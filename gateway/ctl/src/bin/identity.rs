@@ -1,6 +1,6 @@
 //! Makes sure that a restore goes into the cluster in which the objects were deleted.
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use sluice_kube::fields::text;
 use sluice_kube::{Path, Request};
@@ -54,7 +54,10 @@ pub(super) async fn require_same(session: &Session<'_>, entries: &[Entry]) -> Re
         Verdict::Unknown(reason) => {
             let mut answer = String::new();
             if io::stdin().is_terminal() {
-                eprint!("Is {server} the right cluster? It cannot be checked: {reason}. [y/N] ");
+                let _ = write!(
+                    io::stderr(),
+                    "Is {server} the right cluster? It cannot be checked: {reason}. [y/N] "
+                );
                 let _ = io::stdin().read_line(&mut answer);
             }
             match answer.trim().to_lowercase().as_str() {

@@ -31,7 +31,6 @@ mod volume;
 #[cfg(test)]
 mod tests;
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::str::FromStr as _;
 use std::time::Duration;
@@ -43,7 +42,7 @@ use sluice_config::TimeSpan;
 use self::plan::Selector;
 use super::admin_client::with_query;
 use super::fleet::{ensure_complete, print_change};
-use super::output::{OutputFormat, printable, structured};
+use super::output::{self, OutputFormat, printable, structured};
 use super::{AdminClientError, ConnectionArgs};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -249,7 +248,7 @@ async fn execute(args: BinArgs) -> Result<(), BinError> {
             for id in ids {
                 let request = json!({"id": id, "reason": reason});
                 let status = fleet.post(batch::PURGE, &request).await?;
-                print_change(&status, args.output, &mut std::io::stdout())?;
+                print_change(&status, args.output, &mut output::Stdout)?;
                 ensure_complete(&status)?;
             }
             Ok(())
@@ -258,9 +257,5 @@ async fn execute(args: BinArgs) -> Result<(), BinError> {
 }
 
 fn write(text: &str) -> Result<(), BinError> {
-    match std::io::stdout().write_all(text.as_bytes()) {
-        // The reader, such as `head`, has seen enough.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        result => Ok(result?),
-    }
+    Ok(output::print(text)?)
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::batch::Entry;
-use crate::output::{OutputFormat, printable, structured, table};
+use crate::output::{OutputFormat, note, printable, structured, table};
 
 /// Keeps a row on one line.
 const KINDS_SHOWN: usize = 4;
@@ -118,7 +118,7 @@ pub(super) fn objects(entries: &[Entry], format: OutputFormat) -> String {
     }
     for Entry { key, record } in entries {
         if let Some(why) = &record.not_saved {
-            eprintln!("{}", printable(&format!("{key} was not saved: {why}")));
+            note(printable(&format!("{key} was not saved: {why}")));
         }
     }
     let items: Vec<Value> = entries.iter().filter_map(Entry::object).collect();

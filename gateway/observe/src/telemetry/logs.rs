@@ -28,6 +28,8 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
         .map_err(|e| format!("invalid log level {filter:?}: {e}"))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // It would report a failed write with `eprintln!`, which panics on a closed pipe.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
     let started = match format {
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init(),

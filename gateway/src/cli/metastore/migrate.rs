@@ -115,10 +115,7 @@ pub(super) fn run(args: MigrateArgs) -> ExitCode {
         Err(e) => return fail(e),
     };
     match done {
-        Ok(done) => {
-            println!("{}", format_summary(&done));
-            ExitCode::SUCCESS
-        }
+        Ok(done) => crate::cli::succeed(&format!("{}\n", format_summary(&done))),
         Err(e) => fail(e),
     }
 }

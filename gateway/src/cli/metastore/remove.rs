@@ -39,10 +39,7 @@ pub(super) fn run(args: RemoveArgs) -> ExitCode {
         Err(error) => return fail(error),
     };
     match removed {
-        Ok(true) => {
-            println!("removed the store {store} from the engine");
-            ExitCode::SUCCESS
-        }
+        Ok(true) => crate::cli::succeed(&format!("removed the store {store} from the engine\n")),
         Ok(false) => fail(format!("the engine has no store named {store}")),
         Err(error) => fail(error),
     }

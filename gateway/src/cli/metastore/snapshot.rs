@@ -111,10 +111,7 @@ pub(super) fn run(command: SnapshotCommand) -> ExitCode {
         SnapshotCommand::Verify(args) => verify(&args),
     };
     match done {
-        Ok(text) => {
-            println!("{text}");
-            ExitCode::SUCCESS
-        }
+        Ok(text) => crate::cli::succeed(&format!("{text}\n")),
         Err(e) => fail(e),
     }
 }

@@ -24,7 +24,7 @@ use self::flags::{
 };
 use self::values::Url;
 use crate::bootstrap::{ServeSpec, StoreSpec, descriptors, serve_store};
-use crate::cli::fail;
+use crate::cli::{fail, succeed};
 
 pub(in crate::cli) use self::flags::ServeArgs;
 pub(super) use self::values::time;
@@ -55,9 +55,10 @@ pub(super) fn parse_as_etcd(
 
 pub(super) fn run(args: ServeArgs) -> ExitCode {
     if args.member.version {
-        println!("etcd Version: {API_VERSION}");
-        println!("Sluice Version: {}", env!("CARGO_PKG_VERSION"));
-        return ExitCode::SUCCESS;
+        let own = env!("CARGO_PKG_VERSION");
+        return succeed(&format!(
+            "etcd Version: {API_VERSION}\nSluice Version: {own}\n"
+        ));
     }
     let format = match args.member.log_format.as_str() {
         "console" => LogFormat::Text,
