@@ -85,6 +85,7 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         .chain(
             preflight::warnings(process)
                 .into_iter()
+                .chain(control::unguarded_api(process, rules))
                 .chain(control::volatile_latches(process, rules))
                 .map(|warning| format!("warning: {warning}\n")),
         )

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
+use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::mode::Mode;
 use sluice_guard::{GuardSpec, Guards, Ledger, Protects, RuleSpec, SharedSpec, Store};
 
@@ -87,6 +87,17 @@ pub(super) fn admission_policy(rules: &RuleSet, cluster: &str, file: &str) -> Op
     Some(Policy {
         denies: guards.map(|guard| guard.mode == Mode::Enforce).max()?,
         print: format!("sluice check --config {file} --print-admission {cluster}"),
+    })
+}
+
+/// A warning that names the guards for all clusters, if one of those is the embedded API server.
+pub(crate) fn unguarded_api(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
+    config.api.as_ref()?;
+    let guards = lower_guards(rules, LOCAL_CLUSTER).into_iter();
+    let active = guards.filter(|guard| guard.mode != Mode::Off);
+    let ids = Vec::from_iter(active.map(|guard| guard.id)).join(", ");
+    (!ids.is_empty()).then(|| {
+        format!("these guards do nothing on the embedded API server, and protect only an UpstreamCluster: {ids}")
     })
 }
 

@@ -56,7 +56,7 @@ pub use self::expiry::expired;
 pub use self::issuer::DiscoveryError;
 pub use self::state::{ConfigError, ConfigState, ConfigView};
 pub(crate) use cache_memory::replica_bytes;
-pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
+pub(crate) use guards::{check_guards, compile_guards, unguarded_api, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::{RateError, lower_bin, lower_replicas};
 pub(crate) use offline::flow_spec;
@@ -458,6 +458,7 @@ fn referenced_files(config: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
 fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
     let messages = looping(config, rules).into_iter();
     let messages = messages.chain(cache_memory::warning(config, rules));
+    let messages = messages.chain(unguarded_api(config, rules));
     for message in messages.chain(volatile_latches(config, rules)) {
         tracing::warn!("{message}");
     }
