@@ -232,7 +232,7 @@ const MODULES: [(&str, &str); 7] = [
     ),
     (
         "gateway/ctl",
-        "output usage progress audit_files admin_client kubeconfig fleet connection clusters profile overload reload top bin",
+        "output keyboard usage progress audit_files admin_client kubeconfig fleet connection clusters profile overload reload top bin",
     ),
     (
         "gateway/guard",

@@ -34,6 +34,8 @@ pub mod top;
 #[doc(hidden)]
 pub mod usage;
 
+mod keyboard;
+
 use connection::ConnectionArgs;
 
 pub use admin_client::{AdminClient, AdminClientError, AdminConnection};

@@ -11,6 +11,7 @@ use sluice_policy::overload::Status;
 
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
+use super::keyboard;
 use super::output::{OutputFormat, elide, print, printable, structured, table};
 use super::overload::etcd_line;
 use super::profile::{baseline, number, objects};
@@ -74,7 +75,22 @@ pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
     // Unless a number was given, the objects stay on the screen.
     let fitting = usize::from(terminal.size().0).saturating_sub(OTHER_LINES);
     let limit = args.limit.unwrap_or(fitting.clamp(OBJECT_ROWS, TABLE_ROWS));
-    let mut text = screen(&admin, limit, columns()).await?;
+    let first = screen(&admin, limit, columns()).await?;
+    let next = async || screen(&admin, limit, columns()).await;
+    tokio::select! {
+        biased; // the terminal is ready for `q` before the first screen appears
+        quit = keyboard::wait_for_quit() => Ok(quit?),
+        failed = refresh(first, next, Duration::from_secs(args.interval)) => Ok(failed?),
+    }
+}
+
+/// Shows `text` and then each next screen, until the terminal fails.
+async fn refresh(
+    mut text: String,
+    next: impl AsyncFn() -> Result<String, Box<dyn Error>>,
+    interval: Duration,
+) -> std::io::Result<()> {
+    let terminal = console::Term::stdout();
     loop {
         let (height, width) = terminal.size();
         let lines = text.lines().take(usize::from(height).saturating_sub(1));
@@ -83,9 +99,9 @@ pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
             .collect();
         terminal.clear_screen()?;
         terminal.write_line(&lines.join("\n"))?;
-        tokio::time::sleep(Duration::from_secs(args.interval)).await;
+        tokio::time::sleep(interval).await;
         // A gateway that restarts should not end the view.
-        let next = screen(&admin, limit, columns()).await;
+        let next = next().await;
         text = next.unwrap_or_else(|error| printable(&format!("retrying: {error}")));
     }
 }
@@ -134,7 +150,7 @@ async fn screen(
     text += &etcd.unwrap_or_default();
     for it in &traffic.anomalies {
         let room = width.map(|all| all.saturating_sub(it.anomaly.reason.len() + 3).max(all / 2));
-        let client = elide(&it.client, room.unwrap_or(usize::MAX));
+        let client = shorten(&it.client, room.unwrap_or(usize::MAX));
         text += &printable(&format!("! {client} {}", it.anomaly.reason));
         text.push('\n');
     }
@@ -161,7 +177,24 @@ async fn etcd_lines(admin: &Fleet) -> Option<String> {
     Some(clusters.iter().filter_map(line).collect())
 }
 
+/// A service account as its namespace and name. The `*` keeps it valid in a trip or a rule.
+fn abbreviate(name: &str) -> String {
+    let account = name.strip_prefix("system:serviceaccount:");
+    account.map_or_else(|| name.to_owned(), |account| format!("*:{account}"))
+}
+
+fn shorten(name: &str, width: usize) -> String {
+    match name.chars().count() <= width {
+        true => name.to_owned(),
+        false => elide(&abbreviate(name), width),
+    }
+}
+
 fn shorten_names(rows: &mut [[String; 9]], width: usize) {
+    let fits = |line: &str| line.chars().count() <= width;
+    if table(HEAD, rows).lines().all(fits) {
+        return;
+    }
     let column_width = |(column, title): (usize, &&str)| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(String::len).fold(title.len(), usize::max) + 2
@@ -170,7 +203,7 @@ fn shorten_names(rows: &mut [[String; 9]], width: usize) {
     let free = width.saturating_sub(numbers.map(column_width).sum());
     let room = free.saturating_sub(REQUEST_WIDTH).max(free.min(NAME_WIDTH));
     for [name, ..] in rows {
-        *name = elide(name, room.max(NAME_WIDTH_MIN));
+        *name = elide(&abbreviate(name), room.max(NAME_WIDTH_MIN));
     }
 }
 
@@ -193,6 +226,19 @@ fn cells(client: &ClientSummary) -> [String; 9] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_account_loses_its_prefix_before_anything_is_cut() {
+        let name = "system:serviceaccount:ops:agent";
+        for (width, shown) in [(120, name), (100, "*:ops:agent"), (80, "*:ops:agent")] {
+            let row = [name, "80", "2", "80", "6 MiB", "0 B", "0", "7", "list pods"];
+            let mut rows = [row.map(str::to_owned)];
+            shorten_names(&mut rows, width);
+            assert_eq!(rows[0][0], shown, "at {width} columns");
+        }
+        assert_eq!(shorten(name, 31), name);
+        assert_eq!(shorten(name, 30), "*:ops:agent");
+    }
 
     #[test]
     fn a_long_name_leaves_the_numbers_on_the_screen() {

@@ -147,6 +147,7 @@ impl Service {
             Some(()) = terminated => {}
             () = self.follow(&replicas) => {}
         }
+        crate::keyboard::restore_terminal();
         std::process::exit(TERMINATED);
     }
 
