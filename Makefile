@@ -14,13 +14,16 @@ export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faul
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
+# The commit for `sluice version`: empty without git, and never that of a surrounding repository.
+run demo build bench faults conformance: export SLUICE_REVISION ?= $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
+
 # Optimization takes most of a build's time, and a first look does not need it.
 UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
 run demo: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 0
 run demo: export CARGO_PROFILE_RELEASE_LTO = off
 run demo: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 16
 run demo: export SLUICE_BUILD_UNOPTIMIZED = 1
-run: ## all-in-one on the embedded engine: prints a kubeconfig and the dashboard's address
+run: ## all-in-one on the embedded engine: prints a kubeconfig, the dashboard's address and the next step
 	$(CARGO) run --locked --release $(UNOPTIMIZED) --bin sluice -- run --dev $(ARGS)
 
 demo: ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)

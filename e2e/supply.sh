@@ -25,7 +25,7 @@ need() {
 # Packs the release that was built into the folder $1 with what it takes to deploy it.
 archive() {
     local out=$1 name
-    name=$("$out/sluice" version | tr ' ' -)-linux-$(uname -m)
+    name=$("$out/sluice" version | cut -d' ' -f1,2 | tr ' ' -)-linux-$(uname -m)
     mkdir -p "$name/config" "$name/gateway"
     cp -r "$out/sluice" LICENSE README.md docs "$name/"
     [ -n "$SLUICE" ] || cp "$out/sluice.cdx.json" "$name/"

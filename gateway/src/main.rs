@@ -1,4 +1,4 @@
-//! The `sluice` binary: the allocator, and the command line.
+//! The `sluice` binary: the allocator, the commit of the build, and the command line.
 
 use std::process::ExitCode;
 
@@ -7,5 +7,6 @@ use std::process::ExitCode;
 static GLOBAL: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    sluice_observe::telemetry::set_revision(option_env!("SLUICE_REVISION").unwrap_or_default());
     sluice_gateway::cli::main()
 }

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
-pub(super) use self::connection::Connection;
+pub use self::connection::Connection;
 pub use self::target::{KubeconfigTarget, TargetError};
 
 /// The context that admin commands use unless another is named.

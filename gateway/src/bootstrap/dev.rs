@@ -16,6 +16,8 @@ use rcgen::{
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::pem::parse_x509_pem;
 
+use crate::control::live::shell_word;
+
 /// The development directory, and the ports to listen on at 127.0.0.1.
 #[derive(Clone, Debug)]
 pub struct DevOptions {
@@ -214,6 +216,19 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
     Ok(())
 }
 
+/// A new certificate and its key for a client, as PEM.
+pub(crate) fn client_certificate(
+    ca_cert: &str,
+    ca_key: &str,
+    user: &str,
+    group: &str,
+) -> Result<(String, String), rcgen::Error> {
+    let issuer = Issuer::from_ca_cert_pem(ca_cert, KeyPair::from_pem(ca_key)?)?;
+    let key = KeyPair::generate()?;
+    let cert = leaf_params(user, group).signed_by(&key, &issuer)?;
+    Ok((cert.pem(), key.serialize_pem()))
+}
+
 /// Whether Sluice generated this certificate without the authority key identifier that [`leaf_params`]
 /// adds. The issuer and the default expiry date distinguish it from one that the user put there.
 fn is_outdated(path: &Path) -> bool {
@@ -348,6 +363,12 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
     let rules = files.config.with_file_name("rules");
     let rules = rules.display();
     let kubeconfig = files.kubeconfig.display();
+    // As it was started, because `make run` leaves the binary outside PATH.
+    let program = std::env::args_os().next().unwrap_or("sluice".into());
+    let mut traffic = format!("{} traffic", shell_word(program.as_ref()));
+    if options.dir != Path::new(".sluice") {
+        traffic += &format!(" --dir {}", shell_word(&options.dir));
+    }
     format!(
         "\n\
          sluice is up. Kubernetes API on 127.0.0.1:{}, etcd API on 127.0.0.1:{}, admin API on 127.0.0.1:{}\n\
@@ -355,10 +376,11 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
          rules:      {rules}\n\
          dashboard:  {dashboard}\n\
          \n\
-         Try:\n\
+         Next, start a flood from another terminal in this directory:\n\
+         \x20 {traffic}\n\
+         \n\
+         kubectl works too:\n\
          \x20 kubectl --kubeconfig {kubeconfig} get namespaces\n\
-         \x20 kubectl --kubeconfig {kubeconfig} create configmap hello --from-literal=greeting=world\n\
-         \x20 kubectl --kubeconfig {kubeconfig} get configmaps --watch\n\
          \n\
          Ctrl-C drains and stops; the data stays.\n",
         options.api_port, options.etcd_port, options.admin_port

@@ -5,6 +5,7 @@ mod completion;
 mod dashboard;
 mod explain;
 mod guard;
+mod help;
 mod init;
 mod metastore;
 mod profile;
@@ -13,6 +14,7 @@ mod run;
 mod schema;
 mod status;
 mod tap;
+mod traffic;
 mod version;
 
 pub mod breaker;
@@ -22,7 +24,7 @@ pub mod rules;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sluice_ctl::connection::ConnectionArgs;
 use sluice_ctl::{
@@ -37,59 +39,61 @@ pub use sluice_ctl::{AdminClient, AdminClientError, AdminConnection, OutputForma
 #[derive(Debug, Parser)]
 #[command(
     name = "sluice",
-    version,
-    about = "A Layer-7 gateway for kube-apiserver with a built-in, etcd-compatible metastore",
-    disable_help_subcommand = true
+    version = version::VERSION.as_str(),
+    about = "A Layer-7 gateway for kube-apiserver with a built-in, etcd-compatible metastore"
 )]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
+// Each command has a place in `help::GROUPS`, and its description fits there in 80 columns.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write certificates, RBAC and a configuration for the cluster of a kubeconfig
+    /// Write certificates, RBAC and a configuration for a cluster
     Init(Box<init::InitArgs>),
-    /// Run the gateway
+    /// Run the gateway, or with --dev try it without a cluster
     Run(run::RunArgs),
-    /// Validate a configuration file, its rules and every file they refer to
+    /// Send a flood and some ordinary requests to `run --dev`
+    Traffic(traffic::TrafficArgs),
+    /// Validate a configuration file, its rules and the files they name
     Check(check::CheckArgs),
-    /// Show the health of a running gateway, and exit with 1 if something needs attention
+    /// Show a gateway's health; exit with 1 if something needs attention
     Status(status::StatusArgs),
     /// Make a running gateway read its rules and certificates now
     Reload(reload::ReloadArgs),
-    /// List, trip, reset and ramp the circuit breakers of a running gateway
+    /// List, trip, reset and ramp circuit breakers
     Breaker(breaker::BreakerArgs),
     /// Inspect the watch cache of a running gateway
     Cache(cache::CacheArgs),
-    /// Show the limits, queues and heaviest clients of overload protection
+    /// Show overload protection's limits, queues and heaviest clients
     Overload(overload::OverloadArgs),
-    /// List guards, grant overrides, reset latches and print the webhook registration
+    /// List guards, grant overrides, reset latches, set up the webhook
     Guard(guard::GuardArgs),
-    /// Find, compare, restore and purge deleted objects in the recycle bin
+    /// Find, compare, restore and purge objects in the recycle bin
     Bin(bin::BinArgs),
-    /// Show what a running gateway took off the apiservers, stopped and cost in a period
+    /// Show what a gateway took off the apiservers, stopped and cost
     Report(report::ReportArgs),
     /// Open the dashboard of a running gateway in a browser
     Dashboard(dashboard::DashboardArgs),
     /// Print the requests of a running gateway as they happen
     Tap(tap::TapArgs),
-    /// Show what a running gateway would do with a request, without sending it
+    /// Show what a gateway would do with a request, without sending it
     Explain(explain::ExplainArgs),
-    /// Convert another gateway's configuration objects to Sluice's format
+    /// Convert another gateway's configuration to Sluice's format
     Import(import::ImportArgs),
-    /// Show the clients of a running gateway by load, against their baselines
+    /// Show the clients by load, against their baselines; q quits
     Top(top::TopArgs),
     /// Show one client in depth, or report on the clients in an audit log
     Profile(profile::ProfileArgs),
-    /// Validate rule files, suggest rate rules, and simulate them on an audit log
+    /// Validate rules, suggest them, and simulate them on an audit log
     Rules(rules::RulesArgs),
     /// Run, migrate and back up the etcd-compatible metastore
     #[command(subcommand)]
     Metastore(metastore::MetastoreCommand),
     /// Print JSON Schemas of the configuration, for editors
     Schema(schema::SchemaArgs),
-    /// Print the version
+    /// Print the version, and the commit if the build knows it
     Version,
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
@@ -103,6 +107,7 @@ pub fn main() -> ExitCode {
     match serve.unwrap_or_else(parse) {
         Command::Init(args) => init::run(&args),
         Command::Run(args) => run::run(args),
+        Command::Traffic(args) => call_admin(traffic::run(args)),
         Command::Check(args) => check::run(&args),
         Command::Status(args) => call_admin(status::run(args)),
         Command::Reload(args) => call_admin(reload::run(args)),
@@ -127,8 +132,9 @@ pub fn main() -> ExitCode {
 }
 
 fn parse() -> Command {
-    let cli = Cli::try_parse().unwrap_or_else(|error| usage::exit(&error));
-    cli.command
+    let matches = help::grouped(Cli::command()).try_get_matches();
+    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    cli.unwrap_or_else(|error| usage::exit(&error)).command
 }
 
 /// A dump would hold keys, tokens and Secrets. The soft limit only, so that `prlimit` can raise it

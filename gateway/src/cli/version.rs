@@ -1,7 +1,18 @@
-//! `sluice version`.
+//! `sluice version` and `--version`.
 
-use std::process::ExitCode;
+use std::sync::LazyLock;
 
-pub(super) fn run() -> ExitCode {
-    super::succeed(concat!("sluice ", env!("CARGO_PKG_VERSION"), "\n"))
+use sluice_observe::telemetry::revision;
+
+/// The version, with the commit where the build knows it.
+pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let version = env!("CARGO_PKG_VERSION");
+    match revision() {
+        Some(commit) => format!("{version} (commit {commit})"),
+        None => version.to_owned(),
+    }
+});
+
+pub(super) fn run() -> std::process::ExitCode {
+    super::succeed(&format!("sluice {}\n", *VERSION))
 }

@@ -105,12 +105,26 @@ impl Connection {
             send: connect(route, tls)?,
         })
     }
+
+    /// A connection to this address, with nothing from a kubeconfig.
+    pub fn direct(address: std::net::SocketAddr, tls: ClientConfig) -> Self {
+        Connection {
+            server: format!("https://{address}"),
+            headers: HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("sluice"))]),
+            send: sender(HttpsConnector::from((tcp(), tls))),
+        }
+    }
 }
 
-fn connect(route: &Route, tls: ClientConfig) -> Result<Sender, ConnectionError> {
+fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
+    tcp
+}
+
+fn connect(route: &Route, tls: ClientConfig) -> Result<Sender, ConnectionError> {
+    let tcp = tcp();
     let builder = HttpsConnectorBuilder::new().with_tls_config(tls.clone());
     let mut builder = builder.https_or_http();
     if let Some(name) = &route.server_name {

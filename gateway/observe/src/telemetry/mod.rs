@@ -35,6 +35,8 @@ pub use guards::{GuardMetric, GuardSource};
 pub use incident::IncidentMetric;
 pub use logs::{LogFormat, init as init_logs};
 pub use overload::{OverloadMetric, OverloadSource};
+#[doc(hidden)]
+pub use process::{revision, set_revision};
 pub use requests::{RequestMetrics, ServedAs, Serving};
 pub use traces::{RequestSpan, TraceFault, TraceOptions, Traces};
 

@@ -1,12 +1,32 @@
 //! Metrics of the process itself: the standard `process_*` set, and the build.
 
+use std::sync::OnceLock;
+
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
 
+static REVISION: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit of the build. Only the binary's `main` has it compiled in, so that a new commit
+/// rebuilds no library.
+#[doc(hidden)]
+pub fn set_revision(commit: &'static str) {
+    // The Containerfile's default is `unknown`.
+    if !["", "unknown"].contains(&commit) {
+        let _ = REVISION.set(commit);
+    }
+}
+
+/// The commit of the build, if it is known.
+#[doc(hidden)]
+pub fn revision() -> Option<&'static str> {
+    REVISION.get().copied()
+}
+
 pub(super) fn register(meter: &Meter) {
     register_one(meter, "sluice_build_info", false, || {
-        let revision = option_env!("SLUICE_REVISION").unwrap_or("unknown");
+        let revision = revision().unwrap_or("unknown");
         let labels = vec![
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("revision", revision.to_owned()),
