@@ -1,0 +1,204 @@
+//! The README's commands, in order and as they are written, with what each is said to show.
+//!
+//! Only `make run` is replaced: by the command that its comment names, on free ports.
+#![expect(clippy::unwrap_used, reason = "tests fail loudly")]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use sluice_e2e::ports;
+use sluice_e2e::process::{Process, eventually};
+
+pub(crate) const LIMIT: Duration = Duration::from_secs(90);
+
+fn read(name: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).unwrap()
+}
+
+/// One line of `sluice traffic`: the counts by client and outcome, such as `jane 429`.
+#[derive(Debug)]
+struct Second(BTreeMap<String, u32>);
+
+impl Second {
+    fn parse(line: &str) -> Option<Self> {
+        let (_time, clients) = line.split_once("  jane: ")?;
+        let mut counts = BTreeMap::new();
+        for client in format!("jane: {clients}").split("   ") {
+            let (name, outcomes) = client.split_once(": ")?;
+            for (outcome, count) in outcomes
+                .split(", ")
+                .filter_map(|text| text.split_once(" x"))
+            {
+                counts.insert(format!("{name} {outcome}"), count.parse().ok()?);
+            }
+        }
+        Some(Second(counts))
+    }
+
+    /// Whether jane got exactly these statuses, while the others went on.
+    fn has(&self, jane: &[u16]) -> bool {
+        let jane = jane.iter().map(|status| format!("jane {status}"));
+        let others = ["reader 200", "watcher event", "writer 200"].map(str::to_owned);
+        self.0.keys().cloned().eq(jane.chain(others))
+    }
+}
+
+fn seconds(traffic: &Process) -> Vec<Second> {
+    let text = fs::read_to_string(&traffic.log).unwrap();
+    let whole_lines = text.rsplit_once('\n').unwrap_or_default().0;
+    whole_lines.lines().filter_map(Second::parse).collect()
+}
+
+/// Waits for a new line in which jane gets these statuses, and the others go on.
+pub(crate) async fn until_jane_gets(traffic: &Process, statuses: &[u16]) {
+    let before = seconds(traffic).len();
+    eventually(&format!("jane to get {statuses:?}"), LIMIT, || async {
+        let mut new = seconds(traffic).into_iter().skip(before);
+        new.find(|second| second.has(statuses))
+            .ok_or_else(|| traffic.log_tail(5))
+    })
+    .await;
+}
+
+/// Someone who has the README and a built checkout.
+struct Reader {
+    dir: PathBuf,
+    blocks: VecDeque<String>,
+    /// What the third terminal has exported.
+    exports: String,
+}
+
+impl Reader {
+    fn new(dir: &Path) -> Self {
+        let release = dir.join("target/release");
+        fs::create_dir_all(&release).unwrap();
+        std::os::unix::fs::symlink(sluice_e2e::sluice::binary(), release.join("sluice")).unwrap();
+        let text = read("README.md");
+        let blocks = text.split("```").skip(1).step_by(2);
+        let blocks = blocks.filter_map(|block| block.split_once('\n'));
+        let blocks = blocks.filter(|(language, _)| *language != "text");
+        Reader {
+            dir: dir.to_owned(),
+            blocks: blocks.map(|(_, text)| text.to_owned()).collect(),
+            exports: String::new(),
+        }
+    }
+
+    /// The next block, which must contain `words`.
+    fn next(&mut self, words: &str) -> String {
+        let block = self.blocks.pop_front().unwrap();
+        assert!(block.contains(words), "expected {words} in {block}");
+        let exports = block.lines().filter(|line| line.starts_with("export "));
+        self.exports.extend(exports.map(|line| format!("{line}\n")));
+        block
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut bash = Command::new("bash");
+        let script = format!("{}{script}", self.exports);
+        bash.args(["-euo", "pipefail", "-c", &script]);
+        bash.current_dir(&self.dir).env_clear();
+        bash.env("PATH", "/usr/bin:/bin").env("HOME", &self.dir);
+        bash
+    }
+
+    fn start(&self, name: &str, command: &str) -> Process {
+        Process::start(name, &self.dir, &mut self.shell(&format!("exec {command}")))
+    }
+
+    fn output(&self, script: &str) -> String {
+        let output = self.shell(script).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success(), "{script}\n{text}");
+        text
+    }
+
+    async fn until_shown(&self, script: &str, words: &str) -> String {
+        eventually(&format!("{words} from {script}"), LIMIT, || async {
+            let text = self.output(script);
+            text.contains(words).then(|| text.clone()).ok_or(text)
+        })
+        .await
+    }
+}
+
+#[test]
+fn the_readme_has_at_most_7500_bytes() {
+    let bytes = read("README.md").len();
+    assert!(bytes <= 7500, "{bytes} bytes; move details to docs/");
+}
+
+#[tokio::test]
+async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut reader, makefile) = (Reader::new(home.path()), read("Makefile"));
+
+    let block = reader.next("make run");
+    let run = block.split_once("binary: sluice ").unwrap().1.trim();
+    assert!(makefile.contains(&format!("--bin sluice -- {run} $(ARGS)")));
+    let ports = ["api", "etcd", "admin"].map(|name| format!("--{name}-port {}", ports::free()));
+    let run = format!("target/release/sluice {run} {}", ports.join(" "));
+    let mut gateway = reader.start("gateway", &run);
+    let greeting = reader
+        .until_shown("cat gateway.log", "the data stays")
+        .await;
+    assert!(greeting.contains("dashboard:  http://127.0.0.1:"));
+
+    let block = reader.next("traffic");
+    let (command, sample) = block.strip_prefix("$ ").unwrap().split_once('\n').unwrap();
+    assert!(greeting.contains(&format!("{command}\n")), "{greeting}");
+    assert!(Second::parse(sample.trim()).unwrap().has(&[200]));
+    let traffic = reader.start("traffic", command);
+    until_jane_gets(&traffic, &[200]).await;
+
+    let top = reader.next("sluice top");
+    let top = reader.until_shown(&top, "! jane lists configmaps").await;
+    assert_eq!(top.matches("\n! ").count(), 1, "{top}");
+    assert!(top.contains("TOP REQUEST\njane "), "{top}");
+
+    let trip = reader.next("breaker trip");
+    let tripped = reader.output(&trip);
+    assert!(!tripped.contains("warning"), "{tripped}");
+    until_jane_gets(&traffic, &[429]).await;
+
+    let rule = reader.next("kind: RateRules");
+    reader.output(&rule);
+    let explain = "sluice explain --user jane GET /api/v1/configmaps";
+    let explained = reader.until_shown(explain, "jane/lists").await;
+    assert!(explained.contains("one each 500ms"), "{explained}");
+    let reset = reader.next("breaker reset");
+    reader.output(&reset);
+    // The first such line may have the last 429s of the breaker.
+    until_jane_gets(&traffic, &[200, 429]).await;
+    until_jane_gets(&traffic, &[200, 429]).await;
+
+    let block = reader.next("--audit");
+    let (profile, suggest) = block.split_once('\n').unwrap();
+    let report = reader.until_shown(profile, "jane lists configmaps").await;
+    for client in ["jane", "reader", "writer", "watcher"] {
+        assert!(report.contains(&format!("\n{client} ")), "{report}");
+    }
+    let suggested = reader.output(suggest);
+    assert!(suggested.contains("kind: RateRules"), "{suggested}");
+    assert!(
+        suggested.contains("\"jane\" was flagged for a flood"),
+        "{suggested}"
+    );
+
+    let outcomes = seconds(&traffic)
+        .into_iter()
+        .flat_map(|second| second.0.into_keys());
+    for outcome in outcomes.filter(|outcome| outcome.ends_with(" 429")) {
+        assert_eq!(outcome, "jane 429");
+    }
+    assert!(!gateway.has_ended());
+    // These would run this test again.
+    for line in reader.next("make test").lines() {
+        let target = line.split(' ').nth(1).unwrap();
+        assert!(makefile.contains(&format!("\n{target}:")), "{line}");
+    }
+    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+}
