@@ -71,7 +71,7 @@ pub enum AdminClientError {
     Address(String),
     /// A file of the connection cannot be used.
     #[error(
-        "{flag} {path}: {fault} (see the connection options in --help; `make run` writes its certificates to .sluice/pki)"
+        "{flag} {path}: {fault} (run this beside the `site` of `sluice init` or the `.sluice` of `make run`, or see the connection options in --help)"
     )]
     File {
         /// The flag that names it.

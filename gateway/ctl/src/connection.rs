@@ -12,6 +12,7 @@ use super::kubeconfig::{self, ADMIN_CONTEXT};
 const DEV_SERVER: &str = "https://127.0.0.1:9443";
 const DEV_PKI: &str = ".sluice/pki";
 const DEV_KUBECONFIG: &str = ".sluice/kubeconfig";
+const SITE_KUBECONFIG: &str = "site/admin.kubeconfig";
 
 /// Where the admin API is, and who calls it.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -53,7 +54,8 @@ pub struct ConnectionArgs {
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
     #[arg(env = "SLUICE_TLS_SERVER_NAME")]
     tls_server_name: Option<String>,
-    /// Kubeconfig with a context for the admin API. Default: that of `make run`, else kubectl's.
+    /// Kubeconfig with a context for the admin API. Default: that of `make run`, else kubectl's, else
+    /// site/admin.kubeconfig.
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     #[arg(env = "SLUICE_KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
@@ -88,25 +90,34 @@ impl ConnectionArgs {
                 ));
             }
             let (context, pod) = (self.kube_context.clone(), self.pod.clone());
-            let service = Service::new(name, context, pod, self.open_first()?);
+            let client = self.open_first(self.kubeconfig_context()?)?;
+            let service = Service::new(name, context, pod, client);
             return Ok(Fleet::of_service(service));
         }
         if self.pod.is_some() {
             return Err(invalid("--pod needs --service"));
         }
-        if self.server.len() > REPLICAS_MAX {
+        let context = self.kubeconfig_context()?;
+        let servers = match &context {
+            Some(context) if self.server.is_empty() => context.replicas.clone(),
+            _ => self.server.clone(),
+        };
+        if servers.len() > REPLICAS_MAX {
             return Err(invalid(&format!("more than {REPLICAS_MAX} addresses")));
         }
-        let first = self.open_first()?;
-        let others = self.server.iter().skip(1).map(|it| first.at(it.trim()));
+        let first = self.open_first(context)?;
+        // The fleet drops the repetition of the first address.
+        let others = servers.iter().map(|it| first.at(it.trim()));
         let others = others.collect::<Result<Vec<_>, _>>()?;
         Ok(Fleet::of_clients(std::iter::once(first).chain(others)))
     }
 
-    fn open_first(&self) -> Result<AdminClient, AdminClientError> {
+    fn open_first(
+        &self,
+        context: Option<kubeconfig::Context>,
+    ) -> Result<AdminClient, AdminClientError> {
         let flag = |flag, file: &Option<PathBuf>| Some(Source::File(flag, file.clone()?));
         let dev = |flag, name| Source::File(flag, Path::new(DEV_PKI).join(name));
-        let context = self.kubeconfig_context()?;
         let has_context = context.is_some();
         let mut context = context.unwrap_or_default();
         if self.token_file.is_some() {
@@ -166,16 +177,18 @@ impl ConnectionArgs {
             return Ok(None);
         }
         // Beside a development server, no command may reach a production gateway by accident.
-        let files = if Path::new(DEV_PKI).is_dir() {
-            existing([PathBuf::from(DEV_KUBECONFIG)])
+        let places = if Path::new(DEV_PKI).is_dir() {
+            vec![existing([PathBuf::from(DEV_KUBECONFIG)])]
         } else {
-            kubectl_files()
+            vec![kubectl_files(), existing([PathBuf::from(SITE_KUBECONFIG)])]
         };
-        let files = kubeconfig::Files::read(&files)?;
-        let has_context = files.default_context() == ADMIN_CONTEXT;
-        has_context
-            .then(|| files.context(ADMIN_CONTEXT))
-            .transpose()
+        for paths in places {
+            let files = kubeconfig::Files::read(&paths)?;
+            if files.default_context() == ADMIN_CONTEXT {
+                return files.context(ADMIN_CONTEXT).map(Some);
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod connection;
 mod exec;
+mod replicas;
 mod target;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
 pub use self::connection::Connection;
+pub use self::replicas::add_replicas;
 pub use self::target::{KubeconfigTarget, TargetError};
 
 /// The context that admin commands use unless another is named.
@@ -58,6 +60,13 @@ struct Cluster {
     certificate_authority_data: Option<String>,
     insecure_skip_tls_verify: bool,
     extensions: Option<Vec<Extension>>,
+}
+
+impl Cluster {
+    fn extension(&self, name: &str) -> Option<&serde_json::Value> {
+        let mut all = self.extensions.iter().flatten();
+        all.find(|entry| entry.name == name)?.extension.as_ref()
+    }
 }
 
 #[derive(Deserialize)]
@@ -113,6 +122,8 @@ pub(super) struct Context {
     /// The name of its cluster.
     pub(super) cluster: String,
     pub(super) server: Option<String>,
+    /// The admin addresses of all replicas, if the cluster lists them.
+    pub(super) replicas: Vec<String>,
     pub(super) server_name: Option<String>,
     pub(super) authority: Option<Source>,
     pub(super) certificate: Option<Source>,
@@ -211,6 +222,11 @@ impl Files {
             )?,
             ..Context::default()
         };
+        if let Some(extension) = cluster.extension(replicas::EXTENSION) {
+            let problem = || format!("{} needs `servers`, a list of URLs", replicas::EXTENSION);
+            context.replicas =
+                replicas::servers(extension).ok_or_else(|| error(file, problem()))?;
+        }
         if names.user.is_empty() {
             return Ok(context);
         }
@@ -226,9 +242,9 @@ impl Files {
         context.token = source((file, "tokenFile"), &user.token_file, &None)?
             .or_else(|| user.token.as_ref().filter(|it| !it.is_empty()).map(inline));
         context.plugin = user.exec.clone().map(|it| (file.to_owned(), it));
-        let mut extensions = cluster.extensions.iter().flatten();
-        let config = extensions.find(|it| it.name == "client.authentication.k8s.io/exec");
-        context.plugin_config = config.and_then(|it| it.extension.clone());
+        context.plugin_config = cluster
+            .extension("client.authentication.k8s.io/exec")
+            .cloned();
         context.impersonation = user.impersonation();
         let has_password = user.username.as_ref().is_some_and(|it| !it.is_empty());
         let provider = user.auth_provider.map(|_| "auth-provider");

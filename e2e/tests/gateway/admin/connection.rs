@@ -72,6 +72,10 @@ async fn settings_come_from_flags_the_environment_or_a_kubeconfig() {
     let implicit = |more: &str| run(list(more).env("KUBECONFIG", "missing:config"));
     assert!(implicit("").unwrap_err().contains(".sluice/pki/ca.crt"));
     assert_eq!(implicit("--context admin").unwrap(), CLOSED);
+    // A site comes after every other place.
+    std::fs::create_dir(site.path("site")).unwrap();
+    site.write("site/admin.kubeconfig", "[");
+    assert!(implicit("").unwrap_err().contains("site/admin.kubeconfig"));
     let mut named = good.clone();
     named["contexts"][0]["name"] = json!("sluice-admin");
     site.write("config", &named.to_string());

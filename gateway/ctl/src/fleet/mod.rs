@@ -30,7 +30,7 @@ pub use replica::Replica;
 pub(super) use service::{Service, ServiceName};
 
 /// Each costs a connection per request, and with a Service a kubectl process.
-pub(super) const REPLICAS_MAX: usize = 64;
+pub const REPLICAS_MAX: usize = 64;
 
 /// See the module. Cheap to clone.
 #[derive(Clone)]
