@@ -79,6 +79,10 @@ can_link_namespaces() {
     has ip nsenter && unshare --net ip link add type veth
 }
 
+can_run_replicas() {
+    has haproxy rsync && can_link_namespaces
+}
+
 # Fetches the library now, so that the test downloads nothing.
 can_drive_browser() {
     has chromium node npm && .ci/tool.sh playwright-core >/dev/null
@@ -207,6 +211,7 @@ all)
     has_tools 'an ordinary day' helm && include an_ordinary_day
     has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
     include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
+    include_if six_commands_start_three_replicas 'haproxy, rsync, ip, nsenter and network namespaces' can_run_replicas
     include_if "$unreachable_hosts" 'ip and a network namespace' can_make_namespace
     include_if a_few_groups_of_kubernetes_own_kubectl_suite \
         'go, jq, openssl, curl, script, tput, ip and a network namespace' can_run_kubectl_suite

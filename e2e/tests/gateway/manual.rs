@@ -6,6 +6,7 @@
 
 mod high_availability;
 mod incident;
+mod replicas;
 mod roll_out;
 
 use std::collections::VecDeque;

@@ -12,5 +12,6 @@ mod kubeadm;
 mod nodes;
 mod peers;
 mod plane;
+mod renewal;
 mod sites;
 mod slow;

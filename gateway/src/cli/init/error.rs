@@ -6,6 +6,7 @@ use super::client_cas::ClientCaError;
 use super::identity::NoFrontProxy;
 use super::pki::PkiError;
 use super::renew::RenewError;
+use super::replicas::ReplicaError;
 use super::site::WriteError;
 use super::survey::SurveyError;
 use crate::cli::kubeconfig::TargetError;
@@ -48,6 +49,8 @@ pub(super) enum InitError {
     Manifest(#[from] serde_saphyr::ser::Error),
     #[error("nothing was written: {0}")]
     Renew(#[from] RenewError),
+    #[error("nothing was written: {0}")]
+    Replica(#[from] ReplicaError),
     #[error("no certificate could be renewed\n{report}")]
     NothingRenewed { report: String },
 }

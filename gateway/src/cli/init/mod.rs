@@ -7,10 +7,12 @@ mod authorizers;
 mod bundles;
 mod client_cas;
 mod error;
+mod haproxy;
 mod identity;
 mod pki;
 mod render;
 mod renew;
+mod replicas;
 mod site;
 mod sizing;
 mod survey;
@@ -18,11 +20,13 @@ mod survey;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::builder::ArgPredicate;
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
 use sluice_core::net::file_or_inline::FileOrInline;
 
 use self::error::InitError;
 use self::identity::Mode;
+use self::replicas::{Host, Ports};
 use self::site::{File, Staged};
 use self::survey::Survey;
 use super::check::{block_on, finish, format_diagnostics};
@@ -52,11 +56,15 @@ pub(super) struct InitArgs {
     /// The key of one of them; it is not copied
     #[arg(long, value_name = "FILE", requires_all = ["client_ca_cert", "ca_cert"])]
     client_ca_key: Option<PathBuf>,
+    /// IP address or DNS name of a host that runs a replica; repeatable. With --renew, adds it
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = Host::parse)]
+    replica: Vec<Host>,
     /// Where the gateway listens for Kubernetes clients
     #[arg(long, value_name = "IP:PORT", default_value = ":8443")]
     listen: ListenAddress,
-    /// Where the admin API listens
+    /// Where the admin API listens; with --replica, the default is :9443
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9443")]
+    #[arg(default_value_if("replica", ArgPredicate::IsPresent, ":9443"))]
     admin_listen: ListenAddress,
     /// Directory to write
     #[arg(long, value_name = "DIR", default_value = "site")]
@@ -128,6 +136,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     if args.renew {
         return renew::renew(args);
     }
+    let ports = replicas::check_options(args)?;
     let authorities = pki::Authorities::read(args)?;
     if args.ca_cert.is_none() && args.client_cert.is_none() && args.token_file.is_none() {
         return Err(InitError::NoCredential);
@@ -145,6 +154,13 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     let certificate = identity.certificate.as_ref();
     files.extend(pki::files(args, authorities, &survey, certificate)?);
     files.extend(render::files(args, &name, &survey, &identity));
+    files.extend(match ports {
+        Some(ports) => replicas::files(args, ports, &mut survey)?,
+        None => vec![File::public(
+            render::ADMIN_KUBECONFIG,
+            render::admin_kubeconfig(args),
+        )],
+    });
     let policy = crate::live::admission::manifest(!args.observe);
     files.push(File::public("admission.yaml", policy));
     let mut staged = Staged::new(&args.out, args.force)?;
@@ -152,7 +168,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     let rbac = validate(args, staged.dir(), &name, identity.mode).await?;
     staged.write(vec![File::public("rbac.yaml", rbac)])?;
     staged.commit()?;
-    Ok(summary(args, &name, &survey))
+    Ok(summary(args, &name, &survey, ports))
 }
 
 /// Kubeconfigs allow any text as a name, such as an ARN. Its last part is the most specific.
@@ -206,7 +222,7 @@ async fn validate(
     Ok(crate::live::rights::manifest(&needs.roles, &user)?)
 }
 
-fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
+fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -> String {
     let path = |file: &str| control::live::shell_word(&args.out.join(file));
     let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
@@ -255,13 +271,17 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
     }
     let plain = |it: &String| format!("note: {}\n", it.replace(char::is_control, " "));
     let notes: String = notes.iter().map(plain).collect();
+    let run = match ports {
+        Some(ports) => replicas::next_steps(args, ports),
+        None => format!("  sluice run --config {config}\n"),
+    };
     format!(
         "Wrote {out} for cluster {name} at {endpoints}. The cluster was not changed.\n\
          {notes}\n\
          Next:\n  \
          kubectl apply -f {objects}\n  \
-         sluice check --config {config} --live\n  \
-         sluice run --config {config}\n"
+         sluice check --config {config} --live\n\
+         {run}"
     )
 }
 

@@ -215,18 +215,32 @@ impl Authority {
         Ok((authority, pair.files(stem)))
     }
 
+    /// The certificate, followed by the intermediate and cross-signed CAs that lead from it to a
+    /// root, for peers that trust only that root. They come from the CA's file and `old_chain`.
     pub(super) fn sign(
         &self,
         params: &CertificateParams,
         key: &KeyPair,
+        old_chain: &[CertificateDer<'static>],
     ) -> Result<String, rcgen::Error> {
-        Ok(params.signed_by(key, &self.issuer)?.pem())
+        let is_issuer = |ca: &CertificateDer<'_>, of: &CertificateDer<'_>| {
+            parse_x509_certificate(of).is_ok_and(|(_, parsed)| has_signed(ca, &parsed))
+        };
+        let candidates = self.bundle.iter().chain(old_chain);
+        let candidates: Vec<_> = candidates.filter(|ca| !is_issuer(ca, ca)).collect();
+        let mut chain = vec![params.signed_by(key, &self.issuer)?.der().clone()];
+        while let Some(&next) = (candidates.iter())
+            .find(|ca| !chain.contains(ca) && chain.iter().any(|link| is_issuer(ca, link)))
+        {
+            chain.push(next.clone());
+        }
+        Ok(certificates::to_pem(&chain))
     }
 
     fn issue(&self, params: &CertificateParams) -> Result<Pair, rcgen::Error> {
         let key = KeyPair::generate()?;
         Ok(Pair {
-            certificate: self.sign(params, &key)?.into(),
+            certificate: self.sign(params, &key, &[])?.into(),
             key: key.serialize_pem().into(),
         })
     }
@@ -243,7 +257,8 @@ impl Authority {
         let (_, ca) = parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
         params.not_before = ca.validity().not_before.to_datetime();
         params.not_after = ca.validity().not_after.to_datetime();
-        self.sign(&params, key)
+        // Without a chain, so that it tests this CA and not one above it.
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 }
 
@@ -291,12 +306,18 @@ pub(super) fn leaf(
     Ok(params)
 }
 
+/// The names of `--san` and `--replica`.
+pub(super) fn given_names(args: &InitArgs) -> impl Iterator<Item = String> {
+    let replicas = args.replica.iter().map(ToString::to_string);
+    args.san.iter().cloned().chain(replicas)
+}
+
 /// The names under which a listener may be reached.
 fn names(args: &InitArgs, survey: &Survey, listen: IpAddr) -> Vec<String> {
     let own = Some(listen).filter(|it| !it.is_unspecified());
     let own = own.or(survey.local_address).map(|it| it.to_string());
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let given = survey.names.iter().chain(&args.san).cloned();
+    let given = survey.names.iter().cloned().chain(given_names(args));
     let all: BTreeSet<String> = given.chain(own).chain(local).collect();
     all.into_iter().collect()
 }

@@ -15,6 +15,8 @@ use super::survey::Survey;
 pub(super) const PROBE_SETTING: &str =
     "clientCAProbes: [{certFile: ../tls/client-ca-probe.crt, keyFile: ../tls/client-ca-probe.key}]";
 
+pub(super) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
+
 pub(super) fn files(
     args: &InitArgs,
     name: &str,
@@ -30,7 +32,6 @@ pub(super) fn files(
         File::public("rules/bin.yaml", of_cluster(BIN) + &volumes(args)),
         File::public("rules/overload.yaml", of_cluster(OVERLOAD) + &etcd(args)),
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
-        File::public("admin.kubeconfig", admin_kubeconfig(args)),
     ]
 }
 
@@ -58,7 +59,24 @@ fn address(address: ListenAddress) -> String {
 fn process(args: &InitArgs, name: &str) -> String {
     let (listen, admin) = (address(args.listen), address(args.admin_listen));
     let off = if args.publish_service { "" } else { "# " };
-    let is_single = !args.publish_service;
+    let (proxy, stop, service_delay) = if args.replica.is_empty() {
+        let is_single = !args.publish_service;
+        (
+            "",
+            format!(
+                "# Keeps a restart to about a second. Set it to false when you add a replica.\nsingleGateway: {is_single}"
+            ),
+            format!(
+                "{off}shutdownDelay: 5s    # for kube-proxy to notice that a replica has withdrawn\n"
+            ),
+        )
+    } else {
+        (
+            "  # proxyProtocolFrom: [192.0.2.1]    # the load balancers, with send-proxy-v2 in haproxy.cfg\n",
+            "shutdownDelay: 5s    # for the load balancer and kube-proxy to notice that a replica stops".to_owned(),
+            String::new(),
+        )
+    };
     format!(
         "\
 # Changes to this file need a restart. Rules and certificates are reloaded when they change.
@@ -68,7 +86,7 @@ kind: GatewayConfig
 listen:
   address: {listen}
   tls: {{certFile: tls/server.crt, keyFile: tls/server.key}}
-
+{proxy}
 # Health checks, metrics, the dashboard and commands such as `sluice top`.
 admin:
   address: {admin}
@@ -82,8 +100,7 @@ stateDir: state
 lastGoodFile: state/last-good.json    # used if the rules are invalid at a start
 audit: {{path: state/audit.log}}
 
-# Keeps a restart to about a second. Set it to false when you add a replica.
-singleGateway: {is_single}
+{stop}
 drainTimeout: 50s    # a replica that stops moves its watches to the others over this time
 
 # Replicas share deletion counts, latches and overrides through a Lease in kube-system.
@@ -91,8 +108,7 @@ sharedGuardState: {{}}
 
 # Sends pods through the gateway. The apiservers need --endpoint-reconciler-type=none.
 {off}kubernetesService: {{cluster: {name}}}
-{off}shutdownDelay: 5s    # for kube-proxy to notice that a replica has withdrawn
-"
+{service_delay}"
     )
 }
 
@@ -184,7 +200,7 @@ fn request_headers(mode: Mode, survey: &Survey) -> String {
     text
 }
 
-fn admin_kubeconfig(args: &InitArgs) -> String {
+pub(super) fn admin_kubeconfig(args: &InitArgs) -> String {
     let mut address = args.admin_listen.get();
     if address.ip().is_unspecified() {
         address = SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));

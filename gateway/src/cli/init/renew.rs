@@ -15,8 +15,9 @@ use super::client_cas::Probes;
 use super::error::InitError;
 use super::pki::{self, Authority, GATEWAY, PkiError, SERVER};
 use super::render::PROBE_SETTING;
+use super::replicas::{self, ReplicaError};
 use super::site::{File, Staged};
-use super::{InitArgs, identity};
+use super::{InitArgs, haproxy, identity};
 use crate::live::certificates;
 
 const CERTIFICATES: [(&str, ExtendedKeyUsagePurpose); 4] = [
@@ -66,12 +67,18 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
             &clients
         };
         let renewed = reissue(args, &file, usage, &authorities, trusted)?;
+        if stem == "admin-server" && renewed.is_none() && !args.replica.is_empty() {
+            return Err(ReplicaError::NoAdminCa.into());
+        }
         let (file, days) = (file.display(), args.days);
         report += &match renewed {
             Some(_) => format!("Renewed {file} for {days} days.\n"),
             None => format!("note: {file} was not renewed; get a new one from its issuer\n"),
         };
         files.extend(renewed.map(|pem| File::public(&format!("tls/{stem}.crt"), pem)));
+    }
+    if !args.replica.is_empty() {
+        files.extend(replicas::add(args)?);
     }
     let changed_cas: Vec<_> = servers.file().into_iter().chain(clients.file()).collect();
     if files.is_empty() && changed_cas.is_empty() {
@@ -99,7 +106,21 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     };
     staged.write(in_order.into_iter().flatten().collect())?;
     staged.commit()?;
-    Ok(report + "A running gateway loads the new files by itself. Copy them to each replica.\n")
+    Ok(report + &next_steps(args))
+}
+
+fn next_steps(args: &InitArgs) -> String {
+    if args.replica.is_empty() {
+        let copy = replicas::copy_command(&args.out, &["tls"]);
+        return format!(
+            "A running gateway loads the new files by itself. Copy them to each replica on another host:\n  {copy}\n"
+        );
+    }
+    let copy = replicas::copy_command(&args.out, replicas::HOST_FILES);
+    format!(
+        "Copy the site to each replica:\n  {copy}\nThen start the new ones, and reload HAProxy with {}.\n",
+        args.out.join(haproxy::FILE).display()
+    )
 }
 
 /// Empty if the file is missing.
@@ -133,7 +154,7 @@ fn reissue(
     let key = key.ok_or(RenewError::WrongKey(key_file))?;
     let mut names = pki::names_in(&old);
     if usage == ServerAuth {
-        names.extend(args.san.iter().cloned());
+        names.extend(pki::given_names(args));
         names.sort();
         names.dedup();
     }
@@ -142,7 +163,12 @@ fn reissue(
         let subject = &mut params.distinguished_name;
         subject.push(DnType::OrganizationName, group);
     }
-    Ok(Some(authority.sign(&params, &key)?))
+    let old_chain = chain.get(1..).filter(|_| !args.prune_cas);
+    Ok(Some(authority.sign(
+        &params,
+        &key,
+        old_chain.unwrap_or_default(),
+    )?))
 }
 
 /// The CA that signed a certificate, or else its successor: another one from the same file.

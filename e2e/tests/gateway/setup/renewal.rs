@@ -1,0 +1,199 @@
+//! `init --renew` and the options of `init --replica`, which need no cluster.
+
+use std::fs;
+use std::process::Command;
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use sluice_e2e::client::Client;
+use sluice_e2e::fake::{self, Fake};
+use sluice_e2e::pki::{Authority, Leaf};
+use sluice_e2e::sluice::binary;
+
+use super::nodes::contains;
+
+const CONFIG: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: GatewayConfig
+listen: {address: ':8443', tls: {certFile: tls/server.crt, keyFile: tls/server.key}}
+admin:
+  address: ':7443'
+  tls: {certFile: tls/admin-server.crt, keyFile: tls/admin-server.key, clientCAFile: tls/admin-ca.crt}
+rulesDir: rules
+";
+
+const KUBECONFIG: &str = "\
+contexts: [{name: sluice-admin, context: {cluster: sluice-admin}}]
+clusters:
+- name: sluice-admin
+  cluster: {server: 'https://127.0.0.1:7443', certificate-authority: tls/admin-ca.crt, tls-server-name: edited}
+";
+
+/// A directory with as much of a site as a renewal reads.
+struct Home(tempfile::TempDir);
+
+impl Home {
+    fn new() -> Home {
+        let home = Home(tempfile::tempdir().unwrap());
+        let tls = home.0.path().join("site/tls");
+        fs::create_dir_all(&tls).unwrap();
+        fs::create_dir(home.0.path().join("site/rules")).unwrap();
+        for (ca, leaf) in [("server-ca", "server"), ("admin-ca", "admin-server")] {
+            let authority = Authority::new(&tls, ca);
+            home.write(&format!("site/tls/{ca}.key"), &authority.key_pem());
+            let _ = authority.issue(leaf, &[], &[]);
+        }
+        home.write("site/sluice.yaml", CONFIG);
+        home.write("site/admin.kubeconfig", KUBECONFIG);
+        home
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join(name)).unwrap()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    #[track_caller]
+    fn init(&self, options: &str, code: i32) -> String {
+        let mut command = Command::new(binary());
+        command.arg("init").args(options.split(' '));
+        let output = command.current_dir(self.0.path()).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{options}\n{text}");
+        text
+    }
+
+    /// A handshake with a server that has the site's certificate.
+    async fn verify(&self, stem: &str, ca: &str, name: &str) {
+        let path = |name: &str| self.0.path().join(name);
+        let leaf = Leaf {
+            cert: path(&format!("site/tls/{stem}.crt")),
+            key: path(&format!("site/tls/{stem}.key")),
+            public_key: path("unused"),
+        };
+        let server = Fake::start(0, &leaf, |_| async { fake::answer(200, "") }).await;
+        let client = Client::new(server.port, &path(ca), None).with_server_name(name);
+        client.http2().await.unwrap();
+    }
+}
+
+fn ca(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+#[tokio::test]
+async fn clients_of_the_old_root_trust_a_certificate_from_a_cross_signed_ca() {
+    let home = Home::new();
+    let key = || KeyPair::generate().unwrap();
+    let old = CertifiedIssuer::self_signed(ca("old"), key()).unwrap();
+    let root = CertifiedIssuer::self_signed(ca("root"), key()).unwrap();
+    let crossed = ca("root").signed_by(root.key(), &old).unwrap();
+    let issuing = CertifiedIssuer::signed_by(ca("issuing"), key(), &root).unwrap();
+    let unrelated = CertifiedIssuer::signed_by(ca("unrelated"), key(), &root).unwrap();
+    let mut leaf = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    leaf.distinguished_name.push(DnType::CommonName, "sluice");
+    let leaf = CertifiedIssuer::signed_by(leaf, key(), &old).unwrap();
+    home.write("site/tls/server.crt", &leaf.pem());
+    home.write("site/tls/server.key", &leaf.key().serialize_pem());
+    home.write("old.crt", &old.pem());
+    home.write("issuing.crt", &issuing.pem());
+    home.write("issuing.key", &issuing.key().serialize_pem());
+    let all = [
+        old.pem(),
+        crossed.pem(),
+        unrelated.pem(),
+        root.pem(),
+        issuing.pem(),
+    ];
+    home.write("all.crt", &all.concat());
+
+    // The second renewal has only the site's own chain to go by.
+    for file in ["all.crt", "issuing.crt"] {
+        home.init(&format!("--renew --ca-cert {file} --ca-key issuing.key"), 0);
+        home.verify("server", "old.crt", "localhost").await;
+        let chain = home.read("site/tls/server.crt");
+        contains(&chain, &[&issuing.pem(), &crossed.pem()]);
+        assert_eq!(chain.matches("BEGIN").count(), 3);
+    }
+    home.init(
+        "--renew --ca-cert issuing.crt --ca-key issuing.key --prune-cas",
+        0,
+    );
+    assert!(home.read("site/tls/server.crt").ends_with(&issuing.pem()));
+}
+
+#[tokio::test]
+async fn added_replicas_keep_the_operators_edits() {
+    let home = Home::new();
+    home.init("--renew --replica 10.0.0.1,[FD00:0::2]", 0);
+    let edited = home.read("site/haproxy.cfg").replace("leastconn", "source")
+        + "\n# Added by hand.\nlisten stats\n    bind :1936\n";
+    contains(&edited, &["bind :::7444 v4v6", "default-server port 7443"]);
+    home.write("site/haproxy.cfg", &edited);
+
+    home.init("--renew --replica Gateway-3.example. --replica 10.0.0.1", 0);
+    let second = "    server fd00::2 [fd00::2]:8443\n";
+    let third = format!("{second}    server gateway-3.example gateway-3.example:8443\n");
+    assert_eq!(edited.matches(second).count(), 2);
+    assert_eq!(
+        home.read("site/haproxy.cfg"),
+        edited.replace(second, &third)
+    );
+    let kubeconfig = home.read("site/admin.kubeconfig");
+    contains(
+        &kubeconfig,
+        &["[fd00::2]:7443", "gateway-3.example:7443", "edited"],
+    );
+    assert_eq!(kubeconfig.matches("https://").count(), 4, "{kubeconfig}");
+    assert!(!kubeconfig.contains("127.0.0.1"), "{kubeconfig}");
+    for name in ["10.0.0.1", "fd00::2", "gateway-3.example"] {
+        home.verify("server", "site/tls/server-ca.crt", name).await;
+        home.verify("admin-server", "site/tls/admin-ca.crt", name)
+            .await;
+    }
+}
+
+#[test]
+fn a_site_that_cannot_run_on_every_host_is_refused() {
+    let home = Home::new();
+    let many = Vec::from_iter((0..65).map(|n| format!("10.0.0.{n}"))).join(",");
+    let certificate = home.read("site/tls/server.crt");
+    for (options, code, error) in [
+        (
+            "10.0.0.1:8443",
+            2,
+            "--listen and --admin-listen set the ports",
+        ),
+        ("a\nbind", 2, "expected the IP address"),
+        ("0.0.0.0", 2, "expected the IP address"),
+        ("a.example,A.example", 1, "a.example is given twice"),
+        (
+            "a --listen 10.0.0.1:8443",
+            1,
+            "--listen 10.0.0.1:8443 does not",
+        ),
+        ("a --admin-listen 127.0.0.1:9443", 1, "such as :9443"),
+        ("fd00::1 --listen 0.0.0.0:8443", 1, "give only a port"),
+        (&format!("{many} --renew"), 1, "at most 64"),
+    ] {
+        contains(&home.init(&format!("--replica {options}"), code), &[error]);
+    }
+    let single = format!("{CONFIG}singleGateway: true\n");
+    let local = CONFIG.replace(":7443", "127.0.0.1:7443");
+    for (file, text, error) in [
+        ("site/haproxy.cfg", "backend ready\n", "move it away"),
+        ("site/admin.kubeconfig", "clusters: []", "no valid cluster"),
+        ("site/sluice.yaml", &local, "admin.address 127.0.0.1:7443"),
+        ("site/sluice.yaml", &single, "remove singleGateway"),
+        ("site/tls/admin-ca.key", "", "tls/admin-ca.key"),
+    ] {
+        home.write(file, text);
+        contains(&home.init("--renew --replica a", 1), &[error]);
+    }
+    assert_eq!(home.read("site/tls/server.crt"), certificate);
+}

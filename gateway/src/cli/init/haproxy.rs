@@ -1,0 +1,99 @@
+//! `haproxy.cfg`, for HAProxy 2.4 and newer.
+
+use super::InitArgs;
+use super::replicas::{Host, Ports};
+
+pub(super) const FILE: &str = "haproxy.cfg";
+
+/// Neither an apiserver's nor a replica's, so that all three can share a host.
+const FIRST_PORT: u16 = 7443;
+
+pub(super) fn port(ports: Ports) -> u16 {
+    let is_free = |port: &u16| ![ports.client, ports.admin].contains(port);
+    (FIRST_PORT..u16::MAX).find(is_free).unwrap_or(FIRST_PORT)
+}
+
+/// The configuration without its servers.
+pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
+    let (port, admin) = (port(ports), ports.admin);
+    // A host without IPv6 could not bind both families.
+    let has_ipv6 =
+        args.replica.iter().any(Host::is_ipv6) || args.san.iter().any(|name| name.contains(':'));
+    let bind = match has_ipv6 {
+        true => format!(":::{port} v4v6"),
+        false => format!(":{port}"),
+    };
+    format!(
+        "\
+# Balances TCP connections over Sluice's replicas. It needs no other file.
+global
+    # systemd starts HAProxy as root.
+    .if defined(NOTIFY_SOCKET)
+    user haproxy
+    group haproxy
+    .endif
+
+defaults
+    mode tcp
+    balance leastconn
+    retries 3
+    option redispatch 1    # each retry goes to another replica
+    timeout connect 2s
+    timeout check 2s
+    # Watches, logs and exec sessions can be silent for hours. Keepalives find dead peers.
+    timeout client 24h
+    timeout server 24h
+    option tcpka
+    # shutdownDelay in sluice.yaml must be longer than `inter` times `fall`.
+    default-server check check-ssl verify none inter 1s fall 2 rise 2 init-addr libc,none
+    # To pass on the clients' addresses, turn on this line and proxyProtocolFrom in sluice.yaml.
+    # default-server send-proxy-v2
+
+frontend kubernetes
+    bind {bind}
+    use_backend alive if {{ nbsrv(ready) eq 0 }}
+    default_backend ready
+
+# Checks the admin listener. The client port forwards /readyz and /healthz to an apiserver.
+backend ready
+    option httpchk GET /readyz
+    default-server port {admin}
+
+# In an outage of all apiservers no replica is ready, but their caches may still serve.
+# Checks that the client port completes a TLS handshake.
+backend alive
+    option tcp-check
+    tcp-check connect default linger
+"
+    )
+}
+
+/// Appends the missing servers to both backends, and keeps the operator's edits. `None` if a
+/// backend is gone.
+pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<String> {
+    let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
+    for backend in ["ready", "alive"] {
+        let is_header = |line: &String| words(line).eq(["backend", backend]);
+        let start = lines.iter().position(is_header)? + 1;
+        let section = lines.get(start..)?.iter();
+        let section: Vec<_> = (section.take_while(|line| !line.starts_with(char::is_alphabetic)))
+            .map(|line| words(line).collect::<Vec<_>>())
+            .collect();
+        let last = section.iter().rposition(|words| !words.is_empty());
+        let end = start + last.map_or(0, |last| last + 1);
+        let added = hosts.iter().filter_map(|host| {
+            let address = host.with_port(ports.client);
+            let is_listed = section.iter().flatten().any(|word| *word == address);
+            (!is_listed).then(|| format!("    server {host} {address}"))
+        });
+        let added: Vec<_> = added.collect();
+        lines.splice(end..end, added);
+    }
+    Some(lines.join("\n") + "\n")
+}
+
+/// The words of a line before its comment.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let all = line.split_whitespace();
+    all.take_while(|word| !word.starts_with('#'))
+}
