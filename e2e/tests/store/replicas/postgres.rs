@@ -124,7 +124,8 @@ async fn a_reload_makes_commits_stricter_but_never_weaker(postgres: &Postgres) {
         ("local", "on"),
     ] {
         configure(postgres, &format!("synchronous_commit = {server}"));
-        let seen = eventually("the session to see the reload", LIMIT, || async {
+        let write = || async {
+            postgres.sql("DELETE FROM public.commits");
             let mut session = session.lock().await;
             assert!(session.swap(None, head(0), None).await.unwrap());
             assert!(session.swap(Some(head(0)), head(1), None).await.unwrap());
@@ -134,8 +135,10 @@ async fn a_reload_makes_commits_stricter_but_never_weaker(postgres: &Postgres) {
                 "SELECT DISTINCT used FROM public.commits WHERE server = '{server}'"
             ));
             (!seen.is_empty()).then_some(seen).ok_or(String::new())
-        })
-        .await;
+        };
+        // A reload can arrive between a statement and its commit, so only later writes count.
+        eventually("the session to see the reload", LIMIT, write).await;
+        let seen = write().await.unwrap();
         assert_eq!(seen, used, "the server has {server}");
     }
     // The server stays at `local`, with which the next scenario's commits would not wait.
