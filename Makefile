@@ -9,7 +9,7 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8
 export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build test test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce release-check
+.PHONY: help run demo rollout build test test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -108,6 +108,10 @@ robustness: test-build ## the store under kills and failing disks for SECONDS=, 
 faults: ## the faults of a gateway at full length, with limits on time and memory, NAME= to choose (flapping), SLUICE= to use a release binary; needs a machine of its own
 	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
 	binary=$$(realpath -e "$(or $(SLUICE),target/release/sluice)") && SLUICE=$$binary SLUICE_LONG=1 SLUICE_FAULTS_FULL=1 e2e/test.sh faults $(NAME)
+
+soak: ## an hour of churn and faults for each of two seeds, judged by etcd's history; ARGS="--seeds 3", SLUICE= to use a built binary (needs Go, haproxy, python3)
+	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
+	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/bench/fleet/soak.py $(ARGS)
 
 rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs root)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture

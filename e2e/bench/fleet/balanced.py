@@ -61,17 +61,18 @@ def retry_page(what: str, fetch: Callable[[], str]) -> str:
 
 
 class BalancedPlane:
-    """Starts the servers on a copy of etcd's `data`. Clients connect to `port`."""
+    """Starts the servers on a copy of etcd's `data`, or on none. Clients connect to `port`."""
 
-    def __init__(self, plane: Plane, data: Path, has_gateways: bool) -> None:
+    def __init__(self, plane: Plane, data: Path | None, has_gateways: bool) -> None:
         self.plane = plane
         self.gateways = GATEWAYS if has_gateways else []
         # The last metrics of each gateway process, by PID, because a restart resets its counters.
         self.gateway_pages: dict[int, str] = {}
         self.stopping: str | None = None
-        shutil.copytree(data, plane.dir / "store.data")
-        store = plane.start_store(is_metastore=False)
-        self.ports = {name: plane.start_apiserver(name, store, f"--shutdown-delay-duration={SHUTDOWN_DELAY}") for name in APISERVERS}
+        if data:
+            shutil.copytree(data, plane.dir / "store.data")
+        self.store = plane.start_store(is_metastore=False)
+        self.ports = {name: plane.start_apiserver(name, self.store, f"--shutdown-delay-duration={SHUTDOWN_DELAY}") for name in APISERVERS}
         # Where each server has /readyz and /metrics.
         self.admin_ports = dict(self.ports)
         if has_gateways:
@@ -89,9 +90,12 @@ class BalancedPlane:
             self.ports[name], self.admin_ports[name] = free_port(), free_port()
             config = shutil.copytree(plane.dir / "site", plane.dir / name) / "sluice.yaml"
             config.write_text(template.replace(f":{site_port}", f":{self.ports[name]}").replace(f":{site_admin_port}", f":{self.admin_ports[name]}"))
-            plane.start(name, plane.sluice, "run", f"--config={config}")
+            self.start_gateway(name, config)
         for name in self.gateways:
             until(f"{name} becomes ready", partial(self.is_ready, name), 180)
+
+    def start_gateway(self, name: str, config: Path) -> None:
+        self.plane.start(name, self.plane.sluice, "run", f"--config={config}")
 
     def start_balancer(self, servers: list[str]) -> int:
         port = free_port()

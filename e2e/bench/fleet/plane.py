@@ -123,7 +123,7 @@ class Plane:
     def run(self, *command: str, stdin: str | None = None) -> str:
         done = subprocess.run(command, cwd=self.dir, input=stdin, text=True, capture_output=True, timeout=120, check=False)
         if done.returncode:
-            raise PlaneError(f"{' '.join(command[:2])} failed: {done.stderr[-1000:]}")
+            raise PlaneError(f"{' '.join(command[:2])} failed: {(done.stdout + done.stderr)[-1000:]}")
         return done.stdout
 
     def issue(self, name: str, subject: str, ca: str = "ca") -> None:
