@@ -11,6 +11,8 @@
 #         kubectl       Kubernetes' suite of kubectl 1.36.2 through the gateway
 #         e2e           Kubernetes' e2e tests 1.36.2 that need no kubelet, through the gateway
 #         plane         whole control planes 1.36.2, 1.35.4 and 1.37.2, with kwok's nodes
+#         cluster       Kubernetes' conformance tests 1.36.2 with real pods on an emulated node; only
+#                       if named. See cluster/README.md
 #
 # SLUICE=PATH  the binary to test (built for release otherwise)    JOBS=2   tests at once (e2e: 1)
 # RUN=REGEX    only tests whose name matches                       OUT=DIR  results and logs
@@ -42,7 +44,7 @@ fi
 [ ${#suites[@]} -gt 0 ] || suites=(k8s-storage etcd-robustness etcd-common etcd-e2e etcd-integration kubectl e2e plane)
 for suite in "${suites[@]}"; do
     case $suite in
-    k8s-storage | etcd-robustness | etcd-common | etcd-e2e | etcd-integration | kubectl | e2e | plane) ;;
+    k8s-storage | etcd-robustness | etcd-common | etcd-e2e | etcd-integration | kubectl | e2e | plane | cluster) ;;
     *)
         say "unknown suite: $suite (see $0)"
         exit 2

@@ -2,6 +2,7 @@
 # The setup steps. The control plane and one gateway run natively; only the guest runs a kubelet.
 : "${here:?}"
 
+# start_control_plane [APISERVER FLAG...]
 start_control_plane() {
     local name pki=$PWD/pki
     ip link set lo up
@@ -30,7 +31,7 @@ start_control_plane() {
         --proxy-client-cert-file="$pki/front-proxy-client.crt" --proxy-client-key-file="$pki/front-proxy-client.key" \
         --requestheader-client-ca-file="$pki/front-proxy-ca.crt" --requestheader-allowed-names=front-proxy-client \
         --requestheader-username-headers=X-Remote-User --requestheader-group-headers=X-Remote-Group \
-        --requestheader-extra-headers-prefix=X-Remote-Extra-
+        --requestheader-extra-headers-prefix=X-Remote-Extra- "$@"
     await "the apiserver" kubectl --kubeconfig super-admin.conf get --raw /readyz
     kubectl --kubeconfig super-admin.conf create clusterrolebinding kubeadm:cluster-admins \
         --clusterrole=cluster-admin --group=kubeadm:cluster-admins >/dev/null
@@ -73,7 +74,7 @@ boot_guest() {
     local kernel_options="console=ttyS0 quiet net.ifnames=0 mitigations=off"
     # Emulation looks like a stalled CPU and a broken clock.
     kernel_options+=" nosoftlockup no_timer_check tsc=reliable systemd.default_timeout_start_sec=$TIMEOUT"
-    daemon qemu qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp 1 -m 4G \
+    daemon qemu qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp "${GUEST_CPUS:-1}" -m 4G \
         -kernel guest/vmlinuz -initrd guest/initrd -append "$kernel_options" -display none -serial file:console.log \
         -drive if=virtio,file=root.qcow2,cache=unsafe -drive if=virtio,file=tools.img,format=raw,readonly=on \
         -netdev tap,id=eth0,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=eth0 -device virtio-rng-pci
@@ -99,14 +100,16 @@ load_release() {
     guest 'ctr -n k8s.io images import -' <"$(echo dist/sluice-*.oci.tar)"
 }
 
+# join_node [ADDRESS]: through the gateway by default.
 join_node() {
-    local server=https://$HOST:8443 token ca_hash
+    local address=${1:-$HOST:8443}
+    local server=https://$address token ca_hash
     # A kubelet gets its server from cluster-info, which would name a controlPlaneEndpoint.
     kubectl -n kube-public get configmap cluster-info -o json | sed "s|https://$HOST:6443|$server|" | kubectl replace -f - >/dev/null
     kubectl apply -f "$here/addons.yaml" >/dev/null
     token=$(kubeadm token create --kubeconfig admin.conf)
     ca_hash=$(openssl x509 -in pki/ca.crt -pubkey -noout | openssl pkey -pubin -outform der | sha256sum | cut -c-64)
-    guest kubeadm join "$HOST:8443" --token "$token" --discovery-token-ca-cert-hash "sha256:$ca_hash" \
+    guest kubeadm join "$address" --token "$token" --discovery-token-ca-cert-hash "sha256:$ca_hash" \
         --skip-phases=preflight --cri-socket unix:///run/containerd/containerd.sock >>kubeadm.log 2>&1 ||
         fail "kubeadm join: $(tail -n 20 kubeadm.log)"
 

@@ -8,6 +8,7 @@
 # parts: kube-apiserver kubectl kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl
 #        benchmark kubectl-convert kubemark
 #        e2e.test (Kubernetes' e2e tests, one program) ginkgo (runs them in parallel)
+#        agnhost (the program in those tests' pods)
 #        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
 #        fleet (the API traffic of many nodes, from e2e/bench/fleet)
@@ -152,6 +153,7 @@ for part in "$@"; do
     kube-apiserver | kubectl | kubectl-convert | kube-controller-manager | kube-scheduler | kubemark)
         build_part "$part" "$K8S_VERSION" kubernetes_module "k8s.io/kubernetes/cmd/$part" "$(k8s_ldflags)" ;;
     e2e.test) build_part "$part" "$K8S_VERSION" kubernetes_module k8s.io/kubernetes/test/e2e "$(k8s_ldflags)" ;;
+    agnhost) build_part "$part" "$K8S_VERSION" kubernetes_module k8s.io/kubernetes/test/images/agnhost "" ;;
     ginkgo) build_part ginkgo "$K8S_VERSION" kubernetes_module github.com/onsi/ginkgo/v2/ginkgo "" ;;
     etcd) build_part etcd "$ETCD_VERSION" etcd_module go.etcd.io/etcd/server/v3 "" ;;
     etcdctl) build_part etcdctl "$ETCD_VERSION" etcd_module go.etcd.io/etcd/etcdctl/v3 "" ;;

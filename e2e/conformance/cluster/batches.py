@@ -1,0 +1,177 @@
+#!/usr/bin/env python3
+"""Runs Kubernetes' conformance tests in batches, and keeps every result, so that a run can be resumed. See README.md."""
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+from typing import Any, NamedTuple
+
+HERE = Path(__file__).resolve().parent
+STEP = HERE.parents[1] / "node/step.sh"
+BATCH_SIZE = 12
+# The files whose tests depend most on the gateway come first, in this order.
+FIRST = [
+    "storage/configmap_volume", "storage/secrets_volume", "storage/projected_(configmap|secret|combined)", "auth/service_accounts",
+    "common/node/pods", "kubectl/(logs|portforward)", "network/proxy", "apimachinery/(webhook|crd_conversion_webhook|crd_selectable_fields)",
+    "common/node/(configmap|secrets|downwardapi)", "storage/(projected_downwardapi|downwardapi_volume)", "network/(apiserver|dns)",
+    "kubectl/", "common/", "apps/", "",
+]
+
+Spec = dict[str, Any]
+
+
+class Result(NamedTuple):
+    verdict: str
+    test: str
+    seconds: str
+    # "pods" if the node started a pod in one of its namespaces, and "restarts" if the gateways restarted during its batch.
+    marks: str
+    failure: str
+
+
+def results_dir() -> Path:
+    return Path(os.environ["RESULTS"])
+
+
+def read_rows(path: Path) -> list[list[str]]:
+    lines = path.read_text().splitlines() if path.exists() else []
+    return [line.split("\t") for line in lines if not line.startswith("#")]
+
+
+def results(way: str) -> dict[str, Result]:
+    return {row[1]: Result(*row) for row in read_rows(results_dir() / f"{way}.tsv")}
+
+
+def all_tests() -> list[str]:
+    return [row[0] for row in read_rows(results_dir() / "tests.tsv")]
+
+
+def reason_not_to_run(test: str) -> str | None:
+    return next((reason for pattern, reason in read_rows(HERE / "not-run.tsv") if re.search(pattern, test)), None)
+
+
+def pending(way: str) -> list[str]:
+    if way == "direct":
+        wanted = [test for test, result in results("gateways").items() if result.verdict == "FAIL"]
+    else:
+        wanted = [test for test in all_tests() if re.search(os.environ.get("RUN", ""), test) and not reason_not_to_run(test)]
+    done = results(way)
+    return [test for test in wanted if test not in done]
+
+
+def name_of(spec: Spec) -> str:
+    return " ".join(text for text in [*(spec["ContainerHierarchyTexts"] or []), spec["LeafNodeText"]] if text)
+
+
+def ginkgo(log: Path, *flags: str) -> list[Spec]:
+    """The specs that were attempted."""
+    report = Path("report.json")
+    report.unlink(missing_ok=True)
+    # A test that cannot finish must not keep the others' results from being written.
+    command = ["ginkgo", "--no-color", "-v", "--silence-skips", "--timeout=40m", "--label-filter=Conformance", f"--json-report={report}",
+               "--output-dir=.", *flags, "bin/e2e.test", "--", f"--kubeconfig={Path('tests.conf').resolve()}", "--provider=skeleton",
+               f"--kubectl-path={Path('bin/kubectl').absolute()}", "--disable-log-dump"]
+    with open(log, "a") as output:
+        subprocess.run(command, stdout=output, stderr=output, check=False)
+    specs = json.loads(report.read_text())[0]["SpecReports"] if report.exists() else []
+    return [spec for spec in specs if spec["LeafNodeType"] == "It" and (spec["NumAttempts"] or spec["State"] == "passed")]
+
+
+def list_tests() -> None:
+    def rank(spec: Spec) -> tuple[int, str, str]:
+        file = spec["LeafNodeLocation"]["FileName"]
+        return next(index for index, pattern in enumerate(FIRST) if re.search(pattern, file)), file, name_of(spec)
+
+    specs = sorted(ginkgo(Path("dry-run.log"), "--dry-run"), key=rank)
+    if not specs:
+        sys.exit("e2e.test lists no conformance test; see dry-run.log")
+    (results_dir() / "tests.tsv").write_text("".join(f"{name_of(spec)}\n" for spec in specs))
+
+
+def namespaces_with_pods() -> set[str]:
+    """The runtime's own record, because the tests delete their pods and events."""
+    return set(subprocess.check_output([STEP, "namespaces-with-pods"], text=True).split())
+
+
+def result_of(spec: Spec, namespaces: set[str], had_restarts: bool) -> Result:
+    steps = " ".join(event.get("Message", "") for event in spec.get("SpecEvents", []))
+    had_pods = not namespaces.isdisjoint(re.findall(r'Destroying namespace "([^"]+)"', steps))
+    marks = [mark for mark, applies in (("pods", had_pods), ("restarts", had_restarts)) if applies]
+    failure = " ".join(spec.get("Failure", {}).get("Message", "").split())[:400]
+    return Result({"passed": "PASS", "skipped": "SKIP"}.get(spec["State"], "FAIL"), name_of(spec), str(round(spec["RunTime"] / 1e9)), ",".join(marks), failure)
+
+
+def run_batch(way: str, tests: list[str]) -> None:
+    log = results_dir() / f"{way}.log"
+    needs_restarts = way == "gateways" and not any("restarts" in result.marks for result in results(way).values())
+    restarts = subprocess.Popen([STEP, "restart-replicas"]) if needs_restarts else None
+    # Go's expressions reject some of the escapes that re.escape writes.
+    focus = ["--focus=" + re.sub(r"([][\\.+*?()|{}^$])", r"\\\1", test) + "$" for test in tests]
+    specs = ginkgo(log, f"--procs={os.environ.get('JOBS', '3')}", *focus)
+    if restarts and restarts.poll() is None:
+        sys.exit("the batch ended before the gateways' restarts; select more tests")
+    if restarts and restarts.returncode:
+        sys.exit("the gateways did not restart")
+    if missing := set(tests) - {name_of(spec) for spec in specs}:
+        sys.exit(f"{len(missing)} tests of the batch did not run; see {log}")
+    namespaces = namespaces_with_pods()
+    with open(results_dir() / f"{way}.tsv", "a") as file:
+        for spec in specs:
+            result = result_of(spec, namespaces, needs_restarts)
+            print(*result, sep="\t", file=file)
+            print(result.verdict, f"{result.seconds:>4} s", result.test, flush=True)
+
+
+def run(way: str) -> None:
+    if not all_tests():
+        list_tests()
+    deadline = time.monotonic() + 60 * float(os.environ.get("MINUTES") or "inf")
+    while (tests := pending(way)) and (way == "direct" or time.monotonic() < deadline):
+        run_batch(way, tests[:BATCH_SIZE])
+
+
+def report() -> None:
+    through, direct = results("gateways"), results("direct")
+    counts: Counter[str] = Counter()
+    for test in all_tests():
+        result = through.get(test)
+        if not result:
+            outcome = f"did not run: {reason_not_to_run(test) or 'not reached'}"
+        elif result.verdict == "PASS":
+            outcome = "passed, with real pods" if "pods" in result.marks else "passed, without pods"
+        elif result.verdict == "SKIP":
+            outcome = f"did not run: {result.failure}"
+        else:
+            outcome = "failed either way" if test in direct and direct[test].verdict == "FAIL" else "failed only through the gateways"
+            print(f"{outcome}: {test}: {result.failure}")
+        counts[outcome] += 1
+    for outcome, count in sorted(counts.items(), reverse=True):
+        print(f"{count:>5}  {outcome}")
+    passed, worse = counts["passed, with real pods"] + counts["passed, without pods"], counts["failed only through the gateways"]
+    known = counts["failed either way"]
+    with open(os.environ["SUMMARY"], "a") as summary:
+        print("cluster", passed, worse, counts.total() - passed - worse - known, known, sep="\t", file=summary)
+    sys.exit(bool(worse or not passed))
+
+
+def main() -> None:
+    flags = argparse.ArgumentParser(description=__doc__)
+    flags.add_argument("action", choices=["has-pending", "run", "report"])
+    flags.add_argument("way", nargs="?", choices=["gateways", "direct"], default="gateways")
+    args = flags.parse_args()
+    if args.action == "has-pending":
+        sys.exit(bool(all_tests()) and not pending(args.way))
+    if args.action == "run":
+        run(args.way)
+    else:
+        report()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Writes the images that the tests ask for to DIR/tools/tests.tar. They are made of agnhost and of this
+# machine's Debian packages, and share their layers, because unpacking is slow under emulation.
+#
+# usage: images.sh DIR      a run's directory, with bin/ and guest/
+set -euo pipefail
+cd "${1:?usage: images.sh DIR}"
+PATH=$PWD/bin:$PATH
+umask 022
+programs=(bash curl dig nc.openbsd getent)
+for program in "${programs[@]}"; do
+    command -v "$program" >/dev/null || { echo "$program is missing: apt-get install curl bind9-dnsutils netcat-openbsd" >&2 && exit 2; }
+done
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+layout=$scratch/layout
+
+fill_busybox() {
+    local applet
+    install -D guest/busybox "$1/bin/busybox"
+    for applet in $(guest/busybox --list | grep -vx busybox); do ln -s busybox "$1/bin/$applet"; done
+    install -dm1777 "$1/tmp"
+    mkdir -p "$1"/{etc,root,usr/bin}
+    printf '%s\n' root:x:0:0::/root:/bin/sh nobody:x:65534:65534::/:/bin/false user-defined-in-image:x:1000:1000::/:/bin/sh >"$1/etc/passwd"
+    printf '%s\n' root:x:0: nogroup:x:65534: user-defined-in-image:x:1000: group-defined-in-image:x:50000:user-defined-in-image >"$1/etc/group"
+}
+
+fill_agnhost() {
+    local program library source animal
+    install -D bin/agnhost "$1/agnhost"
+    ln -s agnhost "$1/agnhost-2"
+    for program in "${programs[@]}"; do install -D "$(command -v "$program")" "$1/usr/bin/${program%.openbsd}"; done
+    for library in $(ldd "$1"/usr/bin/* | grep -oP '/\S+(?= \(0x)' | sort -u); do install -D "$library" "$1$library"; done
+    mkdir "$1/uploads" "$1/bin"
+    ln -s ../usr/bin/bash "$1/bin/bash"
+    # busybox's shell would prefer its own nc and other applets to the programs on PATH.
+    ln -s ../usr/bin/bash "$1/bin/sh"
+    source=$(go env GOMODCACHE)/k8s.io/kubernetes@$(kubectl version --client -o json | jq -r .clientVersion.gitVersion)/test/images
+    install -m644 "$source"/agnhost/porter/localhost.{crt,key} "$1/"
+    for animal in nautilus kitten; do install -Dm644 -t "$1/$animal" "$source/$animal"/html/*; done
+}
+
+add_layer() {
+    mkdir "$scratch/$1"
+    "fill_$1" "$scratch/$1"
+    tar -C "$scratch/$1" --owner=0 --group=0 -cf "$scratch/layer.tar" .
+    umoci raw add-layer --image "$layout:base" "$scratch/layer.tar"
+}
+
+# image NAME OPTION...: the layers so far, under each of the tests' names for that image.
+image() {
+    local name
+    grep "/$1:" "$scratch/names" | while read -r name; do
+        umoci config --image "$layout:base" --tag "$name" --config.env=PATH=/usr/bin:/bin "${@:2}"
+    done
+}
+
+e2e.test --list-images >"$scratch/names"
+umoci init --layout "$layout"
+umoci new --image "$layout:base"
+add_layer busybox
+image busybox --config.cmd=sh
+image nonroot --config.user=1234 --config.cmd=sh
+image pause --config.user=65535:65535 --config.entrypoint={/bin/sh,-c,'trap exit TERM; sleep 365d & wait'}
+# The tests need only that it serves HTTP.
+image nginx --config.cmd={/bin/sh,-c,'trap exit TERM; echo ok >/tmp/index.html; httpd -f -h /tmp & wait'}
+add_layer agnhost
+image agnhost --config.entrypoint=/agnhost --config.cmd=pause
+image glibc-dns-testing --config.cmd=sh
+for animal in nautilus kitten; do
+    image $animal --config.workingdir=/$animal --config.entrypoint=/agnhost --config.cmd=test-webserver
+done
+umoci rm --image "$layout:base"
+umoci gc --layout "$layout"
+mkdir -p tools
+tar -C "$layout" -cf tools/tests.tar oci-layout index.json blobs

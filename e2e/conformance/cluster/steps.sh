@@ -1,0 +1,78 @@
+# shellcheck shell=bash
+# The steps that the conformance tests add to those of e2e/node.
+: "${here:?}"
+
+BALANCER=$HOST:7443
+REPLICAS=(10.77.1.11 10.77.1.12)
+
+start_replica() {
+    daemon "replica-$1" nsenter --net="net-$1" sluice run --config "site-$1/sluice.yaml"
+    await "replica $1" curl -fs --cacert site/tls/admin-ca.crt "https://${REPLICAS[$1 - 1]}:9443/readyz"
+}
+
+# Each replica has a network namespace, and runs the unedited site.
+start_replicas() {
+    local number
+    ip link add replicas type bridge
+    ip address add 10.77.1.1/24 dev replicas
+    ip link set replicas up
+    echo 1 >/proc/sys/net/ipv4/ip_forward
+    init_site site --publish-service "${REPLICAS[@]/#/--replica=}" --san="$HOST" --apiserver="https://$HOST:6443"
+    for number in 1 2; do
+        touch "net-$number"
+        unshare --net="net-$number" true
+        ip link add "replica-$number" type veth peer name eth0 netns "./net-$number"
+        ip link set "replica-$number" master replicas up
+        printf '%s\n' "link set lo up" "address add ${REPLICAS[number - 1]}/24 dev eth0" "link set eth0 up" "route add default via 10.77.1.1" |
+            nsenter --net="net-$number" ip -batch -
+        cp -r site "site-$number"
+        start_replica $number
+    done
+    daemon haproxy haproxy -db -f site/haproxy.cfg
+    await_serving "$BALANCER"
+}
+
+restart_replicas() {
+    local number
+    # Until the batch has its first pods.
+    sleep 20
+    for number in 1 2; do
+        pkill -f "^sluice run --config site-$number/"
+        await "replica $number to stop" bash -c "! pgrep -f '^sluice run --config site-$number/'"
+        start_replica $number
+        # HAProxy needs two checks to see that it is back.
+        sleep 5
+    done
+}
+
+load_test_images() {
+    guest ctr -n k8s.io images import /opt/tools/tests.tar >/dev/null
+}
+
+# join_test_node WAY
+join_test_node() {
+    local address=$HOST:6443
+    if [ "$1" = gateways ]; then
+        address=$BALANCER
+        # Neither the node nor a pod can then bypass the gateways unnoticed.
+        guest iptables -t raw -A PREROUTING -s "$HOST" -p tcp --sport 6443 -j DROP
+    fi
+    sed "s|$HOST:6443|$address|" admin.conf >tests.conf
+    join_node "$address"
+}
+
+run_batches() {
+    "$here/../conformance/cluster/batches.py" run "$1"
+}
+
+namespaces_with_pods() {
+    guest journalctl -u containerd -o cat --grep "'RunPodSandbox.*returns sandbox id'" | grep -oP 'Namespace:\K[^,]+' | sort -u
+}
+
+check_clients() {
+    local user
+    for user in system:node:node system:serviceaccount:kube-system:{kube-proxy,coredns} kubernetes-admin; do
+        grep -qF "\"$user\"" site-?/state/audit*.log* || fail "no gateway has served $user"
+    done
+    ! grep panicked replica-?.log || fail "a gateway has panicked"
+}

@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Kubernetes' conformance tests on a cluster whose node, pods and test client all use two gateways.
+# Those that fail run again on a cluster without gateways. README.md has the setup and the options.
+set -uo pipefail
+# shellcheck source=e2e/conformance/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+: "${SLUICE:?run by run.sh}" "${OUT:?}" "${SUMMARY:?}"
+
+export RESULTS=$OUT/cluster
+mkdir -p "$RESULTS"
+for way in gateways direct; do
+    "$HERE/cluster/batches.py" has-pending $way || continue
+    "$HERE/cluster/cluster.sh" $way || { skip cluster "the cluster did not start, or ended" && exit 2; }
+done
+"$HERE/cluster/batches.py" report

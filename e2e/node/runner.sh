@@ -1,0 +1,58 @@
+# shellcheck shell=bash
+# Prepares a run's directory and namespaces, and runs its steps.
+: "${here:?}"
+
+require_host() {
+    local program
+    [ "$(id -u)" = 0 ] || { echo "the node needs root, for debootstrap and a network namespace" >&2 && exit 2; }
+    for program in qemu-system-x86_64 qemu-img debootstrap mkfs.ext4 ip ssh curl jq openssl; do
+        command -v "$program" >/dev/null && continue
+        echo "$program is missing: apt-get install qemu-system-x86 qemu-utils debootstrap e2fsprogs iproute2 openssh-client curl jq openssl" >&2
+        exit 2
+    done
+}
+
+link_parts() {
+    local part path
+    for part; do
+        path=$("$here/../parts/build.sh" "$part" | cut -f2)
+        [ -x "$path" ] || { echo "cannot build $part: install Go" >&2 && exit 2; }
+        ln -s "$path" "$NODE_RUN/bin/"
+    done
+}
+
+prepare_run() {
+    local tool path
+    NODE_RUN=$(mktemp -d "${TMPDIR:-/tmp}/sluice-node.XXXXXX")
+    export NODE_RUN
+    mkdir "$NODE_RUN/bin"
+    for tool in helm kubeadm kubelet kube-proxy coredns umoci; do
+        path=$(SLUICE_EXPECT_TOOLS=1 "$here/../../.ci/tool.sh" $tool)
+        ln -s "$path" "$NODE_RUN/bin/"
+    done
+    link_parts etcd kube-apiserver kube-controller-manager kube-scheduler kubectl
+    path=$("$here/build-guest.sh")
+    ln -s "$path" "$NODE_RUN/guest"
+}
+
+# With its own process namespace, nothing that the command starts can outlive it.
+enter_namespaces() {
+    exec unshare --net --pid --fork --kill-child --mount-proc "$@"
+}
+
+clean_up_at_exit() {
+    trap 'rm -rf "$NODE_RUN"/{*.qcow2,*.img,etcd,tools,release}; echo "logs: $NODE_RUN"' EXIT
+    trap 'exit 130' INT TERM
+}
+
+summary=()
+status=0
+# run_step NAME [ARGUMENT...]
+# shellcheck disable=SC2034 # the caller exits with the status
+run_step() {
+    local began=$SECONDS result=passed
+    echo "==> $1"
+    "$here/step.sh" "$@" </dev/null 2>&1 | tee "$NODE_RUN/step-$1.log" || result=FAILED status=1
+    summary+=("$(printf '%-22s %-7s %5d s' "$1" $result $((SECONDS - began)))")
+    [ $result = passed ]
+}
