@@ -86,6 +86,8 @@ class Soak:
             self.expect_within(RECOVERY_SECONDS, partial(self.status_problem, gateway))
             self.tally.expect("recovery", "panicked" not in (self.servers.plane.dir / f"{gateway}.log").read_text(), f"{gateway} has panicked")
         self.expect_within(60, partial(self.clients.behind, self.history.revision))
+        claimed = self.history.highest_claimed
+        self.expect_within(30, lambda: self.history.revision < claimed and f"a client saw revision {claimed}, which etcd has not reached")
         applied = set(self.clients.rejected_writes) & set(self.history.revision_of_write)
         self.tally.expect("once", not applied, f"these writes were rejected, and applied: {sorted(applied)}")
 
@@ -105,6 +107,8 @@ class Soak:
             print(f"{check:<9} {tally.checked[check]:>7} checked {tally.failed[check]:>6} failed", flush=True)
         if self.is_sabotaged:
             return set(tally.failed) == set(CHECKS)
+        for what in ("responses from the cache", "consistent reads from the cache", "trips", "faults"):
+            tally.expect("harness", self.servers.counts[what], f"the run had no {what}")
         return not tally.failed and all(tally.checked[check] for check in CHECKS if judges_levels or check != "level")
 
 
@@ -119,6 +123,8 @@ def run_soak(sluice: str, seed: int, minutes: float, is_sabotaged: bool) -> bool
                 soak.trouble.finish()
                 # The supervisor must not start a process after the plane has stopped the others.
                 soak.faults.held.update(plane.processes)
+                # Informers wait for their watches, but the others would still write files.
+                soak.load.finish(seconds=10)
         finally:
             unmount(plane)
 

@@ -55,7 +55,8 @@ class Actors:
         self.threads.append(threading.Thread(target=repeat, name=name, daemon=True))
         self.threads[-1].start()
 
-    def finish(self) -> None:
+    def finish(self, seconds: float = 300) -> None:
         self.stopping.set()
+        deadline = time.monotonic() + seconds
         for thread in self.threads:
-            thread.join()
+            thread.join(max(0, deadline - time.monotonic()))

@@ -34,6 +34,7 @@ class Clients:
     def __init__(self, history: History, is_sabotaged: bool) -> None:
         self.history, self.servers, self.is_sabotaged = history, history.servers, is_sabotaged
         self.acknowledged = dict.fromkeys(KINDS, 0)
+        self.acknowledged_by_route = dict.fromkeys(ROUTES, 0)
         self.rejected_writes: set[int] = set()
         self.positions: dict[Informer, int | None] = {}
 
@@ -64,7 +65,7 @@ class Clients:
         if status >= 400:
             self.rejected_writes.add(number)
         elif method != "DELETE":
-            self.acknowledged[resource] = revision = revision_of(item)
+            self.acknowledged[resource] = self.acknowledged_by_route[route] = revision = revision_of(item)
             self.history.claims.put(Claim("write", f"{method} at {route}", revision, revision, partial(self.history.revision_of_write.get, number)))
         if rng.random() < 0.5:
             self.read((rng.choice(ROUTES), resource, rng.choice(list(SELECTORS))), "consistent", rng)
@@ -117,7 +118,8 @@ class Clients:
                 position = self.positions[informer] = max(position, revision)
 
     def behind(self, revision: int) -> list[object]:
-        """The informers that lack an event up to the revision, and the writers that have not written since."""
+        """The informers that lack an event up to the revision, and the resources and routes without a write since."""
         informers = [informer for informer, position in list(self.positions.items())
                      if not position or self.history.events(informer[1], informer[2], position, revision)]
-        return [*informers, *(resource for resource, written in self.acknowledged.items() if written <= revision)]
+        writes = self.acknowledged | self.acknowledged_by_route
+        return [*informers, *(name for name, written in writes.items() if written <= revision)]

@@ -64,6 +64,7 @@ class History:
         self.changes = {resource: [Change(0, "", {})] for resource in KINDS}
         self.revision_of_write: dict[int, int] = {}
         self.claims: SimpleQueue[Claim] = SimpleQueue()
+        self.highest_claimed = 0
 
     def follow(self) -> None:
         every_key = {"key": "AA==", "range_end": "AA==", "start_revision": self.revision + 1}
@@ -106,6 +107,7 @@ class History:
     def judge(self) -> None:
         for _ in range(self.claims.qsize()):
             claim = self.claims.get()
+            self.highest_claimed = max(self.highest_claimed, claim.revision)
             if claim.revision > self.revision:
                 self.claims.put(claim)
             else:
