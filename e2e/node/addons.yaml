@@ -26,7 +26,7 @@ kind: ConfigMap
 metadata: { name: coredns, namespace: kube-system }
 data:
   Corefile: |
-    cluster.local {
+    cluster.local in-addr.arpa {
         kubernetes
         errors
     }

@@ -74,6 +74,8 @@ boot_guest() {
     local kernel_options="console=ttyS0 quiet net.ifnames=0 mitigations=off"
     # Emulation looks like a stalled CPU and a broken clock.
     kernel_options+=" nosoftlockup no_timer_check tsc=reliable systemd.default_timeout_start_sec=$TIMEOUT"
+    # QEMU translates a program again for each address at which it is loaded.
+    kernel_options+=" norandmaps"
     daemon qemu qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp "${GUEST_CPUS:-1}" -m 4G \
         -kernel guest/vmlinuz -initrd guest/initrd -append "$kernel_options" -display none -serial file:console.log \
         -drive if=virtio,file=root.qcow2,cache=unsafe -drive if=virtio,file=tools.img,format=raw,readonly=on \

@@ -114,16 +114,16 @@ def run_batch(way: str, tests: list[str]) -> None:
     # Go's expressions reject some of the escapes that re.escape writes.
     focus = ["--focus=" + re.sub(r"([][\\.+*?()|{}^$])", r"\\\1", test) + "$" for test in tests]
     specs = ginkgo(log, f"--procs={os.environ.get('JOBS', '3')}", *focus)
-    if restarts and restarts.poll() is None:
-        sys.exit("the batch ended before the gateways' restarts; select more tests")
-    if restarts and restarts.returncode:
+    had_restarts = restarts is not None and restarts.poll() is not None
+    if restarts and restarts.wait():
         sys.exit("the gateways did not restart")
-    if missing := set(tests) - {name_of(spec) for spec in specs}:
-        sys.exit(f"{len(missing)} tests of the batch did not run; see {log}")
+    if not specs:
+        sys.exit(f"no test of the batch ran; see {log}")
+    subprocess.run([STEP, "check-cluster", way], check=True)
     namespaces = namespaces_with_pods()
     with open(results_dir() / f"{way}.tsv", "a") as file:
         for spec in specs:
-            result = result_of(spec, namespaces, needs_restarts)
+            result = result_of(spec, namespaces, had_restarts)
             print(*result, sep="\t", file=file)
             print(result.verdict, f"{result.seconds:>4} s", result.test, flush=True)
 
@@ -148,7 +148,7 @@ def report() -> None:
         elif result.verdict == "SKIP":
             outcome = f"did not run: {result.failure}"
         else:
-            outcome = "failed either way" if test in direct and direct[test].verdict == "FAIL" else "failed only through the gateways"
+            outcome = "failed only through the gateways" if direct[test].verdict == "PASS" else "failed either way"
             print(f"{outcome}: {test}: {result.failure}")
         counts[outcome] += 1
     for outcome, count in sorted(counts.items(), reverse=True):

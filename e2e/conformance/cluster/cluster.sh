@@ -31,4 +31,3 @@ run_step boot-guest
 run_step load-test-images
 run_step join-test-node "$way"
 run_step run-batches "$way"
-[ "$way" = direct ] || run_step check-clients

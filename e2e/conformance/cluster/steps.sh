@@ -69,8 +69,11 @@ namespaces_with_pods() {
     guest journalctl -u containerd -o cat --grep "'RunPodSandbox.*returns sandbox id'" | grep -oP 'Namespace:\K[^,]+' | sort -u
 }
 
-check_clients() {
+# check_cluster WAY: a batch's results count only if this passes after it.
+check_cluster() {
     local user
+    kubectl wait node/node --for=condition=Ready --timeout="${TIMEOUT}s" >/dev/null
+    [ "$1" = gateways ] || return 0
     for user in system:node:node system:serviceaccount:kube-system:{kube-proxy,coredns} kubernetes-admin; do
         grep -qF "\"$user\"" site-?/state/audit*.log* || fail "no gateway has served $user"
     done
