@@ -248,7 +248,8 @@ impl Barrier {
                 () = self.shared.cluster.endpoints_changed() => {}
                 () = sleep_until(clock::next_second().into()) => {}
             }
-            if !feed.usage.is_in_use(clock::now()) {
+            // Only a check ends a lag, so a lagging feed is checked even without readers.
+            if !feed.usage.is_in_use(clock::now()) && self.lag().is_none() {
                 continue;
             }
             // An apiserver that has just started has no history from before. And the first object of

@@ -75,6 +75,18 @@ async fn reads_are_forwarded_while_the_only_apiserver_is_stuck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_feed_without_readers_recovers_from_its_lag() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");
+    for (is_stuck, expected) in [(true, "lagging"), (false, "ready")] {
+        apiserver.set(|endpoint| endpoint.is_stuck = is_stuck);
+        apiserver.write_other();
+        sleep(90 * SECOND).await;
+        assert_eq!(gateway.cache.status()[0].state, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reads_from_before_an_outage_are_served_until_stale_for_has_passed() {
     let (gateway, apiserver) = Gateway::start(1).await;
     gateway.configure(|settings| settings.stale_for = Some(300 * SECOND));
