@@ -5,6 +5,8 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::client::Client;
 use crate::freshness;
 use crate::metrics::Metrics;
@@ -194,6 +196,20 @@ impl Gateway {
     /// When the metrics cannot be read, or have no such series.
     pub async fn metric(&self, series: &str) -> f64 {
         Metrics::fetch(&self.admin).await.value(series, &[])
+    }
+
+    /// Asserts that a problem of `sluice status` contains this text.
+    ///
+    /// # Panics
+    /// When none does, or the status cannot be read.
+    pub async fn assert_problem(&self, text: &str) {
+        let response = self.admin.once("GET", "/admin/v1/status", "").await;
+        let status = response.expect("the admin API responds").json();
+        let list = |value: &Value, key| value[key].as_array().cloned().unwrap_or_default();
+        let is_named = (list(&status, "sections").iter())
+            .flat_map(|section| list(section, "lines"))
+            .any(|line| line["needsAttention"] == true && line["text"].to_string().contains(text));
+        assert!(is_named, "no problem has {text:?}: {status:#}");
     }
 }
 

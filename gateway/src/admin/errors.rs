@@ -26,11 +26,10 @@ pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHan
 }
 
 fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
-    let (mut errors, mut unverified, mut several) = (Vec::new(), 0, false);
+    let (mut errors, mut unverified) = (Vec::new(), 0);
     for route in snapshot.routes() {
         if let Target::Upstream(cluster) = &route.target {
             unverified += cluster.recent_errors().unverified();
-            several |= cluster.recent_errors().has_several_clients();
             let counts = cluster.recent_errors().counts().into_iter();
             errors.extend(counts.map(|error| UpstreamError {
                 cluster: Arc::clone(&route.name),
@@ -41,5 +40,5 @@ fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
         }
     }
     errors.sort_by_cached_key(|error| (Reverse(error.count), error.cause.clone()));
-    serde_json::json!({"items": errors, "unverified": unverified, "severalClients": several})
+    serde_json::json!({"items": errors, "unverified": unverified})
 }

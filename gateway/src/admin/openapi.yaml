@@ -297,7 +297,6 @@ components:
       properties:
         items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, cause: *string, count: *integer } } }
         unverified: { type: integer, description: "Requests whose caller's review failed or timed out" }
-        severalClients: { type: boolean, description: "More than one client got a 5xx, or the gateway could not authenticate one" }
     RuleFiles:
       type: object
       required: [generation, digest, items]

@@ -72,12 +72,6 @@ impl Backend for Forward {
         let served = exchange.trace.served_by();
         let mut result = forward_to(cluster, &context, info, subset, request, served).await;
         cluster.recent_errors().observe(info, &mut result);
-        let code = result.as_ref().map_or_else(|it| it.code, |it| it.status());
-        if code.is_server_error() && !info.is_proxied() {
-            let caller = exchange.caller.get();
-            let user = caller.impersonator.as_ref().unwrap_or(&caller.user);
-            cluster.recent_errors().record_client(&user.name);
-        }
         let response = result?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(Credential::ReviewedToken(digest)) = exchange.passed_credential

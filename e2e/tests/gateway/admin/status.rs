@@ -136,23 +136,63 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
     std::fs::remove_file(site.path("rules/broken.yaml")).unwrap();
     status.is_healthy().await;
 
+    // The claims are {"exp":1}.
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let certificate = "clientCertFile: ../operator.crt, clientKeyFile: ../operator.key";
+    site.write("token", "e30.eyJleHAiOjF9.c2ln");
+    site.write(
+        "rules/main.yaml",
+        &cluster.replace(certificate, "tokenFile: ../token"),
+    );
+    status
+        .names(&["! Access:", "the token in", "expired at 1970"])
+        .await;
+    site.write("rules/main.yaml", &cluster);
+    status.is_healthy().await;
+
+    // One failing controller needs attention, even if all others succeed.
     let (one, other) = (user(&site, "one"), user(&site, "other"));
     assert_eq!(other.once("GET", PODS, "").await.unwrap().status, 200);
-    for _ in 0..20 {
-        assert_eq!(
-            one.once("PATCH", &format!("{PODS}/a"), "{}")
-                .await
-                .unwrap()
-                .status,
-            500
-        );
+    let pod = format!("{PODS}/a");
+    for _ in 0..10 {
+        assert_eq!(one.once("PATCH", &pod, "{}").await.unwrap().status, 500);
     }
-    status.until(0, &["20 x 500 from main: bad patch"]).await;
-    other
-        .once("PATCH", &format!("{PODS}/a"), "{}")
-        .await
-        .unwrap();
-    status.names(&["! Errors:     21 x 500"]).await;
+    status
+        .names(&["! Errors:     10 x 500 from main: bad patch"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separate_metastores_and_a_dead_engine_are_named() {
+    let mut site = Site::create();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let mut engine = Store::new(site.dir.path(), None);
+    engine.start(&[]).await;
+    let store = |name: &str, more: &str| {
+        let port = ports::free();
+        format!(
+            "metastore:\n  dataDir: data-{name}\n  etcd: {{ address: \"127.0.0.1:{port}\", insecureLoopback: true }}\n{more}"
+        )
+    };
+    let replicated = format!(
+        "  engine: {{ type: etcd, endpoints: [{:?}] }}\n",
+        engine.url()
+    );
+    let (_a, a) = replica(&mut site, "a", &store("a", "")).await;
+    let (_b, b) = replica(&mut site, "b", &store("b", &replicated)).await;
+    let mut status = Status::of(&site);
+    status.is_healthy().await;
+    status.ports = vec![a, b];
+    status.names(&["different stores: metastore is"]).await;
+
+    status.ports = vec![b];
+    engine.process.take().unwrap().kill();
+    status
+        .names(&["! etcd:", "the metastore cannot use its engine"])
+        .await;
+    engine.start(&[]).await;
+    status.is_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,6 +45,7 @@ async fn the_chart_equals_init_and_takes_the_usual_values() {
 
     cluster.init("single", "");
     cluster.init("published", "--publish-service");
+    cluster.init("replicas", "--replica=127.0.0.1");
     cluster.helm("install", "--set=mode=inCluster,inCluster.admission=false");
     the_defaults_are_those_of_init(&cluster);
     every_grace_period_outlasts_every_shutdown(&cluster);
@@ -146,7 +147,7 @@ fn every_grace_period_outlasts_every_shutdown(cluster: &Cluster) {
     let mut files: Vec<_> = pages.map(|page| page.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|suffix| suffix == "md"));
     files.extend(yaml_files(&repository("config/examples")));
-    let sites = ["single", "published"];
+    let sites = ["single", "published", "replicas"];
     files.extend(sites.map(|site| cluster.stack.dir.join(site).join("sluice.yaml")));
     let all = files.iter().map(read).collect::<Vec<_>>().join("\n") + &chart;
     let longest = |key| seconds(&all, key).into_iter().max().unwrap();

@@ -208,6 +208,9 @@ async fn a_damaged_lease_denies_only_what_is_counted(fleet: &Fleet) {
     assert_eq!(a.gateway.metric(UNAVAILABLE).await, 1.0);
     assert!(a.gateway.metric("sluice_guard_state_failures_total").await >= 2.0);
     assert!(at(&a.list().await, "/sharedErrors/main").is_string());
+    a.gateway
+        .assert_problem("cannot use their shared state")
+        .await;
     assert_eq!(a.reset("damaged").await.status, 503);
     fleet.expect_other_requests_to_pass(a).await;
 

@@ -259,11 +259,7 @@ fn rule(route: &str) -> Option<Rule> {
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
         "endpoints" => Object(&[("items", Rule::Rows(&ENDPOINTS))]),
-        "errors" => Object(&[
-            ("items", Rule::Rows(&ERRORS)),
-            ("unverified", Sum),
-            ("severalClients", Any),
-        ]),
+        "errors" => Object(&[("items", Rule::Rows(&ERRORS)), ("unverified", Sum)]),
         "explain" => Custom(first),
         "flows" => Object(&[("items", Rule::Rows(&FLOWS))]),
         "guards" => Object(GUARDS),

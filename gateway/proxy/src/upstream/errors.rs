@@ -36,10 +36,6 @@ type Steps = VecDeque<(Instant, u64)>;
 pub struct RecentErrors {
     causes: Mutex<HashMap<(u16, String), Steps>>,
     unverified: Mutex<Steps>,
-    /// Who got the last 5xx, and when.
-    last_client: Mutex<Option<(String, Instant)>>,
-    /// The 5xx that followed one of another client, and the gateway's own.
-    shared: Mutex<Steps>,
 }
 
 /// How often one error occurred.
@@ -112,25 +108,9 @@ impl RecentErrors {
         increment(causes.entry(key).or_default(), now);
     }
 
-    /// Records that this user got a 5xx.
-    pub fn record_client(&self, user: &str) {
-        let now = clock::now();
-        let last = self.last_client.lock().replace((user.to_owned(), now));
-        if last.is_some_and(|(name, at)| name != user && now < at + WINDOW) {
-            increment(&mut self.shared.lock(), now);
-        }
-    }
-
-    /// Counts a 5xx for a request that the gateway could not authenticate. No client causes that.
+    /// Counts a 5xx for a request that the gateway could not authenticate.
     pub fn count_unauthenticated(&self, refusal: &Refusal) {
         self.count(refusal.code, &refusal.message);
-        increment(&mut self.shared.lock(), clock::now());
-    }
-
-    /// Whether the recent 5xx are more than the doing of one client.
-    #[must_use]
-    pub fn has_several_clients(&self) -> bool {
-        total(&self.shared.lock(), clock::now()) > 0
     }
 
     /// Counts a request whose caller's review has failed or timed out.

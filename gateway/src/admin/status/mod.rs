@@ -111,7 +111,6 @@ pub(crate) async fn collect(
         other => other,
     };
     missing.extend(problems.iter().flat_map(fleet::missing));
-    let clients = traffic.iter().find_map(|it| it.get("clients")?.as_u64());
     let mut replicas = sections::replicas(&readiness, missing);
     replicas.extend(describe(&problems, |_: Value| Vec::new()));
     let mut apiservers = describe(&endpoints, sections::apiservers);
@@ -121,7 +120,7 @@ pub(crate) async fn collect(
     let reload = describe(&Ok(config), sections::reload);
     let breakers = describe(&breakers, |list| sections::breakers(&list));
     let cache = describe(&cache, sections::cache);
-    let errors = describe(&errors, |list| sections::errors(list, clients));
+    let errors = describe(&errors, sections::errors);
     let traffic = describe(&traffic, sections::clients);
     let unmonitored = "not monitored; set spec.etcd in an OverloadPolicy";
     let all = [

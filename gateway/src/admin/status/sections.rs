@@ -332,16 +332,11 @@ pub(super) struct UpstreamError {
 pub(super) struct Errors {
     items: Vec<UpstreamError>,
     unverified: Option<u64>,
-    several_clients: Option<bool>,
 }
 
-/// `clients` is the number of clients that have a profile.
-pub(super) fn errors(list: Errors, clients: Option<u64>) -> Vec<Line> {
-    // A client can provoke a 5xx, so its errors say nothing while others get none.
-    let is_isolated = list.several_clients == Some(false) && clients > Some(1);
+pub(super) fn errors(list: Errors) -> Vec<Line> {
     let failures = list.items.iter().filter(|error| error.code >= 500);
-    let is_failing =
-        failures.map(|error| error.count).sum::<u64>() >= SERVER_ERRORS_MIN && !is_isolated;
+    let is_failing = failures.map(|error| error.count).sum::<u64>() >= SERVER_ERRORS_MIN;
     let line = |error: UpstreamError| {
         let text = format!(
             "{} x {} from {}: {}",

@@ -118,6 +118,7 @@ pub(super) async fn denying_webhook(
     let error = await_state(cluster, "fallback").await["error"].to_string();
     assert!(error.contains("remove authorization.local"), "{error}");
     assert_eq!(cluster.stack.gateway.metric(FALLBACK).await, 1.0);
+    cluster.stack.gateway.assert_problem("is suspended").await;
 
     let before = count(cluster, "allowedLocally").await;
     let tally = reads.compare(changed).await;

@@ -55,6 +55,7 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     let rules = plane.read("rotated/rules/cluster.yaml") + "\n";
     replace(plane, "rotated/rules/cluster.yaml", &rules);
     site.until_metric(MISSING, |count| count == 2.0).await;
+    site.gateway.assert_problem("cluster-ca.crt lacks").await;
     assert_eq!(next().matches("Added the CA").count(), 2);
     until(site.port, "old", &nina, 200).await;
     traffic.finish().await;
