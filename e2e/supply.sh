@@ -26,11 +26,12 @@ need() {
 archive() {
     local out=$1 name
     name=$("$out/sluice" version | cut -d' ' -f1,2 | tr ' ' -)-linux-$(uname -m)
-    mkdir -p "$name/config" "$name/gateway"
+    mkdir -p "$name/config"
     cp -r "$out/sluice" LICENSE README.md docs "$name/"
     [ -n "$SLUICE" ] || cp "$out/sluice.cdx.json" "$name/"
     cp -r config/deploy config/examples config/REFERENCE.md "$name/config/"
-    cp gateway/METRICS.md "$name/gateway/"
+    # What the manual links to.
+    find CHANGELOG.md gateway metastore \( -name CHANGELOG.md -o -name DESIGN.md -o -name METRICS.md \) -exec cp --parents -t "$name" {} +
     "$out/sluice" schema --out "$name/config/deploy/schemas"
     tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
         -c "$name" | gzip -n >"$out/$name.tar.gz"
