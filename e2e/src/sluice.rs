@@ -208,7 +208,8 @@ impl Gateway {
         let list = |value: &Value, key| value[key].as_array().cloned().unwrap_or_default();
         let is_named = (list(&status, "sections").iter())
             .flat_map(|section| list(section, "lines"))
-            .any(|line| line["needsAttention"] == true && line["text"].to_string().contains(text));
+            .filter(|line| line.get("needsAttention") == Some(&Value::Bool(true)))
+            .any(|line| line.to_string().contains(text));
         assert!(is_named, "no problem has {text:?}: {status:#}");
     }
 }

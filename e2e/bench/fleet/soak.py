@@ -25,8 +25,8 @@ from soak_plane import RESTARTED, ROUTES, SoakPlane, unmount
 HERE = Path(__file__).resolve().parent
 # Caches and windows are still filling in a shorter run.
 LEVEL_MINUTES_MIN = 20
-# `sluice status` remembers some errors for five minutes.
-RECOVERY_SECONDS = 420
+# `sluice status` reports a deletion that the bin could not save for 15 minutes.
+RECOVERY_SECONDS = 1020
 SABOTAGE_MINUTES = 2
 
 
