@@ -15,7 +15,7 @@ help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # The commit for `sluice version`: empty without git, and never that of a surrounding repository.
-run demo build bench faults conformance: export SLUICE_REVISION ?= $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
+run demo build bench faults soak conformance: export SLUICE_REVISION ?= $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
 
 # Optimization takes most of a build's time, and a first look does not need it.
 UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
