@@ -16,4 +16,7 @@ pub struct KubernetesService {
     /// Where pods reach this replica. The default is the listener's address. A wildcard stands for
     /// the local address from which an apiserver is reached.
     pub advertise_address: Option<Located<ListenAddress>>,
+    /// Also lists the replicas in the Service's deprecated `Endpoints` object.
+    #[serde(default)]
+    pub write_endpoints: bool,
 }

@@ -37,6 +37,7 @@ impl Process {
                 serves_pods.load(Ordering::Relaxed) && health.failures().is_empty()
             }),
             drain: self.drain.clone(),
+            writes_endpoints: service.write_endpoints,
         };
         self.publisher = Some(Publisher::spawn(
             replica,

@@ -240,6 +240,9 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
     let is_published = service.is_some_and(|it| *it.cluster == plan.name);
     let mut roles = roles(rules, cluster, &plan.upstream);
     roles.extend(is_published.then(|| Role::service(LEASE)));
+    if is_published && service.is_some_and(|it| it.write_endpoints) {
+        roles.push(Role::service_endpoints());
+    }
     if let Some(shared) = &config.shared_guard_state
         && !lower_guards(rules, &plan.name).is_empty()
     {

@@ -278,6 +278,13 @@ impl Role {
         Role::new("sluice-service", "kubernetesService", rules).within("default")
     }
 
+    pub(crate) fn service_endpoints() -> Self {
+        let verbs = &["get", "create", "patch"];
+        let rules = vec![named(verbs, "", "endpoints", "kubernetes")];
+        let purpose = "kubernetesService.writeEndpoints";
+        Role::new("sluice-service-endpoints", purpose, rules).within("default")
+    }
+
     /// Each permission in words, and as an access review describes it.
     fn reviews(&self) -> Vec<(String, Attributes<'_>)> {
         let mut reviews = Vec::new();

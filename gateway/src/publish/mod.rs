@@ -5,9 +5,12 @@
 //! live replica that it lists has a heartbeat in the Lease. It is never left empty.
 
 mod address;
+mod connector;
+mod endpoints;
 mod members;
 mod objects;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,9 +18,11 @@ use std::time::{Duration, Instant};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::drain::Drain;
 use sluice_proxy::upstream::Cluster;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::connector::Connector;
 use self::members::Members;
 use crate::direct_api::Api;
 
@@ -45,6 +50,7 @@ pub(crate) struct Replica {
     pub(crate) cluster: Box<dyn Fn() -> Option<Arc<Cluster>> + Send + Sync>,
     pub(crate) is_ready: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) drain: Drain,
+    pub(crate) writes_endpoints: bool,
 }
 
 /// The running task.
@@ -57,15 +63,21 @@ impl Publisher {
     /// `stop` ends it without withdrawing, as a process must whose successor has the same address.
     pub(crate) fn spawn(replica: Replica, stop: CancellationToken) -> Self {
         let leave = CancellationToken::new();
+        let replica = Arc::new(replica);
+        let published = watch::Sender::default();
+        if replica.writes_endpoints {
+            let following = endpoints::follow(Arc::clone(&replica), published.subscribe());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(Box::pin(following)));
+        }
         let task = Task {
             replica,
-            api: None,
-            attempts: 0,
+            connector: Connector::default(),
+            published,
             members: Members::default(),
             joined: None,
             is_listed: false,
             has_other_replicas: None,
-            warned: None,
+            warnings: Warnings::default(),
         };
         let running = stop.run_until_cancelled_owned(Box::pin(task.run(leave.clone())));
         let task = tokio::spawn(running);
@@ -98,17 +110,17 @@ enum PublishError {
 }
 
 struct Task {
-    replica: Replica,
-    api: Option<Api>,
-    /// Connections so far; each goes to the next apiserver.
-    attempts: usize,
+    replica: Arc<Replica>,
+    connector: Connector,
+    /// What the slice listed at the last heartbeat.
+    published: watch::Sender<BTreeSet<SocketAddr>>,
     members: Members,
     /// The address under which this replica may have a heartbeat.
     joined: Option<SocketAddr>,
     is_listed: bool,
     /// What this replica saw in the Service when it withdrew.
     has_other_replicas: Option<bool>,
-    warned: Option<(String, Instant)>,
+    warnings: Warnings,
 }
 
 impl Task {
@@ -120,7 +132,8 @@ impl Task {
             if (is_ready || self.joined.is_some())
                 && let Err(error) = self.step(is_ready).await
             {
-                self.warn(format!("cannot update the kubernetes Service: {error}"));
+                self.warnings
+                    .log(format!("cannot update the kubernetes Service: {error}"));
             }
             if !is_leaving {
                 leave
@@ -135,13 +148,9 @@ impl Task {
         None
     }
 
-    /// The connection is kept only after a success.
     async fn step(&mut self, is_ready: bool) -> Result<(), PublishError> {
         let cluster = (self.replica.cluster)().ok_or(PublishError::NoCluster)?;
-        let api = match self.api.take() {
-            Some(api) => api,
-            None => self.connect(&cluster).await?,
-        };
+        let api = self.connector.take(&cluster).await?;
         let own = match self.joined {
             Some(own) => own,
             None => self.own_address(&api, &cluster).await?,
@@ -151,21 +160,8 @@ impl Task {
             true => self.renew(&api, own).await?,
             false => self.leave(&api, own).await?,
         }
-        self.api = Some(api);
+        self.connector.keep(api);
         Ok(())
-    }
-
-    async fn connect(&mut self, cluster: &Cluster) -> Result<Api, PublishError> {
-        let mut endpoints = cluster.usable_endpoints();
-        // Without its heartbeats, the others would remove a replica that still serves.
-        if endpoints.is_empty() && cluster.has_degraded_endpoint() {
-            endpoints = cluster.endpoints_to_check();
-        }
-        self.attempts = self.attempts.wrapping_add(1);
-        let endpoint = endpoints.get(self.attempts % endpoints.len().max(1));
-        let mut api = Api::connect(cluster, endpoint.ok_or(PublishError::NoApiserver)?).await?;
-        api.limits.timeout = TIMEOUT;
-        Ok(api)
     }
 
     async fn own_address(&self, api: &Api, cluster: &Cluster) -> Result<SocketAddr, PublishError> {
@@ -187,14 +183,14 @@ impl Task {
         self.members.observe(heartbeats.into_iter());
         let mut wanted = self.members.others(&slice.listed, own);
         if let Some(other) = wanted.first().filter(|it| it.port() != own.port()) {
-            self.warn(format!(
+            self.warnings.log(format!(
                 "not joining the kubernetes Service as {own}, because {other} is in it; all replicas need the same port"
             ));
             return Ok(());
         }
         wanted.insert(own);
         if self.is_listed && !slice.is_of_gateways {
-            self.warn(
+            self.warnings.log(
                 "the endpoints of the kubernetes Service were overwritten; start every apiserver with --endpoint-reconciler-type=none".to_owned(),
             );
         }
@@ -205,6 +201,7 @@ impl Task {
             tracing::info!(endpoints = ?wanted, "updated the kubernetes Service");
         }
         self.is_listed = true;
+        self.published.send_replace(wanted);
         if let Some(dead) = self.members.expired().filter(|it| *it != own) {
             objects::heartbeat(api, dead, None).await?;
         }
@@ -231,13 +228,21 @@ impl Task {
         (self.joined, self.is_listed) = (None, false);
         Ok(())
     }
+}
 
-    fn warn(&mut self, message: String) {
+/// Logs a message that repeats only once in `WARN_EVERY`.
+#[derive(Default)]
+struct Warnings {
+    last: Option<(String, Instant)>,
+}
+
+impl Warnings {
+    fn log(&mut self, message: String) {
         let now = clock::now();
         let is_repeat = |(last, at): &(String, Instant)| *last == message && now < *at + WARN_EVERY;
-        if !self.warned.as_ref().is_some_and(is_repeat) {
+        if !self.last.as_ref().is_some_and(is_repeat) {
             tracing::warn!("{message}");
-            self.warned = Some((message, now));
+            self.last = Some((message, now));
         }
     }
 }

@@ -52,6 +52,7 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     until_status(&admin(&nodes, 0), "/readyz", 200).await;
     let mut second = run(&nodes, 1);
     nodes.until_endpoints(&[0, 1], 8443).await;
+    the_endpoints_object_is_kept(&nodes).await;
     let token = token(&nodes);
     for address in nodes.endpoints().await {
         a_pod_is_limited(&nodes, &address, &token).await;
@@ -62,10 +63,20 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     nodes.until_endpoints(&[1], 8443).await;
     println!("a killed replica was removed after {:?}", killed.elapsed());
     pods_work(&nodes, &token).await;
+    // With one subset, an apiserver that takes the Service back would keep the gateways' port.
+    let object = nodes.until_objects_agree().await;
+    assert_eq!(object["subsets"].as_array().unwrap().len(), 2, "{object}");
 
+    // The EndpointSlice does not depend on the Endpoints object.
+    nodes
+        .kubectl
+        .ok(&["delete", "role", "sluice-service-endpoints"]);
+    until_logged(&nodes, 1, "cannot update the Endpoints object").await;
     use_only_the_local_apiserver(&nodes);
     first = run(&nodes, 0);
     nodes.until_endpoints(&[0, 1], 8443).await;
+    grant(&nodes).await;
+    nodes.until_objects_agree().await;
     findings::check_names_each_mistake(&nodes).await;
     second.signal(rustix::process::Signal::TERM);
     nodes.until_endpoints(&[0], 8443).await;
@@ -112,8 +123,11 @@ async fn the_service_moves_to_the_gateways_and_back() {
     for n in 0..2 {
         nodes.restart_apiserver(n, &[]).await;
     }
+    nodes.until_endpoints(&[1], 8443).await;
+    nodes.until_objects_agree().await;
     drop(gateway);
     nodes.until_endpoints(&[0, 1], 6443).await;
+    nodes.until_objects_agree().await;
     pods_work(&nodes, &token).await;
     let path = format!("{SLICES}/kubernetes");
     let slice = nodes.direct(0).once("GET", &path, "").await.unwrap().json();
@@ -146,6 +160,22 @@ async fn init(nodes: &Nodes) {
     fs::write(nodes.path("site/rules/limits.yaml"), RULE).unwrap();
     nodes.copy("site", "site-0");
     nodes.copy("site", "site-1");
+}
+
+async fn the_endpoints_object_is_kept(nodes: &Nodes) {
+    let object = nodes.until_objects_agree().await;
+    let all = NODES.map(|it| json!({"ip": it}));
+    assert_eq!(object["subsets"][0]["addresses"], json!(all));
+    let label = "endpointslice.kubernetes.io/skip-mirror";
+    nodes
+        .kubectl
+        .ok(&["label", "endpoints/kubernetes", &format!("{label}-")]);
+    eventually("the label", LIMIT, || async {
+        let object = nodes.until_objects_agree().await;
+        let is_set = object["metadata"]["labels"][label] == "true";
+        is_set.then_some(()).ok_or(object.to_string())
+    })
+    .await;
 }
 
 fn defaults_fit_kubeadm(nodes: &Nodes) {
@@ -223,6 +253,7 @@ async fn a_gateway_without_permissions_is_not_ready(nodes: &Nodes) {
         "create tokenreviews.authentication.k8s.io",
         "watch endpointslices.discovery.k8s.io",
         "patch leases.coordination.k8s.io sluice-gateways in default",
+        "patch endpoints kubernetes in default",
         "--print-rbac kubernetes | kubectl apply -f -",
     ];
     contains(&nodes.sluice(findings::CHECK, 1), &missing);

@@ -2,6 +2,7 @@
 //!
 //! The test's namespace is the rest of the network: it holds the bridge, the store and the clients.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -20,6 +21,7 @@ pub(super) const LIMIT: Duration = Duration::from_secs(120);
 pub(super) const NODES: [&str; 2] = ["192.168.77.10", "192.168.77.11"];
 pub(super) const CLUSTER_IP: &str = "10.96.0.1";
 pub(super) const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 const BRIDGE: &str = "192.168.77.1";
 
 pub(super) struct Nodes {
@@ -245,6 +247,24 @@ impl Nodes {
         }
         found.sort();
         found
+    }
+
+    /// Waits until the `Endpoints` object lists what the EndpointSlice does, and returns it.
+    pub(super) async fn until_objects_agree(&self) -> Value {
+        eventually("the Endpoints object", LIMIT, || async {
+            let object = self.direct(1).once("GET", ENDPOINTS, "").await;
+            let object = object.unwrap().json();
+            let mut found = BTreeSet::new();
+            for subset in object["subsets"].as_array().into_iter().flatten() {
+                for address in subset["addresses"].as_array().unwrap() {
+                    let ip = address["ip"].as_str().unwrap();
+                    found.insert(format!("{ip}:{}", subset["ports"][0]["port"]));
+                }
+            }
+            let agrees = found.iter().eq(&self.endpoints().await);
+            agrees.then_some(object).ok_or(format!("{found:?}"))
+        })
+        .await
     }
 
     pub(super) async fn until_endpoints(&self, nodes: &[usize], port: u16) {

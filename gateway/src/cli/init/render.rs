@@ -107,7 +107,7 @@ drainTimeout: 50s    # a replica that stops moves its watches to the others over
 sharedGuardState: {{}}
 
 # Sends pods through the gateway. The apiservers need --endpoint-reconciler-type=none.
-{off}kubernetesService: {{cluster: {name}}}
+{off}kubernetesService: {{cluster: {name}, writeEndpoints: true}}
 {service_delay}"
     )
 }
