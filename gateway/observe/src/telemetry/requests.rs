@@ -2,6 +2,7 @@
 //!
 //! The `apiserver_*` names are deprecated: their labels and buckets differ from kube-apiserver's.
 
+use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,11 +52,12 @@ pub enum ServedAs {
     LongRunning,
 }
 
-type Key = (usize, Verb, ResourceId, u16);
+/// It begins with the hash of the cluster's name, which stays the same across reloads.
+type Key = (u64, Verb, ResourceId, u16);
 
 struct Bound {
-    /// Held, so that no other cluster's name comes to lie at the address that is the key.
-    _cluster: Arc<str>,
+    /// Two names may have the same hash.
+    cluster: Arc<str>,
     requests: BoundCounter<u64>,
     duration: BoundHistogram<f64>,
     by_resource: BoundCounter<u64>,
@@ -166,8 +168,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts an answer. `cluster` is the routing table's own, so that its address stands for it;
-    /// `head_took` is `None` for watches and tunnels, whose time says nothing.
+    /// Counts a response. `head_took` is `None` for watches and tunnels, whose time says nothing.
     pub fn answered(&self, cluster: &Arc<str>, verb: Verb, code: u16, head_took: Option<Duration>) {
         self.count(cluster, verb, ResourceId::NONE, code, head_took);
     }
@@ -183,12 +184,12 @@ impl RequestMetrics {
         let (inner, verb) = (&self.inner, info.verb());
         let head_took = (!info.is_long_running()).then_some(head_took);
         let key = (
-            cluster.as_ptr() as usize,
+            inner.bound.hasher().hash_one(cluster),
             verb,
             inner.resources.id(info),
             code,
         );
-        if let Some(bound) = inner.bound.get(&key) {
+        if let Some(bound) = inner.bound.get(&key).filter(|it| it.cluster == *cluster) {
             inner.record(&bound, head_took);
             return;
         }
@@ -218,15 +219,14 @@ impl RequestMetrics {
         head_took: Option<Duration>,
     ) {
         let inner = &self.inner;
-        let key = (cluster.as_ptr() as usize, verb, resource, code);
-        if let Some(bound) = inner.bound.get(&key) {
+        let key = (inner.bound.hasher().hash_one(cluster), verb, resource, code);
+        if let Some(bound) = inner.bound.get(&key).filter(|it| it.cluster == *cluster) {
             inner.record(&bound, head_took);
             return;
         }
         let bound = inner.bind(cluster, verb, resource, code);
         inner.record(&bound, head_took);
-        // Clusters come and go with reloads, whose addresses stay in here: start again when they
-        // have become many, which costs a few allocations.
+        // Removed clusters stay in here. Starting again costs a few allocations.
         if inner.bound.len() > BOUND_MAX {
             inner.bound.clear();
         }
@@ -282,7 +282,7 @@ impl Inner {
             code.clone(),
         ];
         Bound {
-            _cluster: Arc::clone(name),
+            cluster: Arc::clone(name),
             requests: self.requests.bind(&[cluster.clone(), verb.clone(), code]),
             duration: self.duration.bind(&[cluster.clone(), verb.clone()]),
             by_resource: self.by_resource.bind(&all),
@@ -318,5 +318,23 @@ impl Inner {
 impl Drop for Serving {
     fn drop(&mut self) {
         self.inner.slot(self.class).fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry::metrics::MeterProvider as _;
+    use opentelemetry_sdk::metrics::SdkMeterProvider;
+
+    use super::*;
+
+    #[test]
+    fn a_reload_binds_no_further_instruments() {
+        let metrics = RequestMetrics::new(&SdkMeterProvider::default().meter("test"));
+        // Each reload allocates the names again.
+        for name in ["prod", "staging", "prod", "staging", "prod"] {
+            metrics.answered(&Arc::from(name), Verb::Get, 200, None);
+        }
+        assert_eq!(metrics.inner.bound.len(), 2);
     }
 }
