@@ -27,11 +27,15 @@ start_apiserver() {
     local dir=$1 port=$2 store=$3 apiserver
     apiserver=$(e2e/parts/build.sh kube-apiserver | cut -f2)
     openssl genrsa -out "$dir/pki/sa.key" 2048 2>/dev/null
+    issue_front_proxy "$dir/pki"
     "$apiserver" --etcd-servers "$store" --bind-address 127.0.0.1 --secure-port "$port" \
         --tls-cert-file "$dir/pki/apiserver.crt" --tls-private-key-file "$dir/pki/apiserver.key" \
         --client-ca-file "$dir/pki/ca.crt" --authorization-mode RBAC --endpoint-reconciler-type none \
         --service-account-key-file "$dir/pki/sa.key" --service-account-signing-key-file "$dir/pki/sa.key" \
         --service-account-issuer https://kubernetes.default.svc --service-cluster-ip-range 10.0.0.0/24 \
+        --requestheader-client-ca-file "$dir/pki/front-proxy-ca.crt" --requestheader-allowed-names front-proxy-client \
+        --requestheader-username-headers X-Remote-User --requestheader-group-headers X-Remote-Group \
+        --requestheader-extra-headers-prefix X-Remote-Extra- \
         >"$dir/apiserver.log" 2>&1 &
     PIDS+=("$!")
     say "$("$apiserver" --version)"

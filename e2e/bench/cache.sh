@@ -13,17 +13,17 @@
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
 #   CACHE_WATCHES=1000   concurrent watches, twenty on each connection
-#   BATCH_EVENTS=250ms   the policy's batchEvents, which is off by default
+#   BATCH_EVENTS=250ms   batchEvents in `reads`, or `off`
 #
-# Both sides read as the same user, whose rights come from RBAC. The gateway also applies a rate rule
-# and writes its audit log; the apiserver writes none. Nothing is pinned.
+# Both sides read as the same user, whose rights come from RBAC. `reads` runs the site of `sluice init`;
+# the other groups have only the cache, a rate rule and the audit log. Nothing is pinned.
 # shellcheck shell=bash
 
 CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier limits maximum}
 CACHE_PODS=${PODS:-5000}
 CACHE_WATCHES=${CACHE_WATCHES:-1000}
 CACHE_LIMIT_MIB=${CACHE_LIMIT_MIB:-64}
-CACHE_POLICY="resources: [pods], memoryLimit: 4GiB${BATCH_EVENTS:+, batchEvents: $BATCH_EVENTS}"
+CACHE_POLICY="resources: [pods], memoryLimit: 4GiB"
 CACHE_DIR=$OUT/cache
 # etcd, or the metastore, listens on the port after the apiserver's, and the admin API after the gateway's.
 CACHE_APISERVER=28170
@@ -101,7 +101,10 @@ cache_reads() {
         [GET]="--path /api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0 --clients 16 --connections 4 get"
         [watch]="--path /api/v1/pods --clients $CACHE_WATCHES --connections $(((CACHE_WATCHES + 19) / 20)) --rate 20 watch"
     )
-    cache_start_gateway
+    init_site "$CACHE_DIR" $CACHE_FRONT $CACHE_APISERVER
+    [ -z "${BATCH_EVENTS:-}" ] || sed -i "s/batchEvents: [^ ]*/batchEvents: $BATCH_EVENTS/; /batchEvents: off/d" "$CACHE_DIR/site/rules/cache.yaml"
+    start_site "$CACHE_DIR" $CACHE_FRONT
+    CACHE_GATEWAY_PID=${PIDS[-1]}
     for round in $(seq "$ROUNDS"); do
         order=(sluice direct)
         [ $((round % 2)) = 1 ] || order=(direct sluice)

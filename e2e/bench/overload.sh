@@ -7,7 +7,7 @@
 #     cpu       the gateway's CPU per GET with and without the policy
 #   STORM_SECONDS=30 LONG_STORM_SECONDS=600 STORM_TARGETS="direct sluice"
 #
-# Each storm gets a new apiserver and a new gateway. Nothing is pinned, and there is no cache.
+# Each storm gets a new apiserver and the site of `sluice init` without its cache. Nothing is pinned.
 # shellcheck shell=bash
 
 OVERLOAD_GROUPS=${OVERLOAD_GROUPS:-settled early long cpu}
@@ -91,7 +91,9 @@ overload_storm() {
     apiserver=${PIDS[-1]}
     if [ "$target" = sluice ]; then
         port=$OVERLOAD_FRONT
-        overload_gateway policy $port policy
+        init_site "$OVERLOAD_DIR" $port $OVERLOAD_APISERVER
+        rm "$OVERLOAD_DIR/site/rules/cache.yaml"
+        start_site "$OVERLOAD_DIR" $port
     fi
     say "the apiserver has counted $(overload_counted_pods) pods"
     overload_load --server "https://127.0.0.1:$port" --client "$OVERLOAD_DIR/pki/agent" --node "$OVERLOAD_DIR/pki/node" \

@@ -46,6 +46,8 @@ if [ -z "${SLUICE:-}" ]; then
     SLUICE=$PWD/target/release/sluice
 fi
 
+# shellcheck source=e2e/bench/site.sh
+. $HERE/site.sh
 # shellcheck source=e2e/bench/store.sh
 . $HERE/store.sh
 # shellcheck source=e2e/bench/lists.sh
