@@ -4,6 +4,7 @@
 import argparse
 import hashlib
 import itertools
+import json
 import os
 import signal
 import sys
@@ -20,13 +21,15 @@ from soak_clients import Clients
 from soak_faults import GROUPS, Faults
 from soak_history import KINDS, NAMESPACE, SELECTORS, History, collection
 from soak_levels import Levels
-from soak_plane import RESTARTED, ROUTES, SoakPlane, unmount
+from soak_plane import INTERRUPTIONS, RESTARTED, ROUTES, SoakPlane, unmount
 
 HERE = Path(__file__).resolve().parent
 # Caches and windows are still filling in a shorter run.
 LEVEL_MINUTES_MIN = 20
-# `sluice status` reports a deletion that the bin could not save for 15 minutes.
-RECOVERY_SECONDS = 1020
+RECOVERY_SECONDS = 600
+# The status keeps this line for 15 minutes after the last failure, so the bin's counters are checked instead.
+PAST_BIN_FAILURE = "the recycle bin of prod did not save a deletion"
+BIN_SECONDS = 10
 SABOTAGE_MINUTES = 2
 
 
@@ -71,12 +74,23 @@ class Soak:
             time.sleep(3)
         self.tally.expect("recovery", not found, str(found))
 
+    def bin_counts(self, gateway: str) -> list[float]:
+        lines = self.servers.get(gateway, "/metrics").splitlines()
+        return [sum(float(line.split()[-1]) for line in lines if line.startswith(f"sluice_bin_{name}_total")) for name in ("saved_objects", "failures")]
+
     def status_problem(self, gateway: str) -> str | None:
         try:
-            self.servers.admin_command(gateway, "status")
-        except PlaneError as error:
+            saved_before, failures_before = self.bin_counts(gateway)
+            time.sleep(BIN_SECONDS)
+            saved, failures = self.bin_counts(gateway)
+            sections = json.loads(self.servers.get(gateway, "/admin/v1/status"))["sections"]
+        except INTERRUPTIONS as error:
             return f"{gateway}: {error}"
-        return None
+        problems = [line["text"] for section in sections for line in section["lines"]
+                    if line["needsAttention"] and not line["text"].startswith(PAST_BIN_FAILURE)]
+        if saved == saved_before or failures > failures_before:
+            problems.append("the recycle bin does not save every deletion")
+        return f"{gateway}: {problems}" if problems else None
 
     def judge_recovery(self) -> None:
         if self.is_sabotaged:
