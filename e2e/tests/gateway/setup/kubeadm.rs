@@ -71,10 +71,10 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     nodes
         .kubectl
         .ok(&["delete", "role", "sluice-service-endpoints"]);
-    until_logged(&nodes, 1, "cannot update the Endpoints object").await;
     use_only_the_local_apiserver(&nodes);
     first = run(&nodes, 0);
     nodes.until_endpoints(&[0, 1], 8443).await;
+    until_logged(&nodes, 1, "cannot update the Endpoints object").await;
     grant(&nodes).await;
     nodes.until_objects_agree().await;
     findings::check_names_each_mistake(&nodes).await;
