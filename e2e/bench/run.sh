@@ -5,6 +5,7 @@
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
+#   NEW_CONNECTIONS=0 run.sh gateway    without the slow row of new connections
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #   BASELINE=/old/sluice run.sh writes  beside another binary; also for gateway
 #
@@ -170,6 +171,7 @@ bench_gateway() {
     local path=/api/v1/namespaces/default/configmaps/cm-0001
     # Once, and first: memory that a load has left would be used again unseen.
     for who in "${FRONTS[@]}" sluice; do
+        [ "${NEW_CONNECTIONS:-1}" != 0 ] || break
         say "gateway, new connections, $who"
         taskset -c 1 $load connect "$dir" --to "127.0.0.1:${ports[$who]}" --path $path \
             --pid "$(cat "$dir/run/$who.pid")" --pin-server 0 --label "$who" | tee -a "$ROWS"
