@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_bin::Bin;
 use sluice_bin::inline::{self, Call};
@@ -15,10 +15,11 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue as _;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
+use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_proxy::upstream::Cluster;
 
 use super::backend::Backend;
-use super::confirm::{confirm_caller, is_impersonating};
+use super::confirm::{Unconfirmed, confirm_caller, confirm_token, is_impersonating};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
 use crate::snapshot::Target;
@@ -68,6 +69,18 @@ async fn identify(exchange: &mut Exchange) -> Result<Option<Arc<UserInfo>>, Refu
     confirmed.unwrap_or(Ok(None))
 }
 
+/// Whether the caller's token may have been revoked since it got its name.
+async fn is_token_in_doubt(exchange: &mut Exchange) -> Result<bool, Refusal> {
+    let Some(Unconfirmed::Token { digest }) = exchange.unconfirmed else {
+        return Ok(false);
+    };
+    match confirm_token(exchange, digest, ReviewWait::Short).await {
+        Ok(Confirmation::Recent | Confirmation::Renewed) => Ok(false),
+        Err(refusal) if refusal.code == StatusCode::UNAUTHORIZED => Err(refusal),
+        _ => Ok(true),
+    }
+}
+
 /// Boxed, so that other requests do not carry this future.
 fn save<B: Backend>(
     bin: Arc<Bin>,
@@ -100,6 +113,8 @@ fn save<B: Backend>(
                     .passed_credential
                     .map(|_| exchange.request.headers()),
             );
+        } else if is_token_in_doubt(exchange).await? {
+            call = call.reviewed_with(exchange.request.headers());
         }
         if let Some(reads) = &reads {
             call = call.queued(reads, reads.queue.max_wait());

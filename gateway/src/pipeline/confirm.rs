@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use sluice_core::identity::UserInfo;
-use sluice_core::request::Verb;
 use sluice_core::status::{Refusal, Stage};
 use sluice_kube::Limits;
 use sluice_policy::authn::{
@@ -44,16 +43,8 @@ pub(super) async fn may_serve(exchange: &mut Exchange, is_stale: bool) -> bool {
 }
 
 async fn is_token_valid(exchange: &mut Exchange, digest: TokenDigest, is_outage: bool) -> bool {
-    // The lists and watches of a rollout cost a slow apiserver far more than their reviews.
-    let info = exchange.info.get();
-    let wait = match info.verb() {
-        // A hung admission webhook could use up its time, although the list itself would succeed.
-        Verb::List if info.has_timeout() => ReviewWait::Short,
-        Verb::List | Verb::Watch => ReviewWait::First,
-        _ => ReviewWait::Short,
-    };
     // Also in an outage, because an apiserver that is not ready may still revoke tokens.
-    match confirm_token(exchange, digest, wait).await {
+    match confirm_token(exchange, digest, ReviewWait::Short).await {
         Ok(Confirmation::Recent | Confirmation::Renewed) => {
             // The response was authorized for the groups of an earlier review.
             let current = authenticate(exchange, passing(ReviewWait::Short)).await;

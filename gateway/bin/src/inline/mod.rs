@@ -153,6 +153,13 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Authorizes the caller by the token in `headers` instead of its name, which checks that token too.
+    #[must_use]
+    pub fn reviewed_with(mut self, headers: &HeaderMap) -> Self {
+        self.as_caller = AsCaller::new(&*self.bin.cluster, headers);
+        self
+    }
+
     /// Takes the time that identifying the caller took from the time for authorizing it.
     #[must_use]
     pub fn identified_in(mut self, time: Duration) -> Self {

@@ -68,8 +68,8 @@ async fn protection_holds_while_each_dependency_is_slow() {
         }
         save_rule(&cluster, &name);
         if matches!(dependency, Dependency::AdmissionWebhook) {
-            // Reads pass no admission, so its short timeout is not spent on a review.
-            let path = "/api/v1/services?resourceVersion=0&timeout=2s";
+            // Reads pass no admission, so a new pod's list does not wait for its review.
+            let path = "/api/v1/services?resourceVersion=0";
             let list = callers[0][NEW_TOKENS - 1]
                 .once("GET", path, "")
                 .await

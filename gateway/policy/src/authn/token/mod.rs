@@ -96,7 +96,7 @@ pub enum ReviewWait {
     Short,
     /// Until it ends.
     Long,
-    /// Until it has taken [`REVIEW_TIMEOUT`] if it is the token's first, and otherwise as `Short`.
+    /// Until it has taken [`REVIEW_TIMEOUT`] if the token has no name yet, and otherwise as `Short`.
     First,
 }
 
@@ -133,8 +133,6 @@ pub struct TokenReviews {
     /// Known tokens whose last review rejected them, or that got a 401. These entries do not
     /// expire, so a valid signature cannot restore such a token during an outage.
     known_rejected: Cache<TokenDigest, TokenRejection>,
-    /// Known tokens for which a review has failed. The next one is not their first.
-    failed: Cache<TokenDigest, ()>,
     pub(super) accounts: jwt::AccountNames,
     unknown: Flights,
     known: Flights,
@@ -225,10 +223,6 @@ impl TokenReviews {
                 .max_capacity(REJECTED_MAX)
                 .eviction_policy(EvictionPolicy::lru())
                 .build(),
-            failed: Cache::builder()
-                .max_capacity(REJECTED_MAX)
-                .time_to_live(lifetime)
-                .build(),
             accounts: jwt::AccountNames::new(),
             unknown: SingleFlight::new(CONCURRENT_UNKNOWN),
             known: SingleFlight::new(CONCURRENT_KNOWN),
@@ -259,9 +253,8 @@ impl TokenReviews {
             accepted.got_401 = true;
             self.accepted.insert(digest, accepted).await;
         }
-        self.known_rejected
-            .insert(digest, UNAUTHORIZED_UPSTREAM)
-            .await;
+        let rejection = self.known_rejected.entry(digest);
+        rejection.or_insert(UNAUTHORIZED_UPSTREAM).await;
     }
 
     pub(super) fn counts(&self) -> &TokenReviewCounts {
@@ -431,25 +424,11 @@ impl TokenReviews {
         unix_now: Duration,
         wait: ReviewWait,
     ) -> Option<ReviewResult> {
-        let (key, arrived) = ((digest, Purpose::Request), clock::now());
-        let is_first = !self.accepted.contains_key(&digest) && !self.failed.contains_key(&digest);
-        let (client, review) = (
-            self.owner(token, digest).await,
-            self.renewal(token, key, unix_now),
-        );
-        let result = self
-            .known
-            .run(key, &client, wait.limit(is_first), review)
-            .await
-            .ok();
-        // A slow review that this request has joined may have checked the token too long before it.
-        let age_max = self.recent_for.max(REVIEW_WAIT);
-        let is_outdated =
-            |last: Accepted| arrived.saturating_duration_since(last.reviewed_at) > age_max;
-        if wait == ReviewWait::First && self.accepted.get(&digest).await.is_some_and(is_outdated) {
-            return None;
-        }
-        result
+        let key = (digest, Purpose::Request);
+        let client = self.owner(token, digest).await;
+        let review = self.renewal(token, key, unix_now);
+        let result = self.known.run(key, &client, wait.limit(false), review);
+        result.await.ok()
     }
 
     /// The review of a known token, for a task of its own.
@@ -464,13 +443,11 @@ impl TokenReviews {
             if let Some(result) = this.cached(digest, purpose).await {
                 return Ok(result);
             }
-            let result = this.send_review(&token, digest, unix_now, purpose).await;
-            match &result {
-                Ok(Ok(_)) => {}
-                Ok(Err(rejection)) => this.known_rejected.insert(digest, *rejection).await,
-                Err(_) => this.failed.insert(digest, ()).await,
+            let result = this.send_review(&token, digest, unix_now, purpose).await?;
+            if let Err(rejection) = result {
+                this.known_rejected.insert(digest, rejection).await;
             }
-            Ok(result?)
+            Ok(result)
         })
     }
 

@@ -47,6 +47,13 @@ impl TokenReviews {
         let (key, last) = ((digest, Purpose::Request), self.accepted.get(&digest).await);
         let is_fresh = last.as_ref().is_some_and(|last| last.is_fresh());
         let expiry = last.as_ref().and_then(|last| last.expiry);
+        if signed.is_none() && last.is_none() && !self.is_reviewable(token) {
+            return Ok(Err(TokenRejection::Invalid));
+        }
+        // A revoked token is still signed, and would use up the limits of its account. A mere 401
+        // proves nothing, because a webhook or a kubelet can send one.
+        let rejection = self.known_rejected.get(&digest).await;
+        let signed = signed.filter(|_| !matches!(rejection, Some(TokenRejection::Invalid)));
         let Some(user) = signed.or(last.map(|last| last.user)) else {
             return self.name_unknown(presented, wait).await;
         };
@@ -55,7 +62,7 @@ impl TokenReviews {
         }
         let review = self.renewal(token, key, unix_now);
         // An apiserver closes the shared connection on which it gets an invalid token.
-        if self.known_rejected.contains_key(&digest) || expiry.is_some_and(|end| end <= unix_now) {
+        if rejection.is_some() || expiry.is_some_and(|end| end <= unix_now) {
             let result = self
                 .known
                 .run(key, &user.name, Some(REVIEW_WAIT), review)
@@ -80,9 +87,6 @@ impl TokenReviews {
             unix_now,
             ..
         } = presented;
-        if !self.is_reviewable(token) {
-            return Ok(Err(TokenRejection::Invalid));
-        }
         let (this, token, purpose) = (Arc::clone(self), token.to_owned(), Purpose::Request);
         let review = Box::pin(async move {
             match this.cached(digest, purpose).await {

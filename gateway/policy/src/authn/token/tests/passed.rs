@@ -160,7 +160,7 @@ impl KeySource for Signer {
     }
 }
 
-/// Slowly accepts every token as the user `reviewed`, except those of two accounts.
+/// Slowly accepts every token as the user `reviewed`, except those of three accounts.
 struct SlowCluster;
 
 impl Reviewer for SlowCluster {
@@ -171,6 +171,7 @@ impl Reviewer for SlowCluster {
             sleep(LATENCY).await;
             match subject.unwrap().rsplit(':').next() {
                 Some("hangs") => std::future::pending().await,
+                Some("revoked") => Ok(r#"{"status": {"authenticated": false}}"#.into()),
                 Some("fails") => Err(ReviewerOutage("webhook".to_owned())),
                 _ => Ok(
                     r#"{"status": {"authenticated": true, "user": {"username": "reviewed"}}}"#
@@ -199,11 +200,9 @@ fn claims(account: &str, audience: &str) -> Value {
         "kubernetes.io": {"namespace": "ns", "serviceaccount": {"name": account}}})
 }
 
-async fn confirm_first(authn: &Authenticator, token: &str) -> (bool, Duration) {
+async fn confirm(authn: &Authenticator, token: &str, wait: ReviewWait) -> (bool, Duration) {
     let (digest, headers, started) = (TokenDigest::of(token), bearer(token), Instant::now());
-    let result = authn
-        .confirm_token(digest, &headers, UNIX_NOW, ReviewWait::First)
-        .await;
+    let result = authn.confirm_token(digest, &headers, UNIX_NOW, wait).await;
     (
         result.unwrap() != Confirmation::Unavailable,
         started.elapsed(),
@@ -236,24 +235,45 @@ async fn signature_names_an_account_at_once_and_any_doubt_gets_a_review() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signature_grants_nothing_and_only_the_first_review_is_awaited() {
+async fn signature_grants_nothing_and_a_named_caller_waits_only_briefly() {
     let (authn, signer) = with_account_keys().await;
     let [agent, fails] = ["agent", "fails"].map(|account| signer.sign(&claims(account, "cluster")));
-    let late = async {
-        sleep(Duration::from_secs(5)).await;
-        confirm_first(&authn, &agent).await.0
-    };
-    assert_eq!(
-        tokio::join!(confirm_first(&authn, &agent), late),
-        ((true, LATENCY), false)
-    );
-    assert_eq!(confirm_first(&authn, &agent).await, (false, REVIEW_WAIT));
-    for wait in [LATENCY, REVIEW_WAIT] {
-        assert_eq!(confirm_first(&authn, &fails).await, (false, wait));
+    for token in [&agent, &fails] {
+        assert_eq!(
+            confirm(&authn, token, ReviewWait::First).await,
+            (false, REVIEW_WAIT)
+        );
     }
     assert_eq!(
         status_of(&authn, &connection_from("192.0.2.1"), &fails).await,
         UNAVAILABLE
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_token_does_not_regain_its_name_while_reviews_are_slow() {
+    let (authn, signer) = with_account_keys().await;
+    let token = signer.sign(&claims("revoked", "cluster"));
+    assert_eq!(
+        briefly(&authn, &token).await.0,
+        "system:serviceaccount:ns:revoked"
+    );
+    sleep(2 * LATENCY).await;
+    for _ in 0..3 {
+        authn.expire_token(TokenDigest::of(&token)).await;
+        assert_eq!(briefly(&authn, &token).await.0, UNVERIFIED);
+        assert_eq!(name(&authn, &token, ReviewWait::First).await.0, "401");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unrelated_401_does_not_take_the_name_of_a_new_token() {
+    let (authn, signer) = with_account_keys().await;
+    let token = signer.sign(&claims("agent", "cluster"));
+    authn.expire_token(TokenDigest::of(&token)).await;
+    assert_eq!(
+        name(&authn, &token, ReviewWait::First).await,
+        (AGENT.into(), REVIEW_WAIT)
     );
 }
 
@@ -266,7 +286,10 @@ async fn hung_reviews_of_one_account_or_address_delay_no_other() {
         }
     }
     let token = || signer.sign(&claims("agent", "cluster"));
-    assert_eq!(confirm_first(&authn, &token()).await, (true, LATENCY));
+    assert_eq!(
+        confirm(&authn, &token(), ReviewWait::Long).await,
+        (true, LATENCY)
+    );
     assert_eq!(
         status_of(&authn, &connection_from("192.0.2.2"), &token()).await,
         OK
