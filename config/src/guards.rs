@@ -58,6 +58,8 @@ pub struct Guard {
     pub scale_before_delete: Option<NoSettings>,
     /// Kubelets and collection deletes cannot start the deletion of a pod.
     pub explicit_pod_deletion: Option<NoSettings>,
+    /// A StatefulSet's pod on a silent node cannot be deleted by force, nor can that node.
+    pub fence_before_delete: Option<NoSettings>,
     /// Too many deletions latch the guard.
     pub deletion_limit: Option<DeletionLimit>,
     /// Pod deletions honour PodDisruptionBudgets.

@@ -81,6 +81,7 @@ fn check_type(guard: &Guard, report: &mut Report<'_>) {
         guard.explicit_replicas.is_some(),
         guard.scale_before_delete.is_some(),
         guard.explicit_pod_deletion.is_some(),
+        guard.fence_before_delete.is_some(),
         guard.deletion_limit.is_some(),
         guard.disruption_budget.is_some(),
         guard.change_window.is_some(),
@@ -141,6 +142,18 @@ fn check_match(guard: &Guard, report: &mut Report<'_>) {
         } else if guard.explicit_pod_deletion.is_some() || guard.disruption_budget.is_some() {
             let message = "this guard applies to pods only";
             report.error(resources.at, message, "remove `match.resources`");
+        } else if guard.fence_before_delete.is_some() {
+            for term in resources.iter() {
+                if term.excludes
+                    || !matches!(
+                        term.pattern.to_string().trim_end_matches('.'),
+                        "pods" | "nodes"
+                    )
+                {
+                    let message = "this guard applies to pods and nodes only";
+                    report.error(term.at, message, "list `pods`, `nodes` or both");
+                }
+            }
         }
         check_resources(resources, report);
     }

@@ -49,6 +49,10 @@ fn mistakes_are_errors_with_a_position_and_advice() {
             "disruptionBudget: {}, match: {resources: [nodes]}".to_owned(),
             "pods only",
         ),
+        (
+            "fenceBeforeDelete: {}, match: {resources: [statefulsets]}".to_owned(),
+            "pods and nodes only",
+        ),
         (limit("resources: [node]"), "write `nodes`"),
         (limit("resources: [leases]"), "never guarded"),
         (limit("resources: [pods/eviction]"), "is a subresource"),

@@ -99,6 +99,10 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
         _ => Ok(Some(Cow::Borrowed(field("oldObject"))).filter(|it| it.is_object())),
     };
     let evicted_uid = text(request, "/object/deleteOptions/preconditions/uid");
+    let options = match op.subresource {
+        "eviction" => field("object").get("deleteOptions").or(Some(&Value::Null)),
+        _ => request.get("options"),
+    };
     let decision = match old {
         Err(why) => {
             guards
@@ -107,7 +111,7 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
         }
         Ok(None) => Decision::default(),
         Ok(Some(old)) if op.action == Action::Update => {
-            let case = table.examine_update(&op, None, (&old, field("object")), now);
+            let case = table.examine_update(&op, None, options, (&old, field("object")), now);
             guards.decide(case).await
         }
         // The apiserver will reject this eviction.
@@ -120,7 +124,9 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
                 .and_then(Value::as_bool);
             let orphans =
                 by_field.unwrap_or(text(request, "/options/propagationPolicy") == "Orphan");
-            let deletion = Deletion::new(&op, std::slice::from_ref(&*old)).orphaning(orphans);
+            let deletion = Deletion::new(&op, std::slice::from_ref(&*old))
+                .orphaning(orphans)
+                .with_options(options);
             let case = table.examine_deletion(deletion, &reader, now).await;
             let case = case.unwrap_or_else(|shed| table.unverifiable(&op, &shed.message));
             guards.decide(case).await

@@ -8,7 +8,7 @@ use sluice_core::mode::Mode;
 use sluice_guard::{GuardSpec, Guards, Ledger, Protects, RuleSpec, SharedSpec, Store};
 
 use super::AssembleError;
-use super::lower::{allowing_increases, lower_guard, lower_guards};
+use super::lower::{lower_guard, lower_guards, refine_guards};
 use crate::live::admission::Policy;
 
 /// The state of each cluster that has had guards in this process.
@@ -51,10 +51,7 @@ pub(crate) fn compile_guards(
     check_guards(rules)?;
     let guards = Guards::compile(cluster, &lower_guards(rules, cluster), ledger);
     let guards = guards.expect("each guard has just compiled");
-    let ids = allowing_increases(rules, cluster);
-    Ok(ids
-        .iter()
-        .fold(guards, |guards, id| guards.allow_increase(id)))
+    Ok(refine_guards(guards, rules, cluster))
 }
 
 /// Checks the CEL expressions and time zones, which the loader cannot validate.

@@ -16,6 +16,26 @@ spec:
       labels: [sluice.io/critical=true]
     deletionLimit: { resources: [pods], max: 3, per: 30m }
 
+  # A pod on a silent node may still write, so its name stays taken until the machine is off.
+  - name: fence-pods
+    match: { resources: [pods] }
+    fenceBeforeDelete: {}
+
+  # These callers let a Node go only once its machine is gone. They do not promise that for pods.
+  - name: fence-nodes
+    match:
+      resources: [nodes]
+      users:
+      - "-system:serviceaccount:kube-system:node-controller"
+      - "-system:serviceaccount:kube-system:*cloud-controller-manager"
+      - "-system:cloud-controller-manager"
+      - "-cloud-controller-manager"
+      - "-k3s-cloud-controller-manager"
+      - "-rke2-cloud-controller-manager"
+      - "-system:serviceaccount:kube-system:karpenter"
+      - "-system:serviceaccount:karpenter:karpenter"
+    fenceBeforeDelete: {}
+
   - name: remove-one-shard
     match: { resources: [statefulsets.apps] }
     cel:

@@ -5,6 +5,7 @@
 mod admission;
 mod corrupt;
 mod differential;
+mod fence;
 mod harmless;
 mod incidents;
 mod operators;

@@ -136,6 +136,7 @@ async fn check(
     }
     let deletion = Deletion::new(op, &targets.objects)
         .orphaning(options.orphans)
+        .with_options(options.fields.as_ref())
         .by_manager(&manager);
     let case = table.examine_deletion(deletion, &reader, guards.now());
     Ok(Some((pin, call.decide(case.await?).await?)))

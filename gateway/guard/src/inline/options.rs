@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::encoding;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use sluice_objects::protobuf::{self, TypeMeta, wire};
 
 use super::body::{self, JSON};
@@ -33,6 +33,8 @@ pub(super) struct Options {
     pub(super) is_unsafe: bool,
     /// The UID that the deletion requires, or nothing.
     pub(super) uid: String,
+    /// The DeleteOptions, if they could be read.
+    pub(super) fields: Option<Value>,
     body: Bytes,
     is_protobuf: bool,
     /// Whether the body is DeleteOptions without preconditions.
@@ -46,11 +48,13 @@ impl Options {
             body::decode_small(media_type, body, TypeMeta { api_version, kind })
         };
         let options = if op.is_eviction() {
-            decode("policy/v1", "Eviction").and_then(|it| it.get("deleteOptions").cloned())
+            decode("policy/v1", "Eviction")
+                .map(|eviction| eviction.get("deleteOptions").cloned().unwrap_or_default())
         } else if body.is_empty() {
             let is_true = |it: &str| it == "1" || it.eq_ignore_ascii_case("true");
             Some(json!({
-                "dryRun": [query.get("dryRun")],
+                "dryRun": query.get("dryRun").map(|value| [value]),
+                "gracePeriodSeconds": query.get("gracePeriodSeconds").and_then(|text| text.parse::<i64>().ok()),
                 "orphanDependents": query.get("orphanDependents").map(is_true),
                 "propagationPolicy": query.get("propagationPolicy"),
                 UNSAFE: query.get(UNSAFE).map(is_true),
@@ -60,6 +64,7 @@ impl Options {
             decode("v1", "DeleteOptions")
                 .filter(|it| matches!(text(it, "/kind"), "" | "DeleteOptions"))
         };
+        let fields = options.as_ref().map(known_fields);
         let options = options.unwrap_or_default();
         // The deprecated field wins, as in kube-apiserver.
         let by_field = options.get("orphanDependents").and_then(Value::as_bool);
@@ -71,6 +76,7 @@ impl Options {
                 && !op.is_eviction()
                 && !op.is_collection(),
             uid: text(&options, "/preconditions/uid").to_owned(),
+            fields,
             body: body.clone(),
             is_protobuf: media_type == protobuf::MEDIA_TYPE,
             takes_pin: !op.is_eviction()
@@ -107,6 +113,26 @@ impl Options {
         let rest = format!(r#"{comma}"preconditions":{preconditions}}}"#);
         Some([open, rest.as_bytes()].concat().into())
     }
+}
+
+/// The fields of DeleteOptions. The result outlives the check, so it keeps no tree of a client's choice.
+fn known_fields(options: &Value) -> Value {
+    let scalar = |pointer: &str| {
+        let value = options.pointer(pointer)?;
+        (value.is_string() || value.is_number() || value.is_boolean()).then(|| value.clone())
+    };
+    let preconditions: Map<_, _> = ["uid", "resourceVersion"]
+        .into_iter()
+        .filter_map(|key| Some((key.to_owned(), scalar(&format!("/preconditions/{key}"))?)))
+        .collect();
+    json!({
+        "dryRun": scalar("/dryRun/0").map(|value| [value]),
+        "gracePeriodSeconds": scalar("/gracePeriodSeconds"),
+        "orphanDependents": scalar("/orphanDependents"),
+        "preconditions": (!preconditions.is_empty()).then_some(preconditions),
+        "propagationPolicy": scalar("/propagationPolicy"),
+        UNSAFE: scalar(&format!("/{UNSAFE}")),
+    })
 }
 
 #[cfg(test)]
@@ -157,6 +183,12 @@ mod tests {
     }
 
     #[test]
+    fn a_grace_period_of_zero_is_read_from_protobuf() {
+        let options = read("", "", protobuf::MEDIA_TYPE, b"k8s\0\x12\x02\x08\0");
+        assert_eq!(options.fields.unwrap()["gracePeriodSeconds"], 0);
+    }
+
+    #[test]
     fn a_pin_follows_the_clients_own_bytes() {
         let added = r#""preconditions":{"resourceVersion":"7","uid":"u"}}"#;
         for (body, kept) in [("{ }\n", "{ "), (r#"{"new": 1e3}"#, r#"{"new": 1e3,"#)] {
@@ -195,6 +227,7 @@ mod tests {
             let options = read("", "dryRun=All", media_type, body.as_bytes());
             assert!(!options.is_dry_run && options.pinned(&pin()).is_none());
             assert_eq!(options.body, body);
+            assert_eq!(options.fields, None);
         }
     }
 }

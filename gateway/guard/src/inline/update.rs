@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::Response;
+use serde_json::{Value, json};
 use sluice_core::body::Body;
 use sluice_core::json::{Budget, Share};
 use sluice_core::status::Refusal;
@@ -9,7 +10,7 @@ use sluice_core::status::Refusal;
 use super::body::{self, ANY_TYPE, APPLY, JSON};
 use super::call::Call;
 use super::{ATTEMPTS, estimate, predict};
-use crate::rules::{Decision, Operation, ReadError, Reader as _, text};
+use crate::rules::{Case, Decision, Operation, ReadError, Reader as _, text};
 
 const VERSION: &str = "/metadata/resourceVersion";
 
@@ -65,8 +66,7 @@ fn keeps_labels(call: &Call<'_>) -> bool {
 }
 
 async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome, ReadError> {
-    let (guards, manager) = (call.guards, call.field_manager());
-    let table = &guards.table;
+    let table = &call.guards.table;
     let only_labels = table.checks_only_labels(op);
     let accept = if only_labels { METADATA } else { JSON };
     let mut attempts = 0;
@@ -98,7 +98,7 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome,
         }
         let old = call.reader(&share).decode(op.object(), &old).await?;
         let new = share.read(&result).await?.map_err(|_| ReadError::DryRun)?;
-        let case = table.examine_update(op, Some(&manager), (&old, &new), guards.now());
+        let case = examine(call, op, &old, &new);
         // Another writer's change between the read and the dry run is not the caller's.
         let is_stale = text(&new, VERSION) != text(&old, VERSION);
         if !is_stale || !case.has_findings() || attempts == ATTEMPTS {
@@ -107,13 +107,31 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome,
     }
 }
 
+fn examine<'a, 'c: 'a>(
+    call: &Call<'c>,
+    op: &'a Operation<'a>,
+    old: &'a Value,
+    new: &'a Value,
+) -> Case<'a> {
+    let options = json!({
+        "dryRun": call.query.get("dryRun").map(|value| [value]),
+        "fieldManager": call.query.get("fieldManager"),
+        "fieldValidation": call.query.get("fieldValidation"),
+    });
+    let manager = call.field_manager();
+    let guards = call.guards;
+    guards
+        .table
+        .examine_update(op, Some(&manager), Some(&options), (old, new), guards.now())
+}
+
 /// `None` unless the body shows that the labels and replicas of the result pass the guards.
 async fn decide_by_body(
     call: &mut Call<'_>,
     op: &Operation<'_>,
     old: &[u8],
 ) -> Result<Option<Decision>, ReadError> {
-    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
+    let share = Share::default();
     let old = call.reader(&share).decode(op.object(), old).await?;
     let (media_type, bytes) = (call.media_type(), &call.body);
     let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
@@ -121,7 +139,7 @@ async fn decide_by_body(
     let Some(new) = body.and_then(|it| estimate::result(&media_type, it, &old)) else {
         return Ok(None);
     };
-    let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
+    let case = examine(call, op, &old, &new);
     match case.has_findings() {
         true => Ok(None),
         false => Ok(Some(call.decide(case).await?)),
@@ -133,16 +151,16 @@ async fn decide_by_prediction(
     call: &mut Call<'_>,
     op: &Operation<'_>,
 ) -> Result<UpdateOutcome, ReadError> {
-    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
+    let share = Share::default();
     let Some(old) = call.reader(&share).get(op.object()).await? else {
         return Ok(UpdateOutcome::Unprotected);
     };
     let (media_type, bytes) = (call.media_type(), &call.body);
     let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
     let body = share.decode(bytes.len(), decode).await?;
-    let new = body.and_then(|body| predict::result(&media_type, body, &old, &manager));
+    let new = body.and_then(|body| predict::result(&media_type, body, &old, &call.field_manager()));
     let new = new.ok_or(ReadError::Unpredictable)?;
-    let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
+    let case = examine(call, op, &old, &new);
     Ok(UpdateOutcome::Decided(call.decide(case).await?))
 }
 

@@ -125,7 +125,7 @@ impl Guards {
         // An override also counts for an owner that did not need it.
         let objects: Vec<&Value> = causes.iter().map(|(it, _)| *it).collect();
         let is_overridden = !decision.overridden.is_empty()
-            || book.use_override(op, &objects, now, &mut decision.receipt);
+            || book.use_override(op, &objects, false, now, &mut decision.receipt);
         // Too much can hang on a CRD to let it all go without an operator's override.
         if (op.resource).is("apiextensions.k8s.io", "customresourcedefinitions") && !is_overridden {
             return;

@@ -37,7 +37,8 @@ impl Charge<'_> {
 /// A request, with the results of all reads.
 pub(crate) struct Case<'a> {
     op: &'a Operation<'a>,
-    objects: Vec<&'a Value>,
+    /// What an override is tied to.
+    pub(super) objects: Vec<&'a Value>,
     pub(super) findings: Vec<Finding<'a>>,
     pub(super) charges: Vec<Charge<'a>>,
     pub(super) claims: Vec<(&'a Guard, Claim<'a>)>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sluice_core::mode::Mode;
 
-use super::contents::{Container, needs_contents};
+use super::contents::needs_contents;
 use super::object::Labelled as _;
 use super::operation::Operation;
 use super::reader::{List, ReadError, Reader};
@@ -76,10 +76,10 @@ impl Guards {
     fn demands(&self, op: &Operation<'_>, now: Duration) -> Vec<(String, Demand)> {
         let mut demands = BTreeMap::<String, Demand>::new();
         for guard in self.covering(op) {
-            let selectors = match (&guard.rule, Container::of(op.resource)) {
-                // It can hold something protected without having a label itself.
-                (Rule::CascadingDelete, Some(_)) => vec![String::new()],
-                _ => guard.scope.selectors(),
+            let selectors = if guard.looks_inside(op) {
+                vec![String::new()]
+            } else {
+                guard.scope.selectors()
             };
             for selector in selectors {
                 let has_contents = match guard.rule {

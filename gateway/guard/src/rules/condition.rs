@@ -12,6 +12,7 @@ use cel::parser::Parser;
 use cel::{Context, Value as Cel};
 use serde_json::{Value, json};
 
+use super::fence::{PODS, grace_period};
 use super::operation::{Action, Operation};
 use super::spec::Invalid;
 
@@ -86,6 +87,7 @@ impl Condition {
     pub(super) fn check(
         &self,
         op: &Operation<'_>,
+        options: Option<&Value>,
         old: &Value,
         new: Option<&Value>,
     ) -> Option<String> {
@@ -99,7 +101,7 @@ impl Condition {
         for (name, value) in [
             ("object", new),
             ("oldObject", old),
-            ("request", &request(op)),
+            ("request", &request(op, options, old)),
         ] {
             context.add_variable_from_value(name, convert(value, &mut size));
         }
@@ -131,10 +133,11 @@ impl Condition {
     }
 }
 
-/// The fields of an AdmissionRequest that both entrances know.
-fn request(op: &Operation<'_>) -> Value {
+/// The fields of an AdmissionRequest that both entrances know. Unknown options are left out, so that
+/// a condition on them fails.
+fn request(op: &Operation<'_>, options: Option<&Value>, old: &Value) -> Value {
     let resource = op.resource;
-    json!({
+    let mut request = json!({
         "operation": op.action.as_str().to_ascii_uppercase(),
         "resource": {"group": resource.group, "version": resource.version, "resource": resource.plural},
         "subResource": op.subresource,
@@ -142,7 +145,30 @@ fn request(op: &Operation<'_>) -> Value {
         "name": op.name,
         "userInfo": {"username": op.user.name, "uid": op.user.uid, "groups": op.user.groups},
         "dryRun": op.is_dry_run,
-    })
+    });
+    if let (Some(fields), Some(options)) = (request.as_object_mut(), options) {
+        fields.insert("options".to_owned(), admitted(op, options, old));
+    }
+    request
+}
+
+/// The options as an apiserver completes them before admission.
+fn admitted(op: &Operation<'_>, options: &Value, old: &Value) -> Value {
+    let mut fields = options.as_object().cloned().unwrap_or_default();
+    fields.retain(|_, value| !value.is_null());
+    let kind = match op.action {
+        Action::Update => "UpdateOptions",
+        Action::Delete => "DeleteOptions",
+    };
+    fields.insert("kind".to_owned(), kind.into());
+    fields.insert("apiVersion".to_owned(), "meta.k8s.io/v1".into());
+    if op.action == Action::Delete && op.resource == PODS {
+        fields.insert(
+            "gracePeriodSeconds".to_owned(),
+            grace_period(options, old).into(),
+        );
+    }
+    fields.into()
 }
 
 /// Whole numbers become `int`, as in Kubernetes; the library's own conversion makes them `uint`.

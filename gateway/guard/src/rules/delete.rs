@@ -35,6 +35,8 @@ pub(crate) struct Deletion<'a> {
     orphans: bool,
     /// The field manager of the request, if it is known.
     manager: Option<&'a str>,
+    /// The DeleteOptions, if they could be read.
+    options: Option<&'a Value>,
 }
 
 impl<'a> Deletion<'a> {
@@ -44,6 +46,7 @@ impl<'a> Deletion<'a> {
             objects,
             orphans: false,
             manager: None,
+            options: None,
         }
     }
 
@@ -54,6 +57,10 @@ impl<'a> Deletion<'a> {
     pub(crate) fn by_manager(self, manager: &'a str) -> Self {
         let manager = Some(manager);
         Deletion { manager, ..self }
+    }
+
+    pub(crate) fn with_options(self, options: Option<&'a Value>) -> Self {
+        Deletion { options, ..self }
     }
 
     /// A Deployment's ReplicaSet only inherits its label, and would go on running without its owner.
@@ -84,11 +91,11 @@ impl Guards {
     ) -> Result<Case<'a>, Refusal> {
         let Deletion { op, objects, .. } = deletion;
         let now = millis(now);
-        // The deletion of a terminating object has already been decided.
+        // The deletion of a terminating object has already been decided, but for its grace period.
         let objects: Vec<&Value> = objects.iter().filter(|it| !is_terminating(it)).collect();
         let causes = self.causes(op, &objects, reader, now).await?;
         let mut case = Case::new(op, objects.clone());
-        if objects.iter().any(|it| self.concerns(op, *it)) {
+        if deletion.objects.iter().any(|it| self.concerns(op, it)) {
             for guard in self.covering(op) {
                 let checked: Vec<&Value> = (causes.iter())
                     .filter(|(_, cause)| !cause.passes(guard, op.resource))
@@ -114,7 +121,7 @@ impl Guards {
     async fn gather<'a>(
         &'a self,
         guard: &'a Guard,
-        deletion: Deletion<'_>,
+        deletion: Deletion<'a>,
         objects: &[&'a Value],
         reader: &impl Reader,
         case: &mut Case<'a>,
@@ -132,6 +139,11 @@ impl Guards {
                         break;
                     }
                 }
+            }
+            Rule::FenceBeforeDelete { .. } => {
+                case.objects = deletion.objects.iter().collect();
+                let finding = self.unfenced(guard, op, deletion.objects, deletion.options, reader);
+                case.findings.extend(finding.await?);
             }
             _ if protected.is_empty() => {}
             Rule::DeletionLimit(spec) => {
@@ -273,7 +285,7 @@ fn check<'g>(guard: &'g Guard, deletion: Deletion<'_>, object: &Value) -> Option
             Some(Finding::new(guard, problem).remedy(remedy))
         }
         Rule::Cel(condition) if guard.rule.restricts(Action::Delete) => {
-            let problem = condition.check(op, object, None)?;
+            let problem = condition.check(op, deletion.options, object, None)?;
             Some(Finding::new(guard, problem))
         }
         _ => None,

@@ -501,13 +501,14 @@ impl LedgerState {
         &mut self,
         op: &Operation<'_>,
         objects: &[&Value],
+        is_forced: bool,
         now: u64,
         receipt: &mut Receipt,
     ) -> bool {
-        let saved = &mut self.saved;
-        if let Some(newly_used) = saved.overrides.take(op, objects, !self.is_copy, now) {
+        let take = |from: &mut Overrides, may_use| from.take(op, objects, is_forced, may_use, now);
+        if let Some(newly_used) = take(&mut self.saved.overrides, !self.is_copy) {
             receipt.used_override = newly_used;
-        } else if let Some(newly_used) = saved.local_overrides.take(op, objects, true, now) {
+        } else if let Some(newly_used) = take(&mut self.saved.local_overrides, true) {
             receipt.used_local_override = newly_used;
         } else {
             return false;

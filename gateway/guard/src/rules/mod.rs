@@ -14,6 +14,7 @@ mod condition;
 mod contents;
 mod copies;
 mod delete;
+mod fence;
 mod ledger;
 mod limit;
 mod object;

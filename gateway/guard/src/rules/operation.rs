@@ -152,7 +152,7 @@ impl Operation<'_> {
 }
 
 /// Quotes a word for a POSIX shell, since messages contain commands that people paste.
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     if word.chars().all(is_plain) {
         return word.to_owned();

@@ -58,7 +58,8 @@ pub struct Override {
 struct Entry {
     id: u64,
     grant: Override,
-    /// `UID/resourceVersion` of each object that it was used for; `UID/` for a deletion.
+    /// `UID/resourceVersion` of each object that it was used for; `UID/` for a deletion, and also
+    /// `UID/forced` for a forced one.
     used_for: BTreeSet<String>,
 }
 
@@ -144,11 +145,13 @@ impl Overrides {
     }
 
     /// `None` if no override applies. Otherwise the ID of the one that this request used up, if any.
-    /// Without `may_use`, only the repeat of a request passes.
+    /// Without `may_use`, only the repeat of a request passes. A forced deletion is no repeat of a
+    /// graceful one.
     pub(super) fn take(
         &mut self,
         op: &Operation<'_>,
         objects: &[&Value],
+        is_forced: bool,
         may_use: bool,
         now: u64,
     ) -> Option<Option<u64>> {
@@ -157,6 +160,9 @@ impl Overrides {
             Action::Delete => format!("{}/", uid(it)),
         };
         let mut versions: BTreeSet<String> = objects.iter().map(version).collect();
+        if is_forced {
+            versions.extend(objects.iter().map(|pod| format!("{}/forced", uid(pod))));
+        }
         let is_repeat = |it: &Entry| it.applies(op, now) && versions.is_subset(&it.used_for);
         if !versions.is_empty() && self.0.iter().any(is_repeat) {
             return Some(None);

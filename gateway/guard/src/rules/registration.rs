@@ -66,6 +66,9 @@ impl Groups {
             ];
             self.add(&all, "DELETE", &terms(&owners.concat()), "");
         }
+        if matches!(guard.rule, Rule::FenceBeforeDelete { checks_nodes: true }) {
+            self.add(&all, "DELETE", &terms(&["nodes."]), "");
+        }
         if matches!(guard.rule, Rule::CascadingDelete) {
             let definitions = terms(&["customresourcedefinitions.apiextensions.k8s.io"]);
             self.add(&all, "DELETE", &definitions, "");

@@ -166,7 +166,7 @@ impl Scope {
             && self.has_caller(op)
     }
 
-    fn has_caller(&self, op: &Operation<'_>) -> bool {
+    pub(super) fn has_caller(&self, op: &Operation<'_>) -> bool {
         if op.has_unknown_caller() {
             return true;
         }

@@ -12,6 +12,7 @@ use super::budget::{self, BudgetIndex};
 use super::case::Case;
 use super::condition::Condition;
 use super::contents::Container;
+use super::fence::NODES;
 use super::ledger::{Ledger, LedgerState, Receipt, millis};
 use super::limit::{self, Latch, Periods};
 use super::object::Labelled;
@@ -37,6 +38,7 @@ pub(super) enum Rule {
     ExplicitReplicas(ReplicasRule),
     ScaleBeforeDelete,
     ExplicitPodDeletion,
+    FenceBeforeDelete { checks_nodes: bool },
     DeletionLimit(LimitSpec),
     DisruptionBudget,
     ChangeWindow(Schedule),
@@ -76,6 +78,7 @@ impl Rule {
             Rule::ExplicitReplicas(_) => "explicitReplicas",
             Rule::ScaleBeforeDelete => "scaleBeforeDelete",
             Rule::ExplicitPodDeletion => "explicitPodDeletion",
+            Rule::FenceBeforeDelete { .. } => "fenceBeforeDelete",
             Rule::DeletionLimit(_) => "deletionLimit",
             Rule::DisruptionBudget => "disruptionBudget",
             Rule::ChangeWindow(_) => "changeWindow",
@@ -101,6 +104,10 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    pub(super) fn is_fence(&self) -> bool {
+        matches!(self.rule, Rule::FenceBeforeDelete { .. })
+    }
+
     /// Whether an update through this subresource can break the rule itself.
     pub(super) fn restricts_update(&self, op: &Operation<'_>) -> bool {
         self.rule.restricts(Action::Update) && !op.is_status()
@@ -119,9 +126,21 @@ impl Guard {
 
     /// Whether the operation deletes a container in which this guard may protect something.
     fn covers_contents(&self, op: &Operation<'_>) -> bool {
-        matches!(self.rule, Rule::CascadingDelete)
-            && op.action == Action::Delete
-            && self.scope.covers_contents(op)
+        self.looks_inside(op)
+            && match self.rule {
+                Rule::CascadingDelete => self.scope.covers_contents(op),
+                _ => self.scope.has_caller(op),
+            }
+    }
+
+    /// Whether what the operation deletes can hold something protected without a label of its own.
+    pub(super) fn looks_inside(&self, op: &Operation<'_>) -> bool {
+        op.action == Action::Delete
+            && match self.rule {
+                Rule::CascadingDelete => Container::of(op.resource).is_some(),
+                Rule::FenceBeforeDelete { checks_nodes } => checks_nodes && op.resource == NODES,
+                _ => false,
+            }
     }
 }
 
@@ -313,11 +332,9 @@ impl Guards {
     /// Whether a decision on this object can be anything but a plain pass.
     #[must_use]
     pub fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
-        let is_container = op.action == Action::Delete && Container::of(op.resource).is_some();
         self.guards.iter().any(|guard| {
             guard.covers(op)
-                && (guard.scope.protects(op.resource, object)
-                    || (is_container && matches!(guard.rule, Rule::CascadingDelete)))
+                && (guard.scope.protects(op.resource, object) || guard.looks_inside(op))
         })
     }
 
@@ -389,7 +406,8 @@ impl Guards {
             findings.iter().partition(|it| it.is_enforced());
         decision.observed = observed.iter().map(|it| self.denial(op, it)).collect();
         if let Some(first) = enforced.first() {
-            if book.use_override(op, objects, now, &mut decision.receipt) {
+            let is_forced = enforced.iter().any(|finding| finding.guard.is_fence());
+            if book.use_override(op, objects, is_forced, now, &mut decision.receipt) {
                 decision.overridden = enforced.iter().map(|it| Arc::clone(&it.guard.id)).collect();
             } else {
                 decision.denial = Some(self.denial(op, first));

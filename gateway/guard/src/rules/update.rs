@@ -21,14 +21,15 @@ impl Guards {
         new: &Value,
         now: Duration,
     ) -> Decision {
-        self.decide_alone(&self.examine_update(op, None, (old, new), now), now)
+        self.decide_alone(&self.examine_update(op, None, None, (old, new), now), now)
     }
 
-    /// `manager` is the field manager of the request, if it is known.
+    /// `manager` is the field manager of the request and `options` its UpdateOptions, if known.
     pub(crate) fn examine_update<'a>(
         &'a self,
         op: &'a Operation<'a>,
         manager: Option<&str>,
+        options: Option<&Value>,
         (old, new): (&'a Value, &'a Value),
         now: Duration,
     ) -> Case<'a> {
@@ -44,7 +45,7 @@ impl Guards {
             .then(|| self.ledger.lock().stale_confirmation(uid(old)))
             .flatten();
         let findings: Vec<_> = (guards.into_iter())
-            .filter_map(|guard| check(guard, op, manager, (old, &new), stale, now))
+            .filter_map(|guard| check(guard, op, manager, options, (old, &new), stale, now))
             .collect();
         let mut case = Case::new(op, vec![old]);
         case.findings = findings;
@@ -67,13 +68,15 @@ fn check<'g>(
     guard: &'g Guard,
     op: &Operation<'_>,
     manager: Option<&str>,
+    options: Option<&Value>,
     (old, new): (&Value, &Value),
     stale: Option<i64>,
     now: Duration,
 ) -> Option<Finding<'g>> {
     let (before, after) = (guard.scope.protection(old), guard.scope.protection(new));
     let is_weakened = (before.is_marked && !after.is_marked) || after.kruise < before.kruise;
-    if is_weakened && !is_terminating(old) && !is_callers_copy(&guard.scope, op, manager, old) {
+    let needs_label = guard.is_fence() || !is_terminating(old);
+    if is_weakened && needs_label && !is_callers_copy(&guard.scope, op, manager, old) {
         let mut problem = "it removes the label that protects this object".to_owned();
         if old.pointer("/metadata/ownerReferences/0").is_some() {
             problem += ", which the garbage collector then deletes if its owner is gone";
@@ -86,7 +89,7 @@ fn check<'g>(
     let problem = match &guard.rule {
         Rule::ExplicitReplicas(rule) => return rule.check(guard, op, (old, new), stale),
         Rule::ChangeWindow(schedule) => schedule.check(old, new, now),
-        Rule::Cel(condition) => condition.check(op, old, Some(new)),
+        Rule::Cel(condition) => condition.check(op, options, old, Some(new)),
         _ => None,
     };
     problem.map(|it| Finding::new(guard, it))

@@ -1,7 +1,9 @@
 //! Converts `kind: Guards`, and `guardWebhook` of the configuration file.
 
 use sluice_config as config;
-use sluice_guard::{Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec};
+use sluice_guard::{
+    Action, GuardSpec, Guards, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec,
+};
 
 use super::TlsPlan;
 use super::cluster::file_or_inline;
@@ -22,16 +24,20 @@ pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -
     guards.map(|(object, it)| lower_guard(object, it)).collect()
 }
 
-/// The IDs of the cluster's guards that set `allowIncrease`.
-pub(in crate::control) fn allowing_increases(
+/// Adds what `RuleSpec` cannot say, because it is released and exhaustive.
+pub(in crate::control) fn refine_guards(
+    mut guards: Guards,
     rules: &config::RuleSet,
     cluster: &str,
-) -> Vec<String> {
-    let allows = |guard: &config::Guard| {
-        (guard.explicit_replicas.as_ref()).is_some_and(|it| it.allow_increase)
-    };
-    let guards = cluster_guards(rules, cluster).filter(|(_, it)| allows(it));
-    guards.map(|(object, it)| id(object, it)).collect()
+) -> Guards {
+    for (object, guard) in cluster_guards(rules, cluster) {
+        if guard.fence_before_delete.is_some() {
+            guards = guards.fence_before_delete(&id(object, guard));
+        } else if (guard.explicit_replicas.as_ref()).is_some_and(|rule| rule.allow_increase) {
+            guards = guards.allow_increase(&id(object, guard));
+        }
+    }
+    guards
 }
 
 fn id(object: &config::Guards, guard: &config::Guard) -> String {
@@ -103,7 +109,7 @@ fn rule(guard: &config::Guard) -> RuleSpec {
         }
     } else if guard.scale_before_delete.is_some() {
         RuleSpec::ScaleBeforeDelete
-    } else if guard.explicit_pod_deletion.is_some() {
+    } else if guard.explicit_pod_deletion.is_some() || guard.fence_before_delete.is_some() {
         RuleSpec::ExplicitPodDeletion
     } else if guard.disruption_budget.is_some() {
         RuleSpec::DisruptionBudget

@@ -5,6 +5,7 @@ mod cascades;
 mod collections;
 mod containers;
 mod copies;
+mod fence;
 mod limits;
 mod replicas;
 mod rules;
