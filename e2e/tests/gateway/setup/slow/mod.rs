@@ -47,6 +47,8 @@ async fn protection_holds_while_each_dependency_is_slow() {
         .issue("system:node:a", &["system:nodes"], &[]);
     create(&cluster, LEASES, "a").await;
 
+    the_bin_reads_nothing_for_a_revoked_token(&cluster).await;
+
     let mut known_watchers = Vec::new();
     for (dependency, milliseconds) in DELAYS {
         eprintln!("slow: {dependency:?}");
@@ -103,6 +105,46 @@ async fn protection_holds_while_each_dependency_is_slow() {
     );
     let audit = cluster.plane.read("site/state/audit.log");
     assert!(audit.contains("tokenwebhook") && !audit.contains("system:sluice:unverified"));
+}
+
+async fn the_bin_reads_nothing_for_a_revoked_token(cluster: &SlowCluster) {
+    let plane = &cluster.plane;
+    plane.kubectl(
+        "create rolebinding leaver --clusterrole=cluster-admin --serviceaccount=default:leaver",
+    );
+    create(cluster, ACCOUNTS, "leaver").await;
+    let [revoked, _] = new_clients(cluster, "leaver", "deletes").await;
+    plane.kubectl("delete serviceaccount leaver");
+    create(cluster, ACCOUNTS, "leaver").await;
+    let [valid, _] = new_clients(cluster, "leaver", "deletes").await;
+    // Guards read the object of any caller whose review is slow.
+    fs::rename(
+        plane.path("site/rules/guards.yaml"),
+        plane.path("guards.yaml"),
+    )
+    .unwrap();
+    plane.sluice("reload --kubeconfig site/admin.kubeconfig", 0);
+    let labels = [r#"resource="podtemplates""#, r#"verb="GET""#];
+    for (client, delay, expected) in [
+        (&revoked[0], 0, (401, false)),
+        (&revoked[1], 400, (401, false)),
+        (&valid[0], 400, (404, true)),
+    ] {
+        cluster.delay(Dependency::Apiserver, Duration::from_millis(delay));
+        let response = client.once("DELETE", "/api/v1/namespaces/default/podtemplates/a", "");
+        let status = response.await.unwrap().status.as_u16();
+        let reads = plane
+            .apiserver
+            .counter("apiserver_request_total", &labels)
+            .await;
+        assert_eq!((status, reads > 0.0), expected, "after {delay} ms");
+    }
+    cluster.delay(Dependency::Apiserver, Duration::ZERO);
+    fs::rename(
+        plane.path("guards.yaml"),
+        plane.path("site/rules/guards.yaml"),
+    )
+    .unwrap();
 }
 
 /// For long enough that the gateway's periodic checks meet the delay too.
