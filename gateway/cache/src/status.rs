@@ -130,7 +130,7 @@ pub struct FeedStatus {
     pub version: String,
     /// `json` or `protobuf`.
     pub encoding: String,
-    /// `ready`, `loading`, `reconnecting`, `lagging`, `tooLarge` or `unavailable`.
+    /// `ready`, `loading`, `reconnecting`, `lagging`, `unproven`, `tooLarge` or `unavailable`.
     pub state: String,
     /// Why it exists: `guards`, `policy`, `demand`, `restart` or `draining`.
     #[serde(default)]
@@ -178,6 +178,13 @@ pub struct FeedStatus {
 
 impl FeedStatus {
     pub(crate) const READY: &str = "ready";
+    pub(crate) const UNPROVEN: &str = "unproven";
+
+    /// Whether the cache is off, and guards do without this feed for now. That needs no action.
+    #[must_use]
+    pub fn is_unproven(&self) -> bool {
+        self.state == Self::UNPROVEN
+    }
 
     /// Whether the feed is loaded, connected and up to date.
     #[must_use]

@@ -458,7 +458,7 @@ components:
         resource: *string
         version: *string
         encoding: { enum: [json, protobuf] }
-        state: { enum: [ready, loading, reconnecting, lagging, tooLarge, unavailable] }
+        state: { enum: [ready, loading, reconnecting, lagging, unproven, tooLarge, unavailable] }
         reason: { enum: [guards, policy, demand, restart, draining] }
         error: *string
         endpoint: *string

@@ -220,7 +220,10 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
             ("encoding", feed.encoding),
         ],
     };
-    status(snapshot).into_iter().map(reading).collect()
+    let mut feeds = status(snapshot);
+    // The alert for a feed that is not ready would fire on every healthy cluster before 1.31.
+    feeds.retain(|feed| !(feed.is_unproven() && matches!(metric, CacheMetric::Ready)));
+    feeds.into_iter().map(reading).collect()
 }
 
 fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64) -> Vec<Reading> {

@@ -52,6 +52,9 @@ pub(crate) enum LagCause {
         "it does not reach the cluster's current revision; the apiserver's own cache may be stuck"
     )]
     Behind,
+    /// As `Behind`, while the cache is off. That is normal for a quiet feed before Kubernetes 1.31.
+    #[error("no apiserver confirms that it is current, so guards read from the apiservers")]
+    Unproven,
     #[error("the apiservers refuse to list it")]
     Refused,
     /// No apiserver knows better than the cache, so forwarding would only add to their load.
@@ -313,7 +316,11 @@ impl Barrier {
                     .await;
                 self.skip_unchanged(contents);
                 let proof = timeout(CHECK_TIMEOUT, contents.reached(revision)).await;
-                proof.err().map(|_| LagCause::Behind)
+                match proof {
+                    Ok(_) => None,
+                    Err(_) if self.shared.settings.load().is_off() => Some(LagCause::Unproven),
+                    Err(_) => Some(LagCause::Behind),
+                }
             }
             None if self.prober.is_refused() => Some(LagCause::Refused),
             // What an earlier check found still holds.
@@ -328,7 +335,7 @@ impl Barrier {
         let Some(own) = own.filter(|_| feed.is_ready()) else {
             return false;
         };
-        if cause == LagCause::Behind && may_move {
+        if matches!(cause, LagCause::Behind | LagCause::Unproven) && may_move {
             feed.set_avoided(&own);
             let has_other = self
                 .shared
@@ -340,7 +347,7 @@ impl Barrier {
             self.is_stalled.store(moves, Ordering::Relaxed);
         }
         let mut lag = self.lag.lock();
-        if lag.is_none_or(|it| it.cause != cause) {
+        if cause != LagCause::Unproven && lag.is_none_or(|it| it.cause != cause) {
             let (cluster, resource) = (self.shared.cluster.name(), feed.key.name());
             tracing::warn!(
                 cluster,

@@ -26,7 +26,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::barrier::Barrier;
+use crate::barrier::{Barrier, LagCause};
 use crate::cache::{PagePermit, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
@@ -529,7 +529,9 @@ impl Feed {
         let sizes = contents.as_ref().map(|it| it.sizes()).unwrap_or_default();
         let lag = barrier.as_ref().and_then(|it| it.lag());
         let lagging = lag.map(|it| it.since);
+        let is_unproven = lag.is_some_and(|lag| lag.cause == LagCause::Unproven);
         let (state, behind_since) = match link.phase {
+            Phase::Ready | Phase::Reconnecting if is_unproven => (FeedStatus::UNPROVEN, None),
             Phase::Ready if lagging.is_some() => ("lagging", lagging),
             Phase::Ready => (FeedStatus::READY, None),
             Phase::Reconnecting => ("reconnecting", lagging.or(Some(link.since))),

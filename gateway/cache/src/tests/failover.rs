@@ -75,6 +75,23 @@ async fn reads_are_forwarded_while_the_only_apiserver_is_stuck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn with_the_cache_off_a_feed_without_proof_is_unused_and_not_lagging() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    let has_view = || gateway.cache.view("", "v1", "configmaps").is_some();
+    assert!(has_view());
+    gateway.configure(|settings| settings.resources.clear());
+    has_view();
+    sleep(SECOND).await;
+    for (is_stuck, expected) in [(true, "unproven"), (false, "ready")] {
+        apiserver.set(|endpoint| endpoint.is_stuck = is_stuck);
+        apiserver.write_other();
+        sleep(30 * SECOND).await;
+        assert_eq!(gateway.cache.status()[0].state, expected);
+        assert_eq!(has_view(), !is_stuck);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_feed_without_readers_recovers_from_its_lag() {
     let (gateway, apiserver) = Gateway::start(1).await;
     assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");

@@ -176,7 +176,7 @@ pub(super) fn cache(cache: Cache) -> Vec<Line> {
         bytes += feed.held_bytes + feed.history_bytes + feed.compressed_bytes;
         mismatches += feed.mismatches;
         if feed.state != "ready" {
-            let is_stuck = feed.state != "loading" || feed.error.is_some();
+            let is_stuck = !feed.is_unproven() && (feed.state != "loading" || feed.error.is_some());
             let why = feed.error.map(|why| format!(": {why}")).unwrap_or_default();
             let text = format!("{}/{} is {}{why}", feed.cluster, feed.resource, feed.state);
             let fix = "its reads are forwarded; check the apiservers, the gateway's permissions and the cache's memory";
