@@ -16,6 +16,8 @@ use crate::snapshot::{RoutingSnapshot, Target};
 struct UpstreamError {
     cluster: Arc<str>,
     code: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    api: Option<String>,
     cause: String,
     count: u64,
 }
@@ -34,6 +36,7 @@ fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
             errors.extend(counts.map(|error| UpstreamError {
                 cluster: Arc::clone(&route.name),
                 code: error.code,
+                api: error.api,
                 cause: error.cause,
                 count: error.count,
             }));

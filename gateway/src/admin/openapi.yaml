@@ -295,7 +295,7 @@ components:
       type: object
       required: [items]
       properties:
-        items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, cause: *string, count: *integer } } }
+        items: { type: array, items: { type: object, properties: { cluster: *string, code: *integer, api: { type: string, description: "The API that returned it. Absent for the gateway's own response." }, cause: *string, count: *integer } } }
         unverified: { type: integer, description: "Requests whose caller's review failed or timed out" }
     RuleFiles:
       type: object

@@ -150,7 +150,7 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
     site.write("rules/main.yaml", &cluster);
     status.is_healthy().await;
 
-    // One failing controller needs attention, even if all others succeed.
+    // An apiserver's own errors are only noted.
     let (one, other) = (user(&site, "one"), user(&site, "other"));
     assert_eq!(other.once("GET", PODS, "").await.unwrap().status, 200);
     let pod = format!("{PODS}/a");
@@ -158,7 +158,10 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
         assert_eq!(one.once("PATCH", &pod, "{}").await.unwrap().status, 500);
     }
     status
-        .names(&["! Errors:     10 x 500 from main: bad patch"])
+        .until(
+            0,
+            &["  Errors:     10 x 500 from /api/v1 of main: bad patch"],
+        )
         .await;
 }
 

@@ -165,7 +165,7 @@ const ENDPOINTS: Rows = rows(
 );
 
 const ERRORS: Rows = rows(
-    "cluster code cause",
+    "cluster code api cause",
     &[("count", Sum)],
     Order::Descending("count"),
 );

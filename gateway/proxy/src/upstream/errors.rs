@@ -31,10 +31,13 @@ const CAUSE_BYTES_MAX: usize = 120;
 /// Counts with the start of their step, oldest first.
 type Steps = VecDeque<(Instant, u64)>;
 
+/// The code, API and cause of an [`ErrorCount`].
+type Key = (u16, Option<String>, String);
+
 /// The 5xx and 429 responses of the last five minutes, and the requests that got no response.
 #[derive(Debug, Default)]
 pub struct RecentErrors {
-    causes: Mutex<HashMap<(u16, String), Steps>>,
+    causes: Mutex<HashMap<Key, Steps>>,
     unverified: Mutex<Steps>,
 }
 
@@ -44,6 +47,8 @@ pub struct RecentErrors {
 pub struct ErrorCount {
     /// The HTTP status.
     pub code: u16,
+    /// The API that returned it, such as `/apis/apps/v1`. `None` for the gateway's own response.
+    pub api: Option<String>,
     /// The beginning of the message.
     pub cause: String,
     /// The number of requests.
@@ -64,7 +69,7 @@ impl RecentErrors {
             _ if info.is_proxied() => {}
             Ok(response) if is_error(response.status()) => self.read_cause(info, response),
             Err(refusal) if refusal.code.is_server_error() => {
-                self.count(refusal.code, &refusal.message)
+                self.count(refusal.code, None, &refusal.message)
             }
             _ => {}
         }
@@ -73,23 +78,24 @@ impl RecentErrors {
     /// Counts the response when its first data passes, which has the whole of a short `Status`.
     fn read_cause(self: &Arc<Self>, info: &RequestInfo, response: &mut Response<Body>) {
         let code = response.status();
+        let api = api_of(info.path());
         // A message can quote the request body.
         let is_secret = matches!(info.resource(), "secrets" | "tokenreviews");
         if is_secret || response.body().is_end_stream() {
-            return self.count(code, "");
+            return self.count(code, Some(&api), "");
         }
         let mut uncounted = Some(Arc::clone(self));
         let body = std::mem::take(response.body_mut()).inspect_frame(move |frame| {
             if let Some(data) = frame.data_ref()
                 && let Some(errors) = uncounted.take()
             {
-                errors.count(code, &Status::read(data).message);
+                errors.count(code, Some(&api), &Status::read(data).message);
             }
         });
         *response.body_mut() = Body::boxed(body);
     }
 
-    fn count(&self, code: StatusCode, message: &str) {
+    fn count(&self, code: StatusCode, api: Option<&str>, message: &str) {
         let cause = match message
             .split_at(message.floor_char_boundary(CAUSE_BYTES_MAX))
             .0
@@ -97,7 +103,8 @@ impl RecentErrors {
             "" => code.canonical_reason().unwrap_or_default(),
             cause => cause,
         };
-        let (key, now) = ((code.as_u16(), cause.to_owned()), clock::now());
+        let key = (code.as_u16(), api.map(str::to_owned), cause.to_owned());
+        let now = clock::now();
         let mut causes = self.causes.lock();
         if causes.len() >= CAUSES_MAX && !causes.contains_key(&key) {
             let rarest = causes.iter().min_by_key(|(_, steps)| total(steps, now));
@@ -110,7 +117,7 @@ impl RecentErrors {
 
     /// Counts a 5xx for a request that the gateway could not authenticate.
     pub fn count_unauthenticated(&self, refusal: &Refusal) {
-        self.count(refusal.code, &refusal.message);
+        self.count(refusal.code, None, &refusal.message);
     }
 
     /// Counts a request whose caller's review has failed or timed out.
@@ -128,13 +135,22 @@ impl RecentErrors {
     #[must_use]
     pub fn counts(&self) -> Vec<ErrorCount> {
         let (causes, now) = (self.causes.lock(), clock::now());
-        let counts = causes.iter().map(|((code, cause), steps)| ErrorCount {
+        let counts = causes.iter().map(|((code, api, cause), steps)| ErrorCount {
             code: *code,
+            api: api.clone(),
             cause: cause.clone(),
             count: total(steps, now),
         });
         counts.filter(|error| error.count > 0).collect()
     }
+}
+
+/// The start of a path, up to the API version.
+fn api_of(path: &str) -> String {
+    let segments = if path.starts_with("/apis/") { 3 } else { 2 };
+    let mut api = Vec::from_iter(path.split('/').take(1 + segments)).join("/");
+    api.truncate(api.floor_char_boundary(CAUSE_BYTES_MAX));
+    api
 }
 
 fn increment(steps: &mut Steps, now: Instant) {
@@ -156,12 +172,22 @@ fn total(steps: &Steps, now: Instant) -> u64 {
 mod tests {
     use super::*;
 
+    #[test]
+    fn an_api_is_named_without_its_objects() {
+        assert_eq!(
+            api_of("/apis/apps/v1/namespaces/a/deployments"),
+            "/apis/apps/v1"
+        );
+        assert_eq!(api_of("/api/v1/nodes/a"), "/api/v1");
+        assert_eq!(api_of("/readyz"), "/readyz");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_frequent_cause_outlasts_many_rare_ones_and_then_expires() {
         let (errors, code) = (RecentErrors::default(), StatusCode::INTERNAL_SERVER_ERROR);
         for number in 0..200 {
-            errors.count(code, "full");
-            errors.count(code, &number.to_string());
+            errors.count(code, None, "full");
+            errors.count(code, None, &number.to_string());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         let counts = errors.counts();

@@ -323,6 +323,8 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
 pub(super) struct UpstreamError {
     cluster: String,
     code: u16,
+    /// Absent for the gateway's own errors, and in older releases.
+    api: Option<String>,
     cause: String,
     count: u64,
 }
@@ -334,21 +336,25 @@ pub(super) struct Errors {
     unverified: Option<u64>,
 }
 
+/// An error that was only forwarded would also occur without the gateway, so it is a note.
 pub(super) fn errors(list: Errors) -> Vec<Line> {
-    let failures = list.items.iter().filter(|error| error.code >= 500);
+    let is_own = |error: &UpstreamError| error.code >= 500 && error.api.is_none();
+    let failures = list.items.iter().filter(|error| is_own(error));
     let is_failing = failures.map(|error| error.count).sum::<u64>() >= SERVER_ERRORS_MIN;
+    let fix =
+        "`sluice tap --code 5xx` shows the requests; this clears within 5 minutes of the last one";
     let line = |error: UpstreamError| {
+        let api = error.api.as_ref().map(|api| format!("{api} of "));
+        let source = api.unwrap_or_default() + &error.cluster;
         let text = format!(
-            "{} x {} from {}: {}",
-            error.count, error.code, error.cluster, error.cause
+            "{} x {} from {source}: {}",
+            error.count, error.code, error.cause
         );
-        match is_failing && error.code >= 500 {
-            true => Line::problem(
-                text,
-                "`sluice tap --code 5xx` shows the requests; this clears within 5 minutes of the last one",
-            ),
-            false => Line::new(false, text),
+        let line = Line::new(is_failing && is_own(&error), text);
+        if line.needs_attention || (error.code >= 500 && error.count >= SERVER_ERRORS_MIN) {
+            return line.with_fix(fix);
         }
+        line
     };
     let unverified = list.unverified.filter(|count| *count > 0).map(|count| {
         let text = format!("{count} x unverified caller: its review failed or timed out");
