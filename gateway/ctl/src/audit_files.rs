@@ -8,6 +8,8 @@ use sluice_observe::audit_log::{BadLine, Entry, LogError, LogFiles, LogSummary, 
 use super::output::{note, printable};
 use super::progress::Progress;
 
+pub use super::output::{plural, timestamp};
+
 /// A smaller log is read before a progress bar could be seen.
 const QUIET_BYTES_MAX: u64 = 16 << 20;
 
@@ -97,18 +99,6 @@ fn warn_of_files(files: &[BadLine], describe: impl Fn(&BadLine) -> String) {
 
 pub fn warn(text: &str) {
     note(format!("warning: {}", printable(text)));
-}
-
-pub fn plural(count: u64, word: &str) -> String {
-    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
-}
-
-/// A time in seconds since the Unix epoch, in UTC.
-pub fn timestamp(seconds: u64) -> String {
-    let time = i64::try_from(seconds)
-        .ok()
-        .and_then(|it| jiff::Timestamp::from_second(it).ok());
-    time.map(|it| it.to_string()).unwrap_or_default()
 }
 
 /// The size and the time span of a log.

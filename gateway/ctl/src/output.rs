@@ -25,6 +25,18 @@ pub enum OutputFormat {
     Yaml,
 }
 
+pub fn plural(count: u64, word: &str) -> String {
+    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A time in seconds since the Unix epoch, in UTC.
+pub fn timestamp(seconds: u64) -> String {
+    let time = i64::try_from(seconds)
+        .ok()
+        .and_then(|it| jiff::Timestamp::from_second(it).ok());
+    time.map(|it| it.to_string()).unwrap_or_default()
+}
+
 /// Standard output that discards what a closed pipe does not take. The command then finishes its
 /// work, and its exit code is that of the work.
 pub struct Stdout;

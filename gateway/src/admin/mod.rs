@@ -50,6 +50,7 @@ pub(crate) use roles::Roles;
 pub use serve::serve;
 pub use sluice_policy::breakers::{BreakerError, BreakerRow, EndpointBreakers};
 pub(crate) use starting::StartingListener;
+pub(crate) use views::VERSION;
 
 /// All that the admin API shows and moves.
 #[derive(Clone)]

@@ -290,6 +290,7 @@ components:
         rulesDigest: &digest { type: string, description: Equal on replicas with the same rule files. }
         lastError: { type: string, description: Why the last reload failed. }
         loadedAt: { type: integer, description: Unix time at which this generation was applied. }
+        version: { type: string, description: The release of this process. }
         restartNeeded: { type: boolean, description: The configuration file has changed since the start. }
     UpstreamErrorList:
       type: object

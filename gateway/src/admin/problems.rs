@@ -6,7 +6,8 @@ use std::sync::Arc;
 use axum::routing::get;
 use axum::{Extension, Router};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use sluice_ctl::fleet::SectionName;
 
 use super::AdminHandles;
 use super::access::Caller;
@@ -25,12 +26,13 @@ pub(crate) struct Problems {
     pub(crate) stores: Vec<SharedStore>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct Problem {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(super) struct Problem {
     /// The section of `/admin/v1/status`.
-    section: &'static str,
+    #[schemars(with = "String")]
+    pub(super) section: SectionName,
     #[serde(flatten)]
-    line: Line,
+    pub(super) line: Line,
 }
 
 /// State that replicas should share. Two do if either has the other's `id` among its `members`.
@@ -45,7 +47,7 @@ pub(crate) struct SharedStore {
 }
 
 impl Problems {
-    pub(crate) fn add(&mut self, section: &'static str, text: impl Into<String>, fix: &str) {
+    pub(crate) fn add(&mut self, section: SectionName, text: impl Into<String>, fix: &str) {
         let line = Line::problem(text, fix);
         self.items.push(Problem { section, line });
     }
@@ -58,7 +60,7 @@ pub(crate) fn routes(find: Arc<dyn Fn(bool) -> Problems + Send + Sync>) -> Route
         json(&found.unwrap_or_else(|error| {
             let mut problems = Problems::default();
             problems.add(
-                "Host",
+                SectionName::Host,
                 format!("the checks failed: {error}"),
                 "read the log",
             );

@@ -1,16 +1,26 @@
 //! What is only shown, and what moves the process as a whole: reload and drain.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use sluice_observe::telemetry::revision;
 
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{done, items, json, refusal, refuse};
 use super::handles::{AdminChange, ConfigView};
+
+/// The version, with the commit where the build knows it.
+pub(crate) static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let version = env!("CARGO_PKG_VERSION");
+    match revision() {
+        Some(commit) => format!("{version} (commit {commit})"),
+        None => version.to_owned(),
+    }
+});
 
 pub(super) async fn metrics(State(handles): State<AdminHandles>) -> Response {
     let media = "text/plain; version=0.0.4; charset=utf-8";
@@ -40,6 +50,7 @@ fn with_digest(handles: &AdminHandles, config: ConfigView) -> Response {
     }
     if let Some((fields, at)) = body.as_object_mut().zip(handles.control.loaded_at()) {
         let is_restart_needed = handles.control.is_restart_needed();
+        fields.insert("version".to_owned(), VERSION.as_str().into());
         fields.insert("loadedAt".to_owned(), at.into());
         fields.insert("restartNeeded".to_owned(), is_restart_needed.into());
     }

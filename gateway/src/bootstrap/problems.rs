@@ -13,7 +13,8 @@ use rustix::process::{Resource, getrlimit};
 use sluice_config::GatewayConfig;
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{Level, Memory};
-use sluice_ctl::audit_files::timestamp;
+use sluice_ctl::fleet::SectionName as Section;
+use sluice_ctl::output::timestamp;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
 use sluice_policy::authn::ClientCas;
@@ -93,11 +94,15 @@ impl Sources {
                 "the shared store ({address}) is unavailable, so each replica enforces only its share of global limits: {}",
                 replicas.last_error()
             );
-            return found.add("Replicas", text, fix);
+            return found.add(Section::Replicas, text, fix);
         }
         if is_in_sync == Some(false) {
             let text = format!("breakers are not in sync with the shared store ({address})");
-            found.add("Replicas", text, "read the error in the gateway's log");
+            found.add(
+                Section::Replicas,
+                text,
+                "read the error in the gateway's log",
+            );
         }
         let (id, members) = replicas.members();
         found.stores.push(SharedStore {
@@ -113,7 +118,7 @@ impl Sources {
         let findings = Vec::from_iter(checks.iter().flat_map(|(_, status)| status.findings()));
         for finding in &findings {
             let text = format!("{}: {}", finding.subject, finding.problem);
-            found.add("Access", text, &finding.fix);
+            found.add(Section::Access, text, &finding.fix);
         }
         for file in snapshot.certificates() {
             let subject = format!("cluster {}: {}", file.cluster, file.key);
@@ -126,11 +131,11 @@ impl Sources {
             let name = cluster.name();
             if let Some(Access::Rejected(reason)) = cluster.access() {
                 let text = format!("no apiserver of {name} accepts the gateway: {reason}");
-                found.add("Access", text, check);
+                found.add(Section::Access, text, check);
             }
             if cluster.endpoints().is_empty() {
                 let text = format!("{name} has no apiserver, so its requests get 503");
-                found.add("Apiservers", text, "check spec.discovery");
+                found.add(Section::Apiservers, text, "check spec.discovery");
             }
         }
         for route in snapshot.routes() {
@@ -144,7 +149,7 @@ impl Sources {
                     "no apiserver of {} has recently confirmed a client CA, so nodes and other clients with its certificates get 503",
                     route.name
                 );
-                found.add("Access", text, check);
+                found.add(Section::Access, text, check);
             }
         }
     }
@@ -156,25 +161,29 @@ impl Sources {
             let text = format!(
                 "stateDir {path} {why}, so breakers, latches and deleted objects may not be saved"
             );
-            found.add("Host", text, "free space on its disk, and keep it writable");
+            found.add(
+                Section::Host,
+                text,
+                "free space on its disk, and keep it writable",
+            );
         }
         if let Some(why) = self.recorder.failure() {
             let fix =
                 "check the disk of audit.path; this clears with the next event that is written";
-            found.add("Host", format!("audit events are lost: {why}"), fix);
+            found.add(Section::Host, format!("audit events are lost: {why}"), fix);
         }
         if self.memory.level() != Level::Calm {
             let limit = BinaryBytes(self.memory.limit().unwrap_or_default());
             let text = format!("memory is near its limit of {limit}, so requests are rejected");
             let fix = "raise the limit, shrink the watch cache, or limit concurrent lists";
-            found.add("Host", text, fix);
+            found.add(Section::Host, text, fix);
         }
         let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let limit = getrlimit(Resource::Nofile).current;
         if let Some(limit) = limit.filter(|limit| is_mostly_used(open as u64, *limit)) {
             let text = format!("over {USED_PERCENT_MAX}% of {limit} file descriptors are in use");
             let fix = "raise LimitNOFILE, or find the client that leaks connections with `ss -tn`";
-            found.add("Host", text, fix);
+            found.add(Section::Host, text, fix);
         }
     }
 }
@@ -211,7 +220,7 @@ fn expiry(file: &Certificate, found: &mut Problems) {
         let verb = if end < now { "expired" } else { "expires" };
         let (key, path, end) = (file.key, file.pem.location().display(), timestamp(end));
         let text = format!("{key}: the {what} in {path} {verb} at {end}");
-        found.add("Access", text, fix);
+        found.add(Section::Access, text, fix);
     }
 }
 
@@ -229,14 +238,14 @@ fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Proble
                 "stop {}, then run `sluice guard reset {cluster} {name}`",
                 latch.user
             );
-            found.add("Deletions", text, &fix);
+            found.add(Section::Deletions, text, &fix);
         }
         if let Some(error) = guards.shared_error() {
             let text = format!(
                 "the guards of {cluster} cannot use their shared state, so deletion limits deny what they would count: {error}"
             );
             let fix = "run `sluice check --live`, and check the Lease of sharedGuardState";
-            found.add("Deletions", text, fix);
+            found.add(Section::Deletions, text, fix);
         }
     }
     for (cluster, bin) in snapshot.bins() {
@@ -248,7 +257,7 @@ fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Proble
             };
             let text = format!("the recycle bin of {cluster} did not save a deletion: {why}");
             let fix = "remove that cause; this clears 15 minutes after the last failure";
-            found.add("Deletions", text, fix);
+            found.add(Section::Deletions, text, fix);
         }
     }
 }
@@ -259,12 +268,12 @@ fn metastore(store: &Store, found: &mut Problems) {
             "the metastore uses over {USED_PERCENT_MAX}% of its quota, and its log needs room too"
         );
         let fix = "check that it is compacted, find the writer with `sluice top`, or raise metastore.quotaBytes";
-        found.add("etcd", text, fix);
+        found.add(Section::Etcd, text, fix);
     }
     if let Some(error) = store.snapshot_error() {
         let fix = "check space and permissions in metastore.snapshots.dir";
         found.add(
-            "etcd",
+            Section::Etcd,
             format!("the last snapshot was not saved: {error}"),
             fix,
         );
@@ -275,13 +284,17 @@ fn metastore(store: &Store, found: &mut Problems) {
             if replica.is_engine_full {
                 let fix = "make room in it; see docs/metastore-replication.md";
                 found.add(
-                    "etcd",
+                    Section::Etcd,
                     "the metastore's engine is full, so writes fail",
                     fix,
                 );
             } else if let Some(error) = &replica.engine_error {
                 let text = format!("the metastore cannot use its engine: {error}");
-                found.add("etcd", text, "start the engine, or check the network to it");
+                found.add(
+                    Section::Etcd,
+                    text,
+                    "start the engine, or check the network to it",
+                );
             }
             if replica.unready_reason().is_some() {
                 return;

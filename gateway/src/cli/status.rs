@@ -1,18 +1,22 @@
 //! `sluice status`: the health of a running gateway on one screen.
 
 use std::error::Error;
+use std::str::FromStr as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::builder::TypedValueParser as _;
 use futures_util::future::join_all;
 use http::Method;
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
+use sluice_config::TimeSpan;
+use sluice_core::runtime::clock;
 
-use super::fleet::{Fleet, Replica};
+use super::fleet::{Fleet, Replica, SectionName};
 use super::output::{OutputFormat, elide, print, printable, structured};
 use super::{AdminClientError, ConnectionArgs};
-use crate::admin::status::{self, Health, Readiness, Routes, Section};
+use crate::admin::status::{self, Health, Line, Readiness, Routes, Section};
 
 /// The lines of a section, unless it has more problems. `-o json` has all of them.
 const LINES_MAX: usize = 3;
@@ -34,12 +38,16 @@ pub(super) struct StatusArgs {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
+    /// Wait up to this long, by default 2m, until nothing but a pending restart needs attention.
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "2m")]
+    #[arg(value_parser = TimeSpan::from_str.map(TimeSpan::get))]
+    wait: Option<Duration>,
 }
 
 fn render(section: &Section) -> String {
     let problems = section.lines.iter().filter(|line| line.needs_attention);
     let shown = problems.count().clamp(LINES_MAX, PROBLEMS_MAX);
-    let (mut title, mut rows) = (format!("{}:", section.name), Vec::new());
+    let (mut title, mut rows) = (printable(&format!("{}:", section.name)), Vec::new());
     let mut lines = section.lines.iter().take(shown).peekable();
     while let Some(line) = lines.next() {
         let (mut mark, mut text) = match line.needs_attention {
@@ -63,10 +71,19 @@ fn render(section: &Section) -> String {
 
 #[derive(Debug, thiserror::Error)]
 #[error("needs attention: {}", .0.join(", "))]
-struct NeedsAttention(Vec<&'static str>);
+struct NeedsAttention(Vec<String>);
 
 pub(super) async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
-    let health = read(&args.connection.open_all()?).await?;
+    let fleet = args.connection.open_all()?;
+    let began = clock::now();
+    let health = loop {
+        let result = check(&args, &fleet).await;
+        let is_healthy = result.as_ref().is_ok_and(|health| !health.needs_attention);
+        if is_healthy || clock::since(began) >= args.wait.unwrap_or_default() {
+            break result?;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
     let text = structured(args.output, &json!(health));
     let text = text.unwrap_or_else(|| health.sections.iter().map(render).collect());
     print(&text)?;
@@ -74,11 +91,27 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
         .sections
         .iter()
         .filter(|section| section.needs_attention());
-    let failing: Vec<_> = failing.map(|section| section.name).collect();
+    let failing: Vec<_> = failing
+        .map(|section| printable(&section.name.to_string()))
+        .collect();
     match failing.is_empty() {
         true => Ok(()),
         false => Err(NeedsAttention(failing).into()),
     }
+}
+
+/// The replicas' health, and what only the operator's machine can see.
+async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientError> {
+    let (mut config, readiness) = read_replicas(fleet).await?;
+    // A script that restarts replicas in turn must not wait for those that it has yet to restart.
+    let pending = args.wait.and(config.get_mut("restartNeeded"));
+    let is_pending = pending.is_some_and(|flag| std::mem::replace(flag, json!(false)) == true);
+    let mut health = Box::pin(status::collect(fleet, config, readiness)).await;
+    if is_pending {
+        let text = "a changed configuration file still needs a restart";
+        health.add(SectionName::Reload, Line::new(false, text));
+    }
+    Ok(health)
 }
 
 impl Routes for Fleet {
@@ -87,23 +120,30 @@ impl Routes for Fleet {
     }
 }
 
-/// The health of all replicas, also for the dashboard's proxy.
+/// The health of all replicas, for the dashboard's proxy.
 pub(super) async fn read(fleet: &Fleet) -> Result<Health, AdminClientError> {
-    let replicas = fleet.replicas().await;
-    let checks = join_all(replicas.iter().map(|replica| readiness(replica)));
-    let (config, readiness) = tokio::join!(fleet.read("/admin/v1/config"), checks);
-    // If this fails on every replica, its error says more than a page of unknown sections would.
-    Ok(Box::pin(status::collect(fleet, config?, readiness)).await)
+    let (config, readiness) = read_replicas(fleet).await?;
+    Ok(Box::pin(status::collect(fleet, config, readiness)).await)
 }
 
-async fn readiness(replica: &Replica) -> Readiness {
-    let problem = match tokio::time::timeout(READINESS_TIMEOUT, failed_checks(replica)).await {
+async fn read_replicas(fleet: &Fleet) -> Result<(Value, Vec<Readiness>), AdminClientError> {
+    let replicas = fleet.replicas().await;
+    let checks = join_all(replicas.iter().map(|replica| problem(replica)));
+    let (config, problems) = tokio::join!(fleet.read("/admin/v1/config"), checks);
+    // If this fails on every replica, its error says more than a page of unknown sections would.
+    let config = config?;
+    let readiness = (replicas.iter().zip(problems))
+        .map(|(replica, problem)| Readiness::new(replica.name.clone(), problem, &config))
+        .collect();
+    Ok((config, readiness))
+}
+
+async fn problem(replica: &Replica) -> Option<String> {
+    match tokio::time::timeout(READINESS_TIMEOUT, failed_checks(replica)).await {
         Ok(Ok(failed)) => failed,
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
-    };
-    let name = replica.name.clone();
-    Readiness { name, problem }
+    }
 }
 
 /// `None` if the replica is ready.
@@ -125,7 +165,6 @@ async fn failed_checks(replica: &Replica) -> Result<Option<String>, Box<dyn Erro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::status::Line;
 
     #[test]
     fn a_long_section_is_shortened_but_shows_its_problem_in_full_as_plain_text() {
@@ -141,7 +180,7 @@ mod tests {
         ];
         assert_eq!(
             render(&Section {
-                name: "Cache",
+                name: SectionName::Cache,
                 lines
             }),
             rows.join("\n              ")

@@ -10,6 +10,7 @@ mod problems;
 mod replica;
 mod report;
 mod routes;
+mod section;
 mod service;
 mod tap;
 
@@ -27,6 +28,7 @@ use replica::ReplicaOutcome;
 pub use change::{ensure_complete, is_fleet_change, print_change};
 pub use problems::problems_of_older_release;
 pub use replica::Replica;
+pub use section::SectionName;
 pub(super) use service::{Service, ServiceName};
 
 /// Each costs a connection per request, and with a Service a kubectl process.
@@ -126,6 +128,11 @@ impl Fleet {
 /// Whether the dashboard gets `path` from [`Fleet::read`].
 pub fn is_fleet_read(path: &str) -> bool {
     routes::Route::of(path).is_known()
+}
+
+/// What [`Fleet::read`] makes of these replicas' responses to `path`.
+pub fn merged(path: &str, responses: &[(&str, &Value)]) -> Option<Value> {
+    routes::Route::of(path).merge(responses)
 }
 
 /// A sentence for each replica that a response does not cover.

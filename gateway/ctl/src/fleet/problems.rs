@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::SectionName::Replicas;
 use super::merge::{Order, Part, Rows, column, elements, list, text};
 
 const PROBLEMS: Rows = Rows {
@@ -14,14 +15,13 @@ const PROBLEMS: Rows = Rows {
 /// Stands in for the response of a gateway that lacks the route.
 pub fn problems_of_older_release() -> Value {
     let text = "an older release does not report the problems of Access, Host and Deletions";
-    json!({"items": [{"section": "Replicas", "text": text, "fix": "upgrade it", "needsAttention": false}]})
+    json!({"items": [{"section": Replicas, "text": text, "fix": "upgrade it", "needsAttention": false}]})
 }
 
 pub(super) fn merge(parts: &[Part<'_>]) -> Value {
     let mut items = elements(&PROBLEMS.merge(&column(parts, "items"))).to_vec();
     let mut add = |text: String, fix: &str| {
-        items
-            .push(json!({"section": "Replicas", "text": text, "fix": fix, "needsAttention": true}));
+        items.push(json!({"section": Replicas, "text": text, "fix": fix, "needsAttention": true}));
     };
     let with = |flag: &str, value: bool| {
         let replicas = column(parts, flag).into_iter().filter(|it| *it.1 == value);

@@ -44,7 +44,7 @@ const POINTS: Rows = rows(
     &[(RATES, Sum), ("latencySeconds", Max)],
     Order::Ascending("time"),
 );
-const RECENT: Rule = Object(&[("points", Custom(points))]);
+const RECENT: Rule = Object(&[("points", Custom(points)), ("stepSeconds", Max)]);
 const HISTORY: Rows = rows(
     "time",
     &[(RATES, Sum), ("baselineLoad", Sum), ("peakLoad", Max)],
@@ -175,7 +175,7 @@ const FEEDS: Rows = rows(
     &[
         (
             "heldBytes historyBytes compressedBytes watchers slowWatchesClosed hits misses \
-             relists verifications mismatches",
+             handovers relists verifications mismatches",
             Sum,
         ),
         // Each replica holds the same objects.
@@ -436,7 +436,7 @@ fn points(parts: &[Part<'_>]) -> Value {
 fn config(parts: &[Part<'_>]) -> Value {
     const FIELDS: Fields = &[
         ("lastError", Custom(named)),
-        ("loadedAt", Max),
+        ("generation loadedAt", Max),
         ("restartNeeded", Any),
     ];
     let mut config = object(FIELDS, parts);
@@ -445,6 +445,12 @@ fn config(parts: &[Part<'_>]) -> Value {
         .iter()
         .any(|it| Some(it.1) != config.get("rulesDigest"));
     put(&mut config, "rulesDiffer", differ);
+    let versions = Value::from_iter(
+        parts
+            .iter()
+            .map(|(name, own)| (*name, own.get("version").cloned())),
+    );
+    put(&mut config, "versions", versions);
     config
 }
 

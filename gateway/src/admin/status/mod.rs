@@ -5,6 +5,8 @@
 //! that fails does not hide the other sections.
 
 mod sections;
+#[cfg(test)]
+mod tests;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -15,7 +17,8 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sluice_ctl::{AdminClientError, fleet};
+use sluice_ctl::AdminClientError;
+use sluice_ctl::fleet::{self, SectionName};
 use tower::ServiceExt as _;
 
 use super::access::Caller;
@@ -29,9 +32,23 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Health {
-    needs_attention: bool,
+    pub(crate) needs_attention: bool,
     readiness: Vec<Readiness>,
     pub(crate) sections: Vec<Section>,
+}
+
+impl Health {
+    /// Adds a line, and its section if that is new.
+    pub(crate) fn add(&mut self, name: SectionName, line: Line) {
+        self.needs_attention |= line.needs_attention;
+        if let Some(section) = self.sections.iter_mut().find(|known| known.name == name) {
+            section.lines.push(line);
+            section.lines.sort_by_key(|line| !line.needs_attention);
+        } else {
+            let lines = vec![line];
+            self.sections.push(Section { name, lines });
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -40,11 +57,27 @@ pub(crate) struct Readiness {
     pub(crate) name: String,
     /// Null if it is ready.
     pub(crate) problem: Option<String>,
+    /// Null if it does not respond, or is of an older release.
+    version: Option<String>,
+}
+
+impl Readiness {
+    /// `config` is the response of that route, from this replica or merged.
+    pub(crate) fn new(name: String, problem: Option<String>, config: &Value) -> Self {
+        let merged = config.get("versions");
+        let version = merged.map_or(config.get("version"), |all| all.get(&name));
+        Readiness {
+            name,
+            problem,
+            version: version.and_then(Value::as_str).map(str::to_owned),
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Section {
-    pub(crate) name: &'static str,
+    #[schemars(with = "String")]
+    pub(crate) name: SectionName,
     /// The problems come first.
     pub(crate) lines: Vec<Line>,
 }
@@ -76,6 +109,10 @@ impl Line {
 
     pub(crate) fn problem(text: impl Into<String>, fix: impl Into<String>) -> Self {
         Line::new(true, text).with_fix(fix)
+    }
+
+    fn unreadable(error: &serde_json::Error) -> Self {
+        Line::new(true, format!("unexpected response: {error}"))
     }
 
     fn with_fix(self, fix: impl Into<String>) -> Self {
@@ -117,39 +154,47 @@ pub(crate) async fn collect(
     apiservers.extend(describe(&overload, sections::overloaded));
     let mut etcd = describe(&overload, sections::etcd);
     etcd.extend(describe(&store, sections::metastore));
-    let reload = describe(&Ok(config), sections::reload);
+    let mut problems = sections::problems(&problems.unwrap_or_default());
+    let may_restart = problems
+        .iter()
+        .all(|(name, _)| *name != SectionName::Reload);
+    let reload = describe(&Ok(config), |read| sections::reload(read, may_restart));
     let breakers = describe(&breakers, |list| sections::breakers(&list));
     let cache = describe(&cache, sections::cache);
     let errors = describe(&errors, sections::errors);
     let traffic = describe(&traffic, sections::clients);
     let unmonitored = "not monitored; set spec.etcd in an OverloadPolicy";
     let all = [
-        ("Replicas", replicas, "none"),
-        ("Apiservers", apiservers, "none"),
-        ("Reload", reload, "none"),
-        ("Breakers", breakers, "all closed"),
-        ("Cache", cache, "nothing is cached"),
-        ("etcd", etcd, unmonitored),
-        ("Errors", errors, "none in 5 minutes"),
-        ("Access", Vec::new(), "no problem found"),
-        ("Host", Vec::new(), "no problem found"),
-        ("Deletions", Vec::new(), "no problem found"),
-        ("Clients", traffic, "nothing unusual"),
+        (SectionName::Replicas, replicas, "none"),
+        (SectionName::Apiservers, apiservers, "none"),
+        (SectionName::Reload, reload, "none"),
+        (SectionName::Breakers, breakers, "all closed"),
+        (SectionName::Cache, cache, "nothing is cached"),
+        (SectionName::Etcd, etcd, unmonitored),
+        (SectionName::Errors, errors, "none in 5 minutes"),
+        (SectionName::Access, Vec::new(), "no problem found"),
+        (SectionName::Host, Vec::new(), "no problem found"),
+        (SectionName::Deletions, Vec::new(), "no problem found"),
+        (SectionName::Clients, traffic, "nothing unusual"),
     ];
-    let problems = problems.unwrap_or_default();
     let sections = all.map(|(name, mut lines, if_empty)| {
-        lines.extend(sections::problems(&problems, name));
+        let own = problems.extract_if(.., |(section, _)| *section == name);
+        lines.extend(own.map(|(_, line)| line));
         lines.sort_by_key(|line| !line.needs_attention);
         if lines.is_empty() {
             lines.push(Line::new(false, if_empty));
         }
         Section { name, lines }
     });
-    Health {
+    let mut health = Health {
         needs_attention: sections.iter().any(Section::needs_attention),
         readiness,
         sections: sections.into(),
+    };
+    for (unknown, line) in problems {
+        health.add(unknown, line);
     }
+    health
 }
 
 fn describe<T: DeserializeOwned>(
@@ -158,7 +203,7 @@ fn describe<T: DeserializeOwned>(
 ) -> Vec<Line> {
     match response.as_ref().map(T::deserialize) {
         Ok(Ok(response)) => lines(response),
-        Ok(Err(error)) => vec![Line::new(true, format!("unexpected response: {error}"))],
+        Ok(Err(error)) => vec![Line::unreadable(&error)],
         Err(error) => vec![Line::new(
             !fleet::is_unavailable(error),
             format!("unknown: {error}"),
@@ -206,13 +251,12 @@ pub(super) fn routes(router: Router) -> Router<AdminHandles> {
     let handler = async move |State(handles): State<AdminHandles>, request: Request| {
         let failures = handles.health.failures().into_iter();
         let failures = Vec::from_iter(failures.map(|(name, why)| format!("{name} failed: {why}")));
-        let readiness = Readiness {
-            name: cross_site::authority(&request).to_owned(),
-            problem: (!failures.is_empty()).then(|| format!("not ready: {}", failures.join("; "))),
-        };
+        let name = cross_site::authority(&request).to_owned();
+        let problem = (!failures.is_empty()).then(|| format!("not ready: {}", failures.join("; ")));
         let extensions = request.into_parts().0.extensions;
         let own = OwnRoutes { router, extensions };
         let config = own.read("config").await.unwrap_or_default();
+        let readiness = Readiness::new(name, problem, &config);
         json(&collect(&own, config, vec![readiness]).await)
     };
     Router::new().route("/admin/v1/status", get(handler))

@@ -1,5 +1,6 @@
 //! Turns the response of each admin route into the lines of a section.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::{BinaryBytes, HumanDuration};
@@ -7,14 +8,15 @@ use serde::Deserialize;
 use serde_json::Value;
 use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus};
 use sluice_core::runtime::clock;
-use sluice_ctl::audit_files::plural;
-use sluice_ctl::fleet;
+use sluice_ctl::fleet::{self, SectionName};
+use sluice_ctl::output::plural;
 use sluice_ctl::overload::etcd_line;
 use sluice_observe::profile::Traffic;
 use sluice_policy::overload;
 
 use super::{Line, Readiness};
 use crate::admin::BreakerItem;
+use crate::admin::problems::Problem;
 
 /// Fewer 5xx responses than this in five minutes are normal, as when an apiserver restarts.
 const SERVER_ERRORS_MIN: u64 = 10;
@@ -28,29 +30,36 @@ pub(super) struct List<T> {
 }
 
 /// The rows of a list, each with the replicas that have it unless all do.
-fn rows<'a, T: Deserialize<'a>>(list: &'a Value) -> impl Iterator<Item = (&'a Value, T, String)> {
-    let rows = list
-        .get("items")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    rows.filter_map(|row| {
-        Some((
-            row,
-            T::deserialize(row).ok()?,
-            fleet::partial_origin(list, row),
-        ))
-    })
+fn rows<'a, T: Deserialize<'a>>(
+    list: &'a Value,
+) -> impl Iterator<Item = serde_json::Result<(T, String)>> {
+    let rows = sluice_kube::fields::items(list, "/items").iter();
+    rows.map(|row| Ok((T::deserialize(row)?, fleet::partial_origin(list, row))))
 }
 
-pub(super) fn problems(list: &Value, section: &str) -> Vec<Line> {
-    let own =
-        rows::<Line>(list).filter(|(row, ..)| row.get("section").is_some_and(|it| it == section));
-    own.map(|(_, line, origin)| Line {
-        text: line.text + &origin,
-        ..line
-    })
-    .collect()
+pub(super) fn problems(list: &Value) -> Vec<(SectionName, Line)> {
+    let lines = rows::<Problem>(list).map(|row| match row {
+        Ok((Problem { section, mut line }, origin)) => {
+            line.text += &origin;
+            (section, line)
+        }
+        Err(error) => (SectionName::Replicas, Line::unreadable(&error)),
+    });
+    lines.collect()
+}
+
+/// Names the replicas only if their versions differ.
+fn versions(all: &[Readiness]) -> String {
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for replica in all {
+        let version = replica.version.as_deref().unwrap_or("unknown");
+        names.entry(version).or_default().push(&replica.name);
+    }
+    let texts = names.iter().map(|(version, replicas)| match names.len() {
+        1 => format!(", version {version}"),
+        _ => format!("; version {version} on {}", replicas.join(", ")),
+    });
+    texts.collect()
 }
 
 /// `missing` describes the replicas that a response does not cover.
@@ -61,7 +70,7 @@ pub(super) fn replicas(all: &[Readiness], mut missing: Vec<String>) -> Vec<Line>
         .filter_map(|it| Some(format!("{}: {}", it.name, it.problem.as_ref()?)));
     let unready: Vec<_> = unready.collect();
     let count = format!("{} of {} ready", all.len() - unready.len(), all.len());
-    let count = Line::new(!unready.is_empty(), count);
+    let count = Line::new(!unready.is_empty(), count + &versions(all));
     // `/readyz` needs no credentials, so a ready replica can still have rejected ours.
     missing.dedup();
     let problems = if unready.is_empty() { missing } else { unready };
@@ -89,7 +98,7 @@ pub(super) fn apiservers(list: List<Endpoint>) -> Vec<Line> {
             .unwrap_or_default();
         Line::problem(
             format!("{} of {} is {}{why}", row.endpoint, row.cluster, row.probe),
-            "start it, or run `sluice check --live` to see what keeps the gateway from it",
+            "start it, remove it from spec.endpoints if it is gone, or run `sluice check --live` to see what keeps the gateway from it",
         )
     });
     let mut lines: Vec<_> = down.collect();
@@ -110,7 +119,7 @@ pub(super) struct Config {
     rules_differ: bool,
 }
 
-pub(super) fn reload(config: Config) -> Vec<Line> {
+pub(super) fn reload(config: Config, may_restart: bool) -> Vec<Line> {
     let age = config
         .loaded_at
         .map(|at| clock::wall().as_secs().saturating_sub(at));
@@ -133,16 +142,18 @@ pub(super) fn reload(config: Config) -> Vec<Line> {
         ));
     }
     if config.restart_needed {
-        lines.push(Line::problem(
-            "the configuration file has changed",
-            "restart to apply it",
-        ));
+        let fix = if may_restart {
+            "restart to apply it"
+        } else {
+            "do not restart until this section has no other problem"
+        };
+        lines.push(Line::problem("the configuration file has changed", fix));
     }
     lines
 }
 
 pub(super) fn breakers(list: &Value) -> Vec<Line> {
-    let line = |(_, item, origin): (_, BreakerItem, String)| {
+    let line = |(item, origin): (BreakerItem, String)| {
         let filter = Some(item.filter_text()).filter(|text| !text.is_empty());
         let filter = filter.map(|text| format!(" ({text})")).unwrap_or_default();
         let row = item.row;
@@ -159,7 +170,8 @@ pub(super) fn breakers(list: &Value) -> Vec<Line> {
         );
         Line::problem(text, fix)
     };
-    rows(list).map(line).collect()
+    let lines = rows(list).map(|row| row.map_or_else(|error| Line::unreadable(&error), line));
+    lines.collect()
 }
 
 #[derive(Default, Deserialize)]

@@ -1,0 +1,174 @@
+//! The status of scripted routes, and the rules by which the routes of replicas are merged.
+
+use serde_json::json;
+
+use super::*;
+
+/// Responses by route. All other routes are unknown to the gateway.
+struct Scripted(Value);
+
+impl Routes for Scripted {
+    async fn read(&self, route: &str) -> Result<Value, AdminClientError> {
+        self.0.get(route).cloned().ok_or(AdminClientError::Refused {
+            code: StatusCode::NOT_FOUND,
+            reason: String::new(),
+            message: String::new(),
+        })
+    }
+}
+
+async fn status(config: Value, routes: Value) -> Value {
+    let ready = ["a", "b"].map(|name| Readiness::new(name.to_owned(), None, &config));
+    json!(Box::pin(collect(&Scripted(routes), config, ready.into())).await)
+}
+
+fn problem_in(section: &str) -> Value {
+    json!({"problems": {"items": [{"section": section, "text": "broken", "needsAttention": true}]}})
+}
+
+#[tokio::test]
+async fn a_problem_appears_in_its_section_even_if_that_is_unknown() {
+    let names = "Replicas Apiservers Reload Breakers Cache etcd Errors Access Host Deletions Clients Future";
+    for (index, name) in names.split(' ').enumerate() {
+        let health = status(json!({}), problem_in(name)).await;
+        assert_eq!(health["needsAttention"], true, "{name}");
+        assert_eq!(health["sections"][index]["name"], name);
+        assert_eq!(health["sections"][index]["lines"][0]["text"], "broken");
+        assert_eq!(
+            SectionName::deserialize(json!(name)).unwrap().to_string(),
+            name
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_row_needs_attention() {
+    for route in ["problems", "breakers", "endpoints", "cache", "errors"] {
+        let health = status(json!({}), json!({route: {"items": [{"new": 1}]}})).await;
+        assert_eq!(health["needsAttention"], true, "{route}");
+        assert!(health.to_string().contains("unexpected response"));
+    }
+}
+
+#[tokio::test]
+async fn only_the_gateways_own_errors_need_attention() {
+    for (own, expected) in [(9, false), (10, true)] {
+        let items = json!([
+            {"cluster": "c", "code": 503, "api": "/apis/m/v1", "cause": "down", "count": 900},
+            {"cluster": "c", "code": 504, "cause": "no response", "count": own},
+        ]);
+        let health = status(json!({}), json!({"errors": {"items": items}})).await;
+        assert_eq!(health["needsAttention"], expected);
+        assert!(
+            health
+                .to_string()
+                .contains("900 x 503 from /apis/m/v1 of c")
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_unproven_feed_needs_no_attention() {
+    for (state, expected) in [("unproven", false), ("lagging", true)] {
+        let mut feed = json!(sluice_cache::FeedStatus::default());
+        feed["state"] = json!(state);
+        let health = status(json!({}), json!({"cache": {"items": [feed]}})).await;
+        assert_eq!(health["needsAttention"], expected, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn a_restart_that_would_fail_is_not_advised() {
+    for (section, is_advised) in [("Reload", false), ("Host", true)] {
+        let health = status(json!({"restartNeeded": true}), problem_in(section)).await;
+        assert_eq!(health.to_string().contains("restart to apply"), is_advised);
+    }
+}
+
+#[tokio::test]
+async fn each_replica_has_its_own_version() {
+    let new = json!({"version": "2"});
+    for (other, expected) in [
+        (&new, "2 of 2 ready, version 2"),
+        (
+            &json!({}),
+            "2 of 2 ready; version 2 on a; version unknown on b",
+        ),
+    ] {
+        let config = fleet::merged("/admin/v1/config", &[("a", &new), ("b", other)]);
+        let health = status(config.unwrap(), json!({})).await;
+        assert_eq!(health["sections"][0]["lines"][0]["text"], expected);
+        assert_eq!(health["readiness"][1]["version"], other["version"]);
+    }
+}
+
+/// A value with every field of a schema, in which each number is 1.
+fn example(document: &Value, schema: &Value) -> Value {
+    if let Some(target) = schema["$ref"].as_str() {
+        return example(
+            document,
+            document.pointer(target.trim_start_matches('#')).unwrap(),
+        );
+    }
+    if let Some(first) = schema["anyOf"].get(0) {
+        return example(document, first);
+    }
+    match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
+        Some("integer" | "number") => json!(1),
+        Some("array") => json!([example(document, &schema["items"])]),
+        Some("object") => (schema["properties"].as_object().into_iter().flatten())
+            .map(|(name, field)| (name, example(document, field)))
+            .collect(),
+        _ => json!("text"),
+    }
+}
+
+/// The JSON pointer of each number, except in objects that say which replica they are from.
+fn numbers(value: &Value, at: &str) -> Vec<String> {
+    match value {
+        Value::Number(_) => vec![at.to_owned()],
+        Value::Array(items) => (items.iter().enumerate())
+            .flat_map(|(index, item)| numbers(item, &format!("{at}/{index}")))
+            .collect(),
+        Value::Object(fields) if !fields.contains_key("replica") => (fields.iter())
+            .flat_map(|(name, field)| numbers(field, &format!("{at}/{name}")))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// A number without a rule is the first replica's, and so depends on the order of the replicas.
+#[tokio::test]
+async fn every_merged_number_has_a_rule() {
+    let body = crate::admin::openapi::document().await.into_body();
+    let body = to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap();
+    let document: Value = serde_json::from_slice(&body).unwrap();
+    let paths = document["paths"].as_object().unwrap().iter();
+    let mut checked = 0;
+    let mut without_rule = Vec::new();
+    for (path, item) in paths.filter(|(path, _)| fleet::is_fleet_read(path)) {
+        let content = &item["get"]["responses"]["200"]["content"];
+        let one = example(&document, &content["application/json"]["schema"]);
+        let merged_numbers = |first: &Value, second: &Value| {
+            let merged = fleet::merged(path, &[("a", first), ("b", second)]).unwrap();
+            let pointers = numbers(&merged, "").into_iter();
+            let mut all =
+                Vec::from_iter(pointers.map(|at| merged.pointer(&at).unwrap().to_string()));
+            all.sort();
+            all
+        };
+        for pointer in numbers(&one, "") {
+            let mut other = one.clone();
+            *other.pointer_mut(&pointer).unwrap() = json!(7);
+            checked += 1;
+            if merged_numbers(&one, &other) != merged_numbers(&other, &one) {
+                without_rule.push(format!("{path} {pointer}"));
+            }
+        }
+    }
+    assert!(checked > 200, "{checked}");
+    assert!(
+        without_rule.is_empty(),
+        "add rules to the fleet's routes.rs: {without_rule:#?}"
+    );
+}
