@@ -3,14 +3,14 @@
 //! Nothing here is remembered, so a problem clears with its cause. Thresholds are those of
 //! `config/deploy/alerts.yaml`. What any one client can cause at will is not a problem.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
-use sluice_config::GatewayConfig;
+use sluice_config::{Diagnostics, GatewayConfig, load, load_last_good};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{Level, Memory};
 use sluice_ctl::fleet::SectionName as Section;
@@ -21,8 +21,9 @@ use sluice_policy::authn::ClientCas;
 use sluice_policy::breakers::Manual;
 use sluice_proxy::upstream::Access;
 
-use super::gauges;
+use super::{gauges, preflight};
 use crate::admin::problems::{Problems, SharedStore};
+use crate::control::{self, ConfigState};
 use crate::global_limits::Replicas;
 use crate::live::status::Statuses;
 use crate::live::token::Lifetime;
@@ -39,6 +40,8 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// The components that are inspected.
 pub(super) struct Sources {
+    pub(super) config_file: PathBuf,
+    pub(super) reloads: ConfigState,
     pub(super) config: GatewayConfig,
     pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     pub(super) checks: Arc<Statuses>,
@@ -56,6 +59,7 @@ impl Sources {
         let (snapshot, mut found) = (self.snapshot.load(), Problems::default());
         found.single_gateway = self.config.single_gateway;
         found.cut_off = self.is_cut_off.load(Ordering::Relaxed);
+        self.next_start(&snapshot, names_objects, &mut found);
         self.sharing(&mut found);
         self.access(&snapshot, &mut found);
         self.host(&mut found);
@@ -64,6 +68,45 @@ impl Sources {
             metastore(store, &mut found);
         }
         found
+    }
+
+    /// What this process survives, but a new one would not.
+    fn next_start(&self, snapshot: &RoutingSnapshot, is_operator: bool, found: &mut Problems) {
+        let errors = self
+            .start_errors()
+            .unwrap_or_else(|invalid| vec![invalid.to_string()]);
+        if let Some(error) = errors.first() {
+            // An error can quote the file.
+            let why = if is_operator {
+                error
+            } else {
+                "the configuration is unusable"
+            };
+            let fix = "correct it; `sluice check` on that host shows all errors";
+            found.add(Section::Reload, format!("a restart would fail: {why}"), fix);
+        }
+        for cluster in gauges::clusters(snapshot) {
+            if cluster.depends_on_discovered() {
+                let name = cluster.name();
+                let text = format!(
+                    "a restart would find no apiserver of {name}: only discovered ones work"
+                );
+                let working = cluster.endpoints_to_check().join(", ");
+                let fix = format!("list {working} in its spec.endpoints");
+                found.add(Section::Reload, text, &fix);
+            }
+        }
+    }
+
+    fn start_errors(&self) -> Result<Vec<String>, Diagnostics> {
+        // While the file is unchanged, each reload checks the rules and certificates.
+        if !self.reloads.view().restart_needed {
+            return Ok(preflight::errors(&self.config));
+        }
+        let file = &self.config_file;
+        let loaded = load(file).or_else(|invalid| load_last_good(file).or(Err(invalid)))?;
+        let unusable = control::unusable(&loaded.process, &loaded.rules);
+        Ok([unusable, preflight::errors(&loaded.process)].concat())
     }
 
     fn sharing(&self, found: &mut Problems) {

@@ -310,6 +310,8 @@ impl<'a> BaseComponents<'a> {
         monitoring::register_metrics(&telemetry, Arc::clone(&snapshot), control.check_statuses());
         let is_cut_off = Arc::<AtomicBool>::default();
         let problems = super::problems::Sources {
+            config_file: control.config_file().to_owned(),
+            reloads: control.state(),
             config: config.clone(),
             snapshot: Arc::clone(&snapshot),
             checks: control.check_statuses(),

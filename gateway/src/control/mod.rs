@@ -253,6 +253,10 @@ impl Control {
         &self.config
     }
 
+    pub(crate) fn config_file(&self) -> &Path {
+        self.config.file()
+    }
+
     /// The active snapshot. Each request loads it once.
     #[must_use]
     pub fn snapshot(&self) -> Arc<ArcSwap<RoutingSnapshot>> {

@@ -166,6 +166,85 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restart_is_advised_and_waited_for_only_if_it_would_work() {
+    let site = Site::create();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let mut gateway = start(&site, "").await;
+    let status = Status::of(&site);
+    let wait = |option: &str| {
+        sluice(
+            &status.dir,
+            &format!("status --kubeconfig kubeconfig {option}"),
+        )
+    };
+    let config = std::fs::read_to_string(site.path("sluice.yaml")).unwrap();
+    for (broken, cause) in [
+        (format!("{config}drainTimeot: 1s\n"), "drainTimeot"),
+        (config.replace("serving.key", "sluice.key"), "listener: "),
+        (format!("{config}stateDir: own.crt/a\n"), "stateDir: "),
+    ] {
+        site.write("sluice.yaml", &broken);
+        status
+            .names(&["a restart would fail", cause, "do not restart"])
+            .await;
+    }
+    assert_eq!(wait("--wait=1s").output().unwrap().status.code(), Some(1));
+    site.write("sluice.yaml", &format!("{config}# changed\n"));
+    status.names(&["restart to apply it"]).await;
+    assert!(
+        run(&mut wait("--wait"))
+            .unwrap()
+            .contains("still needs a restart")
+    );
+
+    gateway.kill();
+    let mut waiting = wait("--wait").spawn().unwrap();
+    assert_eq!(wait("--wait=1s").output().unwrap().status.code(), Some(1));
+    gateway.start();
+    assert!(waiting.wait().unwrap().success());
+    status
+        .until(0, &[concat!("ready, version ", env!("CARGO_PKG_VERSION"))])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_apiservers_that_have_all_been_replaced_are_named() {
+    let site = Site::create();
+    let new = apiserver(&site, 0, &Arc::default()).await;
+    let slice = json!({
+        "metadata": {"name": "kubernetes", "resourceVersion": "1"}, "addressType": "IPv4",
+        "ports": [{"name": "https", "port": new.port}], "endpoints": [{"addresses": ["127.0.0.1"]}],
+    });
+    let list = json!({"kind": "EndpointSliceList", "metadata": {"resourceVersion": "1"}, "items": [slice]});
+    let old = Fake::start(0, &site.own.issue("old", &[], &[]), move |request| {
+        let is_slice = request.uri().path().ends_with("/endpointslices");
+        std::future::ready(answer(
+            200,
+            if is_slice {
+                list.to_string()
+            } else {
+                "{}".to_owned()
+            },
+        ))
+    })
+    .await;
+    let settings = "  default: true\n  discovery: { kubernetes: {} }\n";
+    site.cluster("main", old.port, "own.crt", settings);
+    let _gateway = start(&site, "").await;
+    let status = Status::of(&site);
+    // A listed address that the slice lacks, such as a DNS name, is fine while it responds.
+    status.until(0, &["Apiservers: 2 of 2 ready"]).await;
+    old.stop().await;
+    let fix = format!("list https://127.0.0.1:{} in its spec.endpoints", new.port);
+    status
+        .names(&["a restart would find no apiserver", &fix])
+        .await;
+    site.cluster("main", new.port, "own.crt", settings);
+    status.is_healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn separate_metastores_and_a_dead_engine_are_named() {
     let mut site = Site::create();
     let upstream = apiserver(&site, 0, &Arc::default()).await;

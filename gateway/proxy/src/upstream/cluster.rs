@@ -330,6 +330,18 @@ impl Cluster {
         view.endpoints().any(|it| usable(it.probe_status.get()))
     }
 
+    /// Whether only endpoints from the EndpointSlice work. A new process could not read that slice.
+    /// Blocking.
+    #[must_use]
+    pub fn depends_on_discovered(&self) -> bool {
+        let configured = self.parts.lock().configured.clone();
+        let mut listed = (configured.endpoints.iter()).map(|own| own.url.trim_end_matches('/'));
+        let working = self.endpoints_to_check();
+        configured.discovery.as_ref().map(Source::of) == Some(Source::Slice)
+            && !working.is_empty()
+            && !listed.any(|url| working.contains(&Arc::from(url)))
+    }
+
     /// Whether a response may come from an apiserver that has not loaded its RBAC rules: one is
     /// starting, and none is healthy.
     #[must_use]
