@@ -1,5 +1,6 @@
 //! `/livez` and `/readyz`, in the form of kube-apiserver's: `ok`, or with `?verbose` a line a
-//! check; `?exclude=` leaves checks out, and `/readyz/<check>` asks one.
+//! check; `?exclude=` leaves checks out, and `/readyz/<check>` asks one. `/readyz?strict` has one
+//! more check. It is a parameter, so that an older release responds with its plain readiness.
 //!
 //! Checks answer from what is known already and never wait. Reasons are shown only to callers of
 //! the admin API; anybody else learns which check failed.
@@ -39,6 +40,9 @@ struct Check {
 pub struct HealthChecks(RwLock<Vec<Check>>);
 
 impl HealthChecks {
+    /// The optional check that only `/readyz?strict` lists, and requires.
+    pub(crate) const STRICT: &str = "apiserver";
+
     /// Without checks: alive and ready.
     #[must_use]
     pub fn new() -> Self {
@@ -175,12 +179,13 @@ fn all(
     shows_reasons: bool,
 ) -> Response {
     let pairs = || query.unwrap_or_default().split('&');
-    let is_verbose = pairs().any(|pair| pair == "verbose" || pair.starts_with("verbose="));
+    let has = |flag| pairs().any(|pair| pair.split('=').next() == Some(flag));
     let is_excluded = |name| pairs().any(|pair| pair.strip_prefix("exclude=") == Some(name));
     let mut lines = String::from("[+]ping ok\n");
     let mut is_ok = true;
     for check in health.0.read().iter() {
-        if !health_path.includes(check.probe) {
+        let is_strict = check.name == HealthChecks::STRICT;
+        if !health_path.includes(check.probe) || (is_strict && !has("strict")) {
             continue;
         }
         let name = check.name;
@@ -194,7 +199,7 @@ fn all(
                 } else {
                     "reason withheld"
                 };
-                if check.is_required {
+                if check.is_required || is_strict {
                     is_ok = false;
                     writeln!(lines, "[-]{name} failed: {reason}")
                 } else {
@@ -205,7 +210,7 @@ fn all(
     }
     let outcome = if is_ok { "passed" } else { "failed" };
     lines += &format!("{} check {outcome}\n", health_path.name());
-    match (is_ok, is_verbose) {
+    match (is_ok, has("verbose")) {
         (true, false) => text(StatusCode::OK, "ok".to_owned()),
         (true, true) => text(StatusCode::OK, lines),
         (false, _) => text(StatusCode::INTERNAL_SERVER_ERROR, lines),

@@ -10,9 +10,9 @@ paths:
     get:
       summary: Liveness
       security: []
-      parameters: &health
-      - { name: verbose, in: query, schema: { type: string }, description: List all checks. }
-      - { name: exclude, in: query, schema: { type: string }, description: A check to skip. }
+      parameters:
+      - &verbose { name: verbose, in: query, schema: { type: string }, description: List all checks. }
+      - &exclude { name: exclude, in: query, schema: { type: string }, description: A check to skip. }
       responses: &healthy
         "200": { description: All checks pass., content: &text { text/plain: { schema: { type: string } } } }
         "500": { description: One line per check., content: *text }
@@ -23,7 +23,11 @@ paths:
       parameters: &check [{ name: check, in: path, required: true, schema: { type: string } }]
       responses: *healthy
   /readyz:
-    get: { summary: Readiness, security: [], parameters: *health, responses: *healthy }
+    get:
+      summary: Readiness
+      security: []
+      parameters: [*verbose, *exclude, { name: strict, in: query, schema: { type: string }, description: Also require a ready apiserver. }]
+      responses: *healthy
   /readyz/{check}:
     get: { summary: One readiness check, security: [], parameters: *check, responses: *healthy }
   /metrics:

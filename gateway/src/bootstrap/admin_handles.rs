@@ -143,6 +143,8 @@ fn health(
             _ => Ok(()),
         }
     });
+    let routes = Arc::clone(snapshot);
+    checks.register_optional(HealthChecks::STRICT, move || check_apiservers(&routes));
     let access = crate::live::readiness(Arc::clone(snapshot));
     let snapshot = Arc::clone(snapshot);
     let was_ready = AtomicBool::new(false);
@@ -164,6 +166,15 @@ fn health(
     });
     checks.register("access", Probe::Ready, access);
     checks
+}
+
+/// Fails unless each cluster has a ready apiserver. Another replica may reach one.
+fn check_apiservers(snapshot: &Snapshot) -> Result<(), String> {
+    let clusters = gauges::clusters(&snapshot.load());
+    match clusters.iter().find(|cluster| !cluster.is_ready()) {
+        Some(cluster) => Err(ClustersNotReady::Down(cluster.name()).to_string()),
+        None => Ok(()),
+    }
 }
 
 /// Checks that the snapshot's clusters can serve requests. After the process has been ready once,

@@ -245,6 +245,43 @@ async fn listed_apiservers_that_have_all_been_replaced_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_strict_readiness_needs_a_ready_apiserver() {
+    let site = Site::create();
+    let has_etcd = Arc::new(AtomicBool::new(true));
+    let is_ready = Arc::clone(&has_etcd);
+    let upstream = Fake::start(0, &site.own.issue("upstream", &[], &[]), move |request| {
+        std::future::ready(match request.uri().path() {
+            "/healthz" if !is_ready.load(Ordering::Relaxed) => {
+                answer(500, "[-]etcd failed: reason withheld\n")
+            }
+            _ => answer(200, "{}"),
+        })
+    })
+    .await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    // The fake's own /readyz always passes.
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    site.write(
+        "rules/main.yaml",
+        &cluster.replace("health: {", "health: { path: /healthz,"),
+    );
+    let gateway = start(&site, "").await;
+    let anonymous = Client::new(site.ports[1], &site.own.ca, None);
+    for expected in [200, 500, 200] {
+        has_etcd.store(expected == 200, Ordering::Relaxed);
+        eventually("strict readiness to follow", LIMIT, || async {
+            let seen = anonymous.once("GET", "/readyz?strict", "").await.unwrap();
+            (seen.status == expected)
+                .then_some(())
+                .ok_or(format!("{seen:?}"))
+        })
+        .await;
+        let plain = gateway.admin.once("GET", "/readyz", "").await.unwrap();
+        assert_eq!(plain.status, 200, "{plain:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn separate_metastores_and_a_dead_engine_are_named() {
     let mut site = Site::create();
     let upstream = apiserver(&site, 0, &Arc::default()).await;

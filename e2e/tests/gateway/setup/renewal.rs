@@ -139,7 +139,7 @@ async fn added_replicas_keep_the_operators_edits() {
     home.init("--renew --replica Gateway-3.example. --replica 10.0.0.1", 0);
     let second = "    server fd00::2 [fd00::2]:8443\n";
     let third = format!("{second}    server gateway-3.example gateway-3.example:8443\n");
-    assert_eq!(edited.matches(second).count(), 2);
+    assert_eq!(edited.matches(second).count(), 3);
     assert_eq!(
         home.read("site/haproxy.cfg"),
         edited.replace(second, &third)

@@ -44,6 +44,7 @@ defaults
     timeout client 24h
     timeout server 24h
     option tcpka
+    clitcpka-idle 1m    # before a firewall or NAT forgets an idle connection
     # shutdownDelay in sluice.yaml must be longer than `inter` times `fall`.
     default-server check check-ssl verify none inter 1s fall 2 rise 2 init-addr libc,none
     # To pass on the clients' addresses, turn on this line and proxyProtocolFrom in sluice.yaml.
@@ -51,10 +52,17 @@ defaults
 
 frontend kubernetes
     bind {bind}
-    use_backend alive if {{ nbsrv(ready) eq 0 }}
-    default_backend ready
+    use_backend preferred if {{ nbsrv(preferred) gt 0 }}
+    use_backend ready if {{ nbsrv(ready) gt 0 }}
+    default_backend alive
 
+# Replicas that reach a ready apiserver.
 # Checks the admin listener. The client port forwards /readyz and /healthz to an apiserver.
+backend preferred
+    option httpchk GET /readyz?strict
+    default-server port {admin}
+
+# While etcd is slow no apiserver is ready, but they still serve.
 backend ready
     option httpchk GET /readyz
     default-server port {admin}
@@ -68,12 +76,16 @@ backend alive
     )
 }
 
-/// Appends the missing servers to both backends, and keeps the operator's edits. `None` if a
+/// Appends the missing servers to all backends, and keeps the operator's edits. `None` if a
 /// backend is gone.
 pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<String> {
     let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
-    for backend in ["ready", "alive"] {
+    for backend in ["preferred", "ready", "alive"] {
         let is_header = |line: &String| words(line).eq(["backend", backend]);
+        // The files of earlier releases lack it.
+        if backend == "preferred" && !lines.iter().any(is_header) {
+            continue;
+        }
         let start = lines.iter().position(is_header)? + 1;
         let section = lines.get(start..)?.iter();
         let section: Vec<_> = (section.take_while(|line| !line.starts_with(char::is_alphabetic)))
