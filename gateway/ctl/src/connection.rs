@@ -112,6 +112,13 @@ impl ConnectionArgs {
         Ok(Fleet::of_clients(std::iter::once(first).chain(others)))
     }
 
+    /// The kubeconfig's load balancers, unless options replace its replicas.
+    pub fn balancers(&self) -> Result<kubeconfig::Balancers, AdminClientError> {
+        let context = self.kubeconfig_context()?;
+        let context = context.filter(|_| self.server.is_empty() && self.service.is_none());
+        Ok(context.unwrap_or_default().balancers)
+    }
+
     fn open_first(
         &self,
         context: Option<kubeconfig::Context>,

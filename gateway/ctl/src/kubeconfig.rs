@@ -2,6 +2,7 @@
 //!
 //! As in kubectl, the first file that defines a name wins, and paths are relative to their file.
 
+mod balancers;
 mod connection;
 mod exec;
 mod replicas;
@@ -18,6 +19,7 @@ use serde::Deserialize;
 use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
+pub use self::balancers::Balancers;
 pub use self::connection::Connection;
 pub use self::replicas::add_replicas;
 pub use self::target::{KubeconfigTarget, TargetError};
@@ -124,6 +126,7 @@ pub(super) struct Context {
     pub(super) server: Option<String>,
     /// The admin addresses of all replicas, if the cluster lists them.
     pub(super) replicas: Vec<String>,
+    pub(super) balancers: Balancers,
     pub(super) server_name: Option<String>,
     pub(super) authority: Option<Source>,
     pub(super) certificate: Option<Source>,
@@ -226,6 +229,10 @@ impl Files {
             let problem = || format!("{} needs `servers`, a list of URLs", replicas::EXTENSION);
             context.replicas =
                 replicas::servers(extension).ok_or_else(|| error(file, problem()))?;
+        }
+        if let Some(extension) = cluster.extension(balancers::EXTENSION) {
+            let invalid = |why| error(file, format!("{}: {why}", balancers::EXTENSION));
+            context.balancers = Balancers::read(extension, file).map_err(invalid)?;
         }
         if names.user.is_empty() {
             return Ok(context);

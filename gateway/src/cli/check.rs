@@ -86,6 +86,7 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
             preflight::warnings(process)
                 .into_iter()
                 .chain(control::unguarded_api(process, rules))
+                .chain(control::hidden_addresses(process, rules))
                 .chain(control::volatile_latches(process, rules))
                 .map(|warning| format!("warning: {warning}\n")),
         )

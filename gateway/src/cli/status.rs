@@ -1,6 +1,7 @@
 //! `sluice status`: the health of a running gateway on one screen.
 
 use std::error::Error;
+use std::net::SocketAddr;
 use std::str::FromStr as _;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use sluice_config::TimeSpan;
 use sluice_core::runtime::clock;
 
 use super::fleet::{Fleet, Replica, SectionName};
+use super::kubeconfig::Balancers;
 use super::output::{OutputFormat, elide, print, printable, structured};
 use super::{AdminClientError, ConnectionArgs};
 use crate::admin::status::{self, Health, Line, Readiness, Routes, Section};
@@ -111,7 +113,23 @@ async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientEr
         let text = "a changed configuration file still needs a restart";
         health.add(SectionName::Reload, Line::new(false, text));
     }
+    let balancers = args.connection.balancers()?;
+    let addresses = balancers.addresses.iter();
+    for line in join_all(addresses.map(|address| balancer(&balancers, *address))).await {
+        health.add(SectionName::Balancers, line);
+    }
     Ok(health)
+}
+
+async fn balancer(all: &Balancers, address: SocketAddr) -> Line {
+    let why = match all.request(address).await {
+        Ok(code) if code.is_server_error() => code.to_string(),
+        // A cluster may reject anonymous requests.
+        Ok(_) => return Line::new(false, format!("{address} reaches a replica")),
+        Err(error) => error.to_string(),
+    };
+    let fix = "run HAProxy there with the site's haproxy.cfg; it must connect from an address in the replicas' listen.proxyProtocolFrom";
+    Line::problem(format!("a request through {address} fails: {why}"), fix)
 }
 
 impl Routes for Fleet {

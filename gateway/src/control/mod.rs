@@ -23,6 +23,7 @@ mod lower;
 mod offline;
 mod resources;
 mod reviewer;
+mod source_addresses;
 mod state;
 mod watch;
 
@@ -60,6 +61,7 @@ pub(crate) use guards::{check_guards, compile_guards, unguarded_api, volatile_la
 pub use loops::looping;
 pub(crate) use lower::{RateError, lower_bin, lower_replicas};
 pub(crate) use offline::flow_spec;
+pub(crate) use source_addresses::hidden_addresses;
 
 /// The former name of [`AuthenticatorError`].
 pub use AuthenticatorError as ClientsFault;

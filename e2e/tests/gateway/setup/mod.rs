@@ -6,6 +6,7 @@
 )]
 
 mod access;
+mod balancers;
 mod cache_support;
 mod findings;
 mod kubeadm;

@@ -159,6 +159,69 @@ async fn added_replicas_keep_the_operators_edits() {
 }
 
 #[test]
+fn added_balancers_keep_both_sides_of_the_proxy_protocol_in_step() {
+    let home = Home::new();
+    contains(&home.init("--renew --balancer lb.example", 2), &["--san"]);
+    contains(
+        &home.init("--renew --balancer 10.0.0.8", 1),
+        &["add --replica"],
+    );
+    let first = "--renew --replica 10.0.0.1 --balancer 10.0.0.8";
+    // `listen` is on one line, to which no other can be added.
+    contains(
+        &home.init(first, 1),
+        &["each balancer in listen.proxyProtocolFrom"],
+    );
+    assert_eq!(home.read("site/sluice.yaml"), CONFIG);
+
+    let block = CONFIG
+        .replace("{address: ':8443', ", "# mine\n  address: ':8443'\n  ")
+        .replace("}}", "}");
+    home.write("site/sluice.yaml", &block);
+    contains(&home.init(first, 0), &["nothing else on that host"]);
+    let edited = home
+        .read("site/haproxy.cfg")
+        .replace("bind :7444", "bind :443");
+    home.write("site/haproxy.cfg", &edited);
+    for _ in 0..2 {
+        home.init("--renew --balancer 10.0.0.9", 0);
+        contains(
+            &home.read("site/sluice.yaml"),
+            &["# mine", r#"From: ["10.0.0.8","10.0.0.9"]"#],
+        );
+        assert_eq!(home.read("site/haproxy.cfg"), edited);
+        let kubeconfig = home.read("site/admin.kubeconfig");
+        contains(
+            &kubeconfig,
+            &["10.0.0.8:", "10.0.0.1:7443", "tls/server-ca.crt"],
+        );
+        assert_eq!(kubeconfig.matches("10.0.0.9:443").count(), 1);
+    }
+
+    fs::remove_file(home.0.path().join("site/haproxy.cfg")).unwrap();
+    home.init("--renew --replica 10.0.0.1", 0);
+    for file in [edited, home.read("site/haproxy.cfg")] {
+        contains(
+            &file,
+            &["\n    default-server send-proxy-v2\n", "clitcpka-idle"],
+        );
+    }
+}
+
+#[test]
+fn a_replica_is_added_to_the_two_backends_of_an_earlier_release() {
+    let home = Home::new();
+    home.write("site/haproxy.cfg", "backend ready\nbackend alive\n");
+    home.init("--renew --replica a", 0);
+    assert_eq!(
+        home.read("site/haproxy.cfg")
+            .matches("server a a:8443")
+            .count(),
+        2
+    );
+}
+
+#[test]
 fn a_site_that_cannot_run_on_every_host_is_refused() {
     let home = Home::new();
     let many = Vec::from_iter((0..65).map(|n| format!("10.0.0.{n}"))).join(",");

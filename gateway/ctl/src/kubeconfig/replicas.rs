@@ -2,7 +2,7 @@
 //!
 //! kubectl and earlier releases ignore it and use `server`, which is one of them.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::ADMIN_CONTEXT;
 
@@ -14,17 +14,21 @@ pub(super) fn servers(extension: &Value) -> Option<Vec<String>> {
     serde_json::from_value(extension.get("servers")?.clone()).ok()
 }
 
-fn is_named(entry: &Value, name: &str) -> bool {
+pub(super) fn is_named(entry: &Value, name: &str) -> bool {
     entry.get("name").is_some_and(|found| found == name)
+}
+
+pub(super) fn admin_cluster(config: &mut Value) -> Option<&mut Map<String, Value>> {
+    let mut clusters = config.get_mut("clusters")?.as_array_mut()?.iter_mut();
+    let cluster = clusters.find(|entry| is_named(entry, ADMIN_CONTEXT))?;
+    cluster.get_mut("cluster")?.as_object_mut()
 }
 
 /// The text of a kubeconfig with further replicas in its admin cluster, and all its replicas.
 /// `None` if it has no such cluster, or is malformed.
 pub fn add_replicas(text: &str, added: &[String]) -> Option<(String, Vec<String>)> {
     let mut config: Value = serde_saphyr::from_str(text).ok()?;
-    let mut clusters = config.get_mut("clusters")?.as_array_mut()?.iter_mut();
-    let cluster = clusters.find(|entry| is_named(entry, ADMIN_CONTEXT))?;
-    let cluster = cluster.get_mut("cluster")?.as_object_mut()?;
+    let cluster = admin_cluster(&mut config)?;
     let extensions = cluster.entry("extensions").or_insert(json!([]));
     let extensions = extensions.as_array_mut()?;
     let old = (extensions.iter()).position(|entry| is_named(entry, EXTENSION));

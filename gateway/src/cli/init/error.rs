@@ -51,6 +51,8 @@ pub(super) enum InitError {
     Renew(#[from] RenewError),
     #[error("nothing was written: {0}")]
     Replica(#[from] ReplicaError),
+    #[error("nothing was written: {0}")]
+    Balancer(#[from] super::balancers::BalancerError),
     #[error("no certificate could be renewed\n{report}")]
     NothingRenewed { report: String },
 }

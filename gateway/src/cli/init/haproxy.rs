@@ -19,10 +19,15 @@ pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
     // A host without IPv6 could not bind both families.
     let has_ipv6 =
         args.replica.iter().any(Host::is_ipv6) || args.san.iter().any(|name| name.contains(':'));
+    let has_ipv6 = has_ipv6 || args.balancer.iter().any(std::net::IpAddr::is_ipv6);
     let bind = match has_ipv6 {
         true => format!(":::{port} v4v6"),
         false => format!(":{port}"),
     };
+    // A file that replaces a lost one must agree with the running replicas.
+    let site = sluice_config::load_process(&args.out.join("sluice.yaml"));
+    let is_proxied = site.is_ok_and(|site| !site.listen.proxy_protocol_from.is_empty());
+    let off = if args.renew && is_proxied { "" } else { "# " };
     format!(
         "\
 # Balances TCP connections over Sluice's replicas. It needs no other file.
@@ -47,8 +52,8 @@ defaults
     clitcpka-idle 1m    # before a firewall or NAT forgets an idle connection
     # shutdownDelay in sluice.yaml must be longer than `inter` times `fall`.
     default-server check check-ssl verify none inter 1s fall 2 rise 2 init-addr libc,none
-    # To pass on the clients' addresses, turn on this line and proxyProtocolFrom in sluice.yaml.
-    # default-server send-proxy-v2
+    # To pass on the clients' addresses, `sluice init --balancer` turns on the next line.
+    {off}default-server send-proxy-v2
 
 frontend kubernetes
     bind {bind}
@@ -102,6 +107,21 @@ pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<
         lines.splice(end..end, added);
     }
     Some(lines.join("\n") + "\n")
+}
+
+/// Turns on the PROXY protocol. `None` if the line for that is gone.
+pub(super) fn with_proxy_protocol(config: &str) -> Option<String> {
+    let config = config.replace("# default-server send-proxy", "default-server send-proxy");
+    let is_on = (config.lines().flat_map(words)).any(|word| word.starts_with("send-proxy"));
+    is_on.then_some(config)
+}
+
+/// The port for clients, which the operator may have changed.
+pub(super) fn bound_port(config: &str) -> Option<u16> {
+    let lines = config.lines();
+    let mut frontend = lines.skip_while(|line| !words(line).eq(["frontend", "kubernetes"]));
+    let bind = frontend.find(|line| words(line).next() == Some("bind"))?;
+    words(bind).nth(1)?.rsplit(':').next()?.parse().ok()
 }
 
 /// The words of a line before its comment.

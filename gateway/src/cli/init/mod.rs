@@ -4,6 +4,7 @@
 //! before any of them gets its final name.
 
 mod authorizers;
+mod balancers;
 mod bundles;
 mod client_cas;
 mod error;
@@ -59,6 +60,9 @@ pub(super) struct InitArgs {
     /// IP address or DNS name of a host that runs a replica; repeatable. With --renew, adds it
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = Host::parse)]
     replica: Vec<Host>,
+    /// IP address of a host that runs HAProxy, not a virtual IP; repeatable. Turns on the PROXY protocol. With --renew, adds it
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = balancers::parse)]
+    balancer: Vec<std::net::IpAddr>,
     /// Where the gateway listens for Kubernetes clients
     #[arg(long, value_name = "IP:PORT", default_value = ":8443")]
     listen: ListenAddress,
@@ -133,6 +137,7 @@ pub(super) fn run(args: &InitArgs) -> ExitCode {
 
 async fn init(args: &InitArgs) -> Result<String, InitError> {
     pki::check_names(args)?;
+    Box::pin(balancers::refuse_nodes(args)).await?;
     if args.renew {
         return renew::renew(args);
     }
@@ -161,6 +166,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
             render::admin_kubeconfig(args),
         )],
     });
+    survey.notes.extend(balancers::add(args, &mut files)?);
     let policy = crate::live::admission::manifest(!args.observe);
     files.push(File::public("admission.yaml", policy));
     let mut staged = Staged::new(&args.out, args.force)?;

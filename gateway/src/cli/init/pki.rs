@@ -306,10 +306,11 @@ pub(super) fn leaf(
     Ok(params)
 }
 
-/// The names of `--san` and `--replica`.
+/// The names of `--san`, `--replica` and `--balancer`.
 pub(super) fn given_names(args: &InitArgs) -> impl Iterator<Item = String> {
     let replicas = args.replica.iter().map(ToString::to_string);
-    args.san.iter().cloned().chain(replicas)
+    let balancers = args.balancer.iter().map(ToString::to_string);
+    args.san.iter().cloned().chain(replicas).chain(balancers)
 }
 
 /// The names under which a listener may be reached.

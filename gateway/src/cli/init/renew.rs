@@ -80,6 +80,11 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     if !args.replica.is_empty() {
         files.extend(replicas::add(args)?);
     }
+    if let Some(note) = super::balancers::add(args, &mut files)? {
+        report += &format!(
+            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml, and HAProxy has this haproxy.cfg.\n"
+        );
+    }
     let changed_cas: Vec<_> = servers.file().into_iter().chain(clients.file()).collect();
     if files.is_empty() && changed_cas.is_empty() {
         return Err(InitError::NothingRenewed { report });

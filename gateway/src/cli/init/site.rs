@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 /// A file, by its path below the output directory.
 pub(super) struct File {
-    name: String,
-    bytes: Vec<u8>,
+    pub(super) name: String,
+    pub(super) bytes: Vec<u8>,
     mode: u32,
 }
 

@@ -1,0 +1,95 @@
+//! `init --balancer`, with a real apiserver and HAProxy.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+use sluice_e2e::namespace::in_namespace;
+use sluice_e2e::process::Process;
+use sluice_e2e::sluice::binary;
+
+use super::nodes::contains;
+use super::plane::K3sLikeCluster;
+
+const INIT: &str = "init --ca-cert cluster-ca.crt --ca-key cluster-ca.key \
+    --client-ca-cert client-ca.crt --client-ca-key client-ca.key --replica 127.0.0.1";
+
+const RULE: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: {name: agent}
+spec:
+  cluster: '*'
+  rules: [{name: watches, match: {users: [bob]}, longRunning: {max: 1, key: [sourceAddress]}}]
+";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs haproxy and a network namespace; `make test` runs it where it has them"]
+async fn status_follows_a_request_through_the_balancer() {
+    if !in_namespace() {
+        return;
+    }
+    let plane = K3sLikeCluster::start().await;
+    plane.sluice(INIT, 0);
+    a_node_is_no_balancer_for_a_published_service(&plane).await;
+    fs::write(plane.path("site/rules/agent.yaml"), RULE).unwrap();
+    let check = || plane.sluice("check --config site/sluice.yaml", 0);
+    contains(&check(), &["warning: agent/watches: behind a balancer"]);
+    plane.copy("site/haproxy.cfg", "plain.cfg");
+    plane.sluice(&format!("{INIT} --renew --balancer 127.0.0.1"), 0);
+    assert!(!check().contains("PROXY"));
+
+    plane.kubectl(&format!(
+        "apply -f {}",
+        plane.path("site/rbac.yaml").display()
+    ));
+    let dir = plane.dir.path();
+    let mut run = Command::new(binary());
+    run.args(["run", "--config=site/sluice.yaml"])
+        .current_dir(dir);
+    let _gateway = Process::start("gateway", dir, &mut run);
+    let haproxy = |file| {
+        Process::start(
+            "haproxy",
+            dir,
+            Command::new("haproxy")
+                .args(["-db", "-f", file])
+                .current_dir(dir),
+        )
+    };
+    let balancer = haproxy("site/haproxy.cfg");
+    contains(
+        &plane.sluice("status --wait", 0),
+        &["127.0.0.1:7443 reaches a replica"],
+    );
+    drop(balancer);
+    contains(&plane.sluice("status", 1), &["! Balancers:", "refused"]);
+    let _without_header = haproxy("plain.cfg");
+    contains(
+        &plane.sluice("status --wait=2s", 1),
+        &["! Balancers:", "proxyProtocolFrom"],
+    );
+}
+
+async fn a_node_is_no_balancer_for_a_published_service(plane: &K3sLikeCluster) {
+    let addresses = json!([{"type": "InternalIP", "address": "10.0.0.8"}]);
+    let node = json!({"metadata": {"name": "worker"}, "status": {"addresses": addresses}});
+    let created = plane
+        .apiserver
+        .direct
+        .once("POST", "/api/v1/nodes", node.to_string());
+    assert_eq!(created.await.unwrap().status, 201);
+    plane.sluice(&format!("{INIT} --out published --balancer 10.0.0.7"), 0);
+    let config = plane
+        .read("published/sluice.yaml")
+        .replace("# kubernetesService", "kubernetesService");
+    fs::write(plane.path("published/sluice.yaml"), config).unwrap();
+    for options in ["--out new --publish-service", "--out published --renew"] {
+        let printed = plane.sluice(&format!("{INIT} {options} --balancer 10.0.0.8"), 1);
+        contains(&printed, &[r#"10.0.0.8 is the node "worker""#]);
+    }
+    plane.sluice(
+        &format!("{INIT} --out published --renew --balancer 10.0.0.9"),
+        0,
+    );
+}

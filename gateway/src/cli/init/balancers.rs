@@ -1,0 +1,139 @@
+//! `init --balancer`: turns on the PROXY protocol in HAProxy and the replicas, and names the
+//! balancers for `sluice status`. It edits the files last, so a new and a renewed site share one path.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use sluice_config::{Network, load_process};
+use sluice_ctl::kubeconfig::{Balancers, KubeconfigTarget};
+use sluice_kube::{Collection, Encoding, Pages, Path};
+
+use super::error::InitError;
+use super::render::ADMIN_KUBECONFIG;
+use super::site::File;
+use super::{InitArgs, haproxy, pki};
+use crate::direct_api::{Api, items, text};
+use crate::live::certificates;
+
+const CONFIG: &str = "sluice.yaml";
+const KEY: &str = "proxyProtocolFrom";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BalancerError {
+    #[error(
+        "expected the IP address from which HAProxy connects to the replicas; give DNS names and virtual IPs to --san"
+    )]
+    InvalidAddress,
+    #[error("--balancer needs the site's haproxy.cfg; add --replica for every host")]
+    NoReplicas,
+    #[error(
+        "the balancer {0} is the node {1:?}, whose pods could not reach the kubernetes Service without a PROXY header; run HAProxy on another host, or do without --balancer or --publish-service"
+    )]
+    IsNode(IpAddr, String),
+    #[error("cannot tell whether a balancer is a node, which a published Service rules out: {0}")]
+    Nodes(#[from] sluice_kube::Error),
+    #[error("{} needs {}; add that, and repeat this command", .0.display(), .1)]
+    Lacks(PathBuf, &'static str),
+}
+
+pub(super) fn parse(text: &str) -> Result<IpAddr, BalancerError> {
+    let host = super::Host::parse(text).ok();
+    let address = host.and_then(|host| host.to_string().parse().ok());
+    address.ok_or(BalancerError::InvalidAddress)
+}
+
+/// Pods reach a published replica directly, and often from their node's address.
+pub(super) async fn refuse_nodes(args: &InitArgs) -> Result<(), InitError> {
+    let site = load_process(&args.out.join(CONFIG));
+    let is_published = args.renew && site.map_or(true, |site| site.kubernetes_service.is_some());
+    if args.balancer.is_empty() || !(args.publish_service || is_published) {
+        return Ok(());
+    }
+    let files = args.kubeconfig.as_deref();
+    let target = KubeconfigTarget::load(files, args.context.as_deref(), args.ca_cert.as_deref())?;
+    Ok(check_nodes(&Api::over(target.connect()?), &args.balancer).await?)
+}
+
+async fn check_nodes(api: &Api, balancers: &[IpAddr]) -> Result<(), BalancerError> {
+    let nodes = Collection::new(Path::fixed("/api/v1/nodes"), Encoding::Json);
+    let mut pages = Pages::new(nodes);
+    let mut page_size = 100;
+    while let Some(page) = pages.next_fitting(|_| api.client(), &mut page_size).await? {
+        for node in &page.list.items {
+            let node = sluice_core::json::read(node);
+            let node = node.map_err(|error| sluice_kube::Error::Malformed(error.into()))?;
+            let entries = items(&node, "/status/addresses").iter();
+            let mut addresses = entries.filter_map(|entry| parse(text(entry, "/address")).ok());
+            if let Some(address) = addresses.find(|address| balancers.contains(address)) {
+                let name = text(&node, "/metadata/name").to_owned();
+                return Err(BalancerError::IsNode(address, name));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Edits `files`, or else the site's existing ones. Returns a note to print.
+pub(super) fn add(args: &InitArgs, files: &mut Vec<File>) -> Result<Option<String>, BalancerError> {
+    let read = |name: &str| match files.iter().find(|file| file.name == name) {
+        Some(file) => String::from_utf8(file.bytes.clone()).ok(),
+        None if args.renew => fs::read_to_string(args.out.join(name)).ok(),
+        None => None,
+    };
+    if args.balancer.is_empty() {
+        return Ok(None);
+    }
+    let lacks = |name: &str, what| BalancerError::Lacks(args.out.join(name), what);
+    let balancer = read(haproxy::FILE).ok_or(BalancerError::NoReplicas)?;
+    let port = haproxy::bound_port(&balancer)
+        .ok_or_else(|| lacks(haproxy::FILE, "`bind :PORT` in `frontend kubernetes`"))?;
+    let balancer = haproxy::with_proxy_protocol(&balancer)
+        .ok_or_else(|| lacks(haproxy::FILE, "`default-server send-proxy-v2`"))?;
+    let config = (read(CONFIG).and_then(|text| with_addresses(&text, &args.balancer)))
+        .ok_or_else(|| lacks(CONFIG, "each balancer in listen.proxyProtocolFrom"))?;
+    let mut named = verification(read).ok_or_else(|| lacks("tls/server.crt", "a host name"))?;
+    named.addresses = Vec::from_iter(args.balancer.iter().map(|ip| SocketAddr::new(*ip, port)));
+    let kubeconfig = (read(ADMIN_KUBECONFIG).and_then(|text| named.add_to(&text)))
+        .ok_or_else(|| lacks(ADMIN_KUBECONFIG, "a valid cluster named sluice-admin"))?;
+    files.retain(|file| ![CONFIG, haproxy::FILE, ADMIN_KUBECONFIG].contains(&&*file.name));
+    files.push(File::public(CONFIG, config));
+    files.push(File::public(haproxy::FILE, balancer));
+    files.push(File::secret(ADMIN_KUBECONFIG, kubeconfig));
+    let note = "the replicas require a PROXY header from a balancer's address, so nothing else on that host can use their client port directly";
+    Ok(Some(note.to_owned()))
+}
+
+/// How `status` verifies the serving certificate. One from an unknown CA is trusted as it is.
+fn verification(read: impl Fn(&str) -> Option<String>) -> Option<Balancers> {
+    let parse = |name: &str| certificates::parse(read(name).unwrap_or_default().as_bytes());
+    let chain = parse("tls/server.crt");
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    let mut files = ["tls/server-ca.crt", "tls/cluster-ca.crt"].into_iter();
+    let issuer = files.find(|name| parse(name).iter().any(|ca| pki::has_signed(ca, &leaf)));
+    let mut balancers = Balancers::default();
+    balancers.certificate_authority = issuer.unwrap_or("tls/server.crt").into();
+    balancers.tls_server_name = pki::names_in(&leaf).first()?.replace('*', "sluice");
+    Some(balancers)
+}
+
+/// Changes one line, so that comments stay. `None` unless the result means exactly what it should.
+fn with_addresses(config: &str, balancers: &[IpAddr]) -> Option<String> {
+    let mut expected: Value = serde_saphyr::from_str(config).ok()?;
+    let listen = expected.get_mut("listen")?.as_object_mut()?;
+    let listed = listen.entry(KEY).or_insert(json!([])).as_array_mut()?;
+    for address in balancers {
+        let mut networks = (listed.iter()).filter_map(|old| old.as_str()?.parse::<Network>().ok());
+        if !networks.any(|network| network.get().contains(address)) {
+            listed.push(json!(address));
+        }
+    }
+    let setting = format!("  {KEY}: {}    # the load balancers\n", json!(listed));
+    let mut lines = Vec::from_iter(config.split_inclusive('\n'));
+    lines.retain(|line| !line.trim_start_matches([' ', '#']).starts_with(KEY));
+    let header = lines.iter().position(|line| line.starts_with("listen:"));
+    lines.insert(header.map_or(0, |index| index + 1), &setting);
+    let mut candidates = [config.to_owned(), lines.concat()].into_iter();
+    candidates.find(|text| serde_saphyr::from_str(text).is_ok_and(|read: Value| read == expected))
+}
