@@ -14,7 +14,7 @@ const memory = (feed) => feed.heldBytes + feed.historyBytes + feed.compressedByt
 /** @param {Feed} feed */
 function state(feed) {
   if (feed.state === 'ready') return badge('good', 'ready');
-  return badge(feed.state === 'loading' ? 'plain' : 'bad', feed.state);
+  return badge(['loading', 'unproven'].includes(feed.state) ? 'plain' : 'bad', feed.state);
 }
 
 export function Cache() {

@@ -12,6 +12,7 @@ use sluice_kube::{Collection, Encoding, Pages, Path};
 
 use super::error::InitError;
 use super::render::ADMIN_KUBECONFIG;
+use super::replicas::ReplicaError;
 use super::site::File;
 use super::{InitArgs, haproxy, pki};
 use crate::direct_api::{Api, items, text};
@@ -46,14 +47,18 @@ pub(super) fn parse(text: &str) -> Result<IpAddr, BalancerError> {
 
 /// Pods reach a published replica directly, and often from their node's address.
 pub(super) async fn refuse_nodes(args: &InitArgs) -> Result<(), InitError> {
-    let site = load_process(&args.out.join(CONFIG));
-    let is_published = args.renew && site.map_or(true, |site| site.kubernetes_service.is_some());
-    if args.balancer.is_empty() || !(args.publish_service || is_published) {
+    if args.balancer.is_empty() || !is_published(args)? {
         return Ok(());
     }
     let files = args.kubeconfig.as_deref();
     let target = KubeconfigTarget::load(files, args.context.as_deref(), args.ca_cert.as_deref())?;
     Ok(check_nodes(&Api::over(target.connect()?), &args.balancer).await?)
+}
+
+fn is_published(args: &InitArgs) -> Result<bool, ReplicaError> {
+    let site = args.renew.then(|| load_process(&args.out.join(CONFIG)));
+    let site = (site.transpose()).map_err(|errors| ReplicaError::InvalidSite(errors.render()))?;
+    Ok(args.publish_service || site.is_some_and(|site| site.kubernetes_service.is_some()))
 }
 
 async fn check_nodes(api: &Api, balancers: &[IpAddr]) -> Result<(), BalancerError> {
@@ -110,8 +115,10 @@ fn verification(read: impl Fn(&str) -> Option<String>) -> Option<Balancers> {
     let parse = |name: &str| certificates::parse(read(name).unwrap_or_default().as_bytes());
     let chain = parse("tls/server.crt");
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    let (_, top) = x509_parser::parse_x509_certificate(chain.last()?).ok()?;
+    let is_issuer = |ca| pki::has_signed(&ca, &leaf) || pki::has_signed(&ca, &top);
     let mut files = ["tls/server-ca.crt", "tls/cluster-ca.crt"].into_iter();
-    let issuer = files.find(|name| parse(name).iter().any(|ca| pki::has_signed(ca, &leaf)));
+    let issuer = files.find(|name| parse(name).into_iter().any(is_issuer));
     let mut balancers = Balancers::default();
     balancers.certificate_authority = issuer.unwrap_or("tls/server.crt").into();
     balancers.tls_server_name = pki::names_in(&leaf).first()?.replace('*', "sluice");
