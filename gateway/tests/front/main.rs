@@ -37,6 +37,7 @@ mod http2;
 mod identity;
 mod kubegateway;
 mod listening;
+mod mixed_versions;
 mod pipeline;
 mod readiness;
 mod secure;

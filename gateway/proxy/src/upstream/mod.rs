@@ -21,6 +21,7 @@ mod quota;
 mod retry_budget;
 mod spec;
 mod transport;
+mod unserved;
 mod view;
 
 pub use balance::drain::EndpointUse;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use sluice_core::body::{Body, BodyError};
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
@@ -14,6 +14,7 @@ use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use super::call::{Call, CallError, Opened, Reading};
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
+use super::unserved::is_unserved;
 
 /// In a response's extensions: the endpoint that sent it.
 #[derive(Clone)]
@@ -49,13 +50,17 @@ impl From<CallError> for Error {
 impl Transport for Cluster {
     fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
         Box::pin(async move {
+            let is_read = request.method() == Method::GET;
             // An attempt includes its body, so a response that breaks off is retried too.
             let reading = options.body_bytes_max.map(Reading::UpTo);
             let call = call(request, options, reading.unwrap_or(Reading::AsItComes))?;
-            let opened = self.within(options.timeout, &call).await?;
+            let mut opened = self.within(options.timeout, &call).await?;
             let Some(limit) = options.body_bytes_max else {
                 return Ok(streamed(opened));
             };
+            if is_read && is_unserved(&opened) {
+                opened = Box::pin(self.read_elsewhere(&call, opened)).await?;
+            }
             let body = match opened.body.collect_up_to(limit).await {
                 Ok(body) => body,
                 Err(_) if !opened.status.is_success() => Bytes::new(),
