@@ -51,6 +51,7 @@ impl Rig {
             apiserver_flags: &[
                 &format!("--admission-control-config-file={}", admission.display()),
                 "--disable-admission-plugins=ServiceAccount",
+                "--feature-gates=CBORServingAndStorage=true",
             ],
             ..StackOptions::default()
         };
@@ -277,6 +278,7 @@ async fn deletions_are_saved() {
     let mut rig = Rig::start().await;
     an_object_is_saved_as_it_was(&rig).await;
     dry_runs_and_failures_leave_nothing(&rig).await;
+    only_a_real_deletion_in_cbor_is_saved(&rig).await;
     controllers_cost_no_read_for_pods_and_join_their_cause(&rig).await;
     a_collection_is_saved_by_its_selector(&rig).await;
     secrets_are_encrypted_or_listed(&rig).await;
@@ -351,6 +353,42 @@ async fn dry_runs_and_failures_leave_nothing(rig: &Rig) {
     // A body replaces the query, so this one is real.
     assert_eq!(send(&fay, "DELETE", &dry_run, "{}").await.status, 200);
     assert_eq!(rig.saved_by("fay").await, ["ConfigMap/stays"]);
+}
+
+async fn only_a_real_deletion_in_cbor_is_saved(rig: &Rig) {
+    let cora = rig.person("cora");
+    rig.config_map("cbor", 1).await;
+    let connection = cora.http2().await.unwrap();
+    let cases: [(&[u8], bool, usize); 6] = [
+        // As client-go writes it, and with text strings and indefinite lengths.
+        (
+            b"\xd9\xd9\xf7\xa3\x44kind\x4dDeleteOptions\x46dryRun\x81\x43All\x4aapiVersion\x42v1",
+            true,
+            0,
+        ),
+        (b"\xbf\x66dryRun\x9f\x63All\xff\xff", true, 0),
+        // A duplicate key, a huge length and deep nesting.
+        (b"\xa2\x46dryRun\x81\x43All\x66dryRun\x80", false, 0),
+        (b"\xbb\x7f\xff\xff\xff\xff\xff\xff\xff", false, 0),
+        (&[0x81; 16_000], false, 0),
+        (
+            b"\xd9\xd9\xf7\xa2\x46DryRun\x81\x43All\x46dryRun\x80",
+            true,
+            1,
+        ),
+    ];
+    for (index, (body, is_valid, saved)) in cases.into_iter().enumerate() {
+        let request = cora.request("DELETE", &format!("{MAPS}/cbor?dryRun=All"));
+        let request = request.header("content-type", "application/cbor");
+        let request = request.body(body.to_vec().into()).unwrap();
+        let response = connection.exchange(request).await.unwrap();
+        assert_eq!(
+            response.status.is_success(),
+            is_valid,
+            "case {index}: {response:?}"
+        );
+        assert_eq!(rig.saved_by("cora").await.len(), saved, "case {index}");
+    }
 }
 
 async fn controllers_cost_no_read_for_pods_and_join_their_cause(rig: &Rig) {
