@@ -1,8 +1,9 @@
 //! Reads the owner references that lead from data to some owners.
 //!
 //! The API has no index by owner, so this lists the metadata of the kinds that hold data, then of the
-//! kinds that own those, and so on. Only for the objects of a CRD does it list every resource. It reads
-//! from the apiserver's cache, since the garbage collector's view is no newer.
+//! kinds that own those, and so on, and last the rest of the owners' API group. Only for the objects of
+//! a CRD does it list every resource. It reads from the apiserver's cache, since the garbage collector's
+//! view is no newer.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -159,14 +160,15 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The resources that are not listed yet, and own what is. For a CRD, all that are not listed.
+    /// The resources that are not listed yet, and own what is; after those, the rest of the target's
+    /// group. For a CRD, all that are not listed.
     async fn next_resources(&self, found: &mut Found) -> Vec<Resource> {
         let wants_all = self.owners.target_kind.is_none();
-        let groups: HashSet<Key> = found.owner_kinds.iter().map(|(group, _)| *group).collect();
+        let own_group = &self.job.deletion.target.resource.group;
+        let mut groups: HashSet<Key> = found.owner_kinds.iter().map(|(group, _)| *group).collect();
+        groups.insert(Key::of(own_group.as_str()));
         let mut resources = Vec::new();
-        if groups.is_empty() && !wants_all {
-            return resources;
-        }
+        let mut siblings = Vec::new();
         let wants_group = |group: &str| wants_all || groups.contains(&Key::of(group));
         let discovery = self
             .job
@@ -192,11 +194,19 @@ impl Search<'_> {
             // A namespaced object cannot own one that is not.
             let can_depend = stored.is_namespaced || self.owners.is_cluster_scoped();
             let is_listed = |list: &Listed| list.resource.id() == resource.id();
-            if is_wanted && can_depend && !is_too_large && !found.lists.iter().any(is_listed) {
+            let is_open = can_depend && !is_too_large && !found.lists.iter().any(is_listed);
+            if is_open && is_wanted {
                 resources.push(resource);
+            } else if is_open && resource.group == *own_group {
+                siblings.push(resource);
             }
         }
-        resources
+        // A large or slow group must not use up the time for finding data.
+        if resources.is_empty() {
+            siblings
+        } else {
+            resources
+        }
     }
 
     async fn list(&self, mut resources: Vec<Resource>, found: &mut Found) {

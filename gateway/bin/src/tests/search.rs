@@ -14,10 +14,13 @@ async fn delete(rig: &Rig, user: &str, kind: &str, name: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_data_and_the_kinds_above_it_are_listed() {
+async fn only_data_the_kinds_above_it_and_the_own_group_are_listed() {
     let rig = Rig::new();
     let lists = delete(&rig, "jane", "Route", "web").await;
-    assert_eq!(lists, ["configmaps", "persistentvolumeclaims", "secrets"]);
+    assert_eq!(
+        lists.join(" "),
+        "configmaps disks machines persistentvolumeclaims routes secrets"
+    );
 
     rig.create(CLAIM, "data", Some(("StatefulSet", "db")), json!({}));
     rig.create(
@@ -39,7 +42,7 @@ async fn only_data_and_the_kinds_above_it_are_listed() {
     rig.create("Machine", "right", Some(("Disk", "left")), json!({}));
     assert_eq!(
         delete(&rig, "jane", "Machine", "vm").await.join(" "),
-        "configmaps controllerrevisions disks machines persistentvolumeclaims secrets serviceaccounts statefulsets"
+        "configmaps controllerrevisions disks machines persistentvolumeclaims routes secrets serviceaccounts statefulsets"
     );
     assert_eq!(rig.saved_and_missing(), (7, 0));
 }
@@ -64,4 +67,16 @@ async fn a_controller_repeats_a_large_search_only_for_a_kind_that_owns_data() {
     assert!(searches(CONTROLLER, "e").await);
     assert!(searches(CONTROLLER, "f").await);
     assert_eq!(rig.saved_and_missing(), (7, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn dependents_in_the_own_group_are_saved_although_they_hold_no_data() {
+    let rig = Rig::new();
+    rig.create("Disk", "child", Some(("Machine", "vm")), json!({}));
+    rig.create("Route", "grandchild", Some(("Disk", "child")), json!({}));
+    rig.create("Route", "other", Some(("Tenant", "acme")), json!({}));
+    delete(&rig, CONTROLLER, "Machine", "vm").await;
+    assert_eq!(rig.saved_and_missing(), (3, 0));
+    delete(&rig, "jane", "Tenant", "acme").await;
+    assert_eq!(rig.saved_and_missing(), (5, 0));
 }
