@@ -65,7 +65,6 @@ async fn deletions_are_undone_with_one_command() {
         timed(workloads::the_claim_of_a_scale_down_comes_back(c)),
         timed(custom::an_owner_has_its_secret_and_the_operator_decides_about_runs(c)),
         timed(custom::a_machine_has_its_disk(c)),
-        timed(custom::nothing_is_written_while_finalizers_are_pending(c)),
         timed(custom::a_tenant_has_its_namespaces(c)),
         timed(incomplete::a_partly_saved_namespace_is_a_failure(c)),
         timed(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
@@ -75,6 +74,8 @@ async fn deletions_are_undone_with_one_command() {
         timed(commands::the_manual_works_in_order(c)),
         timed(commands::another_cluster_is_refused_and_format_one_restores(c)),
     );
+    // Its pending finalizers would stop the restores of workloads above.
+    timed(custom::nothing_is_written_while_finalizers_are_pending(c)).await;
     println!("past the gateway: done after {:.1?}", started.elapsed());
 
     tokio::join!(
@@ -82,6 +83,10 @@ async fn deletions_are_undone_with_one_command() {
         timed(commands::a_caller_without_a_name_has_a_batch(c))
     );
     timed(custom::an_incomplete_search_is_a_failure(c)).await;
+    timed(custom::a_workload_waits_for_finalizers_that_were_not_saved(
+        c,
+    ))
+    .await;
     // In full, twice the interval at which the garbage collector discovers resources.
     tokio::time::sleep(Duration::from_secs(scale(0, 60))).await;
     for restored in [release, shop, widgets, files, market, gadgets] {

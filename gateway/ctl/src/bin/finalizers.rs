@@ -1,4 +1,4 @@
-//! Stops a restore while saved custom resources wait for their finalizers.
+//! Stops a restore while custom resources wait for their finalizers.
 //!
 //! What such an object manages survives for as long as its operator is gone. Nothing says which
 //! Deployment, role or Secret brings that operator back, so no write is safe.
@@ -12,6 +12,7 @@ use sluice_kube::fields::strings;
 use super::batch::{Entry, Key};
 use super::plan::{CRD, NAMESPACE, Plan, is_custom};
 use super::prepare::{Skip, is_terminating};
+use super::references::POD_SPECS;
 use super::report::{Failure, Item, Report, RestoreOutcome};
 use super::session::Session;
 use super::step::CONCURRENCY;
@@ -20,7 +21,8 @@ const STEPS: &str = "\
 Nothing is restored while custom resources wait for their finalizers: a restored operator would run them, and could erase data that has survived.
   1. Keep their operator stopped. If a volume below is about to be erased, patch that first.
   2. Run the command beside each object. It keeps what the object owns, unless its namespace is being deleted.
-  3. Repeat the restore.";
+     If an object has no command and you are restoring its operator, add the ID from `sluice bin list --name NAME`, or save it and remove its finalizers.
+  3. Repeat the restore. If the remaining objects belong to other operators, add --ignore-unrelated-finalizers.";
 
 /// Without the garbage collector's, which no restore sets off.
 fn operator_finalizers(object: &Value) -> Vec<&str> {
@@ -61,7 +63,7 @@ pub(super) async fn find_pending(
             containers.contains(&&entry.key.namespace) || containers.contains(&&definition(entry));
         let failure = match live {
             Ok(Some(live)) if is_terminating(&live) || loses_container => {
-                removal_command(entry, &live).map(Failure::Finalizing)
+                removal_command(&entry.key, &entry.record.resource, &live).map(Failure::Finalizing)
             }
             Ok(_) => None,
             Err(error) => Some(Failure::FinalizersUnknown(error)),
@@ -69,6 +71,19 @@ pub(super) async fn find_pending(
         pending.extend(failure.map(|failure| (entry.key.clone(), failure)));
     }
     pending
+}
+
+/// Whether the plan has an object with a pod spec that `report` does not show as skipped or created.
+pub(super) fn starts_workload(plan: &Plan, report: &Report) -> bool {
+    plan.steps().any(|step| {
+        let is_settled = report.items.get(&step.entry.key).is_some_and(|item| {
+            matches!(item.outcome, RestoreOutcome::Skipped(_))
+                || (item.is_written() && !report.is_dry_run)
+        });
+        let saved = step.entry.object().unwrap_or_default();
+        let mut specs = POD_SPECS.iter().filter_map(|path| saved.pointer(path));
+        step.skip.is_none() && !is_settled && specs.any(|spec| spec.get("containers").is_some())
+    })
 }
 
 /// Returns whether the restore must stop, and then leaves only failures in its `preview`.
@@ -79,7 +94,7 @@ pub(super) fn stop_restore(
     preview: &mut Report,
 ) -> bool {
     // An unreadable object can be left out, because its API may need the rest of the batch.
-    let is_waiting = |failure: &Failure| matches!(failure, Failure::Finalizing(_));
+    let is_waiting = |failure: &Failure| !matches!(failure, Failure::FinalizersUnknown(_));
     let mut wanted = plan
         .steps()
         .filter(|step| step.skip != Some(Skip::Declined));
@@ -101,7 +116,7 @@ pub(super) fn stop_restore(
 }
 
 /// Removes an object without its operator and keeps its dependents; `None` if it waits for no operator.
-pub(super) fn removal_command(entry: &Entry, live: &Value) -> Option<String> {
+pub(super) fn removal_command(key: &Key, plural: &str, live: &Value) -> Option<String> {
     // One by one, because the deletion appends the finalizer `orphan`, which must stay.
     let (first, mut patch) = ("/metadata/finalizers/0", Vec::new());
     for name in operator_finalizers(live) {
@@ -109,9 +124,9 @@ pub(super) fn removal_command(entry: &Entry, live: &Value) -> Option<String> {
         patch.push(json!({"op": "remove", "path": first}));
     }
     let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
-    let mut object = quote(&format!("{}/{}", definition(entry), entry.key.name));
-    if !entry.key.namespace.is_empty() {
-        object += &format!(" -n {}", quote(&entry.key.namespace));
+    let mut object = quote(&format!("{plural}.{}/{}", key.group, key.name));
+    if !key.namespace.is_empty() {
+        object += &format!(" -n {}", quote(&key.namespace));
     }
     (!patch.is_empty()).then(|| {
         let patch = quote(&json!(patch).to_string());

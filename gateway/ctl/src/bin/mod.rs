@@ -26,6 +26,7 @@ mod service;
 mod session;
 mod startup;
 mod step;
+mod terminating;
 mod volume;
 
 #[cfg(test)]
@@ -156,6 +157,10 @@ struct RestoreArgs {
     /// Restore even if --target is not known to be the cluster in which the objects were deleted.
     #[arg(long)]
     any_cluster: bool,
+    /// Restore workloads although custom resources that do not belong to the batches wait for
+    /// their finalizers. Use it only if no restored workload is their operator.
+    #[arg(long)]
+    ignore_unrelated_finalizers: bool,
     /// How long to wait without progress, such as for a namespace that is still terminating.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = TimeSpan::from_str.map(TimeSpan::get))]
     timeout: Duration,
@@ -181,6 +186,8 @@ pub(super) enum BinError {
     Undecided,
     #[error("--target: {}", printable(&.0.to_string()))]
     Target(#[from] session::ConnectError),
+    #[error("cannot list the API groups to look for pending finalizers: {}", printable(&.0.to_string()))]
+    Discovery(sluice_kube::Error),
     #[error("{0} of the objects could not be restored; fix the causes and repeat the command")]
     Incomplete(usize),
     #[error("not everything is as it was; see \"Needs attention\" for the next steps")]

@@ -19,7 +19,7 @@ use super::report::{Failure, Item, Note, RestoreOutcome};
 use super::step::{CONCURRENCY, Run};
 
 /// Fits the response limit even if each object has the most annotations that are allowed.
-const PAGE_ITEMS: usize = 200;
+pub(super) const PAGE_ITEMS: usize = 200;
 
 /// The owner is in the dependent's namespace or in none; a reference does not say which.
 pub(super) fn keys(reference: &Value, namespace: &str) -> [Key; 2] {

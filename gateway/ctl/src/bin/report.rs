@@ -147,6 +147,8 @@ pub(super) enum Failure {
     Terminating(String),
     #[error("it waits for its finalizers; to remove it without their clean-up, run: {0}")]
     Finalizing(String),
+    #[error("it waits for its finalizers, and is not known to belong to the batch (API group {0})")]
+    OtherFinalizing(String),
     #[error(
         "cannot check whether it waits for its finalizers ({0}); --skip-kind restores the rest without that check"
     )]

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use sluice_core::runtime::clock;
 use sluice_migrate::Report as _;
 
-use super::batch::Key;
+use super::batch::{Entry, Key};
 use super::dry_run::Permissions;
 use super::kinds::Choices;
 use super::owners::Lookups;
@@ -19,6 +19,7 @@ use super::prepare::Skip;
 use super::report::{self, Failure, Item, Note, Report, RestoreOutcome};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
+use super::terminating::FinalizerSearch;
 use super::{BinError, RestoreArgs, batch, controllers, finalizers, helm, identity, startup};
 use crate::fleet::Fleet;
 
@@ -36,9 +37,11 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     if !args.any_cluster {
         Box::pin(identity::require_same(&session, &entries)).await?;
     }
-    let pending = Box::pin(finalizers::find_pending(&session, &entries)).await;
+    let mut pending = Box::pin(finalizers::find_pending(&session, &entries)).await;
+    let search = FinalizerSearch::new(&entries, args.ignore_unrelated_finalizers);
     let mut plan = Plan::new(entries, only, &choices);
     let mut preview = Box::pin(preview(&session, &plan)).await;
+    pending.extend(Box::pin(search.run(&session, &plan, &preview)).await?);
     if finalizers::stop_restore(&session, &plan, pending, &mut preview) {
         preview.is_dry_run = args.dry_run;
         return Ok(preview);
@@ -62,15 +65,8 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         }
         // The cascade may not have ended when the batches were read.
         tokio::time::sleep(QUIET).await;
-        let grown = async {
-            let before = std::mem::replace(&mut size, batch::size(fleet, ids).await?);
-            match size > before {
-                true => batch::read(fleet, ids).await.map(Some),
-                false => Ok(None),
-            }
-        };
         let is_late = clock::since(*first_ended.get_or_insert_with(clock::now)) > args.timeout;
-        match Box::pin(grown).await {
+        match Box::pin(read_if_grown(fleet, ids, &mut size)).await {
             Ok(Some(all)) if !is_late => plan = Plan::new(all, only, &choices),
             Ok(None) => break,
             Ok(Some(_)) => {
@@ -82,6 +78,11 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
                 break;
             }
         }
+        let pending = Box::pin(search.run(&session, &plan, &report)).await;
+        if !pending.is_ok_and(|objects| objects.is_empty()) {
+            report.warning = Some("a workload deleted late could run finalizers".to_owned());
+            break;
+        }
         let title = "The garbage collector has deleted more:";
         announce(&session, &plan, &report, title);
     }
@@ -92,6 +93,18 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         Box::pin(startup::wait_for_pods(&session, &plan, &mut report)).await;
     }
     Ok(report)
+}
+
+async fn read_if_grown(
+    fleet: &Fleet,
+    ids: &[String],
+    size: &mut u64,
+) -> Result<Option<Vec<Entry>>, BinError> {
+    let before = std::mem::replace(size, batch::size(fleet, ids).await?);
+    if *size <= before {
+        return Ok(None);
+    }
+    batch::read(fleet, ids).await.map(Some)
 }
 
 /// The waves of the steps that have no result in `report`.

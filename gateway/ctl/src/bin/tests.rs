@@ -8,6 +8,7 @@ use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
+use super::terminating::{FinalizerSearch, Terminating};
 use super::{BinError, controllers, finalizers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
@@ -437,10 +438,82 @@ fn a_controller_is_named_unless_it_only_finished_a_cascade() {
 fn only_an_operators_finalizers_are_removed_and_names_stay_text() {
     let saved = entries(&[line("a.io/Widget//it's", &[], json!({}))]);
     let command = |names: &[&str]| {
-        finalizers::removal_command(&saved[0], &json!({"metadata": {"finalizers": names}}))
+        finalizers::removal_command(
+            &saved[0].key,
+            "widgets",
+            &json!({"metadata": {"finalizers": names}}),
+        )
     };
     assert_eq!(command(&["foregroundDeletion"]), None);
     let command = command(&["a.io/disk", "orphan"]).unwrap();
     assert!(command.starts_with(r"kubectl delete 'widgets.a.io/it'\''s' --cascade=orphan"));
     assert_eq!(command.matches("remove").count(), 1);
+}
+
+#[test]
+fn recent_finalizers_stop_a_restore_and_only_related_ones_get_a_command() {
+    let saved = [("later", "12:30"), ("saved", "12:00")].map(|(name, time)| {
+        let mut entry = line(&format!("a.io/Set/n/{name}"), &[], json!({}));
+        entry["object"]["metadata"]["uid"] = json!(name);
+        entry["time"] = json!(format!("2026-03-01T{time}:00Z"));
+        entry
+    });
+    let mut objects = Terminating::new();
+    for (name, owner, finalizer, time) in [
+        ("saved", "none", "a.io/disk", "12:00:00"),
+        ("middle", "saved", "foregroundDeletion", "12:00:01"),
+        ("grandchild", "middle", "a.io/disk", "09:00:00"),
+        ("recent", "none", "a.io/disk", "11:50:00"),
+        ("old", "none", "a.io/disk", "11:49:59"),
+    ] {
+        let live = json!({"metadata": {
+            "uid": name, "ownerReferences": [{"uid": owner}], "finalizers": [finalizer],
+            "deletionTimestamp": format!("2026-03-01T{time}Z"),
+        }});
+        objects.insert(
+            Key::new("a.io", "Set", "n", name),
+            ("sets".to_owned(), live),
+        );
+    }
+    let related = [("grandchild", true), ("saved", true)];
+    let all = [("grandchild", true), ("recent", false), ("saved", true)];
+    for (ignores_unrelated, expected) in [(false, &all[..]), (true, &related[..])] {
+        let pending = FinalizerSearch::new(&entries(&saved), ignores_unrelated).pending(&objects);
+        let commands = pending
+            .iter()
+            .map(|(key, failure)| (&*key.name, failure.to_string().contains("kubectl")));
+        assert_eq!(Vec::from_iter(commands), expected);
+    }
+}
+
+#[test]
+fn only_a_workload_that_is_still_to_be_created_needs_the_search() {
+    let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
+    let lines = [
+        line("a.io/Rollout/n/web", &[], template),
+        line("/ConfigMap/n/a", &[], json!({})),
+    ];
+    let mut report = Report::default();
+    assert!(!finalizers::starts_workload(
+        &plan(&lines, &["ConfigMap/a"]),
+        &report
+    ));
+    let whole = plan(&lines, &[]);
+    assert!(finalizers::starts_workload(&whole, &report));
+    for (is_dry_run, outcome, expected) in [
+        (true, RestoreOutcome::Restored, true),
+        (true, RestoreOutcome::Skipped(Skip::Exists), false),
+        (false, RestoreOutcome::Restored, false),
+    ] {
+        let item = Item {
+            outcome,
+            uid: Some("new".to_owned()),
+            notes: Vec::new(),
+        };
+        report.is_dry_run = is_dry_run;
+        report
+            .items
+            .insert(Key::new("a.io", "Rollout", "n", "web"), item);
+        assert_eq!(finalizers::starts_workload(&whole, &report), expected);
+    }
 }

@@ -2,7 +2,7 @@
 
 use sluice_e2e::sluice::binary;
 
-use super::workloads::{RETAIN, register_dead_api, until_gone};
+use super::workloads::{RETAIN, register_dead_api, until_gone, workload};
 use super::*;
 
 const GROUP: &str = "ci.example.com";
@@ -237,7 +237,7 @@ pub(super) async fn nothing_is_written_while_finalizers_are_pending(cluster: &Cl
     survivors.assert_none_was_removed(cluster).await;
 }
 
-/// The API stays down, so this runs last.
+/// The API stays down, so this runs near the end.
 pub(super) async fn an_incomplete_search_is_a_failure(cluster: &Cluster) {
     let operator = Operator::new(cluster, "unlucky-user");
     create(cluster, "Machine", named("late")).await;
@@ -264,4 +264,67 @@ pub(super) async fn an_incomplete_search_is_a_failure(cluster: &Cluster) {
             "down.example.com",
         ],
     );
+}
+
+/// Defines a kind whose preferred version needs a webhook that is down, and returns its stored one's path.
+async fn define_apps(cluster: &Cluster) -> &'static str {
+    let versions = ["v1", "v2"].map(|name| {
+        json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": {"type": "object"}}})
+    });
+    let url = format!("https://127.0.0.1:{}", sluice_e2e::ports::free());
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"url": url}});
+    let definition = json!({"metadata": {"name": "apps.cd.example.com"}, "spec": {
+        "group": "cd.example.com", "scope": "Namespaced", "names": {"plural": "apps", "kind": "App"},
+        "versions": versions, "conversion": {"strategy": "Webhook", "webhook": webhook},
+    }});
+    cluster.create(CRDS, &definition).await;
+    let apps = "/apis/cd.example.com/v1/namespaces/default/apps";
+    cluster
+        .until("apps", apps, |list| list["items"].is_array())
+        .await;
+    apps
+}
+
+/// Runs while `down.example.com` is down.
+pub(super) async fn a_workload_waits_for_finalizers_that_were_not_saved(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "delivery-user");
+    let deployments = "/apis/apps/v1/namespaces/default/deployments";
+    cluster
+        .create(deployments, &workload("delivery", "cd:1"))
+        .await;
+    let deployment = format!("{deployments}/delivery");
+    let apps = define_apps(cluster).await;
+    let owner = get(cluster, &deployment).await;
+    for mut app in [owned("child", &owner), named("other")] {
+        app["apiVersion"] = json!("cd.example.com/v1");
+        app["kind"] = json!("App");
+        app["metadata"]["finalizers"] = json!(["cd.example.com/resources"]);
+        cluster.create(apps, &app).await;
+    }
+    cluster.direct.send("DELETE", apps, "").await.unwrap();
+    operator
+        .kubectl(&format!("delete --raw {deployment}"))
+        .await;
+
+    let child = "run: kubectl delete 'apps.cd.example.com/child'";
+    let other = "App/default/other: it waits for its finalizers";
+    let flag = "--ignore-unrelated-finalizers";
+    let unread = "warning: cannot look for pending finalizers in /apis/down.example.com";
+    let (steps, report) = operator.fail_to_restore(&["--dry-run"]).await;
+    assert_has(&steps, &["Nothing is restored", flag, unread]);
+    assert_has(&report, &[child, other]);
+    assert_has(&operator.fail_to_restore(&[flag]).await.1, &[child]);
+
+    let release = json!({"metadata": {"finalizers": null}});
+    cluster.patch(apps, "child", &release).await;
+    let (_, report) = operator.fail_to_restore(&[]).await;
+    assert!(
+        report.contains(other) && !report.contains("kubectl"),
+        "{report}"
+    );
+    assert_eq!(get(cluster, &deployment).await["code"], 404);
+    operator.restore(&[flag]).await;
+    assert_eq!(get(cluster, &deployment).await["kind"], "Deployment");
+    // A repetition starts no workload.
+    operator.restore(&[]).await;
 }

@@ -1,0 +1,158 @@
+//! Searches the cluster for custom resources that wait for an operator, whatever the bin has saved.
+//!
+//! It lists the metadata of every custom kind, and keeps only the objects that are being deleted.
+
+use std::collections::{BTreeMap, HashSet};
+
+use futures_util::{StreamExt as _, stream};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+use sluice_kube::fields::{items, text};
+use sluice_kube::{ApiGroup, ApiResource, Error, METADATA_LIST, Path, Request, is_metrics_group};
+
+use super::BinError;
+use super::batch::{Entry, Key};
+use super::finalizers::{removal_command, starts_workload};
+use super::owners::PAGE_ITEMS;
+use super::plan::{Plan, is_custom};
+use super::prepare::is_terminating;
+use super::report::{Failure, Report};
+use super::session::Session;
+use super::step::{CONCURRENCY, uid};
+
+/// An uninstall often deletes the custom resources first, and the operator once that hangs.
+const LOOKBACK: SignedDuration = SignedDuration::from_mins(10);
+
+/// The plural and the metadata of each object that is being deleted.
+pub(super) type Terminating = BTreeMap<Key, (String, Value)>;
+
+/// The search for one restore.
+pub(super) struct FinalizerSearch {
+    saved_uids: HashSet<String>,
+    since: Option<Timestamp>,
+    ignores_unrelated: bool,
+}
+
+impl FinalizerSearch {
+    pub(super) fn new(entries: &[Entry], ignores_unrelated: bool) -> Self {
+        let first = entries.iter().filter_map(Entry::time).min();
+        let saved = entries.iter().filter_map(Entry::object);
+        FinalizerSearch {
+            saved_uids: saved.map(|object| uid(&object).to_owned()).collect(),
+            since: first.and_then(|time| time.checked_sub(LOOKBACK).ok()),
+            ignores_unrelated,
+        }
+    }
+
+    /// The objects that stop the restore. It warns of each kind that it cannot read.
+    pub(super) async fn run(
+        &self,
+        session: &Session<'_>,
+        plan: &Plan,
+        report: &Report,
+    ) -> Result<BTreeMap<Key, Failure>, BinError> {
+        if !starts_workload(plan, report) {
+            return Ok(BTreeMap::new());
+        }
+        // A volume can be erased while the search runs.
+        for (key, item) in &report.items {
+            if let Some(risk @ Failure::VolumeAtRisk(_)) = item.failure() {
+                session.say(&format!("{key}: {risk}"));
+            }
+        }
+        session.say("Looking for custom resources that wait for an operator.");
+        session.made_progress();
+        let document = session.send(Request::get(Path::fixed("/apis"))).await;
+        let groups = document.and_then(|document| Ok(ApiGroup::all_in(&document)?));
+        let mut groups = groups.map_err(BinError::Discovery)?;
+        groups.retain(|group| is_custom(&group.name) && !is_metrics_group(&group.name));
+        let reads = stream::iter(&groups).map(|group| read_group(session, group));
+        Ok(self.pending(&reads.buffer_unordered(CONCURRENCY).concat().await))
+    }
+
+    pub(super) fn pending(&self, objects: &Terminating) -> BTreeMap<Key, Failure> {
+        let related = self.related_uids(objects);
+        let mut pending = BTreeMap::new();
+        for (key, (plural, live)) in objects {
+            let deleted = text(live, "/metadata/deletionTimestamp").parse::<Timestamp>();
+            let is_old = deleted.is_ok_and(|time| Some(time) < self.since);
+            let Some(command) = removal_command(key, plural, live) else {
+                continue;
+            };
+            if !uid(live).is_empty() && related.contains(uid(live)) {
+                pending.insert(key.clone(), Failure::Finalizing(command));
+            } else if !is_old && !self.ignores_unrelated {
+                // No command, because someone else may need this object's clean-up.
+                pending.insert(key.clone(), Failure::OtherFinalizing(key.group.clone()));
+            }
+        }
+        pending
+    }
+
+    /// The saved objects and their dependents.
+    fn related_uids<'a>(&'a self, objects: &'a Terminating) -> HashSet<&'a str> {
+        let mut related: HashSet<&str> = self.saved_uids.iter().map(String::as_str).collect();
+        loop {
+            let before = related.len();
+            for (_, live) in objects.values() {
+                let mut owners = items(live, "/metadata/ownerReferences").iter();
+                if owners.any(|owner| related.contains(text(owner, "/uid"))) {
+                    related.insert(uid(live));
+                }
+            }
+            if related.len() == before {
+                return related;
+            }
+        }
+    }
+}
+
+/// Tries each version of a kind until one works, because the deleted operator may have converted them.
+async fn read_group(session: &Session<'_>, group: &ApiGroup) -> Terminating {
+    let mut found = Terminating::new();
+    let mut results: BTreeMap<String, Result<(), Error>> = BTreeMap::new();
+    for served in &group.versions {
+        let api = Path::group_version(&group.name, &served.version);
+        let document = session.send(Request::get(api.clone())).await;
+        let resources = document.and_then(|document| Ok(ApiResource::all_in(&document)?));
+        for resource in resources.iter().flatten() {
+            let name = format!("{}.{}", resource.name, group.name);
+            let is_stored = resource.supports("list") && resource.supports("delete");
+            let mut objects = Vec::new();
+            if is_stored && !results.get(&name).is_some_and(Result::is_ok) {
+                let path = api.clone().join(&resource.name);
+                results.insert(name, list(session, path, &mut objects).await);
+            }
+            for live in objects {
+                let namespace = text(&live, "/metadata/namespace");
+                let name = text(&live, "/metadata/name");
+                let key = Key::new(&group.name, &resource.kind, namespace, name);
+                found.insert(key, (resource.name.clone(), live));
+            }
+        }
+        results.insert(api.to_string(), resources.map(drop));
+    }
+    for (name, result) in results {
+        if let Err(error) = result {
+            let warning = format!("warning: cannot look for pending finalizers in {name}: {error}");
+            session.say(&warning);
+        }
+    }
+    found
+}
+
+/// Adds the objects of a collection that are being deleted to `found`.
+async fn list(session: &Session<'_>, path: Path, found: &mut Vec<Value>) -> Result<(), Error> {
+    let list = Request::get(path).accept(METADATA_LIST);
+    let mut request = list.param("limit", PAGE_ITEMS);
+    loop {
+        let page = session.send(request.clone()).await?;
+        session.made_progress();
+        let objects = items(&page, "/items").iter();
+        found.extend(objects.filter(|live| is_terminating(live)).cloned());
+        match text(&page, "/metadata/continue") {
+            "" => return Ok(()),
+            token => request = request.param("continue", token),
+        }
+    }
+}
