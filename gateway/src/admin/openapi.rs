@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use axum::response::Response;
 use schemars::JsonSchema as _;
 use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
 use serde_json::{Value, json};
 use sluice_observe::{profile, report};
 use sluice_policy::overload;
@@ -17,6 +18,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
         serde_saphyr::from_str(include_str!("openapi.yaml")).expect("a test loads this file");
     let settings = SchemaSettings::draft2020_12().for_serialize();
     let settings = settings.with(|it| it.definitions_path = "/components/schemas".into());
+    let settings = settings.with_transform(RecursiveTransform(constants_as_enum));
     let mut generator = settings.into_generator();
     generator.subschema_for::<explain::Explanation>();
     generator.subschema_for::<metastore::Metastore>();
@@ -38,6 +40,19 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     }
     document
 });
+
+/// schemars describes documented variants as a `oneOf` of constants, on which generated clients fail.
+fn constants_as_enum(schema: &mut schemars::Schema) {
+    let Some(Value::Array(variants)) = schema.get("oneOf") else {
+        return;
+    };
+    let names = variants.iter().map(|variant| variant.get("const").cloned());
+    if let Some(names) = names.collect::<Option<Value>>() {
+        schema.remove("oneOf");
+        schema.insert("type".to_owned(), json!("string"));
+        schema.insert("enum".to_owned(), names);
+    }
+}
 
 pub(super) async fn document() -> Response {
     answer::json(&*DOCUMENT)

@@ -274,8 +274,8 @@ components:
       type: object
       required: [kind, status, message, code]
       properties:
-        kind: { const: Status }
-        apiVersion: { const: v1 }
+        kind: { type: string, enum: [Status] }
+        apiVersion: { type: string, enum: [v1] }
         metadata: { type: object }
         status: { enum: [Success, Failure] }
         message: &string { type: string }

@@ -11,6 +11,8 @@ async fn responses_have_the_documented_fields() {
     let (admin, jane) = (&rig.gateway.admin, rig.user("jane"));
     let get = async |path: &str| admin.once("GET", path, "").await.unwrap();
     let document = get("/admin/v1/openapi.json").await.json();
+    // Client generators fail on a `oneOf` of constants.
+    assert!(!document.to_string().contains(r#""const":"#), "{document}");
     let check = |method: &str, path: &str, value: &Value| {
         let response = &document["paths"][path][method]["responses"]["200"];
         let schema = &response["content"]["application/json"]["schema"];
@@ -86,7 +88,7 @@ fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), Strin
     let is_listed = schema["enum"]
         .as_array()
         .is_none_or(|it| it.contains(value));
-    if !has_type || !is_listed || schema.get("const").is_some_and(|it| it != value) {
+    if !has_type || !is_listed {
         return Err(format!("{value} does not match {schema}"));
     }
     for item in value.as_array().into_iter().flatten() {
