@@ -79,7 +79,8 @@ pub use overload::{ClientBreakers, EtcdSpace, OverloadPolicy, OverloadSpec};
 pub use path::FilePath;
 pub use process::{
     Admin, AdminTokenReview, Api, Audit, AuditFailure, BreakGlass, Etcd, EtcdAccess, GatewayConfig,
-    Http2, Listen, Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots, Tracing,
+    Http2, Listen, Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots,
+    TlsVersion, Tracing,
 };
 pub use profiles::{ProfileAnomaly, Profiles};
 pub use rate::{

@@ -30,6 +30,9 @@ pub struct GatewayConfig {
     pub listen: Listen,
     /// The admin listener. Disabled by default.
     pub admin: Option<Admin>,
+    /// The oldest TLS version that any listener accepts.
+    #[serde(default)]
+    pub tls_min_version: TlsVersion,
     /// The metastore. Without it, the gateway only proxies.
     pub metastore: Option<Located<Metastore>>,
     /// The embedded API server.
@@ -138,6 +141,17 @@ impl Default for Http2 {
             ping_timeout: Located::without_position(TimeSpan::from_secs(10)),
         }
     }
+}
+
+/// A TLS version, named as in kube-apiserver's `--tls-min-version`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[default]
+    VersionTLS12,
+    /// TLS 1.3.
+    VersionTLS13,
 }
 
 /// A server's certificate.

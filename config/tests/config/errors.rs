@@ -974,7 +974,7 @@ fn process_and_rules_are_checked_together() {
             "rulesDir: .\ndrain: 1s\n",
             "kind: x\n",
             &[
-                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, metastore, api, rulesDir, lastGoodFile, zone, audit, profiles, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, singleGateway, log, tracing, globalLimits, stateDir, guardWebhook, kubernetesService, sharedGuardState)",
+                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, tlsMinVersion, metastore, api, rulesDir, lastGoodFile, zone, audit, profiles, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, singleGateway, log, tracing, globalLimits, stateDir, guardWebhook, kubernetesService, sharedGuardState)",
             ][..],
         ),
     ] {

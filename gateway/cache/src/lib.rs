@@ -41,7 +41,7 @@ mod warm;
 #[cfg(test)]
 mod tests;
 
-pub use access::{AuthorizationStatus, Authorizers};
+pub use access::{AuthorizationStatus, Authorizers, read_flagz};
 pub use barrier::{Metastore, PrefixChanges, StoredValue};
 pub use cache::Cache;
 #[doc(hidden)]

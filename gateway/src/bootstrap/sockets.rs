@@ -192,6 +192,11 @@ impl Sockets {
             (Some(etcd), Some(bound)) => {
                 let socket = tokio::net::TcpListener::from_std(bound.socket)?;
                 let mut options = lower_etcd(&etcd.value);
+                if let Some(tls) = &mut options.tls
+                    && config.tls_min_version == sluice_config::TlsVersion::VersionTLS13
+                {
+                    tls.versions = sluice_metastore::etcd::TlsVersions::Only13;
+                }
                 options.connections_max = options.connections_max.min(shares.etcd_clients);
                 Some(sluice_metastore::etcd::Listener::over(options, vec![socket]).await?)
             }

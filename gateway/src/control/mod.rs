@@ -212,13 +212,15 @@ impl Control {
         (live, local): (&Arc<LiveState>, Option<&Target>),
         options: ControlOptions,
     ) -> Result<Self, AssembleError> {
-        let tls = TlsSource::new(&assemble::listen_spec(&config, rules)?)?;
+        let only_tls13 = config.tls_min_version == sluice_config::TlsVersion::VersionTLS13;
+        let source = |spec| TlsSource::with_versions(&spec, only_tls13);
+        let tls = source(assemble::listen_spec(&config, rules)?)?;
         let admin_tls = match lower::lower_admin(&config) {
-            Some(plan) => Some(TlsSource::new(&assemble::mutual_tls_spec(&plan)?)?),
+            Some(plan) => Some(source(assemble::mutual_tls_spec(&plan)?)?),
             None => None,
         };
         let webhook_tls = match lower::lower_guard_webhook(&config) {
-            Some(plan) => Some(TlsSource::new(&assemble::mutual_tls_spec(&plan)?)?),
+            Some(plan) => Some(source(assemble::mutual_tls_spec(&plan)?)?),
             None => None,
         };
         let files = referenced_files(&config, rules);

@@ -14,6 +14,7 @@ pub(crate) mod identity;
 mod monitor;
 mod orphans;
 mod published_cas;
+pub(crate) mod request_timeout;
 pub(crate) mod rights;
 pub(crate) mod service;
 pub(crate) mod status;
@@ -197,6 +198,7 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         let (Some((api, _)), endpoint) = (&visit.session, &visit.endpoint) else {
             continue;
         };
+        (report.findings).extend(request_timeout::check(api, endpoint, needs).await);
         if needs.authorizes_locally {
             let finding = authorizers::check(api, endpoint).await;
             report.findings.extend(finding);

@@ -216,11 +216,7 @@ impl Role {
     /// Without it the cache authorizes every read with a review.
     pub(crate) fn flags() -> Self {
         let rules = vec![rule(&["get"], "", "/flagz")];
-        Role::new(
-            "sluice-flags",
-            "checking the apiservers' authorizers",
-            rules,
-        )
+        Role::new("sluice-flags", "checking the apiservers' flags", rules)
     }
 
     pub(crate) fn guards(cover_all_resources: bool) -> Self {
@@ -446,7 +442,10 @@ fn flow_schema(name: &str, level: &str, precedence: u32, user: &str, verbs: &[&s
 /// The roles, their bindings and the gateway's FlowSchemas, as commented YAML.
 pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, serde_saphyr::ser::Error> {
     let mut objects = Vec::new();
-    for role in roles {
+    // `check --live` reads the flags even where the running gateway does not.
+    let flags = Role::flags();
+    let others = roles.iter().filter(|role| role.name != flags.name);
+    for role in others.chain([&flags]) {
         let [object, binding] = role.objects(user);
         let mut comment = format!("# For {}.\n", role.purpose);
         if role.rules.iter().any(Rule::gets_everything) {

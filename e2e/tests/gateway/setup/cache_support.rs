@@ -37,6 +37,9 @@ async fn init_leaves_out_a_cache_that_the_cluster_cannot_support() {
     );
     let printed = after_a_write(&init, "the cache is off").await;
     assert!(!printed.contains("holds every Secret"), "{printed}");
+    // It accepts TLS 1.2, and serves no `/flagz`.
+    assert!(!plane.read("site/sluice.yaml").contains("tlsMinVersion"));
+    assert!(!plane.read("site/rules/cluster.yaml").contains("timeouts"));
     let policy = plane.read("site/rules/cache.yaml");
     contains(&policy, &["  mode: off ", REASON]);
     for file in ["site/rbac.yaml", "site/admission.yaml"] {

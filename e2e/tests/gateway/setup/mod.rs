@@ -9,6 +9,7 @@ mod access;
 mod balancers;
 mod cache_support;
 mod findings;
+mod hardened;
 mod kubeadm;
 mod nodes;
 mod peers;

@@ -27,6 +27,24 @@ const READ_EVERY: Duration = Duration::from_secs(5);
 /// Every cached read needs a review meanwhile.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
+/// One apiserver's `/flagz`, or null if it does not serve that as JSON.
+///
+/// # Errors
+/// It does not respond, or the client may not get `/flagz`.
+pub async fn read_flagz(client: Client<'_>) -> Result<Value, Error> {
+    let request = Request::get(Path::fixed("/flagz")).accept(FLAGZ);
+    let response = client.send(request).await?;
+    if let StatusCode::NOT_FOUND | StatusCode::NOT_ACCEPTABLE = response.status {
+        return Ok(Value::Null);
+    }
+    let response = response.success()?;
+    let media = response.headers.get(CONTENT_TYPE);
+    match media.is_some_and(|it| it.as_bytes().starts_with(b"application/json")) {
+        true => response.json(),
+        false => Ok(Value::Null),
+    }
+}
+
 /// How an apiserver authorizes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,17 +63,7 @@ impl Authorizers {
     /// # Errors
     /// It does not respond, or the client may not get `/flagz`.
     pub async fn read(client: Client<'_>) -> Result<Self, Error> {
-        let request = Request::get(Path::fixed("/flagz")).accept(FLAGZ);
-        let response = client.send(request).await?;
-        if let StatusCode::NOT_FOUND | StatusCode::NOT_ACCEPTABLE = response.status {
-            return Ok(Authorizers::NotShown);
-        }
-        let response = response.success()?;
-        let media = response.headers.get(CONTENT_TYPE);
-        match media.is_some_and(|it| it.as_bytes().starts_with(b"application/json")) {
-            true => Ok(Authorizers::of(&response.json()?)),
-            false => Ok(Authorizers::NotShown),
-        }
+        Ok(Authorizers::of(&read_flagz(client).await?))
     }
 
     fn of(flagz: &Value) -> Self {

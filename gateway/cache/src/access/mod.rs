@@ -36,7 +36,7 @@ use crate::upstream::Upstream;
 use limiter::{Admission, ReviewLimiter, ReviewPermit};
 use local::Local;
 
-pub use authorizers::Authorizers;
+pub use authorizers::{Authorizers, read_flagz};
 pub(crate) use compare::{Agreement, Suspects};
 pub use local::AuthorizationStatus;
 pub(crate) use node::node_name;

@@ -21,6 +21,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, ServerConfig, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
@@ -96,6 +97,7 @@ pub struct TlsSource {
     current: ArcSwap<Compiled>,
     /// Identifies the spec that `current` was compiled from.
     digest: Mutex<SpecDigest>,
+    only_tls13: bool,
 }
 
 #[derive(Debug)]
@@ -113,8 +115,17 @@ impl TlsSource {
     /// # Errors
     /// [`TlsError`] names the invalid part.
     pub fn new(spec: &TlsSpec) -> Result<Arc<Self>, TlsError> {
+        TlsSource::with_versions(spec, false)
+    }
+
+    /// As [`TlsSource::new`]. `only_tls13` also applies to the specs that replace this one.
+    ///
+    /// # Errors
+    /// As [`TlsSource::new`].
+    pub fn with_versions(spec: &TlsSpec, only_tls13: bool) -> Result<Arc<Self>, TlsError> {
         Ok(Arc::new(TlsSource {
-            current: ArcSwap::from_pointee(compile(spec)?),
+            only_tls13,
+            current: ArcSwap::from_pointee(compile(spec, only_tls13)?),
             digest: Mutex::new(spec.digest()),
         }))
     }
@@ -128,7 +139,8 @@ impl TlsSource {
         let mut known = self.digest.lock();
         let new = spec.digest();
         if *known != new {
-            self.current.store(Arc::new(compile(spec)?));
+            self.current
+                .store(Arc::new(compile(spec, self.only_tls13)?));
             *known = new;
         }
         Ok(())
@@ -186,11 +198,16 @@ impl TlsSpec {
     }
 }
 
-fn compile(spec: &TlsSpec) -> Result<Compiled, TlsError> {
+fn compile(spec: &TlsSpec, only_tls13: bool) -> Result<Compiled, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let resolver = ByName::compile(spec, &provider)?;
+    let versions: &[_] = if only_tls13 {
+        &[&TLS13]
+    } else {
+        &[&TLS13, &TLS12]
+    };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .map_err(|error| unusable("provider", &error))?;
     let roots = roots(&spec.client_cas_pem)?;
     let builder = if roots.is_empty() {

@@ -17,6 +17,7 @@ mod replicas;
 mod site;
 mod sizing;
 mod survey;
+mod tls_version;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -26,7 +26,7 @@ pub(super) fn files(
     let name = json!(name).to_string();
     let of_cluster = |template: &str| with_modes(template, args).replace("CLUSTER", &name);
     vec![
-        File::public("sluice.yaml", process(args, &name)),
+        File::public("sluice.yaml", process(args, &name) + tls_version(survey)),
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
         File::public("rules/cache.yaml", cache(args, &name, survey)),
         File::public("rules/bin.yaml", of_cluster(BIN) + &volumes(args)),
@@ -112,6 +112,11 @@ sharedGuardState: {{}}
     )
 }
 
+fn tls_version(survey: &Survey) -> &'static str {
+    let setting = "\ntlsMinVersion: VersionTLS13    # as the apiservers have it\n";
+    if survey.requires_tls13 { setting } else { "" }
+}
+
 fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) -> String {
     let endpoint = |url: &String| format!("  - url: {}\n", json!(url));
     let endpoints: String = survey.endpoints.iter().map(endpoint).collect();
@@ -148,6 +153,10 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
         false => String::new(),
     };
     let serving_ca = serving_ca(args);
+    let timeouts = survey.request_timeout.map_or_else(String::new, |flag| {
+        let head = flag + crate::live::request_timeout::MARGIN_SECONDS;
+        format!("  timeouts: {{head: {head}s}}    # above the apiservers' --request-timeout\n")
+    });
     let anonymous = survey.is_anonymous_allowed;
     let constrained = survey.has_constrained_impersonation;
     format!(
@@ -158,7 +167,7 @@ metadata: {{name: {name}}}
 spec:
   default: true    # serves every host name
   endpoints:
-{endpoints}{discovery}  tls:
+{endpoints}{discovery}{timeouts}  tls:
     caFile: ../tls/cluster-ca.crt
 {server_name}{warning}  credentials: {credentials}
   identity:

@@ -22,12 +22,13 @@ use super::InitArgs;
 use super::authorizers::are_node_and_rbac;
 use super::pki::names_in;
 use super::sizing::ClusterSize;
+use super::tls_version::refuses_tls12;
 use crate::cli::kubeconfig::{KubeconfigTarget, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::cache::{self, Unsupported};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
-use crate::live::{certificates, until_probed};
+use crate::live::{certificates, request_timeout, until_probed};
 use crate::publish::{Slice, local_address};
 
 /// Every namespace has it.
@@ -90,6 +91,9 @@ pub(super) struct Survey {
     /// Their `--requestheader-allowed-names`; empty for any.
     pub(super) allowed_proxies: Vec<String>,
     pub(super) has_only_node_and_rbac: bool,
+    /// The longest `--request-timeout` in seconds, if one is above the default.
+    pub(super) request_timeout: Option<u64>,
+    pub(super) requires_tls13: bool,
     pub(super) has_service_cidrs: bool,
     pub(super) has_admission_policies: bool,
     /// Set if the cluster cannot support the watch cache.
@@ -206,6 +210,7 @@ impl Survey {
         (survey.names).extend(named_server(target.server()).map(|it| it.host().to_owned()));
         survey.read_names(&reached).await;
         Box::pin(survey.read_cache_support(&reached)).await?;
+        Box::pin(survey.read_hardening(&reached)).await?;
         survey.reached = Some(reached.clone());
         reached.credentials = CredentialsSpec::default();
         survey.read_anonymous(reached).await?;
@@ -300,6 +305,23 @@ impl Survey {
                 "not every apiserver's /flagz shows that only Node and RBAC authorize, so the cache sends access reviews; see `authorization` in rules/cache.yaml".to_owned(),
             );
         }
+    }
+
+    /// Where the apiservers differ, the gateway allows what any of them does.
+    async fn read_hardening(&mut self, reached: &ClusterSpec) -> Result<(), SurveyError> {
+        let cluster = Cluster::spawn(reached.clone())?;
+        self.requires_tls13 = true;
+        for EndpointSpec { url, .. } in &reached.endpoints {
+            let refuses = tokio::time::timeout(Limits::SMALL.timeout, refuses_tls12(url));
+            self.requires_tls13 &= refuses.await == Ok(Some(true));
+            // `check --live` reports a flag that cannot be read.
+            if let Ok(api) = Api::connect(&cluster, url).await
+                && let Ok(flag) = request_timeout::read(&api).await
+            {
+                self.request_timeout = self.request_timeout.max(flag);
+            }
+        }
+        Ok(())
     }
 
     /// Asks each apiserver, since a feed may use any. They differ during an upgrade.

@@ -20,7 +20,7 @@ metadata:
 rules:
 - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
 - { apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create] }
-- { nonResourceURLs: [/readyz, /openid/v1/jwks], verbs: [get] }
+- { nonResourceURLs: [/readyz, /flagz, /openid/v1/jwks], verbs: [get] }
 - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [get, list, watch] }
 - { apiGroups: [apiregistration.k8s.io], resources: [apiservices], verbs: [list, watch] }
 {{- range $objects }}
@@ -35,7 +35,6 @@ rules:
 {{- end }}
 {{- if dig "spec" "authorization" "local" false . }}
 - { apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings, clusterroles, clusterrolebindings], verbs: [list, watch] }
-- { nonResourceURLs: [/flagz], verbs: [get] }
 {{- end }}
 {{- else if and (eq (toString .kind) "OverloadPolicy") (hasKey (.spec | default dict) "etcd") }}
 - { nonResourceURLs: [/metrics], verbs: [get] }
