@@ -176,8 +176,8 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
                 if let Some(sharing) = guards.sharing().filter(|_| guards.cluster.is_probed()) {
                     sharing.poll(&guards.cluster);
                 }
-                // Tried again next time.
-                let _ = guards.store.save().await;
+                // A hung disk must not delay the polls. A failure is tried again next time.
+                tokio::spawn(async move { guards.store.save().await });
             }
             tokio::time::sleep(MAINTAIN_EVERY).await;
         }

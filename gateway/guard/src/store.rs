@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sluice_core::atomic_file;
+use sluice_core::runtime::disk::DiskThread;
 use sluice_core::runtime::log_limit::may_warn;
 
 use crate::rules::Ledger;
@@ -15,6 +16,7 @@ use crate::shared::{SharedSpec, Sharing};
 pub struct Store {
     ledger: Arc<Ledger>,
     file: Option<PathBuf>,
+    disk: DiskThread,
     pub(crate) sharing: Option<Sharing>,
     /// The revision in the file. Held while writing, so that an older one cannot overtake.
     saved: Mutex<u64>,
@@ -52,6 +54,7 @@ impl Store {
             sharing: shared.map(|spec| Sharing::new(spec, Arc::clone(&ledger))),
             ledger,
             file,
+            disk: DiskThread::default(),
             saved: Mutex::new(0),
         }))
     }
@@ -73,16 +76,18 @@ impl Store {
             let Some((revision, bytes)) = store.ledger.save(*saved) else {
                 return Ok(());
             };
-            atomic_file::write(&file, &bytes).inspect_err(|error| {
-                if may_warn() {
-                    let file = file.display();
-                    tracing::error!(%error, %file, "cannot save guard state; a restart would lose it");
-                }
-            })?;
+            atomic_file::write(&file, &bytes)?;
             *saved = revision;
             Ok(())
         };
-        tokio::task::spawn_blocking(write).await?
+        let store = Arc::clone(self);
+        let saved = tokio::task::spawn_blocking(move || store.disk.run(write)).await?;
+        saved.inspect_err(|error| {
+            if may_warn() {
+                let file = self.file.as_deref().map(Path::to_string_lossy);
+                tracing::error!(%error, file = file.as_deref(), "cannot save guard state; a restart would lose it");
+            }
+        })
     }
 }
 

@@ -55,14 +55,16 @@ impl Problems {
 
 /// `find` may block. It is told whether the caller may see the names of objects.
 pub(crate) fn routes(find: Arc<dyn Fn(bool) -> Problems + Send + Sync>) -> Router<AdminHandles> {
+    let disk = Arc::new(sluice_core::runtime::disk::DiskThread::default());
     let handler = async move |Extension(caller): Extension<Caller>| {
-        let found = tokio::task::spawn_blocking(move || find(caller.is_operator)).await;
+        let check = move || disk.run(move || Ok(find(caller.is_operator)));
+        let found = async { tokio::task::spawn_blocking(check).await? }.await;
         json(&found.unwrap_or_else(|error| {
             let mut problems = Problems::default();
             problems.add(
                 SectionName::Host,
                 format!("the checks failed: {error}"),
-                "read the log",
+                "check the disk of stateDir",
             );
             problems
         }))

@@ -41,7 +41,10 @@ async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
         }
         period = parse_period(&value).map_err(|it| bad_request(format!("since: {it}")))?;
     }
-    let made = tokio::task::spawn_blocking(move || reporter(period)).await;
+    // Otherwise each request would leave a blocking thread behind on a hung disk.
+    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let lock = READING.lock().await;
+    let made = tokio::task::spawn_blocking(move || (reporter(period), lock).0).await;
     made.map_err(|_| Refusal::unavailable(Stage::Admin, "the process is stopping"))
 }
 

@@ -26,7 +26,7 @@ pub(super) fn start(
         sinks.push(Box::new(tap.clone()));
         sinks.push(Box::new(collector.clone()));
     }
-    let mut blocks = false;
+    let mut recorder = audit::spawn(sinks)?;
     if let Some(audit) = &config.audit {
         let Audit {
             path,
@@ -35,7 +35,7 @@ pub(super) fn start(
             max_backups,
             on_failure,
         } = audit;
-        blocks = *on_failure == AuditFailure::Block;
+        let blocks = *on_failure == AuditFailure::Block;
         let policy = policy_file
             .as_ref()
             .map(|it| read_policy(it.as_path()))
@@ -51,9 +51,9 @@ pub(super) fn start(
             path,
             source,
         })?;
-        sinks.push(Box::new(sink.with_policy(policy)));
+        let file = audit::spawn(vec![Box::new(sink.with_policy(policy))])?;
+        recorder = recorder.followed_by(file.blocking(blocks)).blocking(blocks);
     }
-    let recorder = audit::spawn(sinks)?.blocking(blocks);
     if config.profiles.enabled {
         profiles.follow(&recorder);
     }

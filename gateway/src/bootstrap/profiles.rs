@@ -12,7 +12,7 @@ use sluice_config::GatewayConfig;
 use sluice_core::runtime::clock;
 use sluice_observe::profile::{Profiles, Settings};
 use sluice_observe::telemetry::Telemetry;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, AdminHandles};
@@ -73,16 +73,19 @@ impl SavedProfiles {
     }
 
     async fn run(self) {
-        let (mut ticks, mut saves) = (
-            interval(TICK_EVERY),
-            interval_at(Instant::now() + SAVE_EVERY, SAVE_EVERY),
-        );
+        let mut ticks = interval(TICK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        saves.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        // Apart from the ticks, which must go on while the disk hangs.
+        let mut saving = std::pin::pin!(async {
+            loop {
+                sleep(SAVE_EVERY).await;
+                self.save().await;
+            }
+        });
         loop {
             tokio::select! {
                 _ = ticks.tick() => self.profiles.tick(clock::wall().saturating_sub(TICK_LAG)),
-                _ = saves.tick() => self.save().await,
+                () = &mut saving => {}
             }
         }
     }

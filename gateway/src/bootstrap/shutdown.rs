@@ -12,6 +12,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use sluice_core::runtime::disk;
 use sluice_core::runtime::drain::Drain;
 use sluice_observe::telemetry::Traces;
 use tokio::sync::watch;
@@ -188,8 +189,10 @@ impl Process {
         }
         let recorder = self.recorder;
         tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_TIMEOUT)).await?;
-        self.profiles.save().await;
-        self.report.save().await;
+        let saving = async { tokio::join!(self.profiles.save(), self.report.save()) };
+        if tokio::time::timeout(disk::TIMEOUT, saving).await.is_err() {
+            tracing::warn!("stateDir does not respond; the latest profiles and counts may be lost");
+        }
         close_traces(self.traces).await;
         self.telemetry.close();
         if let Some(store) = self.store {
@@ -268,7 +271,7 @@ impl Process {
             self.drain.finish(self.timeouts.drain).await;
             let recorder = self.recorder;
             let _ = tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_TIMEOUT)).await;
-            self.report.save().await;
+            let _ = tokio::time::timeout(disk::TIMEOUT, self.report.save()).await;
             close_traces(self.traces).await;
             self.telemetry.close();
         })

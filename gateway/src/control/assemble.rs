@@ -158,7 +158,8 @@ impl Assembler {
             let flows = FlowTable::compile_with(&flows, &extras, &plan.name, &self.live)?;
             overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             bins.extend(lower_bin(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
-            if let Some(guards) = self.guard_stores.prepare(config, rules, &plan.name)? {
+            let stores = &mut self.guard_stores;
+            if let Some(guards) = stores.prepare(config, rules, &plan.name, generation > 1)? {
                 tables.insert(plan.name.clone(), guards);
             }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
@@ -417,7 +418,7 @@ pub fn unusable(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         errors.extend(serving_identity(&plan).err());
         errors.extend(
             GuardStores::default()
-                .prepare(config, rules, &plan.name)
+                .prepare(config, rules, &plan.name, false)
                 .err(),
         );
         errors.extend(lower_bin(rules, &plan.name).err().map(AssembleError::from));

@@ -8,6 +8,7 @@ use sluice_core::mode::Mode;
 use sluice_guard::{GuardSpec, Guards, Ledger, Protects, RuleSpec, SharedSpec, Store};
 
 use super::AssembleError;
+use super::last_good::DISK;
 use super::lower::{lower_guard, lower_guards, refine_guards};
 use crate::live::admission::Policy;
 
@@ -23,18 +24,24 @@ impl GuardStores {
         config: &GatewayConfig,
         rules: &RuleSet,
         cluster: &str,
+        is_reload: bool,
     ) -> Result<Option<(Guards, Arc<Store>)>, AssembleError> {
         if lower_guards(rules, cluster).is_empty() {
             return Ok(None);
         }
-        let state_dir = config.state_dir.as_ref().map(|it| it.as_path());
+        let state_dir = config.state_dir.as_ref().map(|it| it.as_path().to_owned());
         let shared = config.shared_guard_state.as_ref();
         let shared = shared.map(|it| SharedSpec::new(&it.namespace, &it.name, it.timeout.get()));
+        let path = state_dir.clone().unwrap_or_default();
+        let name = cluster.to_owned();
+        let open = move || Store::open_shared(state_dir.as_deref(), &name, shared);
         let store = match self.0.get(cluster) {
-            Some(store) => Arc::clone(store),
-            None => Store::open_shared(state_dir, cluster, shared)
-                .map_err(|(path, source)| AssembleError::File { path, source })?,
+            Some(store) => Ok(Arc::clone(store)),
+            // A start waits for a slow disk. A reload fails, and is repeated.
+            None if is_reload => (DISK.run(|| Ok(open()))).unwrap_or_else(|hung| Err((path, hung))),
+            None => open(),
         };
+        let store = store.map_err(|(path, source)| AssembleError::File { path, source })?;
         self.0.insert(cluster.to_owned(), Arc::clone(&store));
         let guards = compile_guards(rules, cluster, store.ledger())?;
         Ok(Some((guards, store)))

@@ -5,8 +5,13 @@
 //! format may contain private keys. A failed write is logged and does not fail the reload.
 
 use std::fs;
+use std::sync::LazyLock;
 
 use sluice_config::{GatewayConfig, RuleSet};
+use sluice_core::runtime::disk::DiskThread;
+
+/// For what reloads read and write in `stateDir`.
+pub(super) static DISK: LazyLock<DiskThread> = LazyLock::new(DiskThread::default);
 
 /// Writes the rules to `lastGoodFile`, if that is configured. Blocking.
 pub(super) fn save(config: &GatewayConfig, rules: &RuleSet) {
@@ -19,11 +24,13 @@ pub(super) fn save(config: &GatewayConfig, rules: &RuleSet) {
         );
         return;
     };
-    // Most starts and many reloads have nothing new to write.
-    if fs::read(path).is_ok_and(|existing| existing == bytes) {
-        return;
-    }
-    if let Err(error) = sluice_core::atomic_file::write(path, &bytes) {
+    let file = path.to_owned();
+    let write = move || match fs::read(&file) {
+        // Most starts and many reloads have nothing new to write.
+        Ok(existing) if existing == bytes => Ok(()),
+        _ => sluice_core::atomic_file::write(&file, &bytes),
+    };
+    if let Err(error) = DISK.run(write) {
         let file = path.display();
         tracing::error!(%error, %file, "cannot save the active rules as last known good");
     }

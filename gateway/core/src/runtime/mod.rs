@@ -1,6 +1,7 @@
 //! Process-wide services: the clock, per-core runtimes, shutdown, memory pressure, log rate limits.
 
 pub mod clock;
+pub mod disk;
 pub mod drain;
 pub mod log_limit;
 pub mod memory;

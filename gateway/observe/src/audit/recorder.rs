@@ -98,6 +98,7 @@ struct Shared {
     last_writes: LastWrites,
     /// What the profiles count without an event.
     unreported: OnceLock<Arc<Pending>>,
+    next: OnceLock<Recorder>,
 }
 
 #[derive(Default)]
@@ -123,6 +124,15 @@ impl Recorder {
         Recorder { blocks, ..self }
     }
 
+    /// Passes everything on to `next`, whose sinks can then hang without stopping these. Call it once.
+    #[must_use]
+    pub fn followed_by(mut self, next: Recorder) -> Self {
+        self.has_sinks |= next.has_sinks;
+        self.wants_responses |= next.wants_responses;
+        self.shared.next.get_or_init(|| next);
+        self
+    }
+
     /// Refuses a request whose event would be lost, where that was asked for. The events of these
     /// refusals find out when the disk takes them again.
     #[doc(hidden)]
@@ -132,7 +142,7 @@ impl Recorder {
             let text = "the audit log cannot be written, and `audit.onFailure` is `block`";
             return Err(Refusal::unavailable(Stage::Audit, text));
         }
-        Ok(())
+        shared.next.get().map_or(Ok(()), Recorder::admit)
     }
 
     /// Hands over a finished request; never waits.
@@ -188,8 +198,7 @@ impl Recorder {
         if !self.has_sinks {
             return Ok(());
         }
-        let bytes = size(&event, &details);
-        if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
+        if event.user.is_none() && !self.shared.strangers.take(size(&event, &details) as u64) {
             if let Some(pending) = self.shared.unreported.get()
                 && event.failed_authentication()
             {
@@ -197,16 +206,21 @@ impl Recorder {
             }
             return Err("too many unauthenticated requests");
         }
+        // A lost end would leave a watch open in the profiles for ever. There is at most one such
+        // event for each start that the queue accepted.
+        let is_forced = details.is_open && event.stage == EventStage::Complete;
+        self.push(event, details, is_forced)
+    }
+
+    fn push(&self, event: Box<Event>, details: Details, force: bool) -> Result<(), &'static str> {
         // Whoever is refused in numbers must not have the others blocked.
         if self.blocks && event.facts.refused_by.is_some() && self.shared.is_full_by(4) {
             return Err("the writer cannot keep up");
         }
-        // A lost end would leave a watch open in the profiles for ever. There is at most one such
-        // event for each start that the queue accepted.
-        let is_forced = details.is_open && event.stage == EventStage::Complete;
+        let bytes = size(&event, &details);
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits = is_forced || before + bytes <= QUEUE_BYTES_MAX;
-        if !fits || !self.send(Message::Event(event, details), is_forced) {
+        let fits = force || before + bytes <= QUEUE_BYTES_MAX;
+        if !fits || !self.send(Message::Event(event, details), force) {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err("the writer cannot keep up");
         }
@@ -223,7 +237,8 @@ impl Recorder {
     /// Events that were lost: the queue was full, strangers made too many, or a file could not be written.
     #[must_use]
     pub fn dropped(&self) -> u64 {
-        self.shared.dropped.load(Ordering::Relaxed)
+        let later = self.shared.next.get().map_or(0, Recorder::dropped);
+        self.shared.dropped.load(Ordering::Relaxed) + later
     }
 
     /// Why events are being lost, unless only those of unauthenticated clients are.
@@ -234,19 +249,15 @@ impl Recorder {
                 .is_full_by(2)
                 .then(|| "the writer cannot keep up".to_owned())
         };
-        self.shared.failure.lock().clone().or_else(is_behind)
+        let own = self.shared.failure.lock().clone().or_else(is_behind);
+        own.or_else(|| self.shared.next.get()?.failure())
     }
 
     /// Waits until everything handed over so far is written; for the end of the process and tests.
     /// Blocks, up to `limit`.
     pub fn flush(&self, limit: Duration) {
         let (done, wait) = sync_channel(1);
-        {
-            let mut queue = self.shared.queue.lock();
-            queue.messages.push(Message::Flush(done));
-            queue.is_hurried = true;
-        }
-        self.shared.bell.notify_one();
+        self.shared.hurry(Some(Message::Flush(done)));
         // A writer that does not answer in time has been given its chance.
         let _ = wait.recv_timeout(limit);
     }
@@ -269,6 +280,14 @@ impl Recorder {
 }
 
 impl Shared {
+    /// Makes the writer take its queue now, with `last` at the end.
+    fn hurry(&self, last: Option<Message>) {
+        let mut queue = self.queue.lock();
+        queue.messages.extend(last);
+        queue.is_hurried = true;
+        self.bell.notify_one();
+    }
+
     /// Whether one of so many `parts` of the queue is taken.
     fn is_full_by(&self, parts: usize) -> bool {
         self.pending.load(Ordering::Relaxed) >= QUEUE_MAX / parts
@@ -321,6 +340,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         failure: Mutex::default(),
         last_writes: LastWrites::default(),
         unreported: OnceLock::new(),
+        next: OnceLock::new(),
     });
     let has_sinks = !sinks.is_empty();
     let wants_responses = sinks.iter().any(|sink| sink.wants_responses());
@@ -357,6 +377,10 @@ impl Writer {
                 self.write(message);
             }
             self.flush();
+            // These events have gathered once already.
+            if let Some(next) = self.shared.next.get() {
+                next.shared.hurry(None);
+            }
             let lost: u64 = self.sinks.iter_mut().map(|sink| sink.take_lost()).sum();
             self.shared.is_failing.store(lost > 0, Ordering::Relaxed);
             let failure = self.sinks.iter().find_map(|sink| sink.failure());
@@ -385,12 +409,23 @@ impl Writer {
                 self.shared
                     .queued_bytes
                     .fetch_sub(size(&event, &details), Ordering::Relaxed);
+                if let Some(next) = self.shared.next.get()
+                    && let Err(why) = next.push(event, details, false)
+                {
+                    next.shared.lose(1, why);
+                }
             }
             Message::Admin(change) => {
                 self.sinks.iter_mut().for_each(|sink| sink.admin(&change));
+                if let Some(next) = self.shared.next.get() {
+                    next.admin(*change);
+                }
             }
             Message::Flush(done) => {
                 self.flush();
+                if let Some(next) = self.shared.next.get() {
+                    return next.shared.hurry(Some(Message::Flush(done)));
+                }
                 // Whoever asked may have stopped waiting.
                 let _ = done.try_send(());
                 return;

@@ -131,6 +131,28 @@ fn a_stuck_disk_costs_events_and_never_waits() {
 }
 
 #[test]
+fn a_stuck_follower_is_reported_and_blocks_but_costs_earlier_sinks_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_release, stuck) = std::sync::mpsc::channel();
+    let follower = spawn(vec![Box::new(Stuck(stuck))]).unwrap().blocking(true);
+    let first = spawn(vec![file(dir.path(), 1 << 30, 0)]).unwrap();
+    let recorder = first.followed_by(follower.clone());
+    let one = event("/api/v1/pods");
+    while follower.dropped() == 0 {
+        follower.event(one.clone());
+    }
+    (0..3).for_each(|_| recorder.event(one.clone()));
+    let written = || std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
+    let is_written = (0..6000).any(|_| {
+        recorder.flush(Duration::from_millis(10));
+        written().lines().count() == 3
+    });
+    assert!(is_written);
+    assert_eq!(recorder.dropped(), 4);
+    assert!(recorder.admit().is_err() && recorder.failure().is_some());
+}
+
+#[test]
 fn who_blocks_is_refused_while_there_is_room_for_what_was_let_in() {
     let (release, stuck) = std::sync::mpsc::channel();
     let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap().blocking(true);

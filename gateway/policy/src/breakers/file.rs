@@ -6,22 +6,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
 use sluice_core::atomic_file;
 
 use super::record::{DecodeError, Records};
 
 pub(super) struct File {
     pub(super) path: PathBuf,
-    /// Held from the read to the write, so that an older set cannot overtake a newer one.
-    writing: Mutex<()>,
 }
 
 impl File {
     pub(super) fn new(state_dir: &Path) -> Self {
         File {
             path: state_dir.join("breakers.json"),
-            writing: Mutex::default(),
         }
     }
 
@@ -32,9 +28,9 @@ impl File {
         })
     }
 
-    /// Gives the saved records to `merge`, and saves its result if that differs. Blocking.
+    /// Gives the saved records to `merge`, and saves its result if that differs. Blocking, and
+    /// for one thread only, so that an older set cannot overtake a newer one.
     pub(super) fn sync(&self, merge: impl FnOnce(&Records) -> Records) -> io::Result<()> {
-        let _held = self.writing.lock();
         let saved = match self.read()? {
             Err(newer @ DecodeError::Newer(_)) => return Err(io::Error::other(newer)),
             saved => saved.ok(),

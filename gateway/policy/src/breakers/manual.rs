@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
+use sluice_core::runtime::disk::DiskThread;
 use sluice_ratelimit::{Percent, Ramp};
 
 use super::file::File;
@@ -37,6 +38,7 @@ pub struct Manual {
     breakers: Arc<Breakers>,
     state: Mutex<State>,
     file: Option<File>,
+    disk: DiskThread,
     is_failing_to_save: AtomicBool,
     pub(super) sharing: Option<Sharing>,
 }
@@ -100,6 +102,7 @@ impl Manual {
             breakers,
             state: Mutex::default(),
             file: None,
+            disk: DiskThread::default(),
             is_failing_to_save: AtomicBool::new(false),
             sharing: None,
         }
@@ -214,7 +217,8 @@ impl Manual {
             Some(file) => file.sync(|saved| manual.merge(saved).0),
             None => Ok(()),
         };
-        let saved = tokio::task::spawn_blocking(sync).await?;
+        let manual = Arc::clone(self);
+        let saved = tokio::task::spawn_blocking(move || manual.disk.run(sync)).await?;
         let was_failing = self
             .is_failing_to_save
             .swap(saved.is_err(), Ordering::Relaxed);
