@@ -62,6 +62,16 @@ tests:
     values: 1x30
   - series: 'sluice_certificate_expiration_timestamp_seconds{job="sluice",instance="a",key="listen.tls.certFile"}'
     values: 86400x30
+  - series: 'sluice_client_certificate_expiration_seconds_bucket{job="sluice",instance="a",le="86400"}'
+    values: 0+5x30
+  - series: 'sluice_client_certificate_expiration_seconds_bucket{job="sluice",instance="a",le="+Inf"}'
+    values: 0+100x30
+  - series: 'sluice_client_certificate_expiration_seconds_bucket{job="sluice",instance="b",le="604800"}'
+    values: 0+0x30
+  - series: 'sluice_client_certificate_expiration_seconds_bucket{job="sluice",instance="b",le="2592000"}'
+    values: 0+100x30
+  - series: 'sluice_client_certificate_expiration_seconds_bucket{job="sluice",instance="b",le="+Inf"}'
+    values: 0+100x30
   - series: 'sluice_token_expiration_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
     values: 1300x30
   - series: 'sluice_token_issued_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
@@ -121,6 +131,7 @@ tests:
     - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
     - { labels: '{alertname="SluiceConfigInvalid"}', value: 1 }
     - { labels: '{alertname="SluiceCertificateExpiring"}', value: 2 }
+    - { labels: '{alertname="SluiceClientCertificateExpiring"}', value: 2 }
     - { labels: '{alertname="SluiceTokenExpiring"}', value: 1 }
     - { labels: '{alertname="SluiceLockedOut"}', value: 1 }
     - { labels: '{alertname="SluiceCheckFailing"}', value: 1 }

@@ -202,6 +202,23 @@ groups:
       summary: "The certificate in {{ $labels.key }} on {{ $labels.instance }} has less than 2 days left."
       runbook_url: docs/troubleshooting.md#sluicecertificateexpiring
 
+  # In place of KubeClientCertificateExpiration, which sees only the gateway's certificate.
+  - alert: SluiceClientCertificateExpiring
+    expr: histogram_quantile(0.01, rate(sluice_client_certificate_expiration_seconds_bucket[5m])) < 7 * 86400
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "The certificate of a client of {{ $labels.instance }} has less than 7 days left."
+      runbook_url: docs/troubleshooting.md#sluiceclientcertificateexpiring
+
+  - alert: SluiceClientCertificateExpiring
+    expr: histogram_quantile(0.01, rate(sluice_client_certificate_expiration_seconds_bucket[5m])) < 86400
+    for: 5m
+    labels: { severity: critical }
+    annotations:
+      summary: "The certificate of a client of {{ $labels.instance }} has less than a day left."
+      runbook_url: docs/troubleshooting.md#sluiceclientcertificateexpiring
+
   # The kubelet replaces a projected token with a fifth of its lifetime left.
   - alert: SluiceTokenExpiring
     expr: |

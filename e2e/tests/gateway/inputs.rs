@@ -551,10 +551,11 @@ async fn untrusted_upstream_is_reported(site: &Site, admin: &Client, port: u16) 
             .ok_or(view.to_string())
     })
     .await;
-    assert_contains(
-        &std::fs::read_to_string(site.path("sluice.log")).unwrap(),
-        &["certificate"],
-    );
+    eventually("the logged error", LIMIT, || async {
+        let log = std::fs::read_to_string(site.path("sluice.log")).unwrap();
+        log.contains("certificate").then_some(()).ok_or(log)
+    })
+    .await;
 }
 
 async fn invalid_reload_changes_nothing(site: &Site, admin: &Client) {

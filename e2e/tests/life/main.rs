@@ -14,6 +14,8 @@ mod handover;
 mod reloads;
 mod restart;
 mod shutdown;
+mod sick_host;
 mod supervised;
+mod tls;
 mod upstream;
 mod warm_up;

@@ -86,13 +86,13 @@ pub fn run(
         sluice_config::LogFormat::Json => LogFormat::Json,
         sluice_config::LogFormat::Text => LogFormat::Text,
     };
+    // This removes environment variables, which is safe only before other threads exist.
+    let activated = activation::take(&Role::of(&loaded.process))?;
     init_logs(log.level.as_str(), format).map_err(BootstrapError::Log)?;
     descriptors::raise_limit();
     for expired in control::expired(&loaded.process, clock::wall()) {
         tracing::warn!("{expired}");
     }
-    // This removes environment variables, which is safe only before other threads exist.
-    let activated = activation::take(&Role::of(&loaded.process))?;
     let runtime = gateway_runtime(&loaded.process)?;
     let result = runtime.block_on(run_until_shutdown(
         config,

@@ -153,6 +153,7 @@ fn forgo_core_dumps() {
 /// says of a signal when that cut the end short.
 fn ended(served: Result<Ended, BootstrapError>) -> ExitCode {
     const SIGNALLED: u8 = 128;
+    sluice_observe::telemetry::flush_logs();
     match served {
         Ok(Ended::Drained | Ended::HandedOver) => ExitCode::SUCCESS,
         Ok(Ended::Cut(signal)) => ExitCode::from(SIGNALLED.saturating_add(signal)),
@@ -167,7 +168,7 @@ fn succeed(text: &str) -> ExitCode {
 
 /// Prints why a command failed, in one line to standard error, and answers with exit code 1.
 fn fail(why: impl std::fmt::Display) -> ExitCode {
-    output::note(format!("sluice: {why}"));
+    sluice_observe::telemetry::log_fatal(&format!("sluice: {why}"));
     ExitCode::FAILURE
 }
 

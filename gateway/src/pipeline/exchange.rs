@@ -189,7 +189,7 @@ impl Exchange {
         if is_failure && may_warn() {
             let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
             let trace_id = self.trace.names().trace_id();
-            tracing::warn!(request = %id, trace_id, stage, code, "refused: {}", refusal.message);
+            tracing::warn!(request = %id, trace_id, stage, code, "refused: {:.2048}", refusal.message);
         }
         let accepted: HeaderMap = self.accept.map(|it| (ACCEPT, it)).into_iter().collect();
         let mut response = refusal.into_response(&accepted);

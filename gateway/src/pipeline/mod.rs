@@ -167,6 +167,10 @@ impl Gateway {
             self.recorder.clone(),
             self.metrics.clone(),
         );
+        if let Some(end) = connection.certificate_end() {
+            let left = end as f64 - trace.wall().as_secs_f64();
+            self.metrics.presented_certificate(left);
+        }
         trace.set_proxy(forwarded::proxy(&connection, client));
         if let Some(traces) = &self.traces {
             trace.set_span(traces.begin(request.headers_mut(), trace.received()));

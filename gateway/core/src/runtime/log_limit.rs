@@ -1,7 +1,7 @@
 //! Rate limits for the log lines and audit bytes that unauthenticated clients can cause.
 //!
-//! Request threads write the log, and disk space is limited, so a flood of rejections must neither
-//! stall requests nor rotate out audit history. Metrics still count every request.
+//! The log's queue and disk space are limited, so a flood of rejections must neither displace other
+//! lines nor rotate out audit history. Metrics still count every request.
 
 use std::num::NonZeroU64;
 use std::sync::LazyLock;

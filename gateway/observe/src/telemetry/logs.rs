@@ -16,7 +16,7 @@ pub enum LogFormat {
     Text,
 }
 
-/// Starts logging for the process; a second call changes nothing.
+/// Starts logging for the process; a second call changes nothing. End with [`super::flush_logs`].
 ///
 /// # Errors
 /// When `filter` is not one: a level, or directives such as `info,sluice_gateway::upstream=debug`.
@@ -28,9 +28,9 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
         .map_err(|e| format!("invalid log level {filter:?}: {e}"))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // It would report a failed write with `eprintln!`, which panics on a closed pipe.
+        // It would report them with `eprintln!`, which blocks or panics on a bad pipe.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(super::log_queue::line);
     let started = match format {
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init(),
         LogFormat::Text => builder
@@ -38,8 +38,9 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
             .finish()
             .try_init(),
     };
-    if started.is_err() {
-        tracing::debug!("logging is already initialized");
+    match started {
+        Ok(()) => std::panic::set_hook(Box::new(super::log_queue::on_panic)),
+        Err(_) => tracing::debug!("logging is already initialized"),
     }
     Ok(())
 }

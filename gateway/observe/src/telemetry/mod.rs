@@ -12,6 +12,7 @@ mod gauges;
 mod guards;
 mod help;
 mod incident;
+mod log_queue;
 mod logs;
 mod overload;
 mod process;
@@ -33,6 +34,7 @@ pub use credentials::{CredentialMetric, CredentialSource};
 pub use gauges::{Gauge, GaugeSource, Reading};
 pub use guards::{GuardMetric, GuardSource};
 pub use incident::IncidentMetric;
+pub use log_queue::{flush_logs, log_fatal};
 pub use logs::{LogFormat, init as init_logs};
 pub use overload::{OverloadMetric, OverloadSource};
 #[doc(hidden)]

@@ -33,6 +33,10 @@ pub(super) fn register(meter: &Meter) {
         ];
         vec![Reading { value: 1, labels }]
     });
+    meter
+        .u64_observable_counter("sluice_log_lines_dropped_total")
+        .with_callback(|observer| observer.observe(super::log_queue::dropped() as u64, &[]))
+        .build();
     #[cfg(target_os = "linux")]
     register_usage(meter);
 }

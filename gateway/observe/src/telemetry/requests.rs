@@ -27,6 +27,11 @@ const BOUNDS: [f64; 17] = [
     5.0, 15.0, 60.0,
 ];
 
+/// Those of `apiserver_client_certificate_expiration_seconds`, in hours.
+const CERTIFICATE_BOUNDS: [f64; 14] = [
+    0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0,
+];
+
 /// The rejections that come in bursts. Prometheus sees no increase in the first sample of a series,
 /// so these start at zero.
 const USUAL_REFUSALS: [(Stage, &[u16]); 9] = [
@@ -79,6 +84,7 @@ struct Inner {
     refusals: Counter<u64>,
     sent: Counter<u64>,
     broken: Counter<u64>,
+    certificates: BoundHistogram<f64>,
     bound: DashMap<Key, Bound, foldhash::fast::RandomState>,
     serving: [AtomicI64; 3],
 }
@@ -115,6 +121,11 @@ impl RequestMetrics {
                 .u64_counter("sluice_response_sent_bytes_total")
                 .build(),
             broken: meter.u64_counter("sluice_responses_broken_total").build(),
+            certificates: meter
+                .f64_histogram("sluice_client_certificate_expiration_seconds")
+                .with_boundaries(CERTIFICATE_BOUNDS.map(|hours| hours * 3600.0).to_vec())
+                .build()
+                .bind(&[]),
             bound: DashMap::default(),
             serving: Default::default(),
         });
@@ -195,6 +206,11 @@ impl RequestMetrics {
         }
         let resource = inner.resources.admit(info, code);
         self.count(cluster, verb, resource, code, head_took);
+    }
+
+    /// Counts a request with a client certificate: as in kube-apiserver, also with an invalid one.
+    pub fn presented_certificate(&self, seconds_left: f64) {
+        self.inner.certificates.record(seconds_left);
     }
 
     /// Counts a refusal of the gateway's own.
