@@ -1,8 +1,8 @@
-# The one interface: each recipe is a line or two and calls cargo.
+# `make help` prints each "##@" heading, and each target that has a "##" comment.
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
-RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8
+RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a
 
 # Every test target builds with these flags, so the tree is compiled once. injected-faults adds
 # hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
@@ -11,11 +11,13 @@ export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faul
 .DEFAULT_GOAL := help
 .PHONY: help run demo rollout build test test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
 
-help: ## show this
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help:
+	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # The commit for `sluice version`: empty without git, and never that of a surrounding repository.
 run demo build bench faults soak conformance: export SLUICE_REVISION ?= $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
+
+##@ Every day
 
 # Optimization takes most of a build's time, and a first look does not need it.
 UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
@@ -35,35 +37,9 @@ build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV
 
 test: ## all suites, ARGS= to filter; real parts are built once into a cache outside the checkout
 	e2e/test.sh all $(ARGS)
-	$(CARGO) test $(TEST_BUILD) --doc
 
 test-unit: ## the tests that need no real parts, ARGS= to filter
 	e2e/test.sh unit $(ARGS)
-
-test-long: ## the tests of `make test` at full size, ARGS= to filter
-	SLUICE_LONG=1 e2e/test.sh all $(ARGS)
-
-test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)
-	$(CARGO) test $(TEST_BUILD) --test gateway an_observing_gateway_responds_to_nothing_itself -- --ignored --nocapture
-
-test-control: test-build ## the ordinary day without the gateway, which checks its expectations (needs Go and helm)
-	$(CARGO) test $(TEST_BUILD) --test gateway control_run_without_the_gateway -- --ignored --nocapture
-
-test-node: dist ## the image, chart and archive on an emulated node, NAME= to choose (needs root, qemu and Go)
-	e2e/node/run.sh $(NAME)
-
-# The TiKV client brings a second network stack, which the other targets need not compile.
-test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv
-test-tikv: ## lint and test the build with FEATURES=tikv (needs Go)
-	e2e/parts/build.sh tikv-standin
-	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
-	e2e/test.sh tikv $(ARGS)
-
-test-build:
-	$(CARGO) test $(TEST_BUILD) --no-run
-
-compat: ## type-check the released commits' examples and tests against today's libraries
-	CARGO=$(CARGO) e2e/compat.sh $(RELEASED)
 
 verify: verify-fmt verify-scripts verify-deps verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
 
@@ -92,6 +68,30 @@ fix-fmt: ## format the tree
 parts: ## build or find the real parts the suites run against
 	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet robustness
 
+##@ Longer suites
+
+test-long: ## the tests of `make test` at full size, ARGS= to filter
+	SLUICE_LONG=1 e2e/test.sh all $(ARGS)
+
+test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)
+	$(CARGO) test $(TEST_BUILD) --test gateway an_observing_gateway_responds_to_nothing_itself -- --ignored --nocapture
+
+test-control: test-build ## the ordinary day without the gateway, which checks its expectations (needs Go and helm)
+	$(CARGO) test $(TEST_BUILD) --test gateway control_run_without_the_gateway -- --ignored --nocapture
+
+test-node: dist ## the image, chart and archive on an emulated node, NAME= to choose (needs root, qemu and Go)
+	e2e/node/run.sh $(NAME)
+
+# The TiKV client brings a second network stack, which the other targets need not compile.
+test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv
+test-tikv: ## lint and test the build with FEATURES=tikv (needs Go)
+	e2e/parts/build.sh tikv-standin
+	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
+	e2e/test.sh tikv $(ARGS)
+
+test-build:
+	$(CARGO) test $(TEST_BUILD) --no-run
+
 bench: ## measure beside peers in one run, PART= to choose (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh $(PART)
 
@@ -113,8 +113,13 @@ soak: ## an hour of churn and faults for each of two seeds, judged by etcd's his
 	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
 	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/bench/fleet/soak.py $(ARGS)
 
-rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs root)
+rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs network namespaces)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture
+
+##@ Releases
+
+compat: ## type-check the released commits' examples and tests against today's libraries
+	CARGO=$(CARGO) e2e/compat.sh $(RELEASED)
 
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit

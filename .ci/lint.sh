@@ -72,8 +72,8 @@ elif [ ${#js_files[@]} -gt 0 ]; then
     "$(.ci/tool.sh oxlint)" --deny-warnings --deny correctness --deny suspicious --allow consistent-function-scoping "${js_files[@]}" || status=1
     check_js_types "${js_files[@]}" || status=1
 fi
-if ! command -v go >/dev/null; then
-    echo "skipping go vet: Go is not installed" >&2
+if ! needed=$(e2e/parts/has-go.sh); then
+    echo "skipping go vet: needs $needed" >&2
 elif [ ${#go_files[@]} -gt 0 ]; then
     while read -r package; do
         vet "$package" || status=1

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the path of a pinned development tool, and installs it on first use into the cache
-# outside the checkout. A helm on PATH takes the place of the pinned one, unless SLUICE_EXPECT_TOOLS
-# is set, as it is in the gate.
+# outside the checkout. A suitable helm, promtool or cargo-nextest on PATH takes the place of the pinned
+# one, unless SLUICE_EXPECT_TOOLS is set, as it is in the gate.
 #
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
 #        tool.sh umoci|kubeadm|kubelet|kube-proxy|coredns
@@ -33,7 +33,16 @@ tsc)
     exit 2
     ;;
 esac
-if [ "$name" = helm ] && [ -z "${SLUICE_EXPECT_TOOLS:-}" ] && found=$(command -v helm); then
+
+# Any helm will do. The other two must have the pinned major version, and be no older.
+is_suitable() {
+    [ "$name" != helm ] || return 0
+    [[ $name == promtool || $name == cargo-nextest ]] &&
+        [[ $("$1" --version 2>&1) =~ ([0-9]+)\.[0-9]+\.[0-9]+ && ${BASH_REMATCH[1]} == "${version%%.*}" ]] &&
+        printf '%s\n' "$version" "${BASH_REMATCH[0]}" | sort --version-sort --check=quiet
+}
+
+if [ -z "${SLUICE_EXPECT_TOOLS:-}" ] && found=$(command -v "$name") && is_suitable "$found"; then
     # Tests run it from other directories.
     realpath --no-symlinks "$found"
     exit
@@ -82,7 +91,7 @@ install_tool() {
 mkdir -p "$(dirname "$dir")"
 exec 9>"$dir.lock"
 flock 9
-if [ ! -e "$dir/.installed" ]; then
+if [ ! -e "$dir/.installed" ] || [ ! -x "$dir/$bin/$name" ]; then
     echo "installing $package $version into $dir" >&2
     rm -rf "$dir"
     install_tool >&2

@@ -3,59 +3,30 @@
 # this machine is left out, and named at the end.
 #
 # usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...
-#   TEST_THREADS   slots for concurrent tests (default: three per core)
-# shellcheck disable=SC2329 # include_if calls the can_ functions
+#        test.sh needs      fetches and checks what `all` needs, and builds nothing
+#   TEST_THREADS          slots for concurrent tests (default: three per core)
+#   SLUICE_EXPECT_TOOLS   fail if a program is missing, instead of leaving its tests out
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scope=${1:?usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...}
+scope=${1:?usage: test.sh all|unit|replicas|tikv|faults|needs [NEXTEST OPTION]...}
 shift
-read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
-tool=$(.ci/tool.sh cargo-nextest)
-nextest=("$tool" nextest run "${build[@]}" --test-threads "${TEST_THREADS:-$((3 * $(nproc)))}")
+table=e2e/ignored-tests.txt
+rows=$(grep '^[^#]' "$table")
 report=target/nextest/default/junit.xml
+# Debian keeps servers such as nginx off an ordinary user's PATH.
+PATH=$PATH:/usr/sbin:/sbin
 
-has() {
-    for program; do command -v "$program" >/dev/null || return 1; done
-}
-
-# skip TESTS NEEDS: says so now, and again in the last lines.
-skipped=()
-skip() {
-    echo "skipping $1: needs $2" >&2
-    skipped+=("$1: needs $2")
-}
+has() { command -v "$1" >/dev/null; }
 
 has_parts() {
     local parts
     parts=$(make --no-print-directory -s parts) || exit
     grep SKIPPED <<<"$parts" >&2 || return 0
-    if has go || [ -n "${SLUICE_EXPECT_PARTS:-}" ]; then
+    if probe go >/dev/null || [ -n "${SLUICE_EXPECT_PARTS:-}" ]; then
         echo "real parts are missing; see the lines above" >&2
         exit 1
     fi
     return 1
-}
-
-# has_tools TESTS TOOL...: gets the tools, or says which tests are skipped without them.
-has_tools() {
-    local name
-    for name in "${@:2}"; do
-        case $name in
-        systemd-analyze) has "$name" && continue ;;
-        *) .ci/tool.sh "$name" >/dev/null && continue ;;
-        esac
-        if [ -n "${SLUICE_EXPECT_TOOLS:-}" ]; then
-            echo "$name is missing, and the tests of $1 need it" >&2
-            exit 1
-        fi
-        case $name in
-        helm) skip "the tests of $1" 'helm or micromamba on PATH' ;;
-        promtool) skip "the tests of $1" "Debian 12's apt-get, to fetch promtool" ;;
-        check-jsonschema) skip "the tests of $1" 'python3 with venv, to fetch check-jsonschema' ;;
-        *) skip "the tests of $1" "$name on PATH" ;;
-        esac
-        return 1
-    done
 }
 
 can_mount() {
@@ -66,65 +37,95 @@ can_mount() {
     return "$status"
 }
 
-can_make_namespace() {
-    unshare --net ip link set lo up
-}
+# As in src/namespace.rs.
+in_namespace() { unshare --net "$@" || unshare -rn "$@"; } 2>/dev/null
 
-# As in_own_network in conformance/lib.sh, which needs no privileges.
-can_run_kubectl_suite() {
-    has go jq openssl curl script tput && unshare -rn ip link set lo up
-}
+can_create_in() { mkdir "$1/sluice-probe-$$" 2>/dev/null && rmdir "$1/sluice-probe-$$"; }
 
-can_link_namespaces() {
-    has ip nsenter && unshare --net ip link add type veth
-}
-
-can_run_replicas() {
-    has haproxy rsync && can_link_namespaces
-}
-
-# Fetches the library now, so that the test downloads nothing.
-can_drive_browser() {
-    has chromium node npm && .ci/tool.sh playwright-core >/dev/null
-}
-
+# As MemoryCgroup in tests/faults/memory.rs.
 can_make_cgroup() {
-    local dir=/sys/fs/cgroup/memory/sluice-probe-$$
-    mkdir "$dir" 2>/dev/null && rmdir "$dir"
+    local dir
+    dir=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)
+    while [ "$dir" != /sys/fs ]; do
+        grep -qsw memory "$dir/cgroup.subtree_control" && can_create_in "$dir" && return
+        dir=${dir%/*}
+    done
+    can_create_in /sys/fs/cgroup/memory
 }
 
-# Sets `unrunnable` to a filter for the replica tests that this host cannot run.
-find_unrunnable_replica_tests() {
-    unrunnable='none()'
-    if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then
-        if [ -n "${SLUICE_EXPECT_TOOLS:-}" ]; then
-            echo "PostgreSQL is missing, and the replica tests need it" >&2
-            exit 1
+# Tools are fetched here, so that no test downloads anything.
+fetch() { .ci/tool.sh "$1" >/dev/null; }
+
+# probe NEED: describes the need, and fails if this host does not meet it.
+probe() {
+    case $1 in
+    @network) echo 'the right to create a network namespace' && in_namespace ip link set lo up ;;
+    @veth) echo 'the right to link network namespaces' && in_namespace ip link add type veth ;;
+    @root-network) echo 'root, with the right to create a network namespace' && unshare --net ip link set lo up 2>/dev/null ;;
+    @user-namespace) echo 'the right to create a user namespace' && unshare -rnm ip link set lo up 2>/dev/null ;;
+    @mount) echo 'the right to mount' && can_mount ;;
+    @cgroup) echo 'the right to create a memory cgroup' && can_make_cgroup ;;
+    go) e2e/parts/has-go.sh ;;
+    postgresql) echo "PostgreSQL's server" && { has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; } ;;
+    chromium) echo 'chromium or chromium-browser on PATH' && { has chromium || has chromium-browser; } ;;
+    helm) echo 'helm, which micromamba can fetch' && fetch "$1" ;;
+    promtool) echo "promtool 2.42 or a later 2.x, which Debian 12's apt-get can fetch" && fetch "$1" ;;
+    check-jsonschema) echo 'check-jsonschema, which python3 with venv can fetch' && fetch "$1" ;;
+    playwright-core) echo "playwright-core, the browser's driver, which npm can fetch" && fetch "$1" ;;
+    @*) echo "a probe for $1 in test.sh" && return 127 ;;
+    *) echo "$1 on PATH" && has "$1" ;;
+    esac
+}
+
+# check NEEDS: sets `reason` to the first need that this host does not meet, or to nothing.
+declare -A unmet=()
+check() {
+    local need description status
+    reason=
+    for need in $1; do
+        if [ -z "${unmet[$need]+probed}" ]; then
+            unmet[$need]='' status=0
+            description=$(probe "$need" </dev/null) || status=$?
+            [ $status = 0 ] || unmet[$need]="needs $description"
+            # Only a refused right is excused. 127 means that the probe itself could not run.
+            if [[ $status != 0 && -n ${SLUICE_EXPECT_TOOLS:-} && ($need != @* || $status = 127) ]]; then
+                echo "no test may be left out, but one needs $description" >&2
+                exit 1
+            fi
         fi
-        skip 'the replica tests on PostgreSQL' "PostgreSQL's server"
-        unrunnable+=' | test(postgres)'
-    fi
-    if ! can_make_namespace 2>/dev/null; then
-        skip 'the replica tests with partitions' 'ip on PATH, and the right to create a network namespace'
-        unrunnable+=' | test(/partitioned|::cluster::/)'
-    fi
+        reason=${unmet[$need]}
+        [ -z "$reason" ] || return 0
+    done
 }
 
-# Tests that need something of the host are marked #[ignore], so that plain cargo skips them. Those
-# that can run here are included.
-optional='none()'
-include() { optional+=" | test($1)"; }
-
-# include_if TESTS NEEDS COMMAND...: includes the tests if the command succeeds, or says what they need.
-include_if() {
-    if "${@:3}" 2>/dev/null; then
-        include "$1"
-    else
-        skip "$1" "$2"
-    fi
+# Decides which ignored tests stay out. A filter cannot name the attribute, so `excluded` lists them.
+excluded='none()' left_out=() unlisted=()
+select_ignored() {
+    local ignored binary name pattern target needs
+    ignored=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "$filter")
+    while read -r binary name && [ -n "$name" ]; do
+        while read -r pattern target needs && ! [[ $name =~ $pattern ]]; do :; done <<<"$rows"
+        if [[ $target != - ]] && ! grep -q "^$target:" Makefile; then
+            reason="has no target in $table"
+            unlisted+=("$name")
+            echo "error: $name $reason" >&2
+        elif [[ " $targets " == *" $target "* ]]; then
+            check "$needs"
+            [ -n "$reason" ] || continue
+            echo "skipping $name: $reason" >&2
+        else
+            reason="run by make $target"
+        fi
+        excluded+=" | (binary_id(=$binary) & test(=$name))"
+        [ "$target" = - ] || left_out+=("$binary $name: $reason")
+    done <<<"$ignored"
 }
 
-include_with() { include_if "$1" "${*:2} on PATH" has "${@:2}"; }
+# Whether a doc comment has a code block that is not marked as text.
+has_doc_tests() {
+    find . -name target -prune -o -path '*/src/*.rs' -exec cat {} + |
+        awk '/^ *\/\/[\/!] *```/ && ++fences % 2 && !/```text/ { found = 1 } END { exit !found }'
+}
 
 # Seconds per test binary, summed over its tests, and the slowest tests.
 print_times() {
@@ -153,35 +154,47 @@ results() {
 count() { results "$1" | wc -l; }
 
 print_summary() {
-    local left reason
-    # A child_ test is not a test, but the process that another one starts.
-    left=$(awk 'NF && $2 !~ /::child_/ { print "  " $0 }' <<<"$ignored")
-    printf 'Left out: tests that this host cannot run, and the long ones of make release-check:\n%s\n' "$left"
+    local test
+    echo "Left out:"
+    for test in "${left_out[@]}"; do echo "  $test"; done
     if [ -n "$lacks_parts" ]; then
         echo "Stopped for lack of real parts, which nextest's summary counts as failed:"
         results no-parts | sort
         results failed output
-        skipped+=("$(count no-parts) tests with real parts, such as kube-apiserver: install Go, which builds them")
     fi
-    printf '\nRan: %d passed, %d failed\n' "$(count passed)" "$(count failed)"
+    printf '\nRan: %d passed, %d failed%s\n' "$(count passed)" "$(count failed)" "$doc_tests"
     results failed
-    echo "Did not run: $(($(grep -c . <<<"$left") + $(count no-parts))) tests, named above"
-    echo "  the long ones: run make release-check"
-    for reason in "${skipped[@]}"; do echo "  $reason"; done
+    echo "Did not run: $((${#left_out[@]} + $(count no-parts))) tests, named above"
+    for test in "${left_out[@]}"; do echo "${test#*: }"; done | sort -r | uniq -c
+    [ -z "$lacks_parts" ] || printf '%7d needs %s, to build real parts such as kube-apiserver\n' "$(count no-parts)" "$(probe go)"
+    [ "$scope" != unit ] || echo "make test also runs the end-to-end tests"
+    for test in "${unlisted[@]}"; do echo "error: no target runs the ignored test $test; add it to $table"; done
 }
 
-# These dial or look up hosts that do not exist.
-unreachable_hosts='/::dns_failure_|apiservers_are_discovered/'
+if [ "$scope" = needs ]; then
+    while read -r pattern target needs; do
+        [ "$target" = test ] || continue
+        check "$needs"
+        [ -z "$reason" ] || echo "skipping $pattern: $reason"
+    done <<<"$rows"
+    exit 0
+fi
 
+read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
+tool=$(.ci/tool.sh cargo-nextest)
+nextest=("$tool" nextest run "${build[@]}" --test-threads "${TEST_THREADS:-$((3 * $(nproc)))}")
+
+# Of the ignored tests in `filter`, a scope runs those that the table gives to one of its `targets`.
 lacks_parts=
-filter='not package(sluice-e2e) | kind(lib) | binary(tidy)'
 case $scope in
-unit) ;;
+all)
+    has_parts || lacks_parts=1
+    filter='all()' targets="test${SLUICE_LONG:+ test-long}"
+    ;;
+unit) filter='not package(sluice-e2e) | kind(lib) | binary(tidy)' targets= ;;
 replicas)
     has_parts || exit 0
-    find_unrunnable_replica_tests
-    filter="binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/) - ($unrunnable)"
-    exec "${nextest[@]}" --run-ignored all --no-capture -E "$filter" "$@"
+    filter='binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/)' targets='test robustness'
     ;;
 tikv)
     exec "${nextest[@]}" -E 'test(/tikv|kubebrain/)' "$@"
@@ -192,71 +205,36 @@ faults)
         | (binary(gateway) & test(/^(discovery|replicas|upgrade)::|^dev::dev_server_shuts_down|^front::real_apiservers_behind_one_front/))
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
-    if ! can_make_namespace 2>/dev/null; then
-        skip "$unreachable_hosts" 'ip and a network namespace'
-        filter="($filter) - test($unreachable_hosts)"
-    fi
-    exec "$tool" nextest run --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 \
-        --profile faults --run-ignored all --no-capture -E "$filter" "$@"
-    ;;
-all)
-    has_parts || lacks_parts=1
-    filter='all()'
-    find_unrunnable_replica_tests
-    optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
-    has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
-    has_tools "the chart's releases" helm && include deploy::releases
-    has_tools 'the chart in mode inCluster' helm &&
-        include_if deploy::in_cluster 'a mount namespace' unshare --map-root-user --mount true
-    has_tools 'an ordinary day' helm && include an_ordinary_day
-    has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
-    include_if three_commands_protect_a_kubeadm_cluster 'ip, nsenter and network namespaces' can_link_namespaces
-    include_if six_commands_start_three_replicas 'haproxy, rsync, ip, nsenter and network namespaces' can_run_replicas
-    include_if "$unreachable_hosts" 'ip and a network namespace' can_make_namespace
-    include_if a_few_groups_of_kubernetes_own_kubectl_suite \
-        'go, jq, openssl, curl, script, tput, ip and a network namespace' can_run_kubectl_suite
-    include_with three_gateways_on_etcd openssl curl
-    if [ -n "${SLUICE_LONG:-}" ] && has openssl curl; then
-        optional+=" | (test(three_gateways_on_postgres) - ($unrunnable))"
-    fi
-    has_tools 'the JSON Schemas' check-jsonschema && include deploy::files::schemas
-    has_tools 'the Helm chart' helm && include deploy::files::helm
-    has_tools 'the alert rules' promtool && include deploy::files::promtool
-    has_tools 'the systemd units' systemd-analyze && include deploy::files::systemd
-    include_if a_flood_is_found_tripped_and_ramped_in_a_browser \
-        'chromium, node and npm on PATH, and playwright-core from npm' can_drive_browser
-    include_with the_conversion_that_an_error_names_works jq zip unzip xz bzip2 zstd
-    include_with nginx_and_the_gateway_see_the_same_requests nginx
-    include_with haproxy_and_the_gateway_see_the_same_requests haproxy
-    include_if a_full_disk_refuses_writes_until_there_is_room 'the right to mount' can_mount
-    include_if a_full_disk_is_named_tears_no_audit_line 'the right to mount' can_mount
-    include_if cgroup_memory_limit_sheds_load 'a cgroup v1 memory controller' can_make_cgroup
+    targets='test faults'
+    build=(--locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2)
+    nextest=("$tool" nextest run "${build[@]}" --profile faults)
     ;;
 *)
-    echo "unknown scope '$scope': use all, unit, replicas, tikv or faults" >&2
+    echo "unknown scope '$scope': use all, unit, replicas, tikv, faults or needs" >&2
     exit 2
     ;;
 esac
 
-# A filter cannot name the #[ignore] attribute, so the ignored tests that stay out are listed by name.
-ignored=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "not ($optional)")
-left_out=$(awk 'NF { printf " | (binary_id(=%s) & test(=%s))", $1, $2 }' <<<"$ignored")
+select_ignored
+selection=(--run-ignored all -E "($filter) - ($excluded)" "$@")
+if [[ $scope == replicas || $scope == faults ]]; then
+    [ ${#unlisted[@]} = 0 ] || exit 1
+    exec "${nextest[@]}" --no-capture "${selection[@]}"
+fi
 
 # The Go programs under test spend less CPU on garbage collection, and more memory.
 export GOGC=${GOGC:-300}
 
 if [ -n "$lacks_parts" ]; then
-    echo "Go is not installed: running the tests that need no real parts; results follow at the end" >&2
+    echo "Without $(probe go): running the tests that need no real parts; results follow at the end" >&2
     # Otherwise the tests that stop for lack of parts would bury the real failures.
     export NEXTEST_STATUS_LEVEL=none NEXTEST_FINAL_STATUS_LEVEL=none NEXTEST_FAILURE_OUTPUT=never
 fi
 
 status=0
 rm -f "$report"
-selection=(--run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@")
 "${nextest[@]}" "${selection[@]}" || status=$?
 [ ! -f "$report" ] || print_times
-[ "$scope" != all ] || print_summary
 # 100 means that tests failed. That is excused if all selected tests ran, which an interrupt or
 # --fail-fast prevents, and some passed, and the rest only lacked parts.
 if [ "$status" = 100 ] && [ -n "$lacks_parts" ] && [ "$(count failed)" = 0 ] && [ "$(count passed)" != 0 ]; then
@@ -267,4 +245,12 @@ if [ "$status" = 100 ] && [ -n "$lacks_parts" ] && [ "$(count failed)" = 0 ] && 
         echo "cannot confirm that every selected test ran: without Go, pass only filters in ARGS" >&2
     fi
 fi
+# nextest runs no doc-tests. For a single crate, cargo would rebuild dependencies with other features.
+doc_tests=
+if [ "$scope" = all ] && has_doc_tests; then
+    doc_tests='; doc-tests passed'
+    "${CARGO:-cargo}" test "${build[@]}" --doc --quiet || doc_tests='; doc-tests FAILED' status=1
+fi
+print_summary
+[ ${#unlisted[@]} = 0 ] || status=1
 exit $status

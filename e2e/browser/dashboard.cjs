@@ -302,7 +302,8 @@ async function visitAllViews(page) {
 }
 
 function findChromium() {
-  const candidates = (process.env.PATH ?? '').split(path.delimiter).map((dir) => path.join(dir, 'chromium'));
+  const dirs = (process.env.PATH ?? '').split(path.delimiter);
+  const candidates = ['chromium', 'chromium-browser'].flatMap((name) => dirs.map((dir) => path.join(dir, name)));
   const found = candidates.find((file) => fs.existsSync(file));
   assert(found, 'chromium is not on PATH; install it, for example with: apt-get install chromium');
   return found;

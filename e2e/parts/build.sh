@@ -16,6 +16,8 @@
 #        tikv-standin (a test double of TiKV and PD, from e2e/tikv-standin)
 # Another Kubernetes: SLUICE_K8S_VERSION=1.37.2 build.sh kube-apiserver
 set -u
+# Go would otherwise download a newer toolchain by itself.
+export GOTOOLCHAIN=local
 
 K8S_VERSION=${SLUICE_K8S_VERSION:-1.36.2}
 ETCD_VERSION=${SLUICE_ETCD_VERSION:-3.7.3}
@@ -35,8 +37,9 @@ build_part() {
         printf '%s\t%s\n' "$name" "$bin"
         return
     fi
-    if ! command -v go >/dev/null 2>&1; then
-        skipped "$name" "no Go toolchain on PATH and $bin is not cached"
+    local needed
+    if ! needed=$("$(dirname "$0")/has-go.sh"); then
+        skipped "$name" "needs $needed, because $bin is not cached"
         return
     fi
     mkdir -p "$dir" || { skipped "$name" "cannot create $dir"; return; }

@@ -20,8 +20,11 @@ pub fn in_namespace() -> bool {
     }
     let thread = std::thread::current();
     let test = thread.name().expect("a test's thread has its name");
+    // Root stays out of a user namespace, in which no server could switch to another user.
+    let probe = Command::new("unshare").args(["--net", "true"]).output();
+    let is_privileged = probe.is_ok_and(|output| output.status.success());
     let output = Command::new("unshare")
-        .arg("--net")
+        .arg(if is_privileged { "--net" } else { "-rn" })
         .arg(std::env::current_exe().expect("a running test has a path"))
         .args(["--exact", test, "--include-ignored", "--nocapture"])
         .env(IN_NAMESPACE, "1")

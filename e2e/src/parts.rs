@@ -39,7 +39,7 @@ impl Parts {
     /// Tests use [`Parts::require`], because returning early would count as a pass.
     ///
     /// # Panics
-    /// When a part is missing although Go is installed, or `SLUICE_EXPECT_PARTS` is set.
+    /// When a part is missing although Go is recent enough, or `SLUICE_EXPECT_PARTS` is set.
     #[must_use]
     pub fn find(names: &[&str]) -> Option<Parts> {
         Parts::find_with(names, None)
@@ -114,8 +114,7 @@ impl Parts {
 }
 
 fn has_go() -> bool {
-    Command::new("go")
-        .arg("version")
+    Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/parts/has-go.sh"))
         .output()
         .is_ok_and(|o| o.status.success())
 }

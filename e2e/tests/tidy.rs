@@ -2,6 +2,9 @@
 //! documents that match the code.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+#[path = "tidy/scripts.rs"]
+mod scripts;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Overload against a memory limit: excess requests get 429, essential ones are served, the process
 //! is not killed, and it recovers afterwards.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -137,16 +137,33 @@ struct MemoryCgroup(PathBuf);
 impl MemoryCgroup {
     /// Returns `None` if the cgroup cannot be created.
     fn of(bytes: usize) -> Option<MemoryCgroup> {
-        let name = format!("sluice-{}", std::process::id());
-        let path = PathBuf::from("/sys/fs/cgroup/memory").join(name);
+        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+        let root = Path::new("/sys/fs/cgroup");
+        let own = root.join(own.unwrap_or_default());
+        // In v2, a cgroup with processes passes no controller on, so the parent is further up.
+        let mut parents = own.ancestors().filter(|dir| {
+            std::fs::read_to_string(dir.join("cgroup.subtree_control"))
+                .is_ok_and(|controllers| controllers.contains("memory"))
+        });
+        parents
+            .find_map(|parent| Self::create(parent, "memory.max", bytes))
+            .or_else(|| Self::create(&root.join("memory"), "memory.limit_in_bytes", bytes))
+    }
+
+    fn create(parent: &Path, limit_file: &str, bytes: usize) -> Option<MemoryCgroup> {
+        let path = parent.join(format!("sluice-{}", std::process::id()));
         std::fs::create_dir(&path).ok()?;
         let cgroup = MemoryCgroup(path);
-        std::fs::write(cgroup.0.join("memory.limit_in_bytes"), bytes.to_string()).ok()?;
+        std::fs::write(cgroup.0.join(limit_file), bytes.to_string()).ok()?;
         Some(cgroup)
     }
 
-    fn read(&self, name: &str) -> String {
-        std::fs::read_to_string(self.0.join(name)).unwrap()
+    /// The counters that include `oom_kill`, from v2's file or from v1's.
+    fn events(&self) -> String {
+        std::fs::read_to_string(self.0.join("memory.events"))
+            .or_else(|_| std::fs::read_to_string(self.0.join("memory.oom_control")))
+            .unwrap()
     }
 }
 
@@ -266,7 +283,7 @@ async fn configured_memory_limit_sheds_load() {
 
 /// The gateway detects the limit of its cgroup. Exceeding it would get the process killed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a cgroup v1 memory controller; `make test` runs it where there is one"]
+#[ignore = "needs the right to create a memory cgroup; `make test` runs it where it has that"]
 async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     // Usage settles at about nine tenths of the limit. The rest must last through a late sample.
     let limit_mib = smoke_or_full(128, 512);
@@ -274,14 +291,14 @@ async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
     let procs = cgroup.0.join("cgroup.procs");
-    let enter = format!("echo $$ > {} && {}", procs.display(), huge_pages());
+    let enter = format!("echo $$ > '{}' && {}", procs.display(), huge_pages());
     front.gateway.start_after(&enter);
     front.gateway.ready().await;
     // Each round takes several seconds, so the full run lasts about ten minutes.
     for _ in 0..smoke_or_full(1, 60) {
         overload(&mut front, limit_mib, smoke_or_full(40, 200)).await;
     }
-    let killed = cgroup.read("memory.oom_control");
+    let killed = cgroup.events();
     let is_none = !killed.contains("oom_kill ") || killed.contains("oom_kill 0");
     assert!(is_none, "{killed}");
     assert!(!front.gateway.process().unwrap().has_ended());

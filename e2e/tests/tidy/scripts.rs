@@ -1,0 +1,141 @@
+//! The scripts that choose the tests, run in a copy with stand-ins for Go, npm, cargo and nextest.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+/// Lists the ignored test `slow::one`, and reports one passed test.
+const NEXTEST: &str = r#"case "$1 $2" in
+--version*) echo cargo-nextest 0.99.0 ;;
+*list) echo suite slow::one ;;
+*run) echo "nextest got $*"
+    echo '<testcase name="quick" classname="suite" time="1"/>' >target/nextest/default/junit.xml ;;
+esac"#;
+
+struct Checkout(TempDir);
+
+impl Checkout {
+    fn with_table(table: &str) -> Self {
+        let checkout = Checkout(tempfile::tempdir().unwrap());
+        for script in [
+            ".ci/tool.sh",
+            "e2e/test.sh",
+            "e2e/parts/build.sh",
+            "e2e/parts/has-go.sh",
+        ] {
+            checkout.write(
+                script,
+                &fs::read_to_string(crate::root().join(script)).unwrap(),
+            );
+        }
+        checkout.write("e2e/ignored-tests.txt", table);
+        checkout.write("e2e/clients/go.mod", "");
+        checkout.write("target/nextest/default/junit.xml", "");
+        checkout.write(
+            "Makefile",
+            "test:\nfaults:\nparts:\n\te2e/parts/build.sh etcd\n",
+        );
+        checkout.program("cargo-nextest", NEXTEST);
+        checkout.program("go", "echo go version go1.19.8 linux/amd64");
+        for name in ["apt-get", "cargo", "micromamba", "mount", "npm"] {
+            checkout.program(name, "exit 1");
+        }
+        checkout
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn program(&self, name: &str, script: &str) {
+        self.write(&format!("bin/{name}"), &format!("#!/bin/sh\n{script}\n"));
+    }
+
+    #[track_caller]
+    fn assert_run(&self, command: &str, code: i32, words: &str) {
+        let output = Command::new("bash")
+            .args(["-c", &format!("PATH=$PWD/bin:$PATH {command} 2>&1")])
+            .current_dir(self.0.path())
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .env("HOME", self.0.path())
+            .env("TEST_BUILD", "--workspace")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        assert!(text.contains(words), "{text}");
+    }
+}
+
+#[test]
+fn an_old_go_counts_as_none_but_a_failed_build_is_an_error() {
+    let checkout = Checkout::with_table("slow test go");
+    let summary = "Ran: 1 passed, 0 failed\nDid not run: 1 tests, named above\n      1 needs Go 1.";
+    checkout.assert_run("e2e/test.sh all", 0, summary);
+    checkout.program("go", "[ $1 = version ] && echo go version go1.100.0");
+    checkout.assert_run("e2e/test.sh all", 1, "real parts are missing");
+}
+
+#[test]
+fn an_ignored_test_runs_or_has_another_target() {
+    for (table, code, words) in [
+        ("slow test sh", 0, "-E (all()) - (none())\n"),
+        ("slow test @mount", 0, "& test(=slow::one)))\n"),
+        ("slow faults", 0, "1 run by make faults"),
+        (
+            "slow misspelt",
+            1,
+            "no target runs the ignored test slow::one",
+        ),
+        ("other test", 1, "no target runs the ignored test slow::one"),
+    ] {
+        Checkout::with_table(table).assert_run("e2e/test.sh all", code, words);
+    }
+}
+
+#[test]
+fn the_gate_excuses_only_a_refused_right() {
+    for (need, code, words) in [
+        ("@mount", 0, "the right to mount"),
+        ("@misspelt", 1, "@misspelt"),
+        ("playwright-core", 1, "the browser's driver"),
+        ("go", 1, "PATH has go1.19"),
+        ("no-such-program", 1, "no-such-program on PATH"),
+    ] {
+        let checkout = Checkout::with_table(&format!("slow test {need}"));
+        checkout.assert_run("SLUICE_EXPECT_TOOLS=1 e2e/test.sh needs", code, words);
+    }
+}
+
+#[test]
+fn doc_tests_run_only_if_there_are_any() {
+    let checkout = Checkout::with_table("slow faults");
+    checkout.write("config/src/lib.rs", "//! ```text\n//! a -> b\n//! ```\n");
+    checkout.assert_run("e2e/test.sh all", 0, "0 failed\n");
+    checkout.write("config/src/load.rs", "/// ```\n/// load();\n/// ```\n");
+    checkout.assert_run("e2e/test.sh all", 1, "doc-tests FAILED");
+}
+
+#[test]
+fn a_suitable_tool_on_path_is_used_outside_the_gate() {
+    let checkout = Checkout::with_table("");
+    for (version, code, words) in [
+        ("2.9.0", 1, "installing"),
+        ("3.0.0", 1, "installing"),
+        ("2.55.1+ds", 0, "/bin/promtool"),
+    ] {
+        checkout.program("promtool", &format!("echo promtool, version {version}"));
+        checkout.assert_run(".ci/tool.sh promtool", code, words);
+    }
+    checkout.assert_run(
+        "SLUICE_EXPECT_TOOLS=1 .ci/tool.sh promtool",
+        1,
+        "installing",
+    );
+}
