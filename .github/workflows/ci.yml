@@ -5,6 +5,7 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -31,13 +32,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Install packages
+      - name: Set up git and Rust
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          apt-get update -qq
-          DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
-            haproxy jq nginx python3-venv zip zstd
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
@@ -57,3 +55,16 @@ jobs:
           key: gate-${{ hashFiles('Cargo.lock', '.ci/tool.sh', '.github/workflows/ci.yml', 'e2e/parts/build.sh', 'e2e/**/go.sum') }}
           restore-keys: gate-
       - run: .ci/run
+
+  # Apart from the gate, because a new advisory can fail a commit that has not changed.
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          make audit
