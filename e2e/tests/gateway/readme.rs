@@ -136,6 +136,12 @@ async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
     let home = tempfile::tempdir().unwrap();
     let (mut reader, makefile) = (Reader::new(home.path()), read("Makefile"));
 
+    // These would run this test again.
+    for line in reader.next("make test").lines() {
+        let target = line.split(' ').nth(1).unwrap();
+        assert!(makefile.contains(&format!("\n{target}:")), "{line}");
+    }
+
     let block = reader.next("make run");
     let run = block.split_once("binary: sluice ").unwrap().1.trim();
     assert!(makefile.contains(&format!("--bin sluice -- {run} $(ARGS)")));
@@ -195,10 +201,5 @@ async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
         assert_eq!(outcome, "jane 429");
     }
     assert!(!gateway.has_ended());
-    // These would run this test again.
-    for line in reader.next("make test").lines() {
-        let target = line.split(' ').nth(1).unwrap();
-        assert!(makefile.contains(&format!("\n{target}:")), "{line}");
-    }
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 }
