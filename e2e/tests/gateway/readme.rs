@@ -201,5 +201,9 @@ async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
         assert_eq!(outcome, "jane 429");
     }
     assert!(!gateway.has_ended());
+    // The samples invite this.
+    reader.output("sed -i '/mode: observe/d' .sluice/rules/00-samples.yaml");
+    let checked = reader.output("sluice check --config .sluice/sluice.yaml");
+    assert!(checked.contains("4 rules (0 only observing"), "{checked}");
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 }

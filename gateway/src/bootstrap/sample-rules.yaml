@@ -8,12 +8,15 @@ spec:
   rules:
   - name: lists
     mode: observe
+    continue: true
     match: { verbs: [list] }
     rate: { perSecond: 5, burst: 20, key: [user, resource] }
   - name: writes
     mode: observe
+    continue: true
     match: { verbs: [create, update, patch, delete, deletecollection] }
     rate: { perSecond: 20, burst: 50, key: [user] }
   - name: concurrency
     mode: observe
+    continue: true
     inFlight: { max: 50, key: [user] }

@@ -128,7 +128,9 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
         RuleOutcome::Reject => "would reject",
         _ => "would admit",
     };
-    let continues = if rule.continues { ", continues" } else { "" };
+    // A rule that only observes always continues.
+    let is_notable = rule.continues && rule.mode != "observe";
+    let continues = if is_notable { ", continues" } else { "" };
     let mut lines = vec![format!(
         "{} ({}{continues}): {outcome}",
         rule.rule, rule.mode
