@@ -140,8 +140,6 @@ fn plain_terms(reason: &str, by: &str) -> BreakerTerms {
 
 impl EndpointBreakers for Endpoints {
     fn list(&self) -> Vec<BreakerRow> {
-        // So that a list right after a reload does not show the breaker of a removed rule.
-        self.reconcile();
         let drained = self.manual.drained().into_iter().map(|it| BreakerRow {
             scope: "endpoint".to_owned(),
             name: it.url,

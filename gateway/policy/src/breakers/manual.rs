@@ -48,9 +48,8 @@ struct State {
     records: Records,
     /// Counts the changes made in this process.
     changes: u64,
-    /// For each open breaker of a rule or cluster, from when a missing target closes it.
+    /// When each open breaker of a missing rule or cluster closes.
     orphan_after: BTreeMap<(Target, String), Instant>,
-    has_reconciled: bool,
 }
 
 /// How far a change got beyond this process.
@@ -146,8 +145,7 @@ impl Manual {
         let record = state.next_record(scope, name, action, terms);
         self.apply(&record, Duration::ZERO)?;
         state.add(&record);
-        let key = (scope, record.name);
-        state.orphan_after.insert(key, clock::now());
+        state.orphan_after.remove(&(scope, record.name));
         Ok(())
     }
 

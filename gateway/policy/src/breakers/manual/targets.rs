@@ -8,9 +8,9 @@ use sluice_core::runtime::clock;
 use super::{Action, Manual, Target, log};
 use crate::breakers::{BreakerFilter, BreakerTerms, Heartbeats, Targets};
 
-/// How long a breaker from another process may name a rule that this one has never had. The other
-/// may be ahead in a rollout.
-const ROLLOUT_MAX: Duration = Duration::from_secs(600);
+/// How long a breaker outlives its rule or cluster. The file may be partly written, or another
+/// replica may be ahead in a rollout.
+const ORPHAN_GRACE: Duration = Duration::from_secs(600);
 
 /// An endpoint that is drained or ramping up.
 #[derive(Debug)]
@@ -68,17 +68,12 @@ impl Manual {
         });
         let open: Vec<_> = open.map(|it| (it.scope, it.name.clone())).collect();
         let known = std::mem::take(&mut state.orphan_after);
-        // At the start of a lone replica, the rule was removed while it was down.
-        let may_be_others = std::mem::replace(&mut state.has_reconciled, true);
-        let grace = (may_be_others || self.sharing.is_some()).then_some(ROLLOUT_MAX);
         for key in open {
             let (scope, name) = (key.0, key.1.as_str());
             if exists(scope, name) {
-                state.orphan_after.insert(key, now);
                 continue;
             }
-            let after = known.get(&key).copied();
-            let after = after.unwrap_or(now + grace.unwrap_or_default());
+            let after = known.get(&key).copied().unwrap_or(now + ORPHAN_GRACE);
             if now < after {
                 state.orphan_after.insert(key, after);
                 continue;

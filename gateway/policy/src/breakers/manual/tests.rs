@@ -77,7 +77,7 @@ fn closed_records_are_bounded_and_open_ones_stay() {
 }
 
 #[test]
-fn a_removed_rule_closes_its_breaker_but_a_rollout_does_not() {
+fn the_breaker_of_a_missing_rule_closes_after_ten_minutes() {
     let (manual, now) = (replica(None, true), clock::now());
     change(&manual, Target::Rule, "removed", TRIP);
     let ahead = replica(None, true);
@@ -85,9 +85,21 @@ fn a_removed_rule_closes_its_breaker_but_a_rollout_does_not() {
     manual.merge(&records(&ahead));
     manual.close_orphans(now, |_, name| name == "removed");
     manual.close_orphans(now, |_, _| false);
-    assert_eq!(open(&manual), ["elsewhere"]);
+    assert_eq!(open(&manual), ["elsewhere", "removed"]);
     manual.close_orphans(now + Duration::from_secs(600), |_, _| false);
     assert!(open(&manual).is_empty());
+}
+
+#[test]
+fn a_breaker_survives_each_short_absence_of_its_target_also_at_a_start() {
+    let manual = replica(None, false);
+    change(&manual, Target::Rule, "rule", TRIP);
+    change(&manual, Target::Cluster, "cluster", TRIP);
+    let start = clock::now();
+    for (seconds, exists) in [(0, false), (599, true), (700, false), (1299, false)] {
+        manual.close_orphans(start + Duration::from_secs(seconds), |_, _| exists);
+        assert_eq!(open(&manual), ["cluster", "rule"], "after {seconds} s");
+    }
 }
 
 #[tokio::test]
