@@ -325,7 +325,7 @@ fn misplaced(source: &Source, kind: &Located<String>, file_type: FileType) -> Di
     source.diagnostic(kind.at, message, Some(help))
 }
 
-fn deserialize_document<'de, S: DeserializeSeed<'de>>(
+pub(crate) fn deserialize_document<'de, S: DeserializeSeed<'de>>(
     source: &Source,
     document: &'de str,
     seed: S,
@@ -461,6 +461,10 @@ fn syntax_help(source: &Source, at: Position) -> Option<&'static str> {
         .skip(usize::try_from(at.column).ok()?.checked_sub(1)?);
     if line.contains('\u{a0}') {
         Some("the line contains a no-break space (U+00A0); replace it with a normal space")
+    } else if line.trim_end().ends_with(" match:") && from_column.clone().next() == Some(':') {
+        Some(
+            "add a condition, or remove `match` to select without one; to match nothing, also set `mode: off`",
+        )
     } else if line.starts_with("```") {
         Some("remove the Markdown code fence")
     } else if from_column.next() == Some('*')

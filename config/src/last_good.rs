@@ -106,7 +106,8 @@ pub fn load_last_good(path: &Path) -> Result<Loaded, LastGoodError> {
     Ok(Loaded { process, rules })
 }
 
-/// Loads the last known good rules, and validates them like a rules directory.
+/// Loads the last known good rules, and validates them like a rules directory, except for
+/// [`RuleSet::check_nulls`].
 ///
 /// # Errors
 /// The saved rules are unavailable or invalid.

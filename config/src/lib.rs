@@ -29,6 +29,7 @@ mod last_good;
 mod load;
 mod located;
 mod moment;
+mod nulls;
 mod overload;
 mod path;
 mod process;
@@ -71,7 +72,8 @@ pub use kubegateway::{Imported, import, import_global};
 pub use kubernetes_service::KubernetesService;
 pub use last_good::{LastGoodError, load_last_good, load_last_good_rules, pack};
 pub use load::{
-    Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
+    Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of,
+    load_rules_with_nulls, load_with_nulls, rule_files,
 };
 pub use located::{Located, Position};
 pub use moment::Moment;
@@ -94,4 +96,4 @@ pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 pub use shared_guard_state::SharedGuardState;
 pub use texts::RuleTexts;
 pub use units::{ByteSize, Count, TimeSpan};
-pub use validate::LOCAL_CLUSTER;
+pub use validate::{LOCAL_CLUSTER, unmatchable_term};

@@ -4,6 +4,7 @@
 //! links. Names that start with a dot are skipped, which excludes the `..data` link and the
 //! timestamped directories of a mounted ConfigMap. The case of the extension does not matter.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,13 +21,16 @@ use crate::path::FilePath;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
 use crate::recycle_bin::RecycleBin;
-use crate::validate;
+use crate::{nulls, validate};
 
 /// The file size limit: a thousand times a typical file, and still decoded within a second.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The most rule files, enough for one per tenant on a very large platform.
 const FILES_MAX: usize = 4096;
+
+/// How deep to look for misplaced rule files. The limit also ends a loop of links.
+const SUBDIRECTORY_DEPTH_MAX: usize = 3;
 
 /// An object and the file that it came from.
 #[derive(Clone, Debug)]
@@ -82,11 +86,20 @@ pub struct RuleSet {
     pub files: Vec<PathBuf>,
     /// The rule files as they were read.
     pub(crate) sources: Vec<Arc<Source>>,
+    nulls: Vec<Diagnostic>,
     global_schemas: Vec<GlobalSchema>,
     pub(crate) has_global_limits: bool,
 }
 
 impl RuleSet {
+    /// Checks rules that come from [`load_rules_with_nulls`] or from `lastGoodFile`.
+    ///
+    /// # Errors
+    /// Each selecting key that has no value, and was read as absent.
+    pub fn check_nulls(&self) -> Result<(), Diagnostics> {
+        Diagnostics::into_result(self.nulls.clone())
+    }
+
     /// Makes KubeGateway's global schemas global, if the gateway can share rates.
     pub(crate) fn fit(&mut self, process: &GatewayConfig) {
         self.has_global_limits = process.global_limits.is_some();
@@ -114,8 +127,17 @@ pub struct Loaded {
 /// # Errors
 /// All errors in all files.
 pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
+    let loaded = load_with_nulls(path)?;
+    loaded.rules.check_nulls().map(|()| loaded)
+}
+
+/// As [`load`], but reads a selecting key without a value as absent.
+///
+/// # Errors
+/// All other errors in all files.
+pub fn load_with_nulls(path: &Path) -> Result<Loaded, Diagnostics> {
     match read_process(path) {
-        Ok(process) => load_rules_of(&process).map(|rules| Loaded { process, rules }),
+        Ok(process) => load_rules_with_nulls(&process).map(|rules| Loaded { process, rules }),
         Err(errors) => {
             let mut errors = errors.into_vec();
             // Report errors in the rules too, if their directory is known.
@@ -132,11 +154,25 @@ pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
 /// # Errors
 /// All errors in the rule files, and conflicts with the configuration file.
 pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
+    load_rules_with_nulls(process).and_then(refuse_nulls)
+}
+
+fn refuse_nulls(rules: RuleSet) -> Result<RuleSet, Diagnostics> {
+    rules.check_nulls().map(|()| rules)
+}
+
+/// As [`load_rules_of`], but reads a selecting key without a value as absent.
+///
+/// # Errors
+/// All other errors in the rule files, and conflicts with the configuration file.
+pub fn load_rules_with_nulls(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
     let mut rules = match &process.rules_dir {
-        Some(dir) => load_rules(dir.as_path())?,
+        Some(dir) => read_rules(dir.as_path(), Clusters::Here)?,
         None => RuleSet::default(),
     };
     rules.fit(process);
+    // Only a warning here, because the chart writes a null for a setting that its values remove.
+    rules.warnings.extend(nulls::find(&process.source));
     let mut errors = Vec::new();
     validate::together(process, &rules, &mut errors);
     Diagnostics::into_result(errors).map(|()| rules)
@@ -206,7 +242,7 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
 /// # Errors
 /// All errors in all files.
 pub fn load_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
-    read_rules(dir, Clusters::Here)
+    read_rules(dir, Clusters::Here).and_then(refuse_nulls)
 }
 
 /// As [`load_rules`], but a directory without any `UpstreamCluster` may name clusters that are
@@ -215,7 +251,7 @@ pub fn load_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
 /// # Errors
 /// Every error that was found in any file.
 pub fn lint_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
-    read_rules(dir, Clusters::MaybeElsewhere)
+    read_rules(dir, Clusters::MaybeElsewhere).and_then(refuse_nulls)
 }
 
 /// Where the clusters that rules name are defined.
@@ -245,7 +281,29 @@ fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
         .iter()
         .filter_map(|file| read(file, &mut errors))
         .collect();
-    rules_of(sources, files, errors, clusters)
+    let mut rules = rules_of(sources, files, errors, clusters)?;
+    let used: HashSet<_> = rules.files.iter().flat_map(fs::canonicalize).collect();
+    let misplaced = misplaced_files(dir, &used, SUBDIRECTORY_DEPTH_MAX);
+    rules.warnings.extend(misplaced);
+    Ok(rules)
+}
+
+/// A warning for each subdirectory with a YAML file that is not `used` through a link.
+fn misplaced_files(dir: &Path, used: &HashSet<PathBuf>, depth: usize) -> Vec<Diagnostic> {
+    let is_unused = |file: &PathBuf| fs::canonicalize(file).is_ok_and(|real| !used.contains(&real));
+    let help = "move it into the rules directory, or start its directory's name with a dot";
+    let mut found = Vec::new();
+    let entries = visible_entries(dir).unwrap_or_default();
+    for below in entries.iter().filter(|path| depth > 0 && path.is_dir()) {
+        match rule_files(below).into_iter().flatten().find(is_unused) {
+            Some(file) => found.push(Diagnostic {
+                help: Some(help.to_owned()),
+                ..Diagnostic::of_file(&file, "is not read, because it is in a subdirectory")
+            }),
+            None => found.extend(misplaced_files(below, used, depth - 1)),
+        }
+    }
+    found
 }
 
 /// Decodes and validates rule files, adding to the errors from reading them.
@@ -258,11 +316,7 @@ pub(crate) fn rules_of(
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
     for source in &sources {
-        if is_blank(&source.text) {
-            errors.push(empty_file_error(source));
-            continue;
-        }
-        for object in decode::objects(source, FileType::Rules, &mut errors) {
+        for object in decode_file(source, &mut errors, &mut rules.nulls) {
             let source = Arc::clone(source);
             match object {
                 Object::Cluster(mut cluster) => {
@@ -322,15 +376,32 @@ pub(crate) fn rules_of(
     rules.files = files;
     rules.files.append(&mut named);
     rules.sources = sources;
-    rules.warnings = crate::builtin::warnings(&rules.rates);
-    rules
-        .warnings
-        .extend(validate::cache_warnings(&rules.caches));
-    rules.warnings.extend(validate::ban_warnings(&rules.rates));
+    rules.warnings = validate::warnings(&rules);
     // If a file failed to decode, references to its objects would be reported as unknown too.
     let is_whole = errors.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut errors);
+    if !errors.is_empty() {
+        // A null can be their cause, since its rule shadows the later ones.
+        errors.append(&mut rules.nulls);
+    }
     Diagnostics::into_result(errors).map(|()| rules)
+}
+
+fn decode_file(
+    source: &Source,
+    errors: &mut Vec<Diagnostic>,
+    nulls: &mut Vec<Diagnostic>,
+) -> Vec<Object> {
+    if is_blank(&source.text) {
+        errors.push(empty_file_error(source));
+        return Vec::new();
+    }
+    let errors_before = errors.len();
+    let objects = decode::objects(source, FileType::Rules, errors);
+    if errors.len() == errors_before {
+        nulls.extend(nulls::find(source));
+    }
+    objects
 }
 
 /// Whether a file is blank. A partly written file may have only its byte order mark so far.
@@ -352,22 +423,27 @@ fn empty_file_error(source: &Source) -> Diagnostic {
 /// # Errors
 /// The directory cannot be read.
 pub fn rule_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let is_hidden = path
-            .file_name()
-            .is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
+    let mut files = visible_entries(dir)?;
+    files.retain(|path| {
         let is_yaml = path.extension().is_some_and(|extension| {
             extension.eq_ignore_ascii_case("yaml") || extension.eq_ignore_ascii_case("yml")
         });
         // Keep a dangling link, so that reading it reports the error.
-        if !is_hidden && is_yaml && !path.is_dir() {
-            files.push(path);
+        is_yaml && !path.is_dir()
+    });
+    Ok(files)
+}
+
+fn visible_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            paths.push(entry.path());
         }
     }
-    files.sort();
-    Ok(files)
+    paths.sort();
+    Ok(paths)
 }
 
 pub(crate) fn read(path: &Path, errors: &mut Vec<Diagnostic>) -> Option<Arc<Source>> {

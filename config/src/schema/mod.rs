@@ -130,6 +130,11 @@ fn describe(schema: &mut Value, path: &str, texts: &HashMap<String, String>) {
         if let Some(text) = texts.get(&path) {
             set(child, "description", json!(text));
         }
+        if crate::nulls::when_absent(&path).is_some()
+            && let Some(Value::Array(types)) = child.get_mut("type")
+        {
+            types.retain(|name| name != "null");
+        }
         describe(child, &format!("{path}."), texts);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::builtin::correction;
 use crate::diagnostic::Diagnostic;
 use crate::guards::{ChangeWindow, DeletionLimit, Guard, Guards};
 use crate::load::RuleSet;
@@ -12,7 +11,7 @@ use crate::suggest::nearest;
 
 use super::cluster::first_at;
 use super::rate::check_list;
-use super::{LOCAL_CLUSTER, Report, check_name};
+use super::{LOCAL_CLUSTER, Report, check_name, unmatchable};
 
 /// A limit remembers each deletion of its period.
 const DELETIONS_MAX: u32 = 100_000;
@@ -189,9 +188,7 @@ fn check_resources(resources: &Located<Terms<ResourceName>>, report: &mut Report
                 format!("`{written}` are never guarded"),
                 "remove the entry",
             );
-        } else if let Some(correct) = correction(&written) {
-            let message = format!("resource `{written}` matches no built-in resource");
-            let help = format!("write `{correct}`, or add the group of a custom resource");
+        } else if let Some((message, help)) = unmatchable::resource(&written) {
             report.error(term.at, message, &help);
         }
     }

@@ -15,10 +15,10 @@ mod process;
 mod rate;
 mod recycle_bin;
 mod shadow;
+mod unmatchable;
 
-pub(crate) use bans::warnings as ban_warnings;
-pub(crate) use cache::warnings as cache_warnings;
 pub(crate) use shadow::covers;
+pub use unmatchable::unmatchable_term;
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -81,6 +81,15 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic
     guards::check_all(rules, is_whole, errors);
     overload::check_all(rules, is_whole, errors);
     recycle_bin::check_all(rules, is_whole, errors);
+}
+
+/// Finds what is valid but probably a mistake.
+pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
+    let mut found = crate::builtin::warnings(&rules.rates);
+    found.extend(cache::warnings(&rules.caches));
+    found.extend(bans::warnings(&rules.rates));
+    found.extend(unmatchable::warnings(rules));
+    found
 }
 
 /// Validates the rules against the configuration file.

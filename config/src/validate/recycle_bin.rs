@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use super::cluster::{check_exists, first_at};
 use super::rate::{check_list, check_wait};
-use super::{LOCAL_CLUSTER, Report, check_name};
-use crate::builtin::correction;
+use super::{LOCAL_CLUSTER, Report, check_name, unmatchable};
 use crate::diagnostic::Diagnostic;
 use crate::load::RuleSet;
 use crate::process::GatewayConfig;
@@ -66,9 +65,7 @@ fn check(bin: &RecycleBin, report: &mut Report<'_>) {
         if matches!(&term.pattern.subresource, Part::Is(it) if !it.is_empty()) {
             let message = format!("`{written}` is a subresource");
             report.error(term.at, message, "name the resource");
-        } else if let Some(correct) = correction(&written) {
-            let message = format!("resource `{written}` matches no built-in resource");
-            let help = format!("write `{correct}`, or add the group of a custom resource");
+        } else if let Some((message, help)) = unmatchable::resource(&written) {
             report.error(term.at, message, &help);
         }
     }

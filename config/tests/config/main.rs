@@ -8,6 +8,8 @@ mod examples;
 mod guards;
 mod kubegateway;
 mod kubernetes_forms;
+mod nulls;
 mod overload;
 mod recycle_bin;
 mod reference;
+mod unmatchable;

@@ -201,7 +201,7 @@ async fn an_incident_on_two_replicas_trip_restart_ramp_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_goes_with_the_rule() {
+async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_survives_a_rewrite() {
     let mut one = Replica::start(STATE).await;
     let [drained, other] = [0, 1].map(|at| url(&one.upstreams[at]));
     one.breaker(&format!("trip endpoint {drained} --reason maintenance"));
@@ -233,10 +233,57 @@ async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_goes_with_the_rul
     assert_eq!(active["items"][0], limits);
     std::fs::remove_file(one.site.path("rules/limits.yaml")).unwrap();
     assert_ne!(one.admin("POST", "reload").await["rulesDigest"], before);
-    assert_eq!(one.listed(), json!([]));
+    assert_eq!(one.listed()[0]["name"], "limits/secrets");
     one.site.write("rules/limits.yaml", RULES);
     assert_eq!(one.admin("POST", "reload").await["rulesDigest"], before);
-    assert_eq!(one.status("alice", "/api/v1/secrets").await, 200);
+    assert_eq!(one.status("alice", "/api/v1/secrets").await, 429);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_would_match_nothing_or_everything_is_reported() {
+    let mut one = Replica::start(STATE).await;
+    let trip = "breaker trip client jane --reason loops";
+    one.expect(&format!("{trip} --resource pods"), 0, &[]);
+    for (filter, fix) in [
+        ("--resource pod", "write `pods`"),
+        ("--resource=-cm", "write `configmaps`"),
+        ("--verb post", "write `create`"),
+    ] {
+        one.expect(&format!("{trip} {filter}"), 1, &[fix]);
+    }
+    assert_eq!(one.status("jane", PODS).await, 429);
+    let grant = json!({
+        "cluster": "main", "action": "delete", "resource": "ns", "name": "a", "reason": "r",
+    });
+    let route = "/admin/v1/guards/override";
+    let response = one.gateway.admin.once("POST", route, grant.to_string());
+    let status = response.await.unwrap().json().to_string();
+    assert!(status.contains("write `namespaces`"), "{status}");
+    for key in "verbs resources namespaces userAgents clusters sources".split(' ') {
+        let body = json!({"scope": "cluster", "name": "main", "reason": "r", key: null});
+        let route = "/admin/v1/breakers/trip";
+        let response = one
+            .gateway
+            .admin
+            .once("POST", route, body.to_string())
+            .await
+            .unwrap();
+        assert_eq!(response.status, 400);
+        assert!(response.json().to_string().contains("a filter is null"));
+    }
+
+    one.site
+        .write("rules/limits.yaml", &RULES.replace("[secrets]", "[secret]"));
+    one.expect("reload", 0, &["warning: ", "write `secrets`"]);
+    std::fs::create_dir(one.site.path("rules/team")).unwrap();
+    one.site.write("rules/team/limits.yaml", RULES);
+    one.expect("reload", 0, &["team/limits.yaml: is not read"]);
+
+    one.site
+        .write("rules/limits.yaml", &RULES.replace("[secrets]", ""));
+    one.expect("reload", 1, &["limits.yaml:7:", "`resources` has no value"]);
+    one.kill_and_start().await;
+    one.expect("status", 1, &["invalid rules are active", "limits.yaml:7:"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

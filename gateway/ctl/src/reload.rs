@@ -29,6 +29,8 @@ struct Active {
     rules_digest: String,
     #[serde(default)]
     restart_needed: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,9 @@ pub async fn run(args: ReloadArgs) -> Result<(), Box<dyn Error>> {
                 text +=
                     &format!("{name}: generation {generation} is active, with rules {digest}\n");
                 items.push(json!({ "name": name, "config": active }));
+                for warning in &active.warnings {
+                    warn(&format!("{name}: {warning}"));
+                }
                 if active.restart_needed {
                     warn(&format!(
                         "{name} must restart to apply its changed configuration file"

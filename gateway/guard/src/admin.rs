@@ -81,7 +81,8 @@ pub struct Change {
 pub struct OverrideBody {
     cluster: String,
     action: Action,
-    resource: String,
+    /// The object's resource.
+    pub resource: String,
     #[serde(default)]
     namespace: String,
     name: String,

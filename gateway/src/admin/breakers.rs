@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::breakers::{
@@ -41,13 +41,13 @@ struct TripBody {
     duration: Option<String>,
     #[serde(default)]
     heartbeats: HeartbeatsWord,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     verbs: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     resources: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     namespaces: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     user_agents: Vec<String>,
     #[serde(default)]
     allow_users: Vec<String>,
@@ -55,12 +55,17 @@ struct TripBody {
     allow_groups: Vec<String>,
     #[serde(default)]
     stop_admins: bool,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     clusters: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "filter_list")]
     sources: Vec<String>,
     #[serde(default)]
     close_watches: bool,
+}
+
+fn filter_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let message = "a filter is null (list what to reject, or leave it out to reject everything)";
+    Option::deserialize(from)?.ok_or_else(|| serde::de::Error::custom(message))
 }
 
 #[derive(Debug, Deserialize)]
@@ -122,7 +127,6 @@ struct Context {
 type Process = Option<Extension<Arc<Manual>>>;
 
 pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
-    // First, because it also closes the breakers of removed rules.
     let endpoints = handles.endpoint_breakers.list();
     let (breakers, now) = (handles.live.breakers(), clock::now());
     let others = breakers.list(now).into_iter().map(|it| {
@@ -240,8 +244,13 @@ impl Context {
     async fn trip(&self, body: TripBody) -> Result<Response, Refusal> {
         let by = &self.caller.user.name;
         let (terms, lasting) = (body.terms(by)?, body.lasting()?);
+        // An error, because this trip would replace one that works.
+        let control = &self.handles.control;
+        if let Some(problem) = control.unmatchable_term(&body.verbs, &body.resources) {
+            return Err(bad_request(problem));
+        }
         let (scope, name) = (body.scope, &body.name);
-        let clusters = self.handles.control.clusters();
+        let clusters = control.clusters();
         let before = self.manual.terms(scope, name);
         let changed = if scope == Target::Endpoint {
             let endpoints = &self.handles.endpoint_breakers;

@@ -14,21 +14,26 @@ use sluice_guard::admin::{self, Change, OverrideBody, ResetBody};
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{done, json, read, refusal};
-use super::handles::{AdminChange, AuditSink};
+use super::answer::{bad_request, done, json, read, refusal};
+use super::handles::{AdminChange, AuditSink, Control};
 
 #[derive(Clone)]
 struct Handles {
     clusters: Clusters,
     audit: Arc<dyn AuditSink>,
+    control: Arc<dyn Control>,
 }
 
-pub(crate) fn routes(clusters: Clusters, audit: Arc<dyn AuditSink>) -> Router<AdminHandles> {
+pub(crate) fn routes(clusters: Clusters, handles: &AdminHandles) -> Router<AdminHandles> {
     Router::new()
         .route("/admin/v1/guards", get(list))
         .route("/admin/v1/guards/override", post(grant))
         .route("/admin/v1/guards/reset", post(reset))
-        .with_state(Handles { clusters, audit })
+        .with_state(Handles {
+            clusters,
+            audit: Arc::clone(&handles.audit),
+            control: Arc::clone(&handles.control),
+        })
 }
 
 async fn list(State(handles): State<Handles>) -> Response {
@@ -44,6 +49,10 @@ async fn grant(
 ) -> Response {
     let change = async {
         let body = OverrideBody::with_key(read(body).await?, &headers)?;
+        let resources = std::slice::from_ref(&body.resource);
+        if let Some(problem) = handles.control.unmatchable_term(&[], resources) {
+            return Err(bad_request(problem));
+        }
         admin::grant(&handles.clusters, body, &caller.user.name).await
     };
     handles.respond(&caller, "guards/override", change.await, &headers)

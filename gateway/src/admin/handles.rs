@@ -32,6 +32,11 @@ pub trait Control: Send + Sync {
     /// What is wrong with them, with file, line and column; nothing has changed then.
     fn reload(&self) -> Result<ConfigView, String>;
 
+    /// The warnings of `sluice check` for the files on disk. Called where blocking is allowed.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// A digest of the active rule files; equal on replicas that have the same.
     fn rules_digest(&self) -> Option<String> {
         None
@@ -45,6 +50,11 @@ pub trait Control: Send + Sync {
     /// Whether the configuration file has changed since the start.
     fn is_restart_needed(&self) -> bool {
         false
+    }
+
+    /// Describes the first of these terms that can match no request, with the fix.
+    fn unmatchable_term(&self, _verbs: &[String], _resources: &[String]) -> Option<String> {
+        None
     }
 
     /// Begins to drain, and returns at once.

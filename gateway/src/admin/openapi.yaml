@@ -296,6 +296,7 @@ components:
         loadedAt: { type: integer, description: Unix time at which this generation was applied. }
         version: { type: string, description: The release of this process. }
         restartNeeded: { type: boolean, description: The configuration file has changed since the start. }
+        warnings: { type: array, items: *string, description: "After a reload, those of `sluice check`." }
     UpstreamErrorList:
       type: object
       required: [items]

@@ -40,10 +40,10 @@ pub(super) async fn profiles(State(handles): State<AdminHandles>) -> Response {
 }
 
 pub(super) async fn config(State(handles): State<AdminHandles>) -> Response {
-    with_digest(&handles, handles.control.config())
+    with_digest(&handles, handles.control.config(), &[])
 }
 
-fn with_digest(handles: &AdminHandles, config: ConfigView) -> Response {
+fn with_digest(handles: &AdminHandles, config: ConfigView, warnings: &[String]) -> Response {
     let mut body = serde_json::json!(config);
     if let Some((fields, digest)) = body.as_object_mut().zip(handles.control.rules_digest()) {
         fields.insert("rulesDigest".to_owned(), digest.into());
@@ -54,6 +54,9 @@ fn with_digest(handles: &AdminHandles, config: ConfigView) -> Response {
         fields.insert("loadedAt".to_owned(), at.into());
         fields.insert("restartNeeded".to_owned(), is_restart_needed.into());
     }
+    if let Some(fields) = body.as_object_mut().filter(|_| !warnings.is_empty()) {
+        fields.insert("warnings".to_owned(), warnings.into());
+    }
     json(&body)
 }
 
@@ -63,12 +66,13 @@ pub(super) async fn reload(
     headers: HeaderMap,
 ) -> Response {
     let control = Arc::clone(&handles.control);
-    let reloaded = tokio::task::spawn_blocking(move || control.reload()).await;
+    let reload = move || control.reload().map(|config| (config, control.warnings()));
+    let reloaded = tokio::task::spawn_blocking(reload).await;
     let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload was interrupted: {fault}")));
     let outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
     record(&handles, &caller, "reload", outcome);
     match reloaded {
-        Ok(config) => with_digest(&handles, config),
+        Ok((config, warnings)) => with_digest(&handles, config, &warnings),
         Err(fault) => {
             let code = StatusCode::UNPROCESSABLE_ENTITY;
             let message = format!("the active configuration is unchanged: {fault}");

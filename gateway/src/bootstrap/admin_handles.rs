@@ -317,6 +317,17 @@ impl crate::admin::Control for ProcessControl {
         }
     }
 
+    fn warnings(&self) -> Vec<String> {
+        // Read again, because a new file in a subdirectory changes no generation.
+        let config = &self.control.config;
+        let rules = sluice_config::load_rules_of(config).unwrap_or_default();
+        let of_rules = rules.warnings.iter().map(|warning| {
+            let help = warning.help.as_deref().unwrap_or_default();
+            format!("{warning} ({help})")
+        });
+        Vec::from_iter(of_rules.chain(super::preflight::warnings(config, &rules)))
+    }
+
     fn rules_digest(&self) -> Option<String> {
         Some(self.snapshot.load().rules().digest.clone())
     }
@@ -327,6 +338,10 @@ impl crate::admin::Control for ProcessControl {
 
     fn is_restart_needed(&self) -> bool {
         self.control.state().view().restart_needed
+    }
+
+    fn unmatchable_term(&self, verbs: &[String], resources: &[String]) -> Option<String> {
+        sluice_config::unmatchable_term(verbs, resources)
     }
 
     fn drain(&self) {

@@ -190,7 +190,7 @@ fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, Bo
 /// Loads the configuration. If only the rules are invalid, falls back to the last known good rules;
 /// `Control::open` logs the errors later.
 fn load(config: &Path) -> Result<Loaded, BootstrapError> {
-    let rule_errors = match sluice_config::load(config) {
+    let rule_errors = match sluice_config::load_with_nulls(config) {
         Ok(loaded) => return Ok(loaded),
         Err(rule_errors) => rule_errors,
     };

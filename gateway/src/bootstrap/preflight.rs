@@ -9,7 +9,7 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
-use sluice_config::GatewayConfig;
+use sluice_config::{GatewayConfig, RuleSet};
 use sluice_metastore::engine::embedded::{is_harmless, marks_data_directory};
 use sluice_metastore::etcd::ListenError;
 use sluice_replica::ReplicaError;
@@ -91,7 +91,7 @@ pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
 
 /// Problems that need not prevent a start: an address may come from systemd or be assigned later,
 /// and some files are only written while running.
-pub(crate) fn warnings(config: &GatewayConfig) -> Vec<String> {
+pub(crate) fn warnings(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     let metastore = config.metastore.as_ref();
     let etcd = metastore.and_then(|it| it.etcd.as_ref());
     let addresses = [
@@ -126,6 +126,9 @@ pub(crate) fn warnings(config: &GatewayConfig) -> Vec<String> {
     {
         warnings.push(format!("lastGoodFile: {error}"));
     }
+    warnings.extend(crate::control::unguarded_api(config, rules));
+    warnings.extend(crate::control::hidden_addresses(config, rules));
+    warnings.extend(crate::control::volatile_latches(config, rules));
     warnings
 }
 

@@ -385,7 +385,7 @@ impl<'a> BaseComponents<'a> {
             drain: drain.clone(),
             shutdown_requested: shutdown_requested.clone(),
         });
-        let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
+        let routes = routes.merge(admin::guards::routes(guarded, &handles));
         let routes = routes.merge(admin::bin::routes(bins, Arc::clone(&handles.audit)));
         let (audit, stop) = (Arc::clone(&handles.audit), stop_background.child_token());
         tokio::spawn(super::overload::run(

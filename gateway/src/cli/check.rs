@@ -83,11 +83,8 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         .chain(control::looping(process, rules))
         .map(|note| format!("note: {note}\n"))
         .chain(
-            preflight::warnings(process)
+            preflight::warnings(process, rules)
                 .into_iter()
-                .chain(control::unguarded_api(process, rules))
-                .chain(control::hidden_addresses(process, rules))
-                .chain(control::volatile_latches(process, rules))
                 .map(|warning| format!("warning: {warning}\n")),
         )
         .collect();

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 
 use serde::Deserialize as _;
 use serde_json::Value;
+use sluice_config::unmatchable_term;
 
 use super::admin_client::with_query;
 use super::audit_files::warn;
@@ -79,6 +80,9 @@ impl TapArgs {
 pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
     let admin = args.connection.open_all()?;
     let mut lines = admin.tap(&args.path()).await?;
+    if let Some(problem) = unmatchable_term(&args.verb, &args.resource) {
+        warn(&problem);
+    }
     if !args.cluster.is_empty() {
         let known = clusters::of_gateway(&admin).await?;
         for name in &args.cluster {

@@ -7,11 +7,18 @@
 use std::fs;
 use std::sync::LazyLock;
 
-use sluice_config::{GatewayConfig, RuleSet};
+use sluice_config::{GatewayConfig, RuleSet, Sourced};
 use sluice_core::runtime::disk::DiskThread;
 
 /// For what reloads read and write in `stateDir`.
 pub(super) static DISK: LazyLock<DiskThread> = LazyLock::new(DiskThread::default);
+
+/// Whether the saved rules could serve, and have no selecting key without a value. Blocking.
+pub(super) fn is_usable_without_nulls(config: &Sourced<GatewayConfig>) -> bool {
+    sluice_config::load_last_good_rules(config).is_ok_and(|rules| {
+        rules.check_nulls().is_ok() && super::unusable(config, &rules).is_empty()
+    })
+}
 
 /// Writes the rules to `lastGoodFile`, if that is configured. Blocking.
 pub(super) fn save(config: &GatewayConfig, rules: &RuleSet) {

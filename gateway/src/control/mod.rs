@@ -129,6 +129,8 @@ pub struct Control {
     files: Vec<PathBuf>,
     /// The digest of the files that the active generation was built from.
     active_digest: Digest,
+    /// The active rules' selecting keys without a value, which only a start accepts.
+    nulls: Option<Diagnostics>,
     generation: u64,
     assembler: Assembler,
     tls: Arc<TlsSource>,
@@ -163,6 +165,12 @@ impl Control {
         let result = read_rules(&config, &known)
             .map_err(AssembleError::from)
             .and_then(|(rules, digest)| {
+                // Earlier releases accepted these nulls, so they never prevent a start.
+                if let Err(nulls) = rules.check_nulls()
+                    && last_good::is_usable_without_nulls(&config)
+                {
+                    return Err(nulls.into());
+                }
                 Control::build(config.clone(), &rules, digest, (live, local), options)
             });
         let error = match result {
@@ -233,7 +241,8 @@ impl Control {
         state.record_applied(1, active_digest.short(), clock::wall());
         let mut live_checks = live::Checks::default();
         live_checks.restart(&config, rules, &assembler);
-        Ok(Control {
+        let control = Control {
+            nulls: rules.check_nulls().err(),
             live_checks,
             resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
             config_digest: Digest::of([config.file()]),
@@ -248,7 +257,19 @@ impl Control {
             published: Arc::new(ArcSwap::from_pointee(snapshot)),
             state,
             options,
-        })
+        };
+        control.report_nulls();
+        Ok(control)
+    }
+
+    /// Records an error if the active rules have nulls, and returns it as the result of a reload.
+    fn report_nulls(&self) -> Option<Reloaded> {
+        let nulls = self.nulls.as_ref()?;
+        let message = format!("invalid rules are active since the start: {nulls}");
+        if self.state.record_rejected(&message, clock::wall()) {
+            tracing::error!("{message}");
+        }
+        Some(Reloaded::Refused(message))
     }
 
     /// The configuration file as it was at startup.
@@ -316,6 +337,7 @@ impl Control {
         let (requests, receiver) = mpsc::channel(RELOAD_QUEUE_CAPACITY);
         let handle = ControlHandle {
             requests,
+            config: Arc::new(self.config.clone()),
             state: self.state.clone(),
         };
         // The task keeps a handle itself, so that the channel stays open when all others are
@@ -339,8 +361,10 @@ impl Control {
         }
         let now = digest_files(&self.config, &self.files);
         if now == self.active_digest {
-            self.state.clear_error();
-            return Reloaded::Unchanged(self.generation);
+            return self.report_nulls().unwrap_or_else(|| {
+                self.state.clear_error();
+                Reloaded::Unchanged(self.generation)
+            });
         }
         match self.replace() {
             Ok(()) => {
@@ -351,7 +375,8 @@ impl Control {
                     "configuration applied"
                 );
                 self.state.record_applied(self.generation, content, wall);
-                Reloaded::Applied(self.generation)
+                self.report_nulls()
+                    .unwrap_or(Reloaded::Applied(self.generation))
             }
             Err(error) => {
                 let message = error.to_string();
@@ -370,6 +395,11 @@ impl Control {
     /// Loads the rules, and builds and publishes the next snapshot.
     fn replace(&mut self) -> Result<(), ReloadError> {
         let (rules, digest) = read_rules(&self.config, &self.files).map_err(AssembleError::from)?;
+        let texts = active_rules::of(&rules);
+        // Rules that started with nulls must go on getting renewed certificates and tokens.
+        if texts.digest != self.published.load().rules().digest {
+            rules.check_nulls().map_err(AssembleError::from)?;
+        }
         // Check these listeners' certificates first, so that a bad one changes nothing.
         let admin = match lower::lower_admin(&self.config) {
             Some(plan) => Some(assemble::mutual_tls_spec(&plan)?),
@@ -383,8 +413,8 @@ impl Control {
         let snapshot = self
             .assembler
             .assemble(generation, &self.config, &rules, &self.tls)?;
-        let snapshot = snapshot.with_rules(active_rules::of(&rules));
-        self.published.store(Arc::new(snapshot));
+        self.published.store(Arc::new(snapshot.with_rules(texts)));
+        self.nulls = rules.check_nulls().err();
         last_good::save(&self.config, &rules);
         log_warnings(&self.config, &rules);
         self.resource_checks = resources::spawn_checks(&rules, |name| self.assembler.cluster(name));
@@ -412,14 +442,14 @@ fn read_rules(
     known: &[PathBuf],
 ) -> Result<(RuleSet, Digest), Diagnostics> {
     let mut before = digest_files(config, known);
-    let mut rules = sluice_config::load_rules_of(config)?;
+    let mut rules = sluice_config::load_rules_with_nulls(config)?;
     for _ in 1..READ_ATTEMPTS_MAX {
         let after = digest_files(config, &referenced_files(config, &rules));
         if after == before {
             break;
         }
         before = after;
-        rules = sluice_config::load_rules_of(config)?;
+        rules = sluice_config::load_rules_with_nulls(config)?;
     }
     Ok((rules, before))
 }
@@ -490,6 +520,7 @@ fn file_of(source: &FileOrInline) -> Option<PathBuf> {
 #[derive(Clone, Debug)]
 pub struct ControlHandle {
     requests: mpsc::Sender<oneshot::Sender<Reloaded>>,
+    pub(crate) config: Arc<Sourced<GatewayConfig>>,
     state: ConfigState,
 }
 

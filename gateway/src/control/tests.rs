@@ -598,3 +598,61 @@ async fn start_with_a_corrupt_last_good_file_reports_the_rule_errors() {
     fs::remove_file(&last_good).unwrap();
     assert!(start_with_last_good(&dir).is_err());
 }
+
+/// A cluster, and a ban whose list of users has no value.
+fn with_emptied_ban(name: &str) -> String {
+    with_credentials(name)
+        + "---
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: bans }
+spec: { cluster: '*', rules: [{ name: ban, match: { users: }, refuse: forbidden }] }
+"
+}
+
+/// Starts with an emptied ban in cluster `b`, and returns the name of the cluster that serves.
+fn start_with_emptied_ban(dir: &TempDir) -> (Control, String) {
+    fs::write(dir.path().join("rules/a.yaml"), with_emptied_ban("b")).unwrap();
+    let loaded = sluice_config::load_with_nulls(&dir.path().join("gateway.yaml")).unwrap();
+    let live = LiveState::new(clock::now(), 1);
+    let control = Control::open(loaded, &live, None, NO_POLLING).unwrap();
+    let error = control.state().view().fault.unwrap().message;
+    assert!(error.contains("`users` has no value"), "{error}");
+    let name = control.clusters()[0].name();
+    (control, name)
+}
+
+#[tokio::test]
+async fn start_with_a_null_selector_prefers_usable_last_good_rules_without_one() {
+    let dir = with_last_good_rules(&cluster("a"));
+    assert_eq!(start_with_emptied_ban(&dir).1, "a");
+    // The token is no certificate.
+    let unusable = cluster("a").replace("http:", "https:") + "  tls: { caFile: ../token }\n";
+    for text in [with_emptied_ban("a"), unusable] {
+        let file = serde_json::json!({"path": dir.path().join("rules/a.yaml"), "text": text});
+        let saved = serde_json::json!({"form": "sluice.io/last-good/v1", "files": [file]});
+        fs::write(dir.path().join("last-good.json"), saved.to_string()).unwrap();
+        sluice_config::load_last_good(&dir.path().join("gateway.yaml")).unwrap();
+        assert_eq!(start_with_emptied_ban(&dir).1, "b");
+    }
+}
+
+#[tokio::test]
+async fn rules_that_started_with_a_null_selector_get_new_tokens_but_no_edits() {
+    let dir = config_dir();
+    fs::write(dir.path().join("token"), "old").unwrap();
+    let (mut control, _) = start_with_emptied_ban(&dir);
+    for (file, text, generation) in [
+        ("token", "old".to_owned(), 1),
+        ("token", "new".to_owned(), 2),
+        ("rules/a.yaml", with_emptied_ban("c"), 2),
+    ] {
+        fs::write(dir.path().join(file), text).unwrap();
+        assert!(matches!(control.reload(), Reloaded::Refused(_)));
+        assert_eq!(control.generation, generation);
+        assert!(!control.state().is_good());
+    }
+    fs::write(dir.path().join("rules/a.yaml"), cluster("c")).unwrap();
+    assert_eq!(control.reload(), Reloaded::Applied(3));
+    assert!(control.state().is_good());
+}

@@ -19,7 +19,8 @@ async fn tap_and_explain_agree_with_what_requests_get() {
         let error = run(&mut rig.command(line)).unwrap_err();
         assert!(error.contains(expected), "{line}: {error}");
     }
-    let mut tap = rig.spawn("last", "tap");
+    let mut tap = rig.spawn("last", "tap --verb lsit");
+    printed(&tap, "`lsit` is not a verb").await;
     printed(&tap, "waiting for requests").await;
     assert!(rig.gateway.process().unwrap().terminate(LIMIT).success());
     assert_eq!(tap.wait_exit(LIMIT).code(), Some(1));
