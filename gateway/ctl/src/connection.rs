@@ -11,6 +11,7 @@ use super::kubeconfig::{self, ADMIN_CONTEXT};
 
 const DEV_SERVER: &str = "https://127.0.0.1:9443";
 const DEV_PKI: &str = ".sluice/pki";
+const DEV_LOCK: &str = ".sluice/dev.lock";
 const DEV_KUBECONFIG: &str = ".sluice/kubeconfig";
 const SITE_KUBECONFIG: &str = "site/admin.kubeconfig";
 
@@ -67,6 +68,14 @@ pub struct ConnectionArgs {
 
 const HEADING: &str = "Connection options";
 
+/// The operator's copy of a directory that `sluice init` wrote.
+#[non_exhaustive]
+pub struct Site {
+    pub dir: PathBuf,
+    /// Whether the kubeconfig is that of `init --replica`.
+    pub lists_replicas: bool,
+}
+
 impl ConnectionArgs {
     /// The settings of one kubeconfig, without the environment.
     pub fn of_kubeconfig(file: &Path) -> Self {
@@ -74,6 +83,27 @@ impl ConnectionArgs {
             kubeconfig: Some(file.to_owned()),
             ..ConnectionArgs::default()
         }
+    }
+
+    /// The site whose admin CA these options use, so never that of another gateway. The pods of a
+    /// Service have none, because their files come from the chart.
+    pub fn site(&self) -> Result<Option<Site>, AdminClientError> {
+        let context = self.kubeconfig_context()?.unwrap_or_default();
+        let dir = match (&self.certificate_authority, &context.authority) {
+            _ if self.service.is_some() => None,
+            (Some(ca), _) | (None, Some(Source::File(_, ca))) => {
+                (ca.ancestors().nth(2)).filter(|_| ca.ends_with("tls/admin-ca.crt"))
+            }
+            (None, Some(Source::Inline(_, file, _))) => {
+                file.parent().filter(|_| file.ends_with("admin.kubeconfig"))
+            }
+            (None, None) => None,
+        };
+        let dir = dir.filter(|dir| dir.join("sluice.yaml").exists() && dir.join("rules").exists());
+        Ok(dir.map(|dir| Site {
+            dir: dir.to_owned(),
+            lists_replicas: !context.replicas.is_empty(),
+        }))
     }
 
     /// All replicas that the options name. Nothing is contacted yet.
@@ -184,7 +214,9 @@ impl ConnectionArgs {
             return Ok(None);
         }
         // Beside a development server, no command may reach a production gateway by accident.
-        let places = if Path::new(DEV_PKI).is_dir() {
+        let places = if Path::new(SITE_KUBECONFIG).is_file() && has_dev_server_stopped() {
+            vec![vec![PathBuf::from(SITE_KUBECONFIG)]]
+        } else if Path::new(DEV_PKI).is_dir() {
             vec![existing([PathBuf::from(DEV_KUBECONFIG)])]
         } else {
             vec![kubectl_files(), existing([PathBuf::from(SITE_KUBECONFIG)])]
@@ -197,6 +229,11 @@ impl ConnectionArgs {
         }
         Ok(None)
     }
+}
+
+/// `run --dev` locks this file while it runs.
+fn has_dev_server_stopped() -> bool {
+    std::fs::File::open(DEV_LOCK).is_ok_and(|file| file.try_lock_shared().is_ok())
 }
 
 fn kubectl_files() -> Vec<PathBuf> {

@@ -14,7 +14,7 @@ use super::output::{OutputFormat, print, printable, structured};
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReloadArgs {
     #[command(flatten)]
-    connection: ConnectionArgs,
+    pub connection: ConnectionArgs,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,

@@ -22,7 +22,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Stop or limit a client",
-        &["breaker", "rules", "reload", "explain"],
+        &["breaker", "rules", "push", "reload", "explain"],
     ),
     ("Prevent and undo deletions", &["guard", "bin"]),
     ("Replace etcd", &["metastore"]),

@@ -9,6 +9,7 @@ mod help;
 mod init;
 mod metastore;
 mod profile;
+mod push;
 mod report;
 mod run;
 mod schema;
@@ -60,6 +61,8 @@ enum Command {
     Check(check::CheckArgs),
     /// Show a gateway's health; exit with 1 if something needs attention
     Status(status::StatusArgs),
+    /// Check the site, copy it to every replica, and reload each
+    Push(push::PushArgs),
     /// Make a running gateway read its rules and certificates now
     Reload(reload::ReloadArgs),
     /// List, trip, reset and ramp circuit breakers
@@ -110,7 +113,8 @@ pub fn main() -> ExitCode {
         Command::Traffic(args) => call_admin(traffic::run(args)),
         Command::Check(args) => check::run(&args),
         Command::Status(args) => call_admin(status::run(args)),
-        Command::Reload(args) => call_admin(reload::run(args)),
+        Command::Push(args) => push::run(&args),
+        Command::Reload(args) => call_admin(push::compare::reload(args)),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut output::Stdout)),
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Overload(args) => call_admin(overload::run(args)),

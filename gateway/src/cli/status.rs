@@ -113,6 +113,9 @@ async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientEr
         let text = "a changed configuration file still needs a restart";
         health.add(SectionName::Reload, Line::new(false, text));
     }
+    if let Some(line) = super::push::compare::unpushed(&args.connection, fleet).await {
+        health.add(SectionName::Reload, line);
+    }
     let balancers = args.connection.balancers()?;
     let addresses = balancers.addresses.iter();
     for line in join_all(addresses.map(|address| balancer(&balancers, *address))).await {

@@ -8,7 +8,7 @@ use sluice_config::RuleSet;
 
 use crate::snapshot::ActiveRules;
 
-pub(super) fn of(rules: &RuleSet) -> ActiveRules {
+pub(crate) fn of(rules: &RuleSet) -> ActiveRules {
     let (texts, mut hasher) = (rules.texts(), Sha256::new());
     for text in texts.raw() {
         hasher.update((text.len() as u64).to_be_bytes());

@@ -7,7 +7,7 @@
 //! only if the files' contents have changed. The configuration file itself is read only at startup;
 //! changing it requires a restart.
 
-mod active_rules;
+pub(crate) mod active_rules;
 mod assemble;
 mod authenticator;
 mod cache_memory;

@@ -82,6 +82,11 @@ async fn settings_come_from_flags_the_environment_or_a_kubeconfig() {
     assert_eq!(implicit("").unwrap(), CLOSED);
     std::fs::create_dir_all(site.path(".sluice/pki")).unwrap();
     assert!(implicit("").unwrap_err().contains(".sluice/pki/ca.crt"));
+    // A development server gives way to a site only once it has stopped.
+    let lock = std::fs::File::create(site.path(".sluice/dev.lock")).unwrap();
+    assert!(implicit("").unwrap_err().contains("site/admin.kubeconfig"));
+    lock.lock().unwrap();
+    assert!(implicit("").unwrap_err().contains(".sluice/pki/ca.crt"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -66,7 +66,7 @@ impl Replica {
         response
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Value, AdminClientError> {
+    pub async fn get(&self, path: &str) -> Result<Value, AdminClientError> {
         let body = self.open(path).await?.into_body();
         self.client()?.object(body).await
     }

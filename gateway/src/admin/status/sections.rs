@@ -138,7 +138,7 @@ pub(super) fn reload(config: Config, may_restart: bool) -> Vec<Line> {
     if config.rules_differ {
         lines.push(Line::problem(
             "the replicas have different rule files",
-            "copy the same files to each, and run `sluice reload`",
+            "give each the same files, as `sluice push` does",
         ));
     }
     if config.restart_needed {
