@@ -209,6 +209,29 @@ fn added_balancers_keep_both_sides_of_the_proxy_protocol_in_step() {
 }
 
 #[test]
+fn a_single_gateways_site_grows_and_keeps_its_other_settings() {
+    let local = CONFIG.replace(":7443", "127.0.0.1:7443") + "# Mine.\n";
+    let kept = local.replace("'127.0.0.1:7443'", "\":7443\"");
+    for (settings, delay) in [
+        ("singleGateway: true\n", "5s"),
+        ("singleGateway: true\r\nshutdownDelay: 1s", "5s"),
+        ("singleGateway: false\nshutdownDelay: 20s\n", "20s"),
+    ] {
+        let home = Home::new();
+        home.write("site/sluice.yaml", &format!("{local}{settings}"));
+        contains(&home.init("--renew --replica a", 0), &["and a restart"]);
+        let grown = home.read("site/sluice.yaml");
+        assert!(
+            grown.starts_with(&format!("{kept}shutdownDelay: {delay}")),
+            "{grown}"
+        );
+        assert!(!grown.contains("singleGateway"), "{grown}");
+        home.init("--renew --replica a", 0);
+        assert_eq!(home.read("site/sluice.yaml"), grown);
+    }
+}
+
+#[test]
 fn a_replica_is_added_to_the_two_backends_of_an_earlier_release() {
     let home = Home::new();
     home.write("site/haproxy.cfg", "backend ready\nbackend alive\n");
@@ -246,12 +269,12 @@ fn a_site_that_cannot_run_on_every_host_is_refused() {
     ] {
         contains(&home.init(&format!("--replica {options}"), code), &[error]);
     }
-    let single = format!("{CONFIG}singleGateway: true\n");
-    let local = CONFIG.replace(":7443", "127.0.0.1:7443");
+    let single = format!("{CONFIG}'singleGateway': true\n");
+    let local = CONFIG.replace(":7443", "10.0.0.1:7443");
     for (file, text, error) in [
         ("site/haproxy.cfg", "backend ready\n", "move it away"),
         ("site/admin.kubeconfig", "clusters: []", "no valid cluster"),
-        ("site/sluice.yaml", &local, "admin.address 127.0.0.1:7443"),
+        ("site/sluice.yaml", &local, "admin.address 10.0.0.1:7443"),
         ("site/sluice.yaml", &single, "remove singleGateway"),
         ("site/tls/admin-ca.key", "", "tls/admin-ca.key"),
     ] {

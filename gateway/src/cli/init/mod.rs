@@ -8,6 +8,7 @@ mod balancers;
 mod bundles;
 mod client_cas;
 mod error;
+mod grow;
 mod haproxy;
 mod identity;
 mod pki;

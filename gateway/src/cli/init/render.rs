@@ -64,7 +64,7 @@ fn process(args: &InitArgs, name: &str) -> String {
         (
             "",
             format!(
-                "# Keeps a restart to about a second. Set it to false when you add a replica.\nsingleGateway: {is_single}"
+                "# Keeps a restart to about a second. `sluice init --renew --replica` removes it.\nsingleGateway: {is_single}"
             ),
             format!(
                 "{off}shutdownDelay: 5s    # for kube-proxy to notice that a replica has withdrawn\n"

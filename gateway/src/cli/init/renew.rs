@@ -78,11 +78,11 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         files.extend(renewed.map(|pem| File::public(&format!("tls/{stem}.crt"), pem)));
     }
     if !args.replica.is_empty() {
-        files.extend(replicas::add(args)?);
+        files.extend(replicas::add(args, &mut report)?);
     }
     if let Some(note) = super::balancers::add(args, &mut files)? {
         report += &format!(
-            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml, and HAProxy has this haproxy.cfg.\n"
+            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --replace-config`), and HAProxy has this haproxy.cfg.\n"
         );
     }
     let changed_cas: Vec<_> = servers.file().into_iter().chain(clients.file()).collect();
@@ -115,15 +115,14 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
 }
 
 fn next_steps(args: &InitArgs) -> String {
+    let copy = replicas::push_command(&args.out);
     if args.replica.is_empty() {
-        let copy = replicas::copy_command(&args.out, &["tls"]);
         return format!(
             "A running gateway loads the new files by itself. Copy them to each replica on another host:\n  {copy}\n"
         );
     }
-    let copy = replicas::copy_command(&args.out, replicas::HOST_FILES);
     format!(
-        "Copy the site to each replica:\n  {copy}\nThen start the new ones, and reload HAProxy with {}.\n",
+        "Copy the site to each replica:\n  {copy} --allow-stopped\nThen start the new ones, and reload HAProxy with {}.\n",
         args.out.join(haproxy::FILE).display()
     )
 }

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use rustls_pki_types::DnsName;
@@ -13,12 +14,12 @@ use sluice_ctl::kubeconfig::add_replicas;
 use super::render::{self, ADMIN_KUBECONFIG};
 use super::site::File;
 use super::survey::Survey;
-use super::{InitArgs, haproxy};
+use super::{InitArgs, grow, haproxy};
 use crate::cli::check::format_diagnostics;
 use crate::control::live::shell_word;
 
-/// What a replica needs of a site.
-pub(super) const HOST_FILES: &[&str] = &["sluice.yaml", "rules", "tls"];
+/// What the generated health checks need to take a replica out.
+const SHUTDOWN_DELAY_MIN: Duration = Duration::from_secs(5);
 
 /// A replica's IP address or DNS name, in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub(super) enum ReplicaError {
     #[error("the apiserver {0} has the port of the replica on its host; choose another port")]
     PortOfApiserver(EndpointUrl),
     #[error(
-        "{} is for a single gateway; remove singleGateway, set `shutdownDelay: 5s` and the admin address \":9443\", and repeat this command with --replica for every host",
+        "{} is for a single gateway, and cannot be edited safely; remove singleGateway, set `shutdownDelay: 5s` and the admin address \":9443\", and repeat this command with --replica for every host",
         .0.display()
     )]
     SingleGateway(PathBuf),
@@ -171,22 +172,37 @@ pub(super) fn files(
 }
 
 /// The files of an existing site, with the new replicas.
-pub(super) fn add(args: &InitArgs) -> Result<Vec<File>, ReplicaError> {
+pub(super) fn add(args: &InitArgs, report: &mut String) -> Result<Vec<File>, ReplicaError> {
+    let read = |file: PathBuf| fs::read_to_string(&file).map_err(|e| ReplicaError::Read(file, e));
     let file = args.out.join("sluice.yaml");
     let config = sluice_config::load_process(&file);
     let config = config.map_err(|errors| ReplicaError::InvalidSite(format_diagnostics(&errors)))?;
-    let Some(admin) = config.admin.as_ref().filter(|_| !config.single_gateway) else {
-        return Err(ReplicaError::SingleGateway(file));
-    };
+    let not_editable = || ReplicaError::SingleGateway(file.clone());
+    let mut admin = config.admin.as_ref().ok_or_else(not_editable)?.address;
+    let mut files = Vec::new();
+    if config.single_gateway || admin.get().ip().is_loopback() {
+        let needs_delay = config.shutdown_delay.get() < SHUTDOWN_DELAY_MIN;
+        let address = format!(":{}", admin.get().port());
+        let text = grow::for_replicas(&read(file.clone())?, &address, needs_delay);
+        files.push(File::public("sluice.yaml", text.ok_or_else(not_editable)?));
+        admin = address.parse().map_err(|_| not_editable())?;
+        *report += &format!(
+            "Changed {} for replicas: no singleGateway, a shutdownDelay, and the admin API on {address} of every address.\n\
+             A gateway that runs already needs that file (`sluice push --replace-config`) and a restart.\n\
+             Every replica must be able to reach the endpoints in rules/cluster.yaml.\n",
+            file.display()
+        );
+    }
     let listeners = [
         ("sluice.yaml's listen.address", config.listen.address),
-        ("sluice.yaml's admin.address", admin.address),
+        ("sluice.yaml's admin.address", admin),
     ];
     let ports = check(&args.replica, listeners)?;
-    let read = |file: PathBuf| fs::read_to_string(&file).map_err(|e| ReplicaError::Read(file, e));
     let balancer = Some(args.out.join(haproxy::FILE)).filter(|file| file.exists());
     let kubeconfig = read(args.out.join(ADMIN_KUBECONFIG))?;
-    with_hosts(args, ports, &kubeconfig, balancer.map(read).transpose()?)
+    let balancer = balancer.map(read).transpose()?;
+    files.extend(with_hosts(args, ports, &kubeconfig, balancer)?);
+    Ok(files)
 }
 
 fn with_hosts(
@@ -216,20 +232,19 @@ fn with_hosts(
     ])
 }
 
-/// The command that gives a host these files, without the keys of the site's CAs and the operator.
-pub(super) fn copy_command(out: &Path, names: &[&str]) -> String {
-    let files = Vec::from_iter(names.iter().map(|name| shell_word(&out.join(name)))).join(" ");
-    format!("rsync -rp --delete --exclude='*-ca.key' --exclude='operator.*' {files} HOST:site/")
+pub(super) fn push_command(out: &Path) -> String {
+    let kubeconfig = shell_word(&out.join(ADMIN_KUBECONFIG));
+    format!("sluice push --kubeconfig {kubeconfig}")
 }
 
 /// The last lines of the summary.
 pub(super) fn next_steps(args: &InitArgs, ports: Ports) -> String {
     let path = |name: &str| shell_word(&args.out.join(name));
-    let (copy, port) = (copy_command(&args.out, HOST_FILES), haproxy::port(ports));
+    let (copy, port) = (push_command(&args.out), haproxy::port(ports));
     let (balancer, kubeconfig) = (path(haproxy::FILE), path(ADMIN_KUBECONFIG));
     format!(
-        "Copy these files to each replica. The admin CA's key and your own credential stay here:\n  \
-         {copy}\n\
+        "Copy the site to each replica. The admin CA's key and your own credential stay here:\n  \
+         {copy} --allow-stopped\n\
          On each replica:\n  sluice run --config site/sluice.yaml\n\
          On the load balancer, where clients connect to port {port}:\n  haproxy -f {balancer}\n\
          Here:\n  sluice status --kubeconfig {kubeconfig}\n"
