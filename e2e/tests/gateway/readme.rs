@@ -133,8 +133,12 @@ fn the_readme_has_at_most_7500_bytes() {
 
 #[tokio::test]
 async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
-    let home = tempfile::tempdir().unwrap();
-    let (mut reader, makefile) = (Reader::new(home.path()), read("Makefile"));
+    follow(tempfile::tempdir().unwrap().path()).await;
+}
+
+/// Leaves `.sluice` behind, and no process.
+pub(crate) async fn follow(home: &Path) {
+    let (mut reader, makefile) = (Reader::new(home), read("Makefile"));
 
     // These would run this test again.
     for line in reader.next("make test").lines() {

@@ -1,7 +1,9 @@
 //! The commands of "Several replicas", with HAProxy, a real apiserver, and a network namespace for
-//! each host. Only `/etc/kubernetes` is replaced, and `ssh` changes to the host's directory.
+//! each host. Only `/etc/kubernetes` is replaced.
 
-mod hosts;
+pub(super) mod hosts;
+mod push;
+mod walk;
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,35 +14,32 @@ use sluice_e2e::load::{Load, LoadRequest};
 use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::{Process, eventually};
 
-use self::hosts::{APISERVER, BALANCER, Hosts, address};
+use self::hosts::{APISERVER, BALANCER, Hosts};
 use super::{AGENT, LIMIT, PODS, until_listed};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs haproxy, rsync and network namespaces; `make test` runs it where it has them"]
+#[ignore = "needs root, haproxy, rsync and OpenSSH; `make test` runs it where it has them"]
 async fn six_commands_start_three_replicas_behind_haproxy() {
     if !in_namespace() {
         return;
     }
     let mut hosts = Hosts::start().await;
-    let set_up = hosts.reader.next("sluice init");
-    let printed = hosts.reader.output(&set_up);
+    let printed = hosts.write_new_site();
     let run = hosts.reader.next("sluice run");
     let mut gateways: Vec<_> = (1..=3).map(|n| hosts.spawn(n, &run)).collect();
     let balance = hosts.reader.next("haproxy");
     let balancer = hosts.spawn_balancer(&balance);
     let status = hosts.reader.next("sluice status");
     hosts.until_prints(&status, "3 of 3").await;
-    only_the_gateways_files_are_copied(&hosts, &printed, &set_up);
+    only_the_gateways_files_are_copied(&hosts, &printed);
+    hosts.reader.run("sluice push", &["has the same rules"]);
 
     a_trip_holds_on_every_replica(&hosts, 3).await;
     a_rolling_restart_fails_no_request(&hosts, &mut gateways, &run, &status).await;
 
     hosts.reader.run("--renew", &["reload HAProxy"]);
-    let copy = &set_up[set_up.find("for host").unwrap()..];
-    let first_hosts = "10.0.0.1 10.0.0.2 10.0.0.3";
-    hosts.reader.output(&copy.replace(first_hosts, &address(4)));
     gateways.push(hosts.spawn(4, &run));
     drop(balancer);
     let _balancer = hosts.spawn_balancer(&balance);
@@ -53,11 +52,9 @@ async fn six_commands_start_three_replicas_behind_haproxy() {
     init_appends_the_chain_of_an_intermediate_ca(&hosts);
 }
 
-fn only_the_gateways_files_are_copied(hosts: &Hosts, printed: &str, set_up: &str) {
-    let copy = printed.lines().find(|line| line.contains("rsync")).unwrap();
-    let page = Vec::from_iter(set_up.split_whitespace().filter(|word| *word != "\\")).join(" ");
-    let copy = copy.trim().replace("HOST:site/", "\"$host:site/\"");
-    assert!(page.contains(&copy), "{copy}");
+fn only_the_gateways_files_are_copied(hosts: &Hosts, printed: &str) {
+    let push = printed.lines().find(|line| line.contains("sluice push"));
+    hosts.reader.output(push.unwrap());
     let output = |script| hosts.reader.output(script);
     assert_eq!(
         output("cd hosts/10.0.0.1/site && grep -rl 'PRIVATE KEY' . | sort | xargs"),

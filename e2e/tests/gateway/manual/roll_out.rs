@@ -1,27 +1,18 @@
 //! The commands of Roll out, in order, and what each stage promises.
 #![expect(clippy::indexing_slicing, reason = "tests fail loudly")]
 
-mod comparisons;
+pub(super) mod comparisons;
 mod traffic;
 
-use std::fs;
-use std::path::Path;
-
 use serde_json::{Value, json};
-use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
+use sluice_e2e::apiserver::{Apiserver, ClusterPki};
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::metrics::Metrics;
-use sluice_e2e::parts::Parts;
-use sluice_e2e::ports;
-use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::process::eventually;
 use sluice_e2e::sluice::assert_no_panic;
-use sluice_e2e::store::Store;
 
-use super::{AGENT, LIMIT, Reader, set_up_node, until_listed};
+use super::{AGENT, LIMIT, Reader};
 use traffic::{CONFIG_MAPS, ORIGIN, Traffic};
-
-const AUDIT_POLICY: &str =
-    "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
 
 impl Reader {
     fn json(&self, command: &str) -> Value {
@@ -47,56 +38,23 @@ async fn connect(client: &Client) -> Http2 {
     connection
 }
 
-async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store, Apiserver) {
-    let mut store = Store::new(dir, None);
-    store.start(&[]).await;
-    let storage = Storage {
-        url: store.url(),
-        tls: None,
-    };
-    fs::write(dir.join("audit.yaml"), AUDIT_POLICY).unwrap();
-    let flags = [
-        format!("--audit-policy-file={}/audit.yaml", dir.display()),
-        format!(
-            "--audit-log-path={}/kube-apiserver-audit.log",
-            dir.display()
-        ),
-    ];
-    let mut apiserver = Apiserver::new("apiserver", parts, dir, pki, &storage, &flags);
-    apiserver.replace_flag("--authorization-mode=Node,RBAC");
-    apiserver.start();
-    apiserver.ready().await;
-    set_up_node(dir, parts, pki, apiserver.port);
-    (store, apiserver)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn roll_out_works_in_order() {
-    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
-    let home = tempfile::tempdir().unwrap();
-    let (dir, port) = (home.path(), ports::free());
-    let pki = ClusterPki::new(dir, &[]);
-    let (_store, apiserver) = start_apiserver(&parts, dir, &pki).await;
+/// The gateway of Getting started must be running, [with faults](comparisons::with_faults).
+pub(super) async fn follow(reader: &mut Reader, pki: &ClusterPki, apiserver: &Apiserver) {
+    let port = 8443;
     let client = |user: &str| {
         let leaf = pki.authority.issue(user, &[], &[]);
         Client::new(port, &pki.authority.ca, Some(&leaf))
     };
     let admin = Client::new(port, &pki.authority.ca, Some(&pki.admin));
-    let mut reader = Reader::new(dir, &parts, port, &["roll-out.md"]);
+    reader.blocks = super::blocks("roll-out.md").into();
 
     reader.run("sluice profile", &["system:apiserver"]);
 
-    let first_terminal = comparisons::with_faults(&reader.next("init --observe"));
-    // This cluster publishes no endpoints, and `init` turns local authorization on only if it has some.
-    let named = format!("--observe --apiserver https://127.0.0.1:{}", apiserver.port);
-    let first_terminal = first_terminal.replace("--observe", &named);
-    let _gateway = Process::start("gateway", dir, &mut reader.shell(&first_terminal));
-    until_listed(&admin, 200, "PodList").await;
     let admin = connect(&admin).await;
     let traffic = Traffic::new(&apiserver.direct, client(AGENT)).await;
     reader.run("sluice report", &["Next:"]);
-    comparisons::every_shape_agrees(&reader, &traffic).await;
-    let would_serve = observe(&reader, &traffic).await;
+    comparisons::every_shape_agrees(reader, &traffic).await;
+    let would_serve = observe(reader, &traffic).await;
     let deleted = delete_protected_deployment(&admin, "observed").await;
     assert!(deleted.status == 200 && !deleted.headers.contains_key(ORIGIN));
     assert!(deleted.headers.contains_key("warning"));
@@ -140,8 +98,8 @@ async fn roll_out_works_in_order() {
     reader.until_json("sluice cache status", is_observing).await;
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 
-    comparisons::both_faults_are_reported(&reader, &traffic, &admin, &client).await;
-    assert_no_panic(&dir.join("gateway.log"));
+    comparisons::both_faults_are_reported(reader, &traffic, &admin, &client).await;
+    assert_no_panic(&reader.dir.join("gateway.log"));
 }
 
 /// Runs the traffic, and returns how many of its reads the cache would have served.

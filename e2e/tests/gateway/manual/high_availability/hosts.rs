@@ -86,12 +86,25 @@ async fn until_ready(client: &Client) {
 impl Hosts {
     pub(super) fn new(dir: &Path, parts: &Parts, engine: &Engine) -> Hosts {
         let [gateway_port, apiserver_port, store_port] = ALL.map(|_| ports::free());
-        let mut reader = Reader::new(dir, parts, gateway_port, &["high-availability.md"]);
+        let mut reader = Reader::new(dir, parts, &["high-availability.md"]);
         let (placeholder, addresses) = engine.addresses();
         let is_for_this_engine =
             |block: &String| !block.contains("ENGINE_FLAGS=") || block.contains(placeholder);
         reader.blocks.retain(is_for_this_engine);
         reader.replacements = vec![
+            // The hosts share one directory and one network, so each must bind its own address.
+            (
+                "push --allow-stopped --dir \"$PWD/site\"",
+                "check --config site/sluice.yaml".to_owned(),
+            ),
+            (
+                "sed \"s/",
+                r#"sed "s/\":/\"$IP:/; s/Delay: 5s/Delay: 0s/; s/"#.to_owned(),
+            ),
+            (
+                "sluice init",
+                "sluice init --listen :8443 --admin-listen :9443".to_owned(),
+            ),
             (placeholder, addresses),
             ("IP=10.0.0.1", String::new()),
             ("10.0.0.", "127.0.0.".to_owned()),
@@ -117,7 +130,6 @@ impl Hosts {
             ("install sluice", "ln -sf $PWD/sluice".to_owned()),
             ("useradd", ":".to_owned()),
             ("chown", ":".to_owned()),
-            ("shutdownDelay: 5s", "shutdownDelay: 0s".to_owned()),
         ];
         Hosts {
             pki: prepare_files(dir, parts, apiserver_port),

@@ -1,8 +1,8 @@
-//! The page's network. The test's namespace has the operator, HAProxy and the apiserver, and a
-//! bridge to four hosts.
+//! The page's network. The test's namespace has the operator, the clients and the apiserver, and a
+//! bridge to four hosts and HAProxy's. Each of those has an sshd, a home and an `/etc` of its own.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
@@ -16,18 +16,44 @@ use super::super::{LIMIT, Reader, set_up_node};
 use super::NAMESPACE;
 
 pub(super) const BALANCER: &str = "10.0.0.10";
-pub(super) const APISERVER: &str = "10.0.0.20";
+pub(in crate::manual) const APISERVER: &str = "10.0.0.20";
 
-const SSH: &str = "#!/bin/sh\ncd \"hosts/$1\" && shift && exec sh -c \"$*\"\n";
+const BALANCER_HOST: usize = 10;
 
-pub(super) struct Hosts {
+const AUDIT_POLICY: &str =
+    "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
+
+/// ssh ignores `HOME`, so a wrapper keeps it from the files of whoever runs the test.
+const SET_UP_SSH: &str = r#"
+for key in id host-key; do ssh-keygen -q -t ed25519 -N '' -f $key; done
+echo "* $(cat host-key.pub)" >known-hosts
+printf '%s\n' "IdentityFile $PWD/id" "UserKnownHostsFile $PWD/known-hosts" 'BatchMode yes' \
+  'UpdateHostKeys no' 'KexAlgorithms curve25519-sha256' >ssh.conf
+printf '%s\n' "HostKey $PWD/host-key" 'AuthorizedKeysFile /etc/id.pub' 'StrictModes no' >sshd.conf
+printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$PWD/ssh.conf" >bin/ssh
+chmod +x bin/ssh"#;
+
+/// Runs in the host's home. `/run/sluice` is the binary, at a path that every user can reach.
+const START_SSHD: &str = r#"
+mkdir -p etc/ops
+chown 1000 etc/ops
+cp ../../id.pub etc/
+printf '%s\n' "root:*:0:0::$PWD:/bin/sh" 'ops:*:1000:1000::/etc/ops:/bin/sh' 'sshd:*:99:99::/:' >etc/passwd
+exec unshare --net --mount sh -ec '
+  mount -n -t tmpfs -o mode=755 run /run
+  mkdir /run/sshd
+  touch /run/sluice
+  mount -n --bind "$HOME/bin/sluice" /run/sluice
+  mount -n --bind etc /etc
+  exec "$(PATH=$PATH:/usr/sbin; command -v sshd)" -D -e -f "$HOME/sshd.conf"'"#;
+
+pub(in crate::manual) struct Hosts {
     // Fields drop in order: the processes go before their directory.
-    /// Each keeps a namespace alive.
-    holders: Vec<Process>,
-    _apiserver: Apiserver,
+    sshds: BTreeMap<usize, Process>,
+    pub(super) apiserver: Apiserver,
     _store: Store,
-    pub(super) pki: ClusterPki,
-    pub(super) reader: Reader,
+    pub(in crate::manual) pki: ClusterPki,
+    pub(in crate::manual) reader: Reader,
     _dir: tempfile::TempDir,
 }
 
@@ -36,19 +62,23 @@ pub(super) fn address(n: usize) -> String {
 }
 
 async fn add_host(reader: &Reader, n: usize) -> Process {
-    let mut command = reader.shell("exec unshare --net sleep 900");
-    let holder = Process::start("holder", &reader.dir, &mut command);
-    let (pid, address) = (holder.id(), address(n));
-    let name = format!("cat /proc/{pid}/comm");
-    reader.until(&name, |name| name == "sleep\n").await;
+    let address = address(n);
+    let script = format!("umask 022; mkdir -p hosts/{address}; cd hosts/{address}{START_SSHD}");
+    let sshd = Process::start(
+        &format!("sshd-{n}"),
+        &reader.dir,
+        &mut reader.shell(&script),
+    );
+    let pid = sshd.id();
+    let log = format!("cat sshd-{n}.log");
+    reader.until(&log, |log| log.contains("listening")).await;
     reader.output(&format!(
-        "mkdir -p hosts/{address}
-         ip link add name host{n} type veth peer name eth0 netns {pid}
+        "ip link add name host{n} type veth peer name eth0 netns {pid}
          ip link set host{n} master br0 up
          nsenter --net --target={pid} sh -ec \
            'ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up'"
     ));
-    holder
+    sshd
 }
 
 impl Hosts {
@@ -57,20 +87,17 @@ impl Hosts {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let home = tempfile::tempdir().unwrap();
         let dir = home.path();
-        let mut reader = Reader::new(dir, &parts, 0, &["replicas.md"]);
-        reader.replacements = vec![("/etc/kubernetes", dir.display().to_string())];
+        let mut reader = Reader::new(dir, &parts, &["replicas.md"]);
         reader.settings = format!("export KUBECONFIG={}/admin.conf\n", dir.display());
-        fs::write(dir.join("bin/ssh"), SSH).unwrap();
-        fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755)).unwrap();
+        reader.output(SET_UP_SSH);
         reader.output(&format!(
             "ip link add name br0 address 02:00:00:00:00:01 type bridge
-             ip address add {BALANCER}/24 dev br0
              ip address add {APISERVER}/24 dev br0
              ip link set br0 up"
         ));
-        let mut holders = Vec::new();
-        for n in 1..=4 {
-            holders.push(add_host(&reader, n).await);
+        let mut sshds = BTreeMap::new();
+        for n in [1, 2, 3, 4, BALANCER_HOST] {
+            sshds.insert(n, add_host(&reader, n).await);
         }
         let (pki, mut store) = (ClusterPki::new(dir, &[]), Store::new(dir, None));
         let _ = (pki.authority).issue("kube-apiserver", &[], &["kubernetes.default.svc"]);
@@ -79,7 +106,16 @@ impl Hosts {
             url: store.url(),
             tls: None,
         };
-        let mut apiserver = Apiserver::new("apiserver", &parts, dir, &pki, &storage, &[]);
+        fs::write(dir.join("audit.yaml"), AUDIT_POLICY).unwrap();
+        let flags = [
+            format!("--audit-policy-file={}/audit.yaml", dir.display()),
+            format!(
+                "--audit-log-path={}/kube-apiserver-audit.log",
+                dir.display()
+            ),
+        ];
+        let mut apiserver = Apiserver::new("apiserver", &parts, dir, &pki, &storage, &flags);
+        apiserver.replace_flag("--authorization-mode=Node,RBAC");
         apiserver.replace_flag("--bind-address=0.0.0.0");
         apiserver.replace_flag(&format!("--advertise-address={APISERVER}"));
         apiserver.replace_flag("--endpoint-reconciler-type=lease");
@@ -91,8 +127,8 @@ impl Hosts {
         let is_set_up = |text: &str| text.contains(APISERVER) && text.contains("authentication");
         reader.until(published, is_set_up).await;
         Hosts {
-            holders,
-            _apiserver: apiserver,
+            sshds,
+            apiserver,
             _store: store,
             pki,
             reader,
@@ -100,9 +136,20 @@ impl Hosts {
         }
     }
 
+    /// Runs the page's first block as it says for a reader who has no site yet.
+    pub(super) fn write_new_site(&mut self) -> String {
+        let block = self.reader.next("init --renew").replace(" --renew", "");
+        let printed = self.reader.output(&block);
+        let grant = printed
+            .lines()
+            .find(|line| line.starts_with("  kubectl apply"));
+        self.reader.output(grant.unwrap());
+        printed
+    }
+
     fn enter(&self, n: usize) -> String {
-        let holder = self.holders.get(n - 1).unwrap();
-        format!("nsenter --net --target={}", holder.id())
+        let sshd = self.sshds.get(&n).unwrap();
+        format!("nsenter --net --mount --wd=. --target={}", sshd.id())
     }
 
     /// Starts a command on a host, in that host's own directory.
@@ -113,7 +160,8 @@ impl Hosts {
     }
 
     pub(super) fn spawn_balancer(&self, command: &str) -> Process {
-        let mut shell = self.reader.shell(&format!("exec {command}"));
+        let enter = self.enter(BALANCER_HOST);
+        let mut shell = self.reader.shell(&format!("exec {enter} {command}"));
         Process::start("haproxy", &self.reader.dir, &mut shell)
     }
 
@@ -127,19 +175,19 @@ impl Hosts {
     }
 
     /// Waits until a command succeeds and prints `text`.
-    pub(super) async fn until_prints(&self, command: &str, text: &str) {
+    pub(in crate::manual) async fn until_prints(&self, command: &str, text: &str) {
         let script = format!("{} || echo FAILED", command.trim());
         let is_done = |printed: &str| printed.contains(text) && !printed.contains("FAILED");
         self.reader.until(&script, is_done).await;
     }
 
-    pub(super) fn replica(&self, n: usize, user: &Leaf) -> Client {
+    pub(in crate::manual) fn replica(&self, n: usize, user: &Leaf) -> Client {
         let client = Client::new(0, &self.pki.authority.ca, Some(user));
         let client = client.with_address(&format!("{}:8443", address(n)));
         client.with_server_name(&address(n))
     }
 
-    pub(super) fn balanced(&self, user: &Leaf) -> Client {
+    pub(in crate::manual) fn balanced(&self, user: &Leaf) -> Client {
         let client = Client::new(0, &self.pki.authority.ca, Some(user));
         let client = client.with_address(&format!("{BALANCER}:7443"));
         client.with_server_name("api.example.com")

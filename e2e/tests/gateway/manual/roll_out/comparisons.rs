@@ -16,12 +16,12 @@ const TEXT: &str = "confidential-text";
 const USER: &str = "promoted";
 
 /// Runs the gateway of a script with two faults, which nothing meets before the last check.
-pub(super) fn with_faults(script: &str) -> String {
+pub(in crate::manual) fn with_faults(script: &str) -> String {
     let mortal = binary().with_file_name("examples/mortal");
     assert!(mortal.exists(), "run `make test-build`");
     let faults = format!("SLUICE_CORRUPT_TEXT={TEXT} SLUICE_PROMOTE_USER={USER}");
     let run = format!("{faults} exec '{}' run", mortal.display());
-    script.replace("exec sluice run", &run)
+    script.replace("sluice run", &run)
 }
 
 fn total(reader: &Reader, field: &str) -> u64 {
