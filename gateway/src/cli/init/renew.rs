@@ -82,7 +82,7 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     }
     if let Some(note) = super::balancers::add(args, &mut files)? {
         report += &format!(
-            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --replace-config`), and HAProxy has this haproxy.cfg.\n"
+            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --replace-config`), and HAProxy has this haproxy.cfg. If it already serves clients, they fail from the first restart until then; move them to another balancer meanwhile.\n"
         );
     }
     let changed_cas: Vec<_> = servers.file().into_iter().chain(clients.file()).collect();
