@@ -6,6 +6,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use sluice_core::runtime::disk::DiskThread;
 use sluice_observe::telemetry::revision;
 
 use super::AdminHandles;
@@ -66,7 +67,13 @@ pub(super) async fn reload(
     headers: HeaderMap,
 ) -> Response {
     let control = Arc::clone(&handles.control);
-    let reload = move || control.reload().map(|config| (config, control.warnings()));
+    static DISK: LazyLock<DiskThread> = LazyLock::new(DiskThread::default);
+    let reload = move || {
+        let config = control.reload()?;
+        let warnings = DISK.run(move || Ok(control.warnings()));
+        let warnings = warnings.unwrap_or_else(|hung| vec![format!("stateDir: {hung}")]);
+        Ok::<_, String>((config, warnings))
+    };
     let reloaded = tokio::task::spawn_blocking(reload).await;
     let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload was interrupted: {fault}")));
     let outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
