@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use opentelemetry::metrics::Meter;
 
-use super::gauges::{Reading, register_one};
+use super::gauges::{Reading, register_all};
 
 /// A metric of recycle bins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum BinMetric {
 pub type BinSource = Arc<dyn Fn(BinMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &BinSource) {
-    for (metric, name) in [
+    let metrics = [
         (BinMetric::SavedObjects, "sluice_bin_saved_objects_total"),
         (BinMetric::Failures, "sluice_bin_failures_total"),
         (
@@ -32,10 +32,6 @@ pub(super) fn register(meter: &Meter, source: &BinSource) {
             "sluice_bin_evicted_batches_total",
         ),
         (BinMetric::Bytes, "sluice_bin_size_bytes"),
-    ] {
-        let source = Arc::clone(source);
-        register_one(meter, name, metric != BinMetric::Bytes, move || {
-            source(metric)
-        });
-    }
+    ];
+    register_all(meter, &metrics, source);
 }

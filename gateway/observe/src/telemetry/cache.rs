@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use opentelemetry::metrics::Meter;
 
-use super::gauges::{Reading, register_one};
+use super::gauges::{Reading, register_all};
 
 /// A metric of the watch cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub enum CacheMetric {
 pub type CacheSource = Arc<dyn Fn(CacheMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &CacheSource) {
-    for (metric, name) in [
+    let metrics = [
         (CacheMetric::Requests, "sluice_cache_requests_total"),
         (CacheMetric::Ready, "sluice_cache_ready"),
         (CacheMetric::Objects, "sluice_cache_objects"),
@@ -74,10 +74,6 @@ pub(super) fn register(meter: &Meter, source: &CacheSource) {
             CacheMetric::AuthorizationFallback,
             "sluice_cache_authorization_fallback",
         ),
-    ] {
-        let source = Arc::clone(source);
-        register_one(meter, name, name.ends_with("_total"), move || {
-            source(metric)
-        });
-    }
+    ];
+    register_all(meter, &metrics, source);
 }

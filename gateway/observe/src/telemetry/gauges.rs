@@ -74,7 +74,7 @@ pub enum Gauge {
     SnapshotAt,
 }
 
-const COUNTERS: [(Gauge, &str); 15] = [
+const METRICS: &[(Gauge, &str)] = &[
     (Gauge::Connections, "sluice_connections_total"),
     (
         Gauge::ConnectionsGivenUp,
@@ -96,9 +96,6 @@ const COUNTERS: [(Gauge, &str); 15] = [
         Gauge::SnapshotsFailed,
         "sluice_store_snapshots_failed_total",
     ),
-];
-
-const GAUGES: [(Gauge, &str); 17] = [
     (Gauge::RuleWaiting, "sluice_rule_waiting_requests"),
     (Gauge::GlobalInTouch, "sluice_global_limits_in_touch"),
     (Gauge::BreakerOpen, "sluice_breaker_open"),
@@ -134,11 +131,19 @@ pub struct Reading {
 pub type GaugeSource = Arc<dyn Fn(Gauge) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: GaugeSource) {
-    for (metrics, grows) in [(COUNTERS.as_slice(), true), (GAUGES.as_slice(), false)] {
-        for &(gauge, name) in metrics {
-            let source = Arc::clone(&source);
-            register_one(meter, name, grows, move || source(gauge));
-        }
+    register_all(meter, METRICS, &source);
+}
+
+/// Registers the metrics whose names end in `_total` as counters, and the others as gauges.
+pub(super) fn register_all<M: Copy + Send + Sync + 'static>(
+    meter: &Meter,
+    metrics: &[(M, &'static str)],
+    source: &Arc<dyn Fn(M) -> Vec<Reading> + Send + Sync>,
+) {
+    for &(metric, name) in metrics {
+        let source = Arc::clone(source);
+        let is_counter = name.ends_with("_total");
+        register_one(meter, name, is_counter, move || source(metric));
     }
 }
 

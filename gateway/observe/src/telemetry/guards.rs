@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use opentelemetry::metrics::Meter;
 
-use super::gauges::{Reading, register_one};
+use super::gauges::{Reading, register_all};
 
 /// A metric of guards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum GuardMetric {
 pub type GuardSource = Arc<dyn Fn(GuardMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &GuardSource) {
-    for (metric, name) in [
+    let metrics = [
         (GuardMetric::Denied, "sluice_guard_denied_total"),
         (GuardMetric::WouldDeny, "sluice_guard_would_deny_total"),
         (GuardMetric::Overridden, "sluice_guard_overridden_total"),
@@ -41,9 +41,6 @@ pub(super) fn register(meter: &Meter, source: &GuardSource) {
             GuardMetric::StateFailures,
             "sluice_guard_state_failures_total",
         ),
-    ] {
-        let source = Arc::clone(source);
-        let is_gauge = matches!(metric, GuardMetric::Latched | GuardMetric::StateUnavailable);
-        register_one(meter, name, !is_gauge, move || source(metric));
-    }
+    ];
+    register_all(meter, &metrics, source);
 }

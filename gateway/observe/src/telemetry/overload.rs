@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use opentelemetry::metrics::Meter;
 
-use super::gauges::{Reading, register_one};
+use super::gauges::{Reading, register_all};
 
 /// A metric of overload protection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum OverloadMetric {
 pub type OverloadSource = Arc<dyn Fn(OverloadMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: &OverloadSource) {
-    for (metric, name) in [
+    let metrics = [
         (OverloadMetric::Active, "sluice_overload_active"),
         (OverloadMetric::Limit, "sluice_overload_limit_seats"),
         (OverloadMetric::InUse, "sluice_overload_used_seats"),
@@ -74,10 +74,6 @@ pub(super) fn register(meter: &Meter, source: &OverloadSource) {
             OverloadMetric::EtcdWouldReject,
             "sluice_etcd_would_reject_writes_total",
         ),
-    ] {
-        let source = Arc::clone(source);
-        register_one(meter, name, name.ends_with("_total"), move || {
-            source(metric)
-        });
-    }
+    ];
+    register_all(meter, &metrics, source);
 }
