@@ -63,27 +63,18 @@ pub(super) fn text<'a>(value: &'a Option<Text<'_>>) -> &'a str {
 struct Document<'a> {
     #[serde(borrow, rename = "auditID")]
     audit_id: Option<Text<'a>>,
-    #[serde(borrow)]
     stage: Option<Text<'a>>,
     #[serde(borrow, rename = "requestURI")]
     request_uri: Option<Text<'a>>,
-    #[serde(borrow)]
     verb: Option<Text<'a>>,
-    #[serde(borrow)]
     user: Option<User<'a>>,
-    #[serde(borrow)]
     impersonated_user: Option<User<'a>>,
     #[serde(borrow, rename = "sourceIPs")]
     source_ips: Option<&'a RawValue>,
-    #[serde(borrow)]
     user_agent: Option<Text<'a>>,
-    #[serde(borrow)]
     response_status: Option<Status<'a>>,
-    #[serde(borrow)]
     request_received_timestamp: Option<Text<'a>>,
-    #[serde(borrow)]
     stage_timestamp: Option<Text<'a>>,
-    #[serde(borrow)]
     annotations: Option<Annotations<'a>>,
 
     /// An `EventList`, and the batches of CloudWatch (EKS), Azure Monitor (AKS) and Cloud Logging.
@@ -99,18 +90,14 @@ struct Document<'a> {
     /// An event as a string or an object: in CloudWatch, in Azure Monitor, and in container logs.
     #[serde(borrow, alias = "@message")]
     message: Option<&'a RawValue>,
-    #[serde(borrow)]
     properties: Option<&'a RawValue>,
     #[serde(borrow, alias = "log_s")]
     log: Option<&'a RawValue>,
     /// In Loki.
-    #[serde(borrow)]
     line: Option<&'a RawValue>,
 
     /// One cell of a Logs Insights result.
-    #[serde(borrow)]
     field: Option<&'a RawValue>,
-    #[serde(borrow)]
     value: Option<&'a RawValue>,
 
     /// Marks a row of the AKSAudit table.
@@ -119,15 +106,11 @@ struct Document<'a> {
 
     /// These mark forms that are only recognized.
     tables: Option<IgnoredAny>,
-    #[serde(borrow)]
     data: Option<&'a RawValue>,
 
     /// Cloud Audit Logs (GKE).
-    #[serde(borrow)]
     proto_payload: Option<gke::Payload<'a>>,
-    #[serde(borrow)]
     operation: Option<gke::Operation<'a>>,
-    #[serde(borrow)]
     timestamp: Option<&'a RawValue>,
 }
 
@@ -135,9 +118,7 @@ struct Document<'a> {
 pub(super) struct User<'a> {
     #[serde(borrow)]
     username: Option<Text<'a>>,
-    #[serde(borrow)]
     groups: Option<&'a RawValue>,
-    #[serde(borrow)]
     extra: Option<&'a RawValue>,
 }
 

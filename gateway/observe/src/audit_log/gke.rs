@@ -14,16 +14,11 @@ pub(super) struct Payload<'a> {
     #[serde(borrow)]
     service_name: Option<Text<'a>>,
     /// Such as `io.k8s.core.v1.pods.list`, or `io.k8s.get` for a path that is not a resource.
-    #[serde(borrow)]
     method_name: Option<Text<'a>>,
     /// Such as `core/v1/namespaces/default/pods`.
-    #[serde(borrow)]
     resource_name: Option<Text<'a>>,
-    #[serde(borrow)]
     authentication_info: Option<Authentication<'a>>,
-    #[serde(borrow)]
     request_metadata: Option<Caller<'a>>,
-    #[serde(borrow)]
     status: Option<Status<'a>>,
 }
 
@@ -39,7 +34,6 @@ struct Authentication<'a> {
 struct Caller<'a> {
     #[serde(borrow)]
     caller_ip: Option<Text<'a>>,
-    #[serde(borrow)]
     caller_supplied_user_agent: Option<Text<'a>>,
 }
 
