@@ -1,15 +1,14 @@
 //! Releases the in-flight permits of a streaming list when its initial events have been sent.
 
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body::Frame;
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
-use sluice_core::body::{Body, BodyError};
+use sluice_core::body::Body;
 
 use super::admission::Ticket;
 use crate::overload::scanner::Scanner;
@@ -40,17 +39,19 @@ impl ListPermits {
             tokio::time::sleep(LIST_TIMEOUT).await;
             release(&tickets);
         });
-        let scanner = Scanner::of(response.headers());
-        let Some(scanner) = scanner.filter(|_| response.status() == StatusCode::OK) else {
+        let mut scanner = Scanner::of(response.headers());
+        if scanner.is_none() || response.status() != StatusCode::OK {
             return response;
+        }
+        let tickets = Arc::downgrade(&self.0);
+        let inspect = move |frame: &Frame<Bytes>| {
+            if let Some(data) = frame.data_ref()
+                && scanner.take_if(|scanner| scanner.finds_end(data)).is_some()
+            {
+                release(&tickets);
+            }
         };
-        response.map(|inner| {
-            Body::boxed(StreamingList {
-                inner,
-                scanner: Some(scanner),
-                tickets: Arc::downgrade(&self.0),
-            })
-        })
+        response.map(|body| Body::boxed(body.inspect_frame(inspect)))
     }
 }
 
@@ -58,40 +59,5 @@ fn release(tickets: &Weak<Tickets>) {
     if let Some(tickets) = tickets.upgrade() {
         let released = std::mem::take(&mut *tickets.lock());
         drop(released);
-    }
-}
-
-struct StreamingList {
-    inner: Body,
-    /// `None` after the bookmark.
-    scanner: Option<Scanner>,
-    tickets: Weak<Tickets>,
-}
-
-impl HttpBody for StreamingList {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
-        if let (Some(scanner), Some(Ok(frame))) = (&mut this.scanner, &frame)
-            && frame.data_ref().is_some_and(|data| scanner.finds_end(data))
-        {
-            this.scanner = None;
-            release(&this.tickets);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
     }
 }
