@@ -4,9 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use serde::de::{Deserialize, Deserializer};
 
-use crate::units::from_text;
 use crate::value::{EndpointError, Parse, ValueError};
 
 /// A socket address to listen on, such as `0.0.0.0:6443`, `[::1]:0` or `:6443`; port 0 picks a
@@ -272,30 +270,6 @@ pub(crate) fn is_dns_name(name: &str) -> bool {
                     .bytes()
                     .all(|b| b.is_ascii_alphanumeric() || b == b'-')
         })
-}
-
-impl<'de> Deserialize<'de> for ListenAddress {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "an address such as 127.0.0.1:6443")
-    }
-}
-
-impl<'de> Deserialize<'de> for Network {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a network such as 10.0.0.0/8")
-    }
-}
-
-impl<'de> Deserialize<'de> for HostPattern {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a host such as prod.example.com")
-    }
-}
-
-impl<'de> Deserialize<'de> for EndpointUrl {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "an endpoint such as https://10.0.0.1:6443")
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! `kind: Guards`: rules that stop catastrophic deletions and updates.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::cluster::Metadata;
 use crate::located::Located;
 use crate::rate::Mode;
 use crate::selector::{Glob, ResourceName, Terms};
-use crate::units::{Count, TimeSpan, from_text};
+use crate::units::{Count, TimeSpan};
 use crate::value::{Parse, ValueError};
 
 /// Guards for one upstream cluster or for all.
@@ -220,12 +220,6 @@ impl Parse for Label {
     }
 }
 
-impl<'de> Deserialize<'de> for Label {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a label such as tier=database")
-    }
-}
-
 /// A day of the week, written in English, in full or with three letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weekday(u8);
@@ -251,12 +245,6 @@ impl Parse for Weekday {
     }
 }
 
-impl<'de> Deserialize<'de> for Weekday {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a day such as Mon")
-    }
-}
-
 /// A time of day, written as `09:30`, up to `24:00`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeOfDay(u16);
@@ -278,11 +266,5 @@ impl Parse for TimeOfDay {
             (minute < 60 && minutes <= 24 * 60).then_some(TimeOfDay(minutes))
         };
         read().ok_or_else(|| ValueError::TimeOfDay(text.to_owned()))
-    }
-}
-
-impl<'de> Deserialize<'de> for TimeOfDay {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a time such as 09:00")
     }
 }

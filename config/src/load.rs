@@ -41,6 +41,11 @@ pub struct Sourced<T> {
 }
 
 impl<T> Sourced<T> {
+    fn new(value: T, source: &Arc<Source>) -> Self {
+        let source = Arc::clone(source);
+        Sourced { value, source }
+    }
+
     /// The file.
     #[must_use]
     pub fn file(&self) -> &Path {
@@ -210,10 +215,7 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
                 process.each_path(&mut |key, path, must| paths.resolve(key, path, must));
                 errors.append(&mut paths.errors);
                 validate::process(&process, &source, &mut errors);
-                found.push(Sourced {
-                    value: *process,
-                    source: Arc::clone(&source),
-                });
+                found.push(Sourced::new(*process, &source));
             }
         }
     }
@@ -317,55 +319,36 @@ pub(crate) fn rules_of(
     let mut named = Vec::new();
     for source in &sources {
         for object in decode_file(source, &mut errors, &mut rules.nulls) {
-            let source = Arc::clone(source);
             match object {
                 Object::Cluster(mut cluster) => {
-                    let mut paths = Paths::new(&source);
+                    let mut paths = Paths::new(source);
                     cluster.each_path(&mut |key, path, must| paths.resolve(key, path, must));
                     errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
-                    let value = *cluster;
-                    rules.clusters.push(Sourced { value, source });
+                    rules.clusters.push(Sourced::new(*cluster, source));
                 }
-                Object::Rates(rates) => {
-                    let value = *rates;
-                    rules.rates.push(Sourced { value, source });
-                }
-                Object::Cache(policy) => {
-                    let value = *policy;
-                    rules.caches.push(Sourced { value, source });
-                }
-                Object::Overload(policy) => {
-                    let value = *policy;
-                    rules.overloads.push(Sourced { value, source });
-                }
+                Object::Rates(rates) => rules.rates.push(Sourced::new(*rates, source)),
+                Object::Cache(policy) => rules.caches.push(Sourced::new(*policy, source)),
+                Object::Overload(policy) => rules.overloads.push(Sourced::new(*policy, source)),
                 Object::Bin(mut bin) => {
-                    let mut paths = Paths::new(&source);
+                    let mut paths = Paths::new(source);
                     if let Some(key) = &mut bin.spec.secrets_key_file {
                         paths.resolve("secretsKeyFile", key, true);
                     }
                     errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
-                    let value = *bin;
-                    rules.bins.push(Sourced { value, source });
+                    rules.bins.push(Sourced::new(*bin, source));
                 }
-                Object::Guards(guards) => {
-                    let value = *guards;
-                    rules.guards.push(Sourced { value, source });
-                }
+                Object::Guards(guards) => rules.guards.push(Sourced::new(*guards, source)),
                 Object::Translated(translation) => {
                     let Translation {
-                        cluster: value,
+                        cluster,
                         rates,
                         mut differences,
                         global_schemas,
                     } = *translation;
-                    let of_rates = Arc::clone(&source);
-                    rules.clusters.push(Sourced { value, source });
-                    rules.rates.push(Sourced {
-                        value: rates,
-                        source: of_rates,
-                    });
+                    rules.clusters.push(Sourced::new(cluster, source));
+                    rules.rates.push(Sourced::new(rates, source));
                     rules.differences.append(&mut differences);
                     rules.global_schemas.extend(global_schemas);
                 }
@@ -447,35 +430,25 @@ fn visible_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 pub(crate) fn read(path: &Path, errors: &mut Vec<Diagnostic>) -> Option<Arc<Source>> {
-    let text = match fs::metadata(path) {
-        Ok(meta) if meta.len() > FILE_BYTES_MAX => {
-            let message = format!("larger than {FILE_BYTES_MAX} bytes; split it");
-            errors.push(Diagnostic::of_file(path, message));
-            return None;
-        }
-        Ok(_) => fs::read_to_string(path),
-        Err(error) => Err(error),
-    };
-    match text {
-        Ok(text) => Some(Arc::new(Source {
-            file: path.to_owned(),
-            text: with_line_feeds(text),
-        })),
-        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-            errors.push(Diagnostic {
+    if fs::metadata(path).is_ok_and(|meta| meta.len() > FILE_BYTES_MAX) {
+        let message = format!("larger than {FILE_BYTES_MAX} bytes; split it");
+        errors.push(Diagnostic::of_file(path, message));
+        return None;
+    }
+    let report = |error: std::io::Error| {
+        errors.push(match error.kind() {
+            std::io::ErrorKind::InvalidData => Diagnostic {
                 help: Some("save it as UTF-8; PowerShell's `>` writes UTF-16".to_owned()),
                 ..Diagnostic::of_file(path, "is not valid UTF-8")
-            });
-            None
-        }
-        Err(error) => {
-            errors.push(Diagnostic::of_file(
-                path,
-                format!("cannot be read: {error}"),
-            ));
-            None
-        }
-    }
+            },
+            _ => Diagnostic::of_file(path, format!("cannot be read: {error}")),
+        });
+    };
+    let text = fs::read_to_string(path).map_err(report).ok()?;
+    Some(Arc::new(Source {
+        file: path.to_owned(),
+        text: with_line_feeds(text),
+    }))
 }
 
 /// YAML ends a line at a lone carriage return too, but `str::lines` does not.

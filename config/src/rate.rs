@@ -115,7 +115,7 @@ pub struct SendTo {
 
 /// Selects requests. Every field that is set must match, and an absent field matches anything. In a
 /// list, `*` is a wildcard and `-x` excludes `x`.
-#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Match {
     /// User names.

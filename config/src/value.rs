@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Deserializer};
 
 /// What is wrong with a value. [`ValueError::help`] says what to write instead.
 #[derive(Debug, thiserror::Error)]
@@ -159,3 +160,29 @@ impl_from_str!(
 impl_from_str!(Label, Weekday, TimeOfDay, Moment);
 impl_from_str!(Glob, VerbName, ResourceName);
 impl_from_str!(TimeSpan, ByteSize, Count);
+
+/// Each type is decoded from text, and described like this in errors.
+macro_rules! impl_deserialize {
+    ($($type:ty => $what:literal,)*) => {$(
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                crate::units::from_text(deserializer, $what)
+            }
+        }
+    )*};
+}
+
+impl_deserialize! {
+    crate::ListenAddress => "an address such as 127.0.0.1:6443",
+    crate::Network => "a network such as 10.0.0.0/8",
+    crate::HostPattern => "a host such as prod.example.com",
+    crate::EndpointUrl => "an endpoint such as https://10.0.0.1:6443",
+    crate::units::PerSecond => "a rate such as 10 or 0.2",
+    crate::TimeSpan => "a duration such as 200ms",
+    crate::Count => "a count such as 1",
+    crate::ByteSize => "a size such as 100MiB",
+    crate::Moment => "a timestamp such as 2026-01-31T12:00:00Z",
+    crate::Label => "a label such as tier=database",
+    crate::Weekday => "a day such as Mon",
+    crate::TimeOfDay => "a time such as 09:00",
+}

@@ -15,26 +15,28 @@ use super::{LOCAL_CLUSTER, Report, check_name, clients};
 
 /// Reports a name that is not that of an `UpstreamCluster`.
 pub(super) fn check_exists(name: &Located<String>, rules: &RuleSet, report: &mut Report<'_>) {
-    let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
-    if !clusters().any(|it| it == name.as_str()) {
-        let help = name_help(name, clusters(), "write the name of an UpstreamCluster");
-        report.error(name.at, format!("unknown cluster `{}`", **name), &help);
-    }
+    check_known(name, rules, "write the name of an UpstreamCluster", report);
 }
 
-/// The help for an unknown cluster: the nearest name or else `advice`, and the known names.
-pub(super) fn name_help<'a>(
-    name: &str,
-    known: impl Iterator<Item = &'a str>,
+/// The help for an unknown cluster has the nearest name or else `advice`, and the known names.
+pub(super) fn check_known(
+    name: &Located<String>,
+    rules: &RuleSet,
     advice: &str,
-) -> String {
-    let known: Vec<&str> = known.collect();
-    match (nearest(name, known.iter().copied()), known.len()) {
+    report: &mut Report<'_>,
+) {
+    let clusters = rules.clusters.iter();
+    let known = Vec::from_iter(clusters.map(|cluster| cluster.metadata.name.as_str()));
+    if known.contains(&name.as_str()) {
+        return;
+    }
+    let help = match (nearest(name, known.iter().copied()), known.len()) {
         (None, 0) => advice.to_owned(),
         (None, _) => format!("{advice}; known: {}", known.join(", ")),
         (Some(near), 1) => format!("did you mean `{near}`?"),
         (Some(near), _) => format!("did you mean `{near}`? known: {}", known.join(", ")),
-    }
+    };
+    report.error(name.at, format!("unknown cluster `{}`", **name), &help);
 }
 
 pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {

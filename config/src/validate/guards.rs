@@ -9,7 +9,7 @@ use crate::located::Located;
 use crate::selector::{Part, ResourceName, Terms};
 use crate::suggest::nearest;
 
-use super::cluster::first_at;
+use super::cluster::{check_known, first_at};
 use super::rate::check_list;
 use super::{LOCAL_CLUSTER, Report, check_name, unmatchable};
 
@@ -23,7 +23,6 @@ const CONTAINER_FIELDS: &str = "args command env envFrom image imagePullPolicy l
 
 pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut names = HashMap::new();
-    let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
     for guards in &rules.guards {
         let report = &mut Report::new(&guards.source, errors);
         let name = &guards.metadata.name;
@@ -35,14 +34,9 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
         if cluster.as_str() == LOCAL_CLUSTER {
             let message = "guards do not apply to the embedded API server";
             report.error(cluster.at, message, "name an UpstreamCluster");
-        } else if is_whole && **cluster != "*" && !clusters().any(|it| it == **cluster) {
+        } else if is_whole && **cluster != "*" {
             let advice = "write a cluster's name, or \"*\" for all";
-            let help = super::cluster::name_help(cluster, clusters(), advice);
-            report.error(
-                cluster.at,
-                format!("unknown cluster `{}`", **cluster),
-                &help,
-            );
+            check_known(cluster, rules, advice, report);
         }
         check(guards, report);
     }

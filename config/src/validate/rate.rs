@@ -11,7 +11,7 @@ use crate::selector::{Covers, Terms, VerbName};
 use crate::suggest::nearest;
 use crate::units::TimeSpan;
 
-use super::cluster::first_at;
+use super::cluster::{check_known, first_at};
 use super::{LOCAL_CLUSTER, Report, check_name};
 
 pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
@@ -425,11 +425,6 @@ pub(super) fn check_list<T: Covers + std::fmt::Display>(
 /// Checks that names are unique and references resolve, across all objects.
 pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut names = HashMap::new();
-    let clusters: Vec<&str> = rules
-        .clusters
-        .iter()
-        .map(|cluster| cluster.metadata.name.as_str())
-        .collect();
     for rates in &rules.rates {
         let mut report = Report::new(&rates.source, errors);
         let name = &rates.metadata.name;
@@ -438,16 +433,9 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
             report.error(name.at, message, &first_at(first, &first.metadata.name));
         }
         let cluster = &rates.spec.cluster;
-        let is_known =
-            matches!(cluster.as_str(), "*" | LOCAL_CLUSTER) || clusters.contains(&cluster.as_str());
-        if is_whole && !is_known {
+        if is_whole && !matches!(cluster.as_str(), "*" | LOCAL_CLUSTER) {
             let advice = "write a cluster's name, `local`, or \"*\" for all";
-            let help = super::cluster::name_help(cluster, clusters.iter().copied(), advice);
-            report.error(
-                cluster.at,
-                format!("unknown cluster `{}`", **cluster),
-                &help,
-            );
+            check_known(cluster, rules, advice, &mut report);
         }
         if is_whole {
             check_subsets(rates, rules, &mut report);

@@ -102,7 +102,7 @@ pub(super) fn summary(rules: &RuleSet) -> String {
             (*of == "*" || *of == name)
                 && rule.mode == Mode::Enforce
                 && !rule.only_routes()
-                && is_for_all(&rule.matches)
+                && rule.matches == Match::default()
         });
         if !is_covered {
             // Writing into a String cannot fail.
@@ -114,32 +114,6 @@ pub(super) fn summary(rules: &RuleSet) -> String {
         }
     }
     out
-}
-
-/// Whether a match has no condition.
-fn is_for_all(matches: &Match) -> bool {
-    let Match {
-        users,
-        groups,
-        verbs,
-        resources,
-        namespaces,
-        names,
-        user_agents,
-        non_resource_paths,
-        list_shape,
-        source_networks,
-    } = matches;
-    users.is_none()
-        && groups.is_none()
-        && verbs.is_none()
-        && resources.is_none()
-        && namespaces.is_none()
-        && names.is_none()
-        && user_agents.is_none()
-        && non_resource_paths.is_none()
-        && list_shape.is_none()
-        && source_networks.is_none()
 }
 
 #[cfg(test)]
