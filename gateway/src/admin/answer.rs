@@ -28,6 +28,10 @@ pub(super) fn bad_request(message: impl Into<String>) -> Refusal {
     Refusal::bad_request(Stage::Admin, message)
 }
 
+pub(super) fn internal_error(message: String) -> Refusal {
+    refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", message)
+}
+
 pub(super) fn refusal(refusal: Refusal, headers: &HeaderMap) -> Response {
     refusal.into_response(headers).map(Body::new)
 }
@@ -37,12 +41,7 @@ pub(super) fn json(value: &impl Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
         Err(fault) => {
-            let code = StatusCode::INTERNAL_SERVER_ERROR;
-            let failed = refuse(
-                code,
-                "InternalError",
-                format!("cannot encode the response: {fault}"),
-            );
+            let failed = internal_error(format!("cannot encode the response: {fault}"));
             refusal(failed, &HeaderMap::new())
         }
     }

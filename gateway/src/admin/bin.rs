@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
@@ -16,7 +16,7 @@ use sluice_core::status::Refusal;
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{bad_request, done, duration, items, read, refusal, refuse};
+use super::answer::{bad_request, done, duration, internal_error, items, read, refusal, refuse};
 use super::handles::{AdminChange, AuditSink};
 
 #[derive(Clone)]
@@ -45,8 +45,7 @@ struct ListQuery {
 }
 
 fn filter(uri: &Uri, caller: &Caller) -> Result<admin::Filter, Refusal> {
-    let query = Query::<ListQuery>::try_from_uri(uri);
-    let Query(query) = query.map_err(|error| bad_request(error.body_text()))?;
+    let query: ListQuery = super::query::parse(uri)?;
     if !(caller.is_operator || (query.namespace.is_empty() && query.name.is_empty())) {
         let message = "the read-only role cannot search the recycle bin by namespace or name";
         return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));
@@ -156,10 +155,7 @@ async fn purge(
     });
     match outcome {
         Ok(()) => done(StatusCode::OK, &format!("batch {id} is purged")),
-        Err(message) => {
-            let code = StatusCode::INTERNAL_SERVER_ERROR;
-            refusal(refuse(code, "InternalError", message), &headers)
-        }
+        Err(message) => refusal(internal_error(message), &headers),
     }
 }
 
@@ -172,5 +168,5 @@ fn no_batch(id: &str) -> Refusal {
 
 fn unreadable(error: &std::io::Error) -> Refusal {
     let message = format!("the recycle bin's directory in stateDir cannot be read: {error}");
-    refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", message)
+    internal_error(message)
 }

@@ -1,18 +1,17 @@
 //! `GET /admin/v1/clients`, `/admin/v1/client` and `/admin/v1/traffic`: the client profiles.
 
 use axum::Router;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::get;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_observe::profile::{LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX, Profiles};
 
-use super::AdminHandles;
-use super::answer::{bad_request, json, refusal, refuse};
+use super::answer::{json, refusal, refuse};
+use super::{AdminHandles, query};
 
 /// `None` if profiles are disabled.
 type Source = State<Option<Profiles>>;
@@ -34,7 +33,7 @@ async fn clients(source: Source, uri: Uri, headers: HeaderMap) -> Response {
         without_floods: bool,
     }
     respond(&source, &headers, |profiles| {
-        let options: Options = query(&uri)?;
+        let options: Options = query::parse(&uri)?;
         let limit = options
             .limit
             .unwrap_or(LIST_LIMIT_DEFAULT)
@@ -53,7 +52,7 @@ async fn client(source: Source, uri: Uri, headers: HeaderMap) -> Response {
         name: String,
     }
     respond(&source, &headers, |profiles| {
-        let Options { name } = query(&uri)?;
+        let Options { name } = query::parse(&uri)?;
         profiles.client(clock::wall(), &name).ok_or_else(|| {
             not_found(format!(
                 "client {name:?} has no profile; `sluice top` lists the user names"
@@ -79,12 +78,6 @@ fn respond<T: Serialize>(
         Ok(value) => json(&value),
         Err(error) => refusal(error, headers),
     }
-}
-
-fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
-    Query::try_from_uri(uri)
-        .map(|Query(it)| it)
-        .map_err(|it| bad_request(it.body_text()))
 }
 
 fn not_found(message: String) -> Refusal {

@@ -1,13 +1,18 @@
-//! Query parameters that may repeat.
+//! Query parameters, as a struct or as pairs that may repeat.
 
 use axum::extract::Query;
 use axum::http::Uri;
+use serde::de::DeserializeOwned;
 use sluice_core::status::Refusal;
 
 use super::answer::bad_request;
 
 pub(super) fn pairs(uri: &Uri) -> Result<Vec<(String, String)>, Refusal> {
-    let parsed = Query::<Vec<(String, String)>>::try_from_uri(uri);
+    parse(uri)
+}
+
+pub(super) fn parse<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
+    let parsed = Query::<T>::try_from_uri(uri);
     Ok(parsed.map_err(|error| bad_request(error.body_text()))?.0)
 }
 

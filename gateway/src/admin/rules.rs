@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use axum::Router;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::AdminHandles;
-use super::answer::{self, refusal, refuse};
+use super::answer::{self, internal_error, refusal};
 use crate::snapshot::RoutingSnapshot;
 
 pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {
@@ -18,10 +18,7 @@ pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHan
         async move {
             match tokio::task::spawn_blocking(move || active(&snapshot)).await {
                 Ok(rules) => answer::json(&rules),
-                Err(error) => {
-                    let code = StatusCode::INTERNAL_SERVER_ERROR;
-                    refusal(refuse(code, "InternalError", error.to_string()), &headers)
-                }
+                Err(error) => refusal(internal_error(error.to_string()), &headers),
             }
         }
     };

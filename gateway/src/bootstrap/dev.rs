@@ -84,6 +84,13 @@ pub enum DevError {
     },
 }
 
+fn io_error(path: &Path) -> impl Fn(std::io::Error) -> DevError + Copy {
+    move |source| DevError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}
+
 /// Creates any missing files, and rewrites those that depend on the ports.
 ///
 /// # Errors
@@ -95,10 +102,7 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
     let rules = dir.join("rules");
     let is_first_start = !rules.exists();
     for directory in [&dir, &pki, &rules] {
-        fs::create_dir_all(directory).map_err(|source| DevError::Io {
-            path: directory.clone(),
-            source,
-        })?;
+        fs::create_dir_all(directory).map_err(io_error(directory))?;
     }
     let lock = lock(&dir)?;
     if is_first_start {
@@ -119,10 +123,7 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
 /// Locks the directory. The system releases the lock when the process exits, even after a crash.
 fn lock(dir: &Path) -> Result<fs::File, DevError> {
     let path = dir.join(LOCK);
-    let io = |source| DevError::Io {
-        path: path.clone(),
-        source,
-    };
+    let io = io_error(&path);
     let mut file = fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -153,10 +154,7 @@ fn lock(dir: &Path) -> Result<fs::File, DevError> {
 }
 
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), DevError> {
-    let io = |source| DevError::Io {
-        path: path.to_owned(),
-        source,
-    };
+    let io = io_error(path);
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create(true)
@@ -180,12 +178,7 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
         write(&ca_key, &key.serialize_pem(), 0o600)?;
         write(&ca_cert, &cert.pem(), 0o644)?;
     }
-    let read = |path: &Path| {
-        fs::read_to_string(path).map_err(|source| DevError::Io {
-            path: path.to_owned(),
-            source,
-        })
-    };
+    let read = |path: &Path| fs::read_to_string(path).map_err(io_error(path));
     let key = KeyPair::from_pem(&read(&ca_key)?).map_err(pki_error)?;
     let issuer = Issuer::from_ca_cert_pem(&read(&ca_cert)?, key).map_err(pki_error)?;
     for (name, common_name, group, algorithm) in [

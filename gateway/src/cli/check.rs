@@ -131,11 +131,7 @@ pub(super) fn format_diagnostics(faults: &Diagnostics) -> String {
 }
 
 fn faults_word(count: usize) -> String {
-    if count == 1 {
-        "1 error".to_owned()
-    } else {
-        format!("{count} errors")
-    }
+    super::output::plural(count as u64, "error")
 }
 
 /// Prints the outcome and turns it into an exit code.

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -87,12 +86,11 @@ enum GuardCommand {
     },
 }
 
-pub(super) fn run(args: GuardArgs) -> ExitCode {
-    let printed = output(args).and_then(|text| Ok(print(&text)?));
-    printed.map_or_else(super::fail, |()| ExitCode::SUCCESS)
+pub(super) async fn run(args: GuardArgs) -> Result<(), Box<dyn Error>> {
+    Ok(print(&output(args).await?)?)
 }
 
-fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
+async fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
     if let GuardCommand::Override { resource, .. } = &args.command
         && let Some(correct) = sluice_config::correction(resource)
     {
@@ -143,16 +141,11 @@ fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
                 .unwrap_or_default());
         }
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let response = runtime.block_on(async {
-        let client = args.connection.open_all()?;
-        match &change {
-            Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await,
-            None => client.get(GUARDS).await,
-        }
-    })?;
+    let client = args.connection.open_all()?;
+    let response = match &change {
+        Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await?,
+        None => client.get(GUARDS).await?,
+    };
     if change.is_some() {
         fleet::print_change(&response, args.output, &mut Stdout)?;
         fleet::ensure_complete(&response)?;

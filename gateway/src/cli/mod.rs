@@ -118,7 +118,7 @@ pub fn main() -> ExitCode {
         Command::Breaker(args) => call_admin(breaker::run(args, &mut output::Stdout)),
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Overload(args) => call_admin(overload::run(args)),
-        Command::Guard(args) => guard::run(args),
+        Command::Guard(args) => call_admin(guard::run(args)),
         Command::Bin(args) => call_admin(bin::run(args)),
         Command::Report(args) => call_admin(report::run(args)),
         Command::Dashboard(args) => call_admin(dashboard::run(args)),

@@ -11,6 +11,7 @@ use sluice_config::{Diagnostics, LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 
 use super::check::{finish, format_diagnostics};
 use super::import::differences;
+use super::output::plural;
 
 /// Validate, suggest and simulate rules.
 #[derive(Clone, Debug, clap::Args)]
@@ -76,20 +77,16 @@ pub(super) fn summary(rules: &RuleSet) -> String {
         })
         .collect();
     let of_mode = |mode| all.iter().filter(|(_, rule)| rule.mode == mode).count();
-    let counted = |count: usize, word: &str| {
-        let plural = if count == 1 { "" } else { "s" };
-        format!("{count} {word}{plural}")
-    };
     let mut out = format!(
         "{}, {} ({} only observing, {} off)\n",
-        counted(rules.clusters.len(), "cluster"),
-        counted(all.len(), "rule"),
+        plural(rules.clusters.len() as u64, "cluster"),
+        plural(all.len() as u64, "rule"),
         of_mode(Mode::Observe),
         of_mode(Mode::Off),
     );
     let guards: usize = rules.guards.iter().map(|it| it.spec.guards.len()).sum();
     if guards > 0 {
-        let _ = writeln!(out, "{}", counted(guards, "guard"));
+        let _ = writeln!(out, "{}", plural(guards as u64, "guard"));
     }
     for warning in &rules.warnings {
         let help = warning.help.as_deref().unwrap_or_default();
