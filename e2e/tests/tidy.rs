@@ -251,7 +251,7 @@ const MODULES: [(&str, &str); 7] = [
     ),
     (
         "gateway/proxy",
-        "backpressure batch header_size upstream forward listener",
+        "backpressure batch gzip header_size upstream forward listener",
     ),
 ];
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use http::header::{ACCEPT, ACCEPT_ENCODING};
+use http::header::ACCEPT;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use sluice_core::request::{RequestInfo, Verb};
@@ -104,7 +104,6 @@ impl<'a> Read<'a> {
             return Err(Miss::Parameters);
         }
         let (operation, version) = operation(info).ok_or(Miss::Parameters)?;
-        let encodings = headers.get(ACCEPT_ENCODING).and_then(|it| it.to_str().ok());
         Ok(Read {
             operation,
             version,
@@ -112,7 +111,7 @@ impl<'a> Read<'a> {
             encoding,
             form,
             falls_back_to_json,
-            accepts_gzip: encodings.is_some_and(|it| it.split(',').any(|it| it.trim() == "gzip")),
+            accepts_gzip: sluice_proxy::gzip::is_accepted(headers),
         })
     }
 }

@@ -129,6 +129,14 @@ impl<'a> Client<'a> {
         self.transport.request(request.into_http()?, options).await
     }
 
+    /// Sends a request, and cancels it once the response headers have arrived.
+    ///
+    /// # Errors
+    /// There is no response in time.
+    pub async fn headers(self, request: Request) -> Result<http::response::Parts, Error> {
+        Ok(self.in_time(self.open(request, None)).await?.into_parts().0)
+    }
+
     pub(crate) async fn read(self, response: http::Response<Body>) -> Result<Response, Error> {
         let (parts, body) = response.into_parts();
         let body = match collect(body, self.limits.bytes).await {

@@ -6,6 +6,7 @@
 mod backpressure;
 mod batch;
 pub mod forward;
+pub mod gzip;
 mod header_size;
 pub mod listener;
 pub mod upstream;

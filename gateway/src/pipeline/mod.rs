@@ -39,7 +39,7 @@ use sluice_core::runtime::memory::Memory;
 use sluice_core::status::{Refusal, Stage};
 use sluice_observe::audit::Recorder;
 use sluice_observe::telemetry::{RequestMetrics, Traces};
-use sluice_proxy::listener::Handler;
+use sluice_proxy::listener::{Handler, compress_watch};
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
 use crate::snapshot::RoutingSnapshot;
@@ -137,6 +137,7 @@ impl Gateway {
     fn stack(&self) -> impl ExchangeService + use<> {
         let snapshot = || Arc::clone(&self.snapshot);
         ServiceBuilder::new()
+            .map_response(compress_watch)
             .layer(stage(Parse))
             .layer(stage(Route::new(snapshot())))
             .layer(stage(Authenticate))

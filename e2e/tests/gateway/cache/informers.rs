@@ -95,7 +95,7 @@ async fn start(cluster: &Cluster, program: &Parts, name: &str) -> Process {
     informers
 }
 
-async fn await_line(informers: &Process, line: &str) {
+pub(super) async fn await_line(informers: &Process, line: &str) {
     eventually(line, SYNC_LIMIT, || async {
         let log = std::fs::read_to_string(&informers.log).unwrap();
         log.lines()

@@ -15,6 +15,7 @@ mod automatic;
 mod barrier;
 mod busy;
 mod cluster;
+mod compression;
 #[path = "../../../../gateway/cache/src/tests/contract.rs"]
 mod contract;
 mod faults;
@@ -222,6 +223,9 @@ async fn informers_stay_exact_through_restarts_and_faults() {
     let checks = Checks::default();
     checks
         .run("restarts", informers::restarts(&mut cluster, programs))
+        .await;
+    checks
+        .run("compression", compression::equals_direct(&cluster))
         .await;
     let faults = Box::pin(faults::Faults::start(&cluster, programs)).await;
     checks.run("fault: transaction", faults.transaction()).await;

@@ -1,22 +1,20 @@
-//! Compressed runs of list items, shared by all clients.
+//! Compressed runs of list items or initial events, shared by all clients.
 //!
-//! Each block is a deflate stream that is flushed but not finished, so blocks can follow one
-//! another in a single gzip member; curl and OkHttp reject several members. Block boundaries
-//! depend on keys, so a changed object invalidates only its own block.
+//! Block boundaries depend on keys, so a changed object invalidates only its own block.
 
-use std::cell::RefCell;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flate2::{Compress, Compression, FlushCompress};
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use sluice_proxy::gzip::Block;
 
 use super::snapshot::Items;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::{Codec, Form};
+use crate::object::Object;
 
 /// Smaller blocks compress worse; larger ones cost more to redo after a change.
 const BLOCK_BYTES_MIN: usize = 32 * 1024;
@@ -27,48 +25,16 @@ const BOUNDARY_ODDS: u64 = 16;
 
 const KEEP_UNUSED_FOR: Duration = Duration::from_secs(120);
 
-/// Deflated bytes and the checksum of their source.
-#[derive(Clone)]
-pub(crate) struct Block {
-    pub(crate) deflated: Bytes,
-    pub(crate) checksum: crc32fast::Hasher,
-}
-
-impl Block {
-    /// With `is_last`, the block ends the deflate stream.
-    pub(crate) fn compress(mut raw: &[u8], is_last: bool) -> Self {
-        thread_local! {
-            static DEFLATE: RefCell<Compress> = RefCell::new(Compress::new(Compression::new(2), false));
-        }
-        let mut checksum = crc32fast::Hasher::new();
-        checksum.update(raw);
-        let flush = if is_last {
-            FlushCompress::Finish
-        } else {
-            FlushCompress::Sync
-        };
-        let mut out = Vec::new();
-        DEFLATE.with_borrow_mut(|deflate| {
-            deflate.reset();
-            // The flush is complete when it leaves some of the output unused.
-            while out.len() == out.capacity() {
-                out.reserve(raw.len() + raw.len() / 8 + 128);
-                let before = deflate.total_in();
-                let result = deflate.compress_vec(raw, &mut out, flush);
-                result.expect("deflate accepts any input");
-                let consumed = usize::try_from(deflate.total_in() - before).unwrap_or(raw.len());
-                raw = raw.get(consumed..).unwrap_or_default();
-            }
-        });
-        let deflated = Bytes::copy_from_slice(&out);
-        Block { deflated, checksum }
-    }
+/// How the objects of a block are written.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Layout {
+    Items { is_first: bool },
+    Events,
 }
 
 struct Entry {
     serials: Box<[u64]>,
-    is_first: bool,
-    form: Form,
+    format: (Layout, Form),
     block: Block,
     used: Instant,
 }
@@ -109,34 +75,61 @@ impl Blocks {
         is_first: bool,
         now: Instant,
     ) -> Block {
-        let mut id = foldhash::fast::FixedState::default().hash_one((is_first, codec.form));
-        let (mut objects, mut bytes) = (Vec::new(), 0);
-        items.take_while(|object| {
-            objects.push(Arc::clone(object));
-            bytes += object.bytes.len();
-            id = foldhash::fast::FixedState::default().hash_one((id, object.key_hash));
-            let is_boundary =
-                bytes >= BLOCK_BYTES_MIN && object.key_hash.is_multiple_of(BOUNDARY_ODDS);
-            !is_boundary && bytes < BLOCK_BYTES_MAX
+        let objects = take_run(items);
+        self.get(
+            &objects,
+            (Layout::Items { is_first }, codec.form),
+            now,
+            || {
+                let mut raw = buffer_for(&objects);
+                for object in &objects {
+                    let is_first = is_first && raw.is_empty();
+                    codec.write_item(&mut raw, object, is_first);
+                }
+                Block::compress(&raw, false)
+            },
+        )
+    }
+
+    /// Takes the next run as initial events. Limits and meters read them, so they are returned plain,
+    /// and their block is left for the step that compresses the response.
+    pub(crate) fn next_events(&self, codec: &Codec, items: &mut Items, now: Instant) -> Bytes {
+        let objects = take_run(items);
+        let mut raw = buffer_for(&objects);
+        for object in &objects {
+            codec.write_event(&mut raw, "ADDED", &object.bytes);
+        }
+        let raw = Bytes::from(raw);
+        let compress = || Block::compress(&raw, false);
+        let block = self.get(&objects, (Layout::Events, codec.form), now, compress);
+        block.remember(raw.clone());
+        raw
+    }
+
+    fn get(
+        &self,
+        objects: &[Arc<Object>],
+        format: (Layout, Form),
+        now: Instant,
+        compress: impl FnOnce() -> Block,
+    ) -> Block {
+        let hasher = foldhash::fast::FixedState::default();
+        let keys = objects.iter().map(|object| object.key_hash);
+        let id = keys.fold(hasher.hash_one(format), |id, key| {
+            hasher.hash_one((id, key))
         });
         let serials = || objects.iter().map(|it| it.serial);
         if let Some(entry) = self.0.lock().entries.get_mut(&id)
-            && (entry.is_first, entry.form) == (is_first, codec.form)
+            && entry.format == format
             && entry.serials.iter().copied().eq(serials())
         {
             entry.used = now;
             return entry.block.clone();
         }
-        let mut raw = Vec::with_capacity(bytes + 4 * objects.len());
-        for object in &objects {
-            let is_first = is_first && raw.is_empty();
-            codec.write_item(&mut raw, object, is_first);
-        }
-        let block = Block::compress(&raw, false);
+        let block = compress();
         let entry = Entry {
             serials: serials().collect(),
-            is_first,
-            form: codec.form,
+            format,
             block: block.clone(),
             used: now,
         };
@@ -157,6 +150,22 @@ impl Blocks {
             keeps
         });
     }
+}
+
+fn take_run(items: &mut Items) -> Vec<Arc<Object>> {
+    let (mut objects, mut bytes) = (Vec::new(), 0);
+    items.take_while(|object| {
+        objects.push(Arc::clone(object));
+        bytes += object.bytes.len();
+        let is_boundary = bytes >= BLOCK_BYTES_MIN && object.key_hash.is_multiple_of(BOUNDARY_ODDS);
+        !is_boundary && bytes < BLOCK_BYTES_MAX
+    });
+    objects
+}
+
+/// With space for the envelopes of events.
+fn buffer_for(objects: &[Arc<Object>]) -> Vec<u8> {
+    Vec::with_capacity(objects.iter().map(|object| object.bytes.len() + 128).sum())
 }
 
 impl Table {

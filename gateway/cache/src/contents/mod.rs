@@ -45,7 +45,6 @@ use ring::Ring;
 use wakeups::Wakeups;
 use watchers::Watchers;
 
-pub(crate) use blocks::Block;
 pub use ring::Change;
 pub(crate) use snapshot::{Items, Snapshot};
 pub(crate) use store::{Objects, Store};
@@ -97,6 +96,8 @@ pub(crate) struct Contents {
     /// The apiserver's warnings for this resource, such as its deprecation.
     pub(crate) warnings: Vec<HeaderValue>,
     pub(crate) blocks: Blocks,
+    /// Whether the feed's apiserver compresses streaming lists.
+    pub(crate) compresses: AtomicBool,
     /// Cancelled when the feed has given these contents up.
     pub(crate) retired: CancellationToken,
     /// They differ from the apiserver's, and so may what their watchers hold.
@@ -143,6 +144,7 @@ impl Contents {
             codec,
             warnings,
             blocks: Blocks::new(budget),
+            compresses: AtomicBool::new(false),
             retired: CancellationToken::new(),
             is_wrong: AtomicBool::new(false),
             state: RwLock::new(State {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use serde_json::{Value, json};
+use sluice_proxy::gzip::Block;
 
 use super::*;
 use crate::codec::Encoding;

@@ -1,6 +1,7 @@
 //! Fills new contents from a paged, consistent list.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use sluice_core::runtime::{clock, log_limit::may_warn};
@@ -45,6 +46,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
     let found = source.discover().await?;
     let version = source.version().await?;
+    let compresses = Box::pin(source.compresses(version.as_ref())).await;
     let definition = Box::pin(read_definition(source)).await?;
     let mut pages = source.pages(None);
     let permit = feed.reserve_page().await;
@@ -77,6 +79,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         budget,
         clock::now(),
     );
+    contents.compresses.store(compresses, Ordering::Relaxed);
     for event in events {
         contents
             .apply(event, clock::now(), None)

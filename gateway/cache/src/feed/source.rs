@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
-use http::header::WARNING;
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, WARNING};
 use serde::Deserialize;
 use sluice_kube::{
     ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, ResponseFuture,
@@ -163,7 +163,7 @@ impl<'a> Source<'a> {
             .ok_or(SourceError::NotFound)
     }
 
-    /// The apiserver's `/version`, only to be compared with another. `None` if it is not readable.
+    /// The apiserver's `/version`. `None` if it is not readable.
     pub(super) async fn version(self) -> Result<Option<Bytes>, SourceError> {
         let transport = self.cluster.at(self.endpoint);
         let client = Client::new(&*transport, Limits::SMALL);
@@ -172,6 +172,32 @@ impl<'a> Source<'a> {
             Ok(response) => Ok(Some(response.body)),
             Err(SourceError::Forbidden | SourceError::NotFound) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Whether an apiserver of this [`Source::version`] compresses streaming lists. That is the default
+    /// from 1.37 on, and an empty one shows whether a feature gate has turned it off.
+    pub(super) async fn compresses(self, version: Option<&Bytes>) -> bool {
+        #[derive(Deserialize)]
+        struct Version {
+            minor: String,
+        }
+        let version = version.and_then(|json| raw::typed::<Version>(json).ok());
+        let minor = version.and_then(|version| version.minor.trim_end_matches('+').parse().ok());
+        if minor < Some(37_u32) {
+            return false;
+        }
+        let resource = Resource::new(&self.key.group, &self.key.version, &self.key.resource);
+        let request = Request::get(resource.collection(""))
+            .param("watch", true)
+            .param("allowWatchBookmarks", true)
+            .param("resourceVersion", 0)
+            .param("fieldSelector", "metadata.name=sluice-cache-probe")
+            .header(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        let transport = self.cluster.at(self.endpoint);
+        match Client::new(&*transport, WATCH).headers(request).await {
+            Ok(parts) if parts.status.is_success() => parts.headers.contains_key(CONTENT_ENCODING),
+            _ => true,
         }
     }
 

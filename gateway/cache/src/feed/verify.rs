@@ -260,6 +260,8 @@ async fn find_change(
     known: &mut Option<Bytes>,
 ) -> Result<Option<Stop>, SourceError> {
     let version = feed.source(endpoint).version().await?;
+    let compresses = Box::pin(feed.source(endpoint).compresses(version.as_ref())).await;
+    contents.compresses.store(compresses, Ordering::Relaxed);
     // Events of another release may be in the contents from now on, even if the feed moves back.
     known.take_if(|it| Some(&*it) != version.as_ref());
     let stop = match (known.is_some(), contents.codec.is_custom) {

@@ -9,18 +9,16 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::BodyError;
 use sluice_core::runtime::clock;
+use sluice_proxy::gzip::{Block, Member};
 
 use super::FRAME_BYTES;
 use crate::codec::{Codec, ListMeta};
-use crate::contents::{Block, Contents, Items, Responses, Snapshot, Unsent};
+use crate::contents::{Contents, Items, Responses, Snapshot, Unsent};
 use crate::read::Token;
 use crate::selector::Selector;
 
 /// As in the apiserver, smaller responses are not compressed.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
-
-/// Deflate, with no flags, time or operating system (RFC 1952).
-const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 pub(super) struct ListBody {
     contents: Arc<Contents>,
@@ -32,8 +30,7 @@ pub(super) struct ListBody {
     /// Before compression.
     total_bytes: usize,
     sent_bytes: usize,
-    /// The checksum so far, if the body is compressed.
-    gzip: Option<crc32fast::Hasher>,
+    gzip: Option<Member>,
 }
 
 impl ListBody {
@@ -70,7 +67,7 @@ impl ListBody {
             tail: Some(tail),
             total_bytes,
             sent_bytes: 0,
-            gzip: (accepts_gzip && total_bytes > GZIP_BYTES_MIN).then(crc32fast::Hasher::new),
+            gzip: (accepts_gzip && total_bytes > GZIP_BYTES_MIN).then(Member::default),
         }
     }
 
@@ -97,33 +94,20 @@ impl ListBody {
         out
     }
 
-    fn next_compressed(&mut self, items: &mut Items, checksum: &mut crc32fast::Hasher) -> Vec<u8> {
+    fn next_compressed(&mut self, items: &mut Items, member: &mut Member) -> Vec<u8> {
         let mut out = Vec::with_capacity(FRAME_BYTES);
-        let mut append = |out: &mut Vec<u8>, block: Block| {
-            out.extend_from_slice(&block.deflated);
-            checksum.combine(&block.checksum);
-        };
         let mut is_first = self.head.is_some();
         if let Some(head) = self.head.take() {
-            out.extend(GZIP_HEADER);
-            append(&mut out, Block::compress(&head, false));
+            member.append(&mut out, &Block::compress(&head, false));
         }
         let (contents, now) = (&self.contents, clock::now());
         while !items.is_empty() && out.len() < FRAME_BYTES / 2 {
             let is_first = std::mem::take(&mut is_first);
-            append(
-                &mut out,
-                contents.blocks.next(&self.codec, items, is_first, now),
-            );
+            let block = contents.blocks.next(&self.codec, items, is_first, now);
+            member.append(&mut out, &block);
         }
         if items.is_empty() {
-            append(
-                &mut out,
-                Block::compress(&self.tail.take().unwrap_or_default(), true),
-            );
-            out.extend(checksum.clone().finalize().to_le_bytes());
-            // The length modulo 2^32.
-            out.extend(self.total_bytes.to_le_bytes().into_iter().take(4));
+            member.finish(&mut out, &self.tail.take().unwrap_or_default());
         }
         out
     }
@@ -143,9 +127,9 @@ impl HttpBody for ListBody {
         }
         let unsent = this.items.take();
         let write = |items: &mut Items| match this.gzip.take() {
-            Some(mut checksum) => {
-                let out = this.next_compressed(items, &mut checksum);
-                this.gzip = Some(checksum);
+            Some(mut member) => {
+                let out = this.next_compressed(items, &mut member);
+                this.gzip = Some(member);
                 out
             }
             None => this.next_plain(items),

@@ -1,11 +1,13 @@
 //! Builds the response to a read that has been authorized.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, VARY, WARNING};
 use http::{HeaderValue, Response};
 use sluice_core::body::Body;
 use sluice_core::status::ORIGIN_HEADER;
+use sluice_proxy::gzip::CompressWatch;
 
 use super::attempt::Attempt;
 use super::list::ListBody;
@@ -53,12 +55,17 @@ impl Attempt<'_> {
             }
             Operation::Watch(options) => match watch_start(feed, contents, &selector, options) {
                 Ok(start) => {
+                    is_compressed = self.read.accepts_gzip
+                        && options.sends_initial_events
+                        && options.sends_bookmarks
+                        && contents.compresses.load(Ordering::Relaxed);
                     let selector = Arc::new(selector);
                     let body = Box::pin(WatchBody::new(
                         (feed, contents),
                         &selector,
                         (*options, start),
                         self.context,
+                        is_compressed,
                     ));
                     Body::boxed(body.await.ok_or(Miss::History)?)
                 }
@@ -86,7 +93,9 @@ impl Attempt<'_> {
         for warning in &contents.warnings {
             headers.append(WARNING, warning.clone());
         }
-        if is_compressed {
+        if is_compressed && self.info.is_watch() {
+            response.extensions_mut().insert(CompressWatch::default());
+        } else if is_compressed {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
             headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
         }

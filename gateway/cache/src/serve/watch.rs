@@ -54,6 +54,8 @@ struct Initial {
     items: Arc<Unsent>,
     /// The revision for the closing bookmark, if the client allows bookmarks.
     bookmark: Option<u64>,
+    /// It will be compressed, and is large enough for blocks that are worth keeping.
+    shares_blocks: bool,
 }
 
 pub(super) struct WatchBody {
@@ -83,6 +85,7 @@ impl WatchBody {
         selector: &Arc<Selector>,
         (options, start): (WatchOptions, WatchStart),
         context: &RequestContext,
+        is_compressed: bool,
     ) -> Option<Self> {
         let began = (context, Instant::now());
         let (mut body, snapshot) = Self::open((feed, contents), selector, (options, start), began)?;
@@ -94,7 +97,11 @@ impl WatchBody {
                 .await;
             let (responses, deadline) = (&feed.shared.responses, Some(body.deadline.into_std()));
             let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
-            body.initial = Some(Box::new(Initial { items, bookmark }));
+            body.initial = Some(Box::new(Initial {
+                items,
+                bookmark,
+                shares_blocks: is_compressed && page.bytes > 2 * FRAME_BYTES,
+            }));
         }
         Some(body)
     }
@@ -189,6 +196,16 @@ impl WatchBody {
             self.next_bookmark = self.next_bookmark.map(|_| self.deadline);
             self.reset_timer();
         }
+    }
+
+    /// The next initial events, if they have a shared block.
+    fn next_block(&self) -> Option<Bytes> {
+        let initial = self.initial.as_ref().filter(|list| list.shares_blocks)?;
+        let codec = self.contents.codec_for(&self.watcher.selector);
+        let blocks = &self.contents.blocks;
+        initial.items.with(|items| {
+            (!items.is_empty()).then(|| blocks.next_events(codec, items, clock::now()))
+        })?
     }
 
     /// `None` if the cache has taken the remaining objects away.
@@ -287,6 +304,9 @@ impl HttpBody for WatchBody {
             || this.cancellation.as_ref().is_some_and(|it| it.is_revoked())
         {
             return Poll::Ready(None);
+        }
+        if let Some(events) = this.next_block() {
+            return Poll::Ready(Some(Ok(Frame::data(events))));
         }
         let mut out = Vec::new();
         while out.is_empty() {

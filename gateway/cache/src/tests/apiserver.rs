@@ -176,7 +176,7 @@ impl ApiServer {
             ("", path) if path.starts_with("/api") => ok(
                 json!({"resources": [{"name": "configmaps", "kind": "ConfigMap", "namespaced": true}]}),
             ),
-            (_, "/version") => ok("{}"),
+            (_, "/version") => ok(json!({"minor": self.state.borrow().minor})),
             _ => respond(StatusCode::FORBIDDEN, Body::default()),
         })
     }
@@ -319,7 +319,17 @@ impl OpenWatch {
 impl Transport for ApiServer {
     fn request(&self, request: Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
         let info = RequestInfo::parse(request.method(), request.uri(), request.headers());
-        Box::pin(self.handle(info.unwrap(), request.into_body()))
+        let is_gzip =
+            self.state.borrow().compresses && request.headers().contains_key("accept-encoding");
+        Box::pin(async move {
+            let mut response = self.handle(info.unwrap(), request.into_body()).await?;
+            if is_gzip {
+                response
+                    .headers_mut()
+                    .insert("content-encoding", "gzip".parse().unwrap());
+            }
+            Ok(response)
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 mod access;
 mod apiserver;
 mod automatic;
+mod compression;
 mod contract;
 mod failover;
 mod model;

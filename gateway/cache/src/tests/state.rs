@@ -43,6 +43,10 @@ pub(super) struct State {
     /// The oldest revision that etcd has.
     pub(super) compacted: u64,
     pub(super) endpoints: Vec<Endpoint>,
+    /// Of Kubernetes, as `/version` shows it.
+    pub(super) minor: &'static str,
+    /// Watches that accept gzip get its header. Their bodies stay plain.
+    pub(super) compresses: bool,
     pub(super) fails_lists: bool,
     /// Whether the APIServices can be listed. They show `example.com/v1` as local.
     pub(super) lists_api_services: bool,

@@ -10,7 +10,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::response::Parts;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use sluice_core::body::{Body, BodyError};
@@ -22,10 +23,12 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use super::attribution;
 use super::body_timeout::BodyTimeout;
 use super::framing::{Framer, Framing};
+use super::inflate::Inflater;
 use super::min_watch_duration::MinWatchDuration;
 use super::prefetch::UpstreamBody;
 use super::shape::Shape;
 use super::watch_stream::{Interruption, WatchStream};
+use crate::gzip::CompressWatch;
 use crate::upstream::{AttemptOutcome, Lease, PoolKind, Ticket, View, WatchHandle};
 
 /// The upstream resources that a response occupies; released on drop.
@@ -129,20 +132,28 @@ pub(super) fn plain(upstream: UpstreamBody, mut in_flight: InFlight, timeout: Bo
     Body::boxed(plain)
 }
 
-/// The body of a watch.
+/// The body of a watch. One in gzip is decompressed, and marked to be compressed again.
 pub(super) fn watch(
     incoming: Incoming,
     mut in_flight: InFlight,
-    headers: &HeaderMap,
+    parts: &mut Parts,
     ending: CancellationToken,
     min_duration: MinWatchDuration,
 ) -> Body {
+    let encoding = parts.headers.get(CONTENT_ENCODING);
+    let is_gzip = encoding.is_some_and(|name| name == "gzip") && !incoming.is_end_stream();
+    if is_gzip {
+        parts.headers.remove(CONTENT_ENCODING);
+        parts.headers.remove(CONTENT_LENGTH);
+        parts.extensions.insert(CompressWatch);
+    }
     let window = in_flight.lease.as_mut().and_then(Lease::take_window);
     Body::boxed(Events {
         incoming: WatchStream::Direct(incoming, window),
         handle: in_flight.ticket.endpoint.watches.register(),
         in_flight: Some(in_flight),
-        framer: Framer::new(framing(headers)),
+        inflater: is_gzip.then(Box::default),
+        framer: Framer::new(framing(&parts.headers)),
         trailers: None,
         min_duration,
         ending: Some(Box::pin(ending.cancelled_owned())),
@@ -264,6 +275,7 @@ struct Events {
     /// Signals that the watch should move to another endpoint.
     handle: Arc<WatchHandle>,
     in_flight: Option<InFlight>,
+    inflater: Option<Box<Inflater>>,
     framer: Framer,
     min_duration: MinWatchDuration,
     trailers: Option<Frame<Bytes>>,
@@ -284,11 +296,19 @@ impl HttpBody for Events {
         loop {
             if let Some(data) = this.framer.pop() {
                 this.min_duration.observe(&data);
+                this.incoming.observe(&data);
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             if this.is_finished {
                 ready!(this.min_duration.poll_elapsed(cx));
                 return Poll::Ready(this.trailers.take().map(Ok));
+            }
+            if let Some(inflater) = &mut this.inflater {
+                let invalid = |_| BodyError::Cut("upstream watch is not valid gzip");
+                if let Some(plain) = inflater.pop().map_err(invalid)? {
+                    this.framer.push_joined(plain);
+                    continue;
+                }
             }
             if this.poll_ending(cx) && !this.framer.is_torn() {
                 this.finish();
@@ -296,7 +316,10 @@ impl HttpBody for Events {
             }
             match ready!(this.incoming.poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.framer.push(data),
+                    Ok(data) => match &mut this.inflater {
+                        Some(inflater) => inflater.push(data),
+                        None => this.framer.push(data),
+                    },
                     Err(trailers) => this.trailers = Some(trailers),
                 },
                 None => {

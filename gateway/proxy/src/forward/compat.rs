@@ -24,6 +24,7 @@ pub async fn forward_shaped(
     let hints = Hints {
         is_bulk: shape.list_kind != 0,
         is_lease_update: false,
+        may_be_compressed: false,
         list: None,
     };
     let response = run(

@@ -91,6 +91,14 @@ impl Framer {
         }
     }
 
+    /// As [`Framer::push`], and joins all that is ready, because one piece compresses better.
+    pub(super) fn push_joined(&mut self, chunk: Bytes) {
+        self.push(chunk);
+        if self.ready.len() > 1 {
+            self.ready = [Bytes::from(self.ready.make_contiguous().concat())].into();
+        }
+    }
+
     /// Passes on the unfinished event too, as after a clean end of the upstream body.
     pub(super) fn release(&mut self) {
         self.held_bytes = 0;

@@ -27,6 +27,7 @@ mod failure;
 mod framing;
 mod headers;
 mod identity;
+mod inflate;
 mod local_target;
 mod log_end;
 mod min_watch_duration;
@@ -159,6 +160,7 @@ pub async fn forward_to(
     let hints = Hints {
         is_bulk: shape::is_bulk(info),
         is_lease_update: shape::is_lease_update(info),
+        may_be_compressed: shape::is_compressible_watch(info),
         list,
     };
     let kind = (shape, hints);
@@ -176,6 +178,7 @@ fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response
 struct Hints {
     is_bulk: bool,
     is_lease_update: bool,
+    may_be_compressed: bool,
     list: Option<Box<ListCost>>,
 }
 
@@ -207,9 +210,11 @@ async fn run(
     let caller = ctx.impersonator.as_ref().unwrap_or(&ctx.user);
     shape.is_anonymous = mode != IdentityMode::Impersonate
         && (matches!(&*caller.name, ANONYMOUS | UNVERIFIED) || caller.is_member(UNAUTHENTICATED));
-    if shape.is_watch {
-        // A compressed stream hides its event boundaries, so it could not be closed cleanly. Since
-        // 1.37, apiservers compress watches that begin with a list.
+    if hints.may_be_compressed && crate::gzip::is_accepted(request.headers()) {
+        let gzip = HeaderValue::from_static("gzip");
+        request.headers_mut().insert(ACCEPT_ENCODING, gzip);
+    } else if shape.is_watch {
+        // Any other encoding would hide the event boundaries, at which a watch is closed.
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
     let recorder = AttemptRecorder::of(request.extensions_mut());
@@ -702,7 +707,7 @@ impl Outgoing {
             body::watch(
                 upstream.incoming,
                 in_flight,
-                &parts.headers,
+                &mut parts,
                 ending,
                 min_duration,
             )

@@ -92,6 +92,14 @@ pub(super) fn is_bulk(info: &RequestInfo) -> bool {
     }
 }
 
+/// Since 1.37, an apiserver compresses a watch that has initial events and bookmarks.
+pub(super) fn is_compressible_watch(info: &RequestInfo) -> bool {
+    let by_default = matches!(info.resource_version(), "" | "0");
+    info.is_watch()
+        && info.allow_watch_bookmarks()
+        && info.send_initial_events().unwrap_or(by_default)
+}
+
 /// An apiserver updates a Lease only at the version in the request, so a repeated update overwrites
 /// nothing. Only one without a UID could create a Lease again that was deleted in between.
 pub(super) fn is_lease_update(info: &RequestInfo) -> bool {

@@ -43,16 +43,8 @@ pub(super) enum WatchStream {
 impl WatchStream {
     pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Received>> {
         match self {
-            WatchStream::Direct(incoming, permit) => {
+            WatchStream::Direct(incoming, _) => {
                 let next = ready!(Pin::new(incoming).poll_frame(cx));
-                let data = next
-                    .as_ref()
-                    .and_then(|frame| frame.as_ref().ok()?.data_ref());
-                if permit.is_some()
-                    && data.is_some_and(|data| memchr::memmem::find(data, LIST_END).is_some())
-                {
-                    self.start_reading_ahead();
-                }
                 Poll::Ready(next.map(|frame| frame.map_err(Interruption::Failed)))
             }
             WatchStream::ReadAhead { queue, .. } => {
@@ -62,8 +54,12 @@ impl WatchStream {
         }
     }
 
-    fn start_reading_ahead(&mut self) {
-        if let WatchStream::Direct(incoming, permit) = std::mem::replace(self, WatchStream::Closed)
+    /// Called with the events that are sent to the client. Reads ahead after the initial ones.
+    pub(super) fn observe(&mut self, events: &[u8]) {
+        if matches!(self, WatchStream::Direct(_, Some(_)))
+            && memchr::memmem::find(events, LIST_END).is_some()
+            && let WatchStream::Direct(incoming, permit) =
+                std::mem::replace(self, WatchStream::Closed)
         {
             let (sender, queue) = mpsc::unbounded_channel();
             *self = WatchStream::ReadAhead {

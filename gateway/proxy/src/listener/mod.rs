@@ -7,6 +7,7 @@
 //! header size, streams and the time to the first request. The listener does not depend on routes,
 //! users or configuration.
 
+mod compressed;
 mod connection;
 mod deferred_verifier;
 mod handshake;
@@ -31,6 +32,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tower::util::BoxCloneSyncService;
 
+pub use compressed::compress_watch;
 pub use options::ListenerOptions;
 pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
