@@ -344,3 +344,41 @@ async fn a_throttled_write_is_sent_once_and_the_next_one_elsewhere() {
     }
     assert_eq!(counts(&both), [1, 1]);
 }
+
+#[tokio::test]
+async fn scrapes_stay_at_one_endpoint_even_if_it_throttles_or_refuses_some() {
+    let mut fakes: [Fake; 3] = fakes(|| {
+        let seen = std::sync::atomic::AtomicUsize::new(0);
+        script(move |mut exchange| {
+            let number = seen.fetch_add(1, Ordering::SeqCst);
+            async move {
+                let throttled = http::Response::builder()
+                    .status(429)
+                    .header("content-type", "text/plain")
+                    .header("retry-after", "5");
+                match number {
+                    3 => exchange.respond.send_reset(h2::Reason::REFUSED_STREAM),
+                    6 => drop(
+                        exchange
+                            .respond
+                            .send_response(throttled.body(()).unwrap(), true),
+                    ),
+                    _ => answer(exchange, StatusCode::OK, "up 1").await,
+                }
+            }
+        })
+    })
+    .await;
+    let rig = Rig::of(fakes.iter().map(Fake::url)).await;
+    rig.probed().await;
+    let mut client = rig.http2().await;
+    for path in ["/metrics", "/metrics/slis?x=1"].repeat(10) {
+        text(client.get(path).await).await;
+    }
+    fakes.sort_by_key(Fake::url);
+    assert_eq!(counts(&fakes), [21, 0, 0]);
+    let [first, second, _third] = fakes;
+    first.kill();
+    assert_eq!(client.get("/metrics").await.status(), StatusCode::OK);
+    assert_eq!(second.requests(), 1);
+}

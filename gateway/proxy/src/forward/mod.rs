@@ -225,7 +225,13 @@ async fn run(
     cluster.retry_budget.deposit();
     cluster.speculative_budget.deposit();
     let mut criteria = criteria(&shape, access, subset, ctx);
-    criteria.preferred = preferred.as_ref().map(|it| &*it.0);
+    if matches!(outgoing.path.path(), "/metrics" | "/metrics/slis") {
+        // Neither a full endpoint nor an earlier 429 may move a scrape.
+        criteria.is_scrape = true;
+        criteria.caller = None;
+    } else {
+        criteria.preferred = preferred.as_ref().map(|it| &*it.0);
+    }
     criteria.cost = hints.list.as_deref().map_or(1, weight);
     outgoing.list = hints.list;
     outgoing.is_lease_update = hints.is_lease_update;
@@ -267,6 +273,7 @@ fn criteria<'a>(
         cost: 1,
         is_resumed: shape.is_resumed,
         access,
+        is_scrape: false,
     }
 }
 
@@ -402,9 +409,10 @@ impl Outgoing {
                     self.recorder.record_failure(&ticket.endpoint.id, &failure);
                     failure.log(&ticket.endpoint.id, ctx.names());
                     // Only the connection is closing. Its endpoint is still better than an
-                    // unhealthy one.
+                    // unhealthy one, and a scrape stays with it.
                     if matches!(failure, Failure::NeverSent | Failure::Refused)
-                        && !view.has_other(criteria, self.tried, clock::now())
+                        && (criteria.is_scrape
+                            || !view.has_other(criteria, self.tried, clock::now()))
                     {
                         self.tried = untried;
                     }
@@ -674,6 +682,7 @@ impl Outgoing {
         }
         let will_retry = self.is_safe()
             && !self.shape.is_proxied
+            && !criteria.is_scrape
             && self.attempts < ATTEMPTS_MAX
             && self.replay.as_ref().is_none_or(ReplayBuffer::is_replayable)
             && view.has_other(criteria, self.tried, now)

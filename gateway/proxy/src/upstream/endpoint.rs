@@ -366,6 +366,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
     Ok(Address {
         resolver: Resolver::new(&host, port),
         dialer: Dialer::default(),
+        is_local: false.into(),
         authority,
         host,
         port,

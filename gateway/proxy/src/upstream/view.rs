@@ -2,7 +2,7 @@
 //! views share their endpoints.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
@@ -214,6 +214,7 @@ impl View {
         });
         let (chosen, share) = match home {
             Some(home) => home,
+            None if criteria.is_scrape => (self.scrape_target(among, tier)?, SHARE_FULL),
             None => pick::choose(among, random, tier, |at| self.candidate(at, criteria, now))?,
         };
         let endpoint = &self.members.get(chosen)?.endpoint;
@@ -224,6 +225,17 @@ impl View {
         }
         endpoint.schedule.take_turn(share, &self.newest);
         Some(Ticket::new(Arc::clone(endpoint), criteria))
+    }
+
+    /// Among the healthiest endpoints, the one on this host. URLs break ties, so that neither a
+    /// restart nor the order of discovery changes the choice.
+    fn scrape_target(&self, among: &[usize], tier: impl Fn(usize) -> Tier) -> Option<usize> {
+        let ranked = among.iter().filter_map(|&at| {
+            let endpoint = &self.members.get(at)?.endpoint;
+            let is_remote = !endpoint.address.is_local.load(Ordering::Relaxed);
+            Some((tier(at), is_remote, &endpoint.id, at))
+        });
+        ranked.min().map(|(.., at)| at)
     }
 
     /// As [`View::pick`], without counting a request.
@@ -389,4 +401,35 @@ fn connectors(
     let tokens = connector(false)?;
     let clients = Arc::clone(if is_hidden { &tokens } else { &own });
     Ok([clients, own, tokens])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrapes_go_to_the_own_host_while_it_is_healthy_and_else_to_the_first_url() {
+        let urls = ["http://b:1", "http://own:1", "http://a:1"].map(String::from);
+        let view =
+            View::compile(ClusterSpec::new("test", urls), PingSpec::default(), None).unwrap();
+        view.endpoints()
+            .for_each(|endpoint| endpoint.probe_status.set(ProbeState::Ready));
+        let own = view.endpoints().nth(1).unwrap();
+        own.address.is_local.store(true, Ordering::Relaxed);
+        let mut criteria = PickCriteria::any(LoadClass::Short);
+        criteria.is_scrape = true;
+        for (state, expected) in [
+            (ProbeState::Unready, "http://a:1"),
+            (ProbeState::Ready, "http://own:1"),
+        ] {
+            own.probe_status.set(state);
+            let pick = |n| view.pick(&criteria, &mut Tried::default(), pick::mix(n), clock::now());
+            let in_flight: Vec<_> = (0..200).map(|n| pick(n).unwrap()).collect();
+            assert!(
+                in_flight
+                    .iter()
+                    .all(|ticket| &*ticket.endpoint.id == expected)
+            );
+        }
+    }
 }

@@ -25,6 +25,8 @@ pub(crate) struct PickCriteria<'a> {
     pub(crate) is_resumed: bool,
     /// Whether it reads or writes: an endpoint may fail only one of the two.
     pub(crate) access: Option<Access>,
+    /// It reads the counters of one process, so load must not move it to another endpoint.
+    pub(crate) is_scrape: bool,
 }
 
 impl PickCriteria<'_> {
@@ -39,6 +41,7 @@ impl PickCriteria<'_> {
             cost: 1,
             is_resumed: false,
             access: None,
+            is_scrape: false,
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -64,12 +64,19 @@ pub(crate) struct Address {
     pub(crate) tls_name: Option<String>,
     pub(crate) resolver: Resolver,
     pub(crate) dialer: Dialer,
+    /// Whether a connection has shown that it is on the gateway's own host.
+    pub(crate) is_local: AtomicBool,
 }
 
 impl Address {
     async fn connect(&self) -> Result<TcpStream, Arc<std::io::Error>> {
         let addresses = self.resolver.addresses().await?;
-        Ok(self.dialer.dial(addresses, TcpStream::connect).await?)
+        let tcp = self.dialer.dial(addresses, TcpStream::connect).await?;
+        if let (Ok(own), Ok(peer)) = (tcp.local_addr(), tcp.peer_addr()) {
+            let is_local = own.ip() == peer.ip() || peer.ip().is_loopback();
+            self.is_local.fetch_or(is_local, Ordering::Relaxed);
+        }
+        Ok(tcp)
     }
 
     /// An HTTP/2 request to this endpoint.
