@@ -43,6 +43,7 @@ mod readiness;
 mod secure;
 mod sharing;
 mod smuggling;
+mod stalls;
 mod threats;
 mod transparency;
 mod tunnels;

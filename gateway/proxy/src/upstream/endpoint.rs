@@ -367,6 +367,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
         resolver: Resolver::new(&host, port),
         dialer: Dialer::default(),
         is_local: false.into(),
+        has_stalled: false.into(),
         authority,
         host,
         port,

@@ -68,6 +68,7 @@ pub(in crate::upstream) async fn close_watches_of_removed(endpoint: Arc<Endpoint
 
 impl View {
     fn tick(&self, now: Instant) {
+        self.eject_stalled(now);
         self.eject_slow_outlier(now);
         self.divert(now);
         self.drain_watches(now);

@@ -6,3 +6,4 @@ mod latency;
 pub(super) mod outlier;
 pub(super) mod peer;
 pub(super) mod probe;
+mod stall;

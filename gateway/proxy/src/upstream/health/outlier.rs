@@ -148,6 +148,13 @@ impl OutlierDetector {
         }
     }
 
+    /// Ejects for `time`, in place of any ejection or trial in progress.
+    pub(super) fn eject_for(&self, time: Duration, now: Instant) {
+        let mut history = self.history.lock();
+        history.trial = None;
+        self.breaker.open_until_probed(time, self.epoch.moment(now));
+    }
+
     fn observe_success(&self, spec: &BreakerSpec, now: Moment) -> bool {
         if let Some(admission) = self.breaker.admit_if_closed() {
             // Counting for the ratio takes the breaker's lock, so it is done only after a failure.

@@ -28,6 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::failure::ProbeFailure;
 use super::latency::LatencyConnection;
 use super::peer::{APISERVERS_ONLY, Peer};
+use super::stall::StallHistory;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::connect::ConnectError;
@@ -98,6 +99,7 @@ pub(in crate::upstream) struct ProbeStatus {
     is_down: AtomicBool,
     pub(in crate::upstream) peer: Peer,
     pub(super) latency: LatencyConnection,
+    pub(super) stalls: Mutex<StallHistory>,
 }
 
 impl ProbeStatus {
@@ -151,6 +153,9 @@ impl ProbeStatus {
 
     /// Records the result of a probe.
     fn record(&self, response: &Result<StatusCode, ProbeError>, path: &str) {
+        self.stalls
+            .lock()
+            .record_probe(response.is_ok(), clock::now());
         let starting = match response {
             // Authentication works from the first moment, so a 401 will not go away.
             Ok(status) if status.is_success() || *status == StatusCode::UNAUTHORIZED => 0,

@@ -66,6 +66,8 @@ pub(crate) struct Address {
     pub(crate) dialer: Dialer,
     /// Whether a connection has shown that it is on the gateway's own host.
     pub(crate) is_local: AtomicBool,
+    /// A pooled connection has missed a ping since the last check for stalls.
+    pub(crate) has_stalled: AtomicBool,
 }
 
 impl Address {

@@ -49,6 +49,8 @@ pub(crate) struct Http2Driver {
     executor: Executor,
     /// Bounded by the endpoint's stream limit, at which the dispatcher waits.
     request_tasks: FuturesUnordered<Task>,
+    /// It has closed because a ping got no response.
+    pub(super) has_stalled: bool,
 }
 
 /// Starts HTTP/2 on `stream`. The stream limit is zero until the endpoint's SETTINGS arrive.
@@ -83,6 +85,7 @@ pub(in crate::upstream) async fn handshake(
         sender: Arc::downgrade(&sender),
         executor,
         request_tasks: FuturesUnordered::new(),
+        has_stalled: false,
     };
     Ok((Http2(sender), driver))
 }
@@ -132,6 +135,7 @@ impl Http2Driver {
         {
             if let Err(error) = ended {
                 tracing::debug!(%error, "upstream connection failed");
+                self.has_stalled = error.is_timeout();
             }
             self.stop_dispatching();
         }
@@ -174,9 +178,11 @@ impl Future for Http2Driver {
             self.io.send(cx);
             return Poll::Pending;
         }
+        // The dispatcher and some requests learn the cause only when the socket task is dropped.
+        self.socket_task = Box::pin(std::future::ready(()));
+        self.dispatch(cx);
         self.stop_dispatching();
-        // They must still deliver h2's error, which says whether a request may be retried. Some
-        // get it only when the socket task is dropped.
+        // They must still deliver h2's error, which says whether a request may be retried.
         for task in std::mem::take(&mut self.request_tasks) {
             tokio::spawn(task);
         }

@@ -283,7 +283,7 @@ impl Inner {
         // A separate task, so that the connection outlives the request that needed it.
         tokio::spawn(async move {
             let opened = connector.http2(&to, inner.window).await;
-            inner.finish_opening(opened, connector.generation, permit);
+            inner.finish_opening(opened, to, connector.generation, permit);
         });
         true
     }
@@ -299,6 +299,7 @@ impl Inner {
     fn finish_opening(
         self: &Arc<Self>,
         opened: Result<(Http2, Http2Driver), ConnectError>,
+        to: Arc<Address>,
         generation: u64,
         permit: Option<Permit>,
     ) {
@@ -321,7 +322,7 @@ impl Inner {
                 list.push(Arc::clone(&connection));
                 self.connections.store(Arc::new(list));
                 self.opened.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(drive(connection, driver, permit));
+                tokio::spawn(drive(connection, driver, to, permit));
             }
             Err(failure) => {
                 opening.failures += 1;
@@ -342,7 +343,12 @@ impl Inner {
 }
 
 /// Drives the connection, and publishes each change of its stream limit.
-async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver, _socket: Option<Permit>) {
+async fn drive(
+    connection: Arc<Pooled>,
+    mut driver: Http2Driver,
+    to: Arc<Address>,
+    _socket: Option<Permit>,
+) {
     // The task must not keep the sender alive: a connection that has left the list ends when its
     // last lease does.
     let weak = Arc::downgrade(&connection);
@@ -365,6 +371,8 @@ async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver, _socket: Option
         polled
     })
     .await;
+    to.has_stalled
+        .fetch_or(driver.has_stalled, Ordering::Relaxed);
 }
 
 impl Pooled {
