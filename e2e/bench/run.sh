@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [production|fleet|capacity|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but production, capacity and failover; the store takes about ten minutes
+# usage: run.sh [production|fleet|capacity|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but production, capacity and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -232,6 +232,14 @@ bench_daemonset() {
     SLUICE=$SLUICE $HERE/fleet/daemonset.py --rounds "$ROUNDS" "${arguments[@]}"
 }
 
+# INFORMERS holds further arguments; see fleet/README.md.
+bench_informers() {
+    need go python3 openssl || return 0
+    local arguments
+    read -ra arguments <<<"${INFORMERS:-}"
+    SLUICE=$SLUICE $HERE/fleet/informers.py --rounds "$ROUNDS" "${arguments[@]}"
+}
+
 # FAILOVER holds further arguments; see fleet/README.md.
 bench_failover() {
     need go python3 openssl || return 0
@@ -252,9 +260,9 @@ bench_kubemark() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset commands overload observe guards bin profiles writes gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -20,7 +20,7 @@ var (
 	recovery  = flag.Bool("recovery", false, "storm: measure how soon lists are fast again")
 	etcd      = flag.String("etcd", "", "fill: plain HTTP URL of the apiserver's etcd, to write copies of one pod to")
 	protobuf  = flag.Bool("protobuf", false, "read protobuf instead of JSON")
-	gzipped   = flag.Bool("gzip", false, "accept gzip; responses are not decompressed")
+	gzipped   = flag.Bool("gzip", false, "accept gzip; only streams decompresses the responses")
 	cached    = flag.Bool("cached", false, "wait for Sluice's cache to serve --path, then count the reads that it forwards")
 	afterPut  = flag.Bool("after-write", false, "barrier: update a pod before each read")
 	others    = flag.String("also", "", "more processes whose CPU time counts, as PID,PID")
@@ -43,10 +43,10 @@ func main() {
 	modes := map[string]func(){
 		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare,
 		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
-		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet,
+		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet, "streams": streams,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset|streams")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
