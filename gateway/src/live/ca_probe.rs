@@ -39,7 +39,7 @@ pub(super) struct Probe {
     /// Empty if the files are missing, or do not belong together.
     chain: Vec<CertificateDer<'static>>,
     /// The CAs that a shorter chain of the same certificate tests.
-    nearer: Vec<CertificateDer<'static>>,
+    pub(super) nearer: Vec<CertificateDer<'static>>,
     /// The CAs that it tests; none if it is unusable.
     pub(super) roots: Vec<CertificateDer<'static>>,
     /// The last result of each endpoint, and when that probe was sent.

@@ -7,6 +7,7 @@ use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest as _, Sha256};
+use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::{Pem, client_config};
 use x509_parser::certificate::X509Certificate;
@@ -69,6 +70,21 @@ pub(crate) fn describe(certificate: &CertificateDer<'_>) -> String {
         .map(|it| format!("{it:02X}"))
         .collect();
     format!("{:?} ({})", subject.unwrap_or_default(), digest.join(":"))
+}
+
+/// Whether one of `cas` is `ca`, or a reissued or cross-signed copy of it.
+pub(crate) fn has_copy(cas: &[CertificateDer<'_>], ca: &CertificateDer<'_>) -> bool {
+    let key = |der: &[u8]| Some(parse_shallow(der)?.public_key().raw.to_vec());
+    cas.iter().any(|other| key(other) == key(ca))
+}
+
+/// Whether `ca` has signed one of `cas`, other than a copy of itself.
+pub(crate) fn is_parent(ca: &CertificateDer<'_>, cas: &[CertificateDer<'_>]) -> bool {
+    parse_shallow(ca).is_some_and(|ca| {
+        let key = ca.public_key();
+        let mut children = cas.iter().filter_map(|der| parse_shallow(der));
+        children.any(|child| child.public_key() != key && child.verify_signature(Some(key)).is_ok())
+    })
 }
 
 /// Whether the files hold a certificate and its key.

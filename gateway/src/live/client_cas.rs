@@ -5,7 +5,8 @@
 //! that an expired one cannot lock a CA's users out.
 //!
 //! A CA that has signed no probe is tested through the probes of the CAs below it. A rejection then
-//! shows that it is gone, but an acceptance may be owed to one of those.
+//! shows that it is gone, but an acceptance may be owed to one of those. It does not count if the
+//! cluster has never published the CA.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use sluice_proxy::upstream::{Cluster, Direct, ProbeState};
 
 use super::ca_probe::{Probe, Response, present};
 use super::status::Status;
-use super::{Finding, Logged, Needs, certificates};
+use super::{Finding, Logged, Needs, certificates, published_cas};
+use crate::direct_api::Api;
 
 /// One small request for each apiserver and probe. A proof outlasts two that fail.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -48,6 +50,28 @@ struct Attempt {
     sent: Instant,
     response: Response,
     connection: Option<Arc<Direct>>,
+}
+
+impl Attempt {
+    /// Corrects an acceptance that is owed to a CA in `nearer`, and not to `roots`. The connection
+    /// is kept only once they are published, so until then each attempt comes here again.
+    async fn confirm(&mut self, cluster: &Cluster, roots: &[Root], nearer: &[Root]) {
+        let connection = self.connection.take();
+        let published = match Api::connect(cluster, &self.pairing.1).await {
+            Ok(api) => published_cas::client_cas(&api).await,
+            Err(_) => None,
+        };
+        let Some(published) = published else {
+            self.response = Response::Unknown;
+            return;
+        };
+        let is_published = |ca: &Root| certificates::has_copy(&published, ca);
+        if roots.iter().any(is_published) {
+            self.connection = connection;
+        } else if nearer.iter().any(is_published) {
+            self.response = Response::Rejected;
+        }
+    }
 }
 
 struct Prober<'a> {
@@ -109,15 +133,21 @@ impl<'a> Prober<'a> {
                 }
                 self.busy.insert(pairing.clone(), sent);
                 let (certificate, key) = (probe.certificate.clone(), probe.key.clone());
+                let unconfirmed = (open.is_none() && !probe.is_direct())
+                    .then(|| (probe.roots.clone(), probe.nearer.clone()));
                 self.attempts.push(Box::pin(async move {
                     let (response, connection) =
                         present(cluster, &pairing.1, (&certificate, &key), open).await;
-                    Attempt {
+                    let mut attempt = Attempt {
                         pairing,
                         sent,
                         response,
                         connection,
+                    };
+                    if let (Response::Accepted, Some((roots, nearer))) = (response, unconfirmed) {
+                        attempt.confirm(cluster, &roots, &nearer).await;
                     }
+                    attempt
                 }));
             }
         }
@@ -231,7 +261,7 @@ impl<'a> Prober<'a> {
                     "the apiservers reject the client CA {name}, so the gateway does not trust it"
                 );
                 let fix = format!(
-                    "make {file} equal to the apiservers' --client-ca-file, for example with `sluice init --renew --prune-cas`"
+                    "make {file} equal to the apiservers' --client-ca-file, for example with `sluice init --renew --prune-cas --client-ca-cert FILE`"
                 );
                 findings.push(Finding::error(&subject, problem, fix));
             } else if self.response(root) == Some(Response::Unknown) && self.is_cluster_up() {

@@ -328,6 +328,8 @@ async fn settings(api: &Api, user: &str, needs: &Needs) -> (Vec<Finding>, Option
     let subject = subject(needs);
     let mut findings = rights::check(api, user, needs, &subject).await;
     findings.extend(identity::check_header_flags(api, &needs.spec, &subject).await);
+    let of_parents = Box::pin(published_cas::check_parents(api, needs)).await;
+    findings.extend(of_parents.unwrap_or_default());
     if needs.sends_token_reviews {
         let alternative = "set spec.identity.passTokens";
         findings.push(identity::tokens_in_audit_log(&needs.spec.name, alternative));

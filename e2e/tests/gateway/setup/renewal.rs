@@ -51,6 +51,11 @@ impl Home {
         fs::read_to_string(self.0.path().join(name)).unwrap()
     }
 
+    /// Without the empty lines between certificates.
+    fn cas(&self, name: &str) -> String {
+        self.read(name).replace("\n\n", "\n")
+    }
+
     fn write(&self, name: &str, text: &str) {
         fs::write(self.0.path().join(name), text).unwrap();
     }
@@ -84,6 +89,54 @@ fn ca(name: &str) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
+}
+
+#[test]
+fn a_rotation_adds_the_new_ca_but_not_its_root() {
+    let home = Home::new();
+    let key = || KeyPair::generate().unwrap();
+    let since = |name, year| {
+        let mut params = ca(name);
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        params
+    };
+    // The site's certificate is from 1975, and it has no record of the CAs that it was given.
+    let root = CertifiedIssuer::self_signed(since("root", 2000), key()).unwrap();
+    let new = CertifiedIssuer::signed_by(since("new", 2000), key(), &root).unwrap();
+    let spare = CertifiedIssuer::self_signed(since("spare", 1971), key()).unwrap();
+    let old = home.read("site/tls/server-ca.crt");
+    let files = ["site/tls/cluster-ca.crt", "site/tls/client-ca.crt"];
+    for file in files {
+        home.write(file, &old);
+    }
+    let both = old + &new.pem();
+    home.write("all.crt", &[both.clone(), root.pem(), spare.pem()].concat());
+    let renew = "--renew --ca-cert all.crt --ca-key site/tls/server-ca.key";
+    for _ in 0..2 {
+        assert_eq!(home.init(renew, 0).matches("stays out").count(), 4);
+        assert_eq!(files.map(|file| home.cas(file)), [both.as_str(); 2]);
+    }
+    home.init(&format!("{renew} --client-ca-cert all.crt"), 0);
+    assert_eq!(
+        files.map(|file| home.cas(file)),
+        [both, home.read("all.crt")]
+    );
+}
+
+#[test]
+fn a_ca_that_was_left_out_is_added_when_it_begins_to_sign() {
+    let home = Home::new();
+    let [old, new] = ["old", "new"].map(|name| Authority::new(home.0.path(), name));
+    let _ = old.issue("sluice", &[], &[]);
+    home.write("site/tls/server.crt", &home.read("sluice.crt"));
+    home.write("site/tls/server.key", &home.read("sluice.key"));
+    home.write("site/tls/cluster-ca.crt", &home.read("old.crt"));
+    home.write("both.crt", &(home.read("old.crt") + &home.read("new.crt")));
+    for (signer, trusted) in [(old, "old.crt"), (new, "both.crt")] {
+        home.write("signer.key", &signer.key_pem());
+        home.init("--renew --ca-cert both.crt --ca-key signer.key", 0);
+        assert_eq!(home.cas("site/tls/cluster-ca.crt"), home.read(trusted));
+    }
 }
 
 #[tokio::test]

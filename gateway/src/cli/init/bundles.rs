@@ -1,14 +1,21 @@
 //! Brings a site's CA files up to date with those given to `init --renew`.
+//!
+//! `--ca-cert` can hold CAs that the cluster does not trust, such as a company's root. A renewal
+//! cannot ask the cluster, so it adds only CAs that are new in that file, and none above another.
 
 use std::path::PathBuf;
 
 use rustls_pki_types::CertificateDer;
+use sluice_core::net::certificate::parse_shallow;
 
 use super::InitArgs;
-use super::pki::Authorities;
+use super::pki::{Authorities, Authority, BACKDATE, SERVER, has_signed};
 use super::renew::{RenewError, read_chain};
 use super::site::File;
-use crate::live::certificates::{describe, to_pem};
+use crate::live::certificates::{common_name, describe, has_copy, is_parent, to_pem};
+
+/// The certificates that `--ca-cert` has held, trusted or not. Only a renewal reads it.
+pub(super) const SEEN: &str = "tls/seen-cas.pem";
 
 type Root = CertificateDer<'static>;
 
@@ -18,6 +25,7 @@ pub(super) struct Bundle {
     path: PathBuf,
     pub(super) old: Vec<Root>,
     pub(super) new: Vec<Root>,
+    left_out: Vec<Root>,
 }
 
 fn without(all: &[Root], others: &[Root]) -> Vec<Root> {
@@ -36,6 +44,7 @@ impl Bundle {
             path,
             new: old.clone(),
             old,
+            left_out: Vec::new(),
         }
     }
 
@@ -51,6 +60,13 @@ impl Bundle {
         }
     }
 
+    /// Those of `candidates` that add no trust above another CA, of this file or of `given`.
+    fn without_parents(&self, mut candidates: Vec<Root>, given: &[Root]) -> Vec<Root> {
+        let all = [given, &self.old].concat();
+        candidates.retain(|ca| has_copy(&self.old, ca) || !is_parent(ca, &all));
+        candidates
+    }
+
     /// The file to write, if it has changed.
     pub(super) fn file(&self) -> Option<File> {
         (self.old != self.new).then(|| File::public(self.name, to_pem(&self.new)))
@@ -64,28 +80,62 @@ impl Bundle {
         for root in without(&self.old, &self.new) {
             report += &format!("Removed the CA {} from {path}.\n", describe(&root));
         }
+        for name in self.left_out.iter().map(describe) {
+            report += &format!(
+                "note: the CA {name} of --ca-cert stays out of {path}; append it only if the cluster itself trusts it\n"
+            );
+        }
         report
     }
 }
 
-/// The CAs of the apiservers, and those of clients.
-pub(super) fn update(args: &InitArgs, given: &Authorities) -> Result<[Bundle; 2], RenewError> {
-    let [mut servers, mut clients] =
-        ["tls/cluster-ca.crt", "tls/client-ca.crt"].map(|name| Bundle::read(args, name));
-    if let Some(authority) = &given.server {
-        servers.merge(&authority.bundle, args.prune_cas);
-    }
+/// The CAs of `--ca-cert` that no earlier run was given, and one that signs for the first time.
+fn unseen(args: &InitArgs, authority: &Authority, seen: &[Root]) -> Vec<Root> {
+    let file = args.out.join("tls/server.crt");
+    let chain = read_chain(&file);
+    let Some(server) = chain.first().and_then(|der| parse_shallow(der)) else {
+        return Vec::new();
+    };
+    let has_new_signer = common_name(&file.into()).as_deref() == Some(SERVER)
+        && !has_signed(&authority.certificate, &server);
+    let last_run = server.validity().not_before.to_datetime() + BACKDATE;
+    let is_unseen = |ca: &Root| match seen {
+        // Older sites have no record, so any CA that existed then may have been given.
+        [] => parse_shallow(ca).is_some_and(|ca| ca.validity().not_before.to_datetime() > last_run),
+        _ => !seen.contains(ca),
+    };
+    let mut cas = authority.bundle.clone();
+    cas.retain(|ca| is_unseen(ca) || (has_new_signer && *ca == authority.certificate));
+    cas
+}
+
+/// The CAs of the apiservers, those of clients, and [`SEEN`].
+pub(super) fn update(args: &InitArgs, given: &Authorities) -> Result<[Bundle; 3], RenewError> {
+    let [mut servers, mut clients, mut seen] =
+        ["tls/cluster-ca.crt", "tls/client-ca.crt", SEEN].map(|name| Bundle::read(args, name));
     if let Some(file) = &args.client_ca_cert {
         let given = read_chain(file);
         if !clients.old.is_empty() && !clients.overlaps(&given) {
             return Err(RenewError::UnrelatedClientCas(file.clone()));
         }
         clients.merge(&given, args.prune_cas);
-    } else if clients.overlaps(&servers.old) {
+    }
+    let authority = given.server.as_ref();
+    let Some(authority) = authority.filter(|ca| servers.overlaps(&ca.bundle)) else {
+        return Ok([servers, clients, seen]);
+    };
+    let given = &authority.bundle;
+    let added = servers.without_parents(unseen(args, authority, &seen.old), given);
+    servers.left_out = without(&without(given, &servers.old), &added);
+    servers.merge(&without(given, &servers.left_out), args.prune_cas);
+    if args.client_ca_cert.is_none() && clients.overlaps(&servers.old) {
         // Only the changes, so that a CA which the operator has removed does not come back.
         let mut followed = without(&clients.old, &without(&servers.old, &servers.new));
-        followed.extend(without(&without(&servers.new, &servers.old), &clients.old));
+        followed.extend(clients.without_parents(without(&added, &servers.old), given));
         clients.merge(&followed, args.prune_cas);
+        clients.left_out = without(given, &clients.new);
     }
-    Ok([servers, clients])
+    seen.new.retain(|ca| !args.prune_cas || given.contains(ca));
+    seen.new.extend(without(given, &seen.old));
+    Ok([servers, clients, seen])
 }

@@ -15,7 +15,7 @@ use super::pki::{Authorities, Authority, Pair, is_key_of, parse_key};
 use super::site::File;
 use super::survey::Survey;
 use crate::live::ca_probe::chains;
-use crate::live::certificates::{describe, parse, to_pem};
+use crate::live::certificates::{describe, is_parent, parse, to_pem};
 
 /// The stem of the probe's files.
 const PROBE: &str = "client-ca-probe";
@@ -56,6 +56,18 @@ fn issuers_among(roots: &[Root], chain: &[CertificateDer<'static>]) -> Vec<Root>
     authority.map_or(Vec::new(), |it| it.issuers_of(chain, clock::wall()))
 }
 
+/// The CAs that are nearest to a client's certificate. Its acceptance proves none above them.
+fn nearest_issuers(roots: &[Root], chain: &[Root]) -> Option<Vec<Root>> {
+    (1..=chain.len())
+        .filter_map(|length| Some(issuers_among(roots, chain.get(..length)?)))
+        .find(|issuers| !issuers.is_empty())
+}
+
+/// Leaves out the CAs that a file may hold only to complete a chain.
+fn lowest(cas: &[Root]) -> Vec<Root> {
+    Vec::from_iter(cas.iter().filter(|ca| !is_parent(ca, cas)).cloned())
+}
+
 /// The published CAs that the operator named, or under which the apiservers have just accepted
 /// the administrator's certificate.
 fn current(
@@ -63,16 +75,16 @@ fn current(
     survey: &Survey,
     published: &[Root],
 ) -> Result<Vec<Root>, ClientCaError> {
-    let mut known = read(args.ca_cert.as_ref())?;
-    if let Some(chain) = survey.proven_chain() {
-        known.extend(issuers_among(published, &chain));
-    }
     let among = |known: &[Root]| -> Vec<Root> {
         let all = published.iter().filter(|it| known.contains(it));
         all.cloned().collect()
     };
+    let mut known = lowest(&among(&read(args.ca_cert.as_ref())?));
+    if let Some(chain) = survey.proven_chain() {
+        known.extend(nearest_issuers(published, &chain).unwrap_or_default());
+    }
     // Kubeconfigs often keep an old CA after a rotation, so theirs comes last.
-    let choices = [among(&known), among(&parse(&survey.ca))];
+    let choices = [among(&known), lowest(&among(&parse(&survey.ca)))];
     let first = choices.into_iter().find(|it| !it.is_empty());
     first.ok_or(ClientCaError::Ambiguous)
 }
@@ -84,7 +96,7 @@ fn choose(args: &InitArgs, survey: &mut Survey) -> Result<Vec<Root>, ClientCaErr
             .filter(|it| !it.is_empty())
             .ok_or_else(|| ClientCaError::Empty(file.display().to_string()))?,
         (None, 0) if survey.is_ca_public => return Err(ClientCaError::Unpublished),
-        (None, 0) => parse(&survey.ca),
+        (None, 0) => lowest(&parse(&survey.ca)),
         (None, 1) => published.clone(),
         (None, _) => current(args, survey, &published)?,
     };
@@ -129,12 +141,8 @@ impl Probes {
         let (mut pem, mut covered, mut issued) = (String::new(), Vec::new(), Vec::new());
         for chain in chains(&old) {
             let leaf = chain.first().and_then(|leaf| parse_shallow(leaf));
-            // A probe proves only the nearest CAs, so those above them still get their own.
-            let issuers = (1..=chain.len())
-                .filter_map(|length| Some(issuers_among(trusted, chain.get(..length)?)))
-                .find(|issuers| !issuers.is_empty());
             if leaf.is_some_and(|leaf| is_key_of(&key, &leaf))
-                && let Some(issuers) = issuers
+                && let Some(issuers) = nearest_issuers(trusted, &chain)
             {
                 pem += &to_pem(&chain);
                 covered.extend(issuers);

@@ -21,6 +21,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::InitArgs;
+use super::bundles::SEEN;
 use super::site::File;
 use super::survey::Survey;
 use crate::live::ca_probe::PROBE_USER;
@@ -30,7 +31,7 @@ use crate::live::certificates;
 pub(super) const ADMINS: &str = "sluice-admins";
 
 /// Certificates start this much earlier, for hosts whose clock is behind.
-const BACKDATE: Duration = Duration::from_secs(300);
+pub(super) const BACKDATE: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -400,6 +401,9 @@ pub(super) fn files(
     front_proxy: Option<&Pair>,
 ) -> Result<Vec<File>, PkiError> {
     let mut files = vec![File::public("tls/cluster-ca.crt", survey.ca.clone())];
+    if let Some(authority) = &authorities.server {
+        files.push(File::public(SEEN, certificates::to_pem(&authority.bundle)));
+    }
     let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
     if let Some(token) = &args.token_file {
         let token = FlagFile::new("--token-file", token).read()?;

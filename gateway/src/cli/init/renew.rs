@@ -47,7 +47,7 @@ pub(super) enum RenewError {
 pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     let tls = args.out.join("tls");
     let given = pki::Authorities::read(args)?;
-    let [servers, clients] = bundles::update(args, &given)?;
+    let [servers, clients, seen] = bundles::update(args, &given)?;
     let mut authorities: Vec<_> = given.server.into_iter().chain(given.client).collect();
     authorities.extend(identity::authorities(args));
     authorities.extend(["admin-ca", "server-ca"].iter().filter_map(|stem| {
@@ -110,6 +110,8 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         false => [probes.files, changed_cas, files],
     };
     staged.write(in_order.into_iter().flatten().collect())?;
+    // Last, so that a run which was interrupted can be repeated.
+    staged.write(Vec::from_iter(seen.file()))?;
     staged.commit()?;
     Ok(report + &next_steps(args))
 }

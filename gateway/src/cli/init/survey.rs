@@ -394,7 +394,7 @@ impl Survey {
         self.client_ca = client_ca.filter(|it| !it.is_empty()).map(Vec::from);
         if self.client_ca.is_none() {
             self.notes.push(
-                "the cluster does not publish its client CA, so tls/client-ca.crt is --client-ca-cert, or else the kubeconfig's CA".to_owned(),
+                "the cluster does not publish its client CA, so tls/client-ca.crt is --client-ca-cert, or else the kubeconfig's CA without those above it".to_owned(),
             );
         }
         let flags = [

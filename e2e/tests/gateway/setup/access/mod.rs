@@ -4,6 +4,7 @@ mod callers;
 mod changes;
 mod cross_signed;
 mod failing_reviews;
+mod layouts;
 mod rotation;
 mod trail;
 
