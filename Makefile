@@ -114,7 +114,7 @@ soak: ## an hour of churn and faults for each of two seeds, judged by etcd's his
 	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/bench/fleet/soak.py $(ARGS)
 
 rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs network namespaces)
-	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture
+	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --test-threads=1 --ignored --nocapture
 
 ##@ Releases
 

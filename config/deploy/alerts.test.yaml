@@ -80,6 +80,8 @@ tests:
     values: 1x30
   - series: 'sluice_missing_cas{job="sluice",instance="a",cluster="a"}'
     values: 1x30
+  - series: 'sluice_service_unpublished{job="sluice",instance="a",cluster="a"}'
+    values: 1x30
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 1x30
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
@@ -134,6 +136,7 @@ tests:
     - { labels: '{alertname="SluiceClientCertificateExpiring"}', value: 2 }
     - { labels: '{alertname="SluiceTokenExpiring"}', value: 1 }
     - { labels: '{alertname="SluiceLockedOut"}', value: 1 }
+    - { labels: '{alertname="SluiceServiceUnpublished"}', value: 1 }
     - { labels: '{alertname="SluiceCheckFailing"}', value: 1 }
     - { labels: '{alertname="SluiceCAMissing"}', value: 1 }
     - { labels: '{alertname="SluiceSheddingLoad"}', value: 1 }
@@ -229,6 +232,8 @@ tests:
     values: 0x10 1x1 0x17
   - series: 'sluice_missing_cas{job="sluice",instance="a",cluster="a"}'
     values: 0x30
+  - series: 'sluice_service_unpublished{job="sluice",instance="a",cluster="a"}'
+    values: 0x10 1x1 0x17
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 0x10 1x5 0x13
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'

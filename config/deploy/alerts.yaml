@@ -238,6 +238,14 @@ groups:
       summary: "Clients cannot reach cluster {{ $labels.cluster }} through {{ $labels.instance }}: {{ $labels.reason }}."
       runbook_url: docs/troubleshooting.md#sluicelockedout
 
+  - alert: SluiceServiceUnpublished
+    expr: sluice_service_unpublished == 1
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $labels.instance }} cannot publish itself in the kubernetes Service of {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluiceserviceunpublished
+
   - alert: SluiceCheckFailing
     expr: sluice_check_errors > 0
     for: 10m

@@ -46,6 +46,9 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
         CredentialMetric::MissingCas => {
             per_cluster(&statuses, |status| status.missing_cas.lock().len())
         }
+        CredentialMetric::Unpublished => {
+            per_cluster(&statuses, |status| status.unpublished.lock().iter().len())
+        }
         _ => reviews(&snapshot.load(), metric),
     }));
 }

@@ -151,13 +151,10 @@ impl Process {
         // After a takeover nothing below may fail, because the old process has stopped accepting.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
         let serves_pods = control.serves_pods();
+        let statuses = control.check_statuses();
         let mut process = base.serve(control, store, warm_up, listeners.gateway, admin);
-        process.publish(
-            &config,
-            for_successor.gateway_address(),
-            &snapshot,
-            serves_pods,
-        );
+        let bound = for_successor.gateway_address();
+        process.publish(&config, bound, &snapshot, serves_pods, statuses);
         guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
         tokio::spawn(sluice_guard::maintain(
             guards::clusters(&snapshot),

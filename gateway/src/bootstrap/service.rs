@@ -2,13 +2,16 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use sluice_config::GatewayConfig;
 
 use super::gauges;
 use super::process::Process;
+use crate::control::live::advertised;
+use crate::live::service::unpublished;
+use crate::live::status::Statuses;
 use crate::publish::{Publisher, Replica};
 use crate::snapshot::RoutingSnapshot;
 
@@ -20,21 +23,27 @@ impl Process {
         bound: Option<SocketAddr>,
         snapshot: &Arc<ArcSwap<RoutingSnapshot>>,
         serves_pods: Arc<AtomicBool>,
+        statuses: Arc<Statuses>,
     ) {
         let Some(service) = &config.kubernetes_service else {
             return;
         };
-        let advertised = service.advertise_address.as_ref().map(|it| it.get());
         let (name, snapshot) = (service.cluster.value.clone(), Arc::clone(snapshot));
+        let cluster = name.clone();
         let health = Arc::clone(&self.health);
         let replica = Replica {
-            address: advertised.or(bound).unwrap_or(config.listen.address.get()),
+            address: advertised(config, bound),
             cluster: Box::new(move || {
                 let mut clusters = gauges::clusters(&snapshot.load()).into_iter();
                 clusters.find(|it| it.name() == name)
             }),
-            is_ready: Box::new(move || {
-                serves_pods.load(Ordering::Relaxed) && health.failures().is_empty()
+            is_ready: Box::new(move || health.failures().is_empty()),
+            serves_pods,
+            report: Box::new(move |problem| {
+                let all = statuses.lock().clone();
+                if let Some((_, status)) = all.iter().find(|(name, _)| *name == cluster) {
+                    *status.unpublished.lock() = problem.map(unpublished);
+                }
             }),
             drain: self.drain.clone(),
             writes_endpoints: service.write_endpoints,

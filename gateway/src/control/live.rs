@@ -1,5 +1,6 @@
 //! Derives from the configuration what [`crate::live`] checks, and starts those checks.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -21,7 +22,7 @@ use crate::live::client_cas::ClientCaFiles;
 use crate::live::rights::{self, Role};
 use crate::live::status::{Status, Statuses};
 use crate::live::{self, Finding, Needs, PodEntry, Report, identity};
-use crate::publish::LEASE;
+use crate::publish::{Advertised, LEASE};
 
 /// Why a cluster's requirements or RBAC objects cannot be determined.
 #[derive(Debug, thiserror::Error)]
@@ -240,6 +241,7 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
     let is_published = service.is_some_and(|it| *it.cluster == plan.name);
     let mut roles = roles(rules, cluster, &plan.upstream);
     roles.extend(is_published.then(|| Role::service(LEASE)));
+    roles.extend(is_published.then(Role::ipv6_service));
     if is_published && service.is_some_and(|it| it.write_endpoints) {
         roles.push(Role::service_endpoints());
     }
@@ -268,14 +270,22 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
             certificate: file_or_inline(&config.listen.tls.cert_file),
             is_default: plan.is_default,
             hosts: plan.hosts,
-            is_wildcard: {
-                let advertised = service.and_then(|it| it.advertise_address.as_ref());
-                let address = advertised.map_or(config.listen.address.get(), |it| it.get());
-                address.ip().is_unspecified()
-            },
+            address: advertised(config, None),
         }),
         print_rbac: format!("sluice check --config {file} --print-rbac {}", plan.name),
         spec: plan.upstream,
+    }
+}
+
+/// What the replica publishes. `bound` is the listener's address, once it is open.
+pub(crate) fn advertised(config: &GatewayConfig, bound: Option<SocketAddr>) -> Advertised {
+    let service = config.kubernetes_service.as_ref();
+    let given = service.and_then(|service| service.advertise_address.as_ref());
+    let listener = bound.unwrap_or(config.listen.address.get());
+    let is_dual_stack = bound.is_none() && config.listen.address.is_port_only();
+    Advertised {
+        address: given.map_or(listener, |address| address.get()),
+        accepts_ipv6: is_dual_stack || listener.is_ipv6(),
     }
 }
 

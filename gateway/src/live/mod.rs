@@ -67,8 +67,7 @@ pub(crate) struct PodEntry {
     pub(crate) certificate: FileOrInline,
     pub(crate) is_default: bool,
     pub(crate) hosts: Vec<String>,
-    /// Whether the address to publish is a wildcard, so that the host's own must be found.
-    pub(crate) is_wildcard: bool,
+    pub(crate) address: crate::publish::Advertised,
 }
 
 /// Something that is wrong.
@@ -223,8 +222,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             let orphans = Box::pin(orphans::check(api, &subject(needs))).await;
             report.findings.extend(orphans);
         }
-        if needs.pods.as_ref().is_some_and(|it| it.is_wildcard) {
-            let finding = Box::pin(service::check_address(api, &responding)).await;
+        if let Some(entry) = &needs.pods {
+            let finding = Box::pin(service::check_address(api, entry, &responding)).await;
             report.findings.extend(finding);
         }
         Box::pin(cache::check(

@@ -9,6 +9,7 @@ use sluice_proxy::upstream::{ClusterSpec, IdentityMode};
 
 use super::{Finding, Needs};
 use crate::direct_api::Api;
+use crate::publish::is_service_ipv6;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -20,6 +21,7 @@ const IMPERSONATED: [&str; 2] = [
 ];
 
 const AUTOMATIC_CACHE: &str = "sluice-cache-automatic";
+const IPV6_SERVICE: &str = "sluice-service-ipv6";
 
 /// The user whose bindings have no suffix.
 const USUAL_USER: &str = "sluice-gateway";
@@ -274,6 +276,13 @@ impl Role {
         Role::new("sluice-service", "kubernetesService", rules).within("default")
     }
 
+    /// The last apiserver to stop leaves an IPv4 slice, whose type cannot be changed.
+    pub(crate) fn ipv6_service() -> Self {
+        let verbs = &["delete"];
+        let slice = named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes");
+        Role::new(IPV6_SERVICE, "kubernetesService on IPv6", vec![slice]).within("default")
+    }
+
     pub(crate) fn service_endpoints() -> Self {
         let verbs = &["get", "create", "patch"];
         let rules = vec![named(verbs, "", "endpoints", "kubernetes")];
@@ -390,6 +399,9 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
                 break;
             }
         };
+        if role.name == IPV6_SERVICE && matches!(is_service_ipv6(api).await, Ok(false)) {
+            continue;
+        }
         let purpose = role.purpose;
         findings.push(Finding {
             is_error: role.is_required,

@@ -11,11 +11,9 @@ use sluice_proxy::upstream::ClusterSpec;
 
 use super::{Finding, PodEntry, certificates};
 use crate::direct_api::{Api, text};
-use crate::publish::node_address;
+use crate::publish::{PublishError, SERVICE};
 
 pub(super) const SUBJECT: &str = "kubernetesService";
-
-pub(crate) const SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 
 /// Clients that do not use the Service's address use this name.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.default.svc";
@@ -53,12 +51,16 @@ pub(super) async fn check(
 }
 
 /// Reports a host that has no address to publish. Other checks report a request that fails.
-pub(super) async fn check_address(api: &Api, endpoints: &[Arc<str>]) -> Option<Finding> {
-    let is_missing = matches!(node_address(api, endpoints).await, Ok(None));
-    is_missing.then(|| {
-        let problem = "cannot find this host's address, so the replica would not publish itself";
-        Finding::error(SUBJECT, problem, "set kubernetesService.advertiseAddress")
-    })
+pub(super) async fn check_address(api: &Api, own: &PodEntry, urls: &[Arc<str>]) -> Option<Finding> {
+    match own.address.resolve(api, urls, None).await {
+        Ok(_) | Err(PublishError::Request(_)) => None,
+        Err(error) => Some(unpublished(&error)),
+    }
+}
+
+pub(crate) fn unpublished(error: &PublishError) -> Finding {
+    let problem = format!("the replica cannot publish itself: {error}");
+    Finding::error(SUBJECT, problem, error.fix())
 }
 
 /// Pods verify the gateway as they verify an apiserver.

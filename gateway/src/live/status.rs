@@ -16,6 +16,8 @@ pub(crate) struct Status {
     pub(crate) probe_errors: Mutex<Vec<Finding>>,
     /// The new CAs that the cluster publishes, once for each file that lacks them.
     pub(crate) missing_cas: Mutex<Vec<Finding>>,
+    /// Why this replica, although ready, cannot publish itself in the `kubernetes` Service.
+    pub(crate) unpublished: Mutex<Option<Finding>>,
     /// The gateway may not create TokenReviews.
     pub(crate) cannot_review_tokens: AtomicBool,
 }
@@ -27,7 +29,9 @@ impl Status {
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let all = [&self.errors, &self.probe_errors, &self.missing_cas];
-        all.iter().flat_map(|list| list.lock().clone()).collect()
+        let unpublished = self.unpublished.lock().clone();
+        let findings = all.iter().flat_map(|list| list.lock().clone());
+        findings.chain(unpublished).collect()
     }
 }
 

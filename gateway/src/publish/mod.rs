@@ -13,6 +13,7 @@ mod objects;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use sluice_core::runtime::clock;
@@ -26,7 +27,7 @@ use self::connector::Connector;
 use self::members::Members;
 use crate::direct_api::Api;
 
-pub(crate) use address::{local_address, node_address};
+pub(crate) use address::{Advertised, SERVICE, is_service_ipv6, local_address};
 pub(crate) use objects::Slice;
 
 /// The Lease in the namespace `default` that holds the heartbeats.
@@ -40,15 +41,22 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest that withdrawing delays a shutdown. After that, the other replicas do it.
 const WITHDRAW_MAX: Duration = Duration::from_secs(3);
 
+/// Heartbeats that may fail in a row without a report, as they do when an apiserver restarts.
+const FAILURES_MAX: u32 = 3;
+
 /// A condition that lasts is logged this often.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
+/// Takes the reason why a ready replica is not published, or `None` once there is none.
+type Report = Box<dyn Fn(Option<&PublishError>) + Send + Sync>;
+
 /// This process, as the publisher sees it.
 pub(crate) struct Replica {
-    /// A wildcard stands for the local address that routes to an apiserver.
-    pub(crate) address: SocketAddr,
+    pub(crate) address: Advertised,
     pub(crate) cluster: Box<dyn Fn() -> Option<Arc<Cluster>> + Send + Sync>,
     pub(crate) is_ready: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) serves_pods: Arc<AtomicBool>,
+    pub(crate) report: Report,
     pub(crate) drain: Drain,
     pub(crate) writes_endpoints: bool,
 }
@@ -75,6 +83,8 @@ impl Publisher {
             published,
             members: Members::default(),
             joined: None,
+            last_address: None,
+            failures: 0,
             is_listed: false,
             has_other_replicas: None,
             warnings: Warnings::default(),
@@ -98,15 +108,32 @@ pub(crate) async fn withdraw(publisher: Option<Publisher>) -> Option<bool> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum PublishError {
+pub(crate) enum PublishError {
     #[error("its cluster is not configured")]
     NoCluster,
     #[error("no apiserver is ready")]
     NoApiserver,
-    #[error("cannot find this host's address; set kubernetesService.advertiseAddress")]
+    #[error("cannot find this host's address in the Service's IP family")]
     NoAddress,
+    #[error("{0} is not in the Service's IP family")]
+    WrongFamily(SocketAddr),
+    #[error("the Service lists {0}, which has another port")]
+    OtherPort(SocketAddr),
+    #[error("no check has shown that pods could use it")]
+    Unverified,
     #[error(transparent)]
     Request(#[from] sluice_kube::Error),
+}
+
+impl PublishError {
+    pub(crate) fn fix(&self) -> &'static str {
+        match self {
+            Self::NoAddress => "set kubernetesService.advertiseAddress",
+            Self::WrongFamily(_) => "correct listen.address or kubernetesService.advertiseAddress",
+            Self::OtherPort(_) => "give all replicas the same port",
+            _ => "run `sluice check --live`; `--print-rbac` prints the permissions",
+        }
+    }
 }
 
 struct Task {
@@ -117,6 +144,9 @@ struct Task {
     members: Members,
     /// The address under which this replica may have a heartbeat.
     joined: Option<SocketAddr>,
+    /// For joining again when the apiservers have emptied the Service.
+    last_address: Option<SocketAddr>,
+    failures: u32,
     is_listed: bool,
     /// What this replica saw in the Service when it withdrew.
     has_other_replicas: Option<bool>,
@@ -129,12 +159,18 @@ impl Task {
             let is_leaving = leave.is_cancelled();
             self.has_other_replicas = None;
             let is_ready = !is_leaving && (self.replica.is_ready)();
-            if (is_ready || self.joined.is_some())
-                && let Err(error) = self.step(is_ready).await
+            let serves = is_ready && self.replica.serves_pods.load(Ordering::Relaxed);
+            let mut problem = (!serves).then_some(PublishError::Unverified);
+            if (serves || self.joined.is_some())
+                && let Err(error) = self.step(serves).await
             {
-                self.warnings
-                    .log(format!("cannot update the kubernetes Service: {error}"));
+                let fix = error.fix();
+                self.warnings.log(format!(
+                    "cannot update the kubernetes Service: {error}; {fix}"
+                ));
+                problem = Some(error);
             }
+            self.report(problem.as_ref().filter(|_| is_ready));
             if !is_leaving {
                 leave
                     .run_until_cancelled(tokio::time::sleep(INTERVAL))
@@ -148,14 +184,23 @@ impl Task {
         None
     }
 
+    fn report(&mut self, problem: Option<&PublishError>) {
+        self.failures = problem.map_or(0, |_| self.failures.saturating_add(1));
+        let problem = problem.filter(|_| !self.is_listed || self.failures > FAILURES_MAX);
+        (self.replica.report)(problem);
+    }
+
     async fn step(&mut self, is_ready: bool) -> Result<(), PublishError> {
         let cluster = (self.replica.cluster)().ok_or(PublishError::NoCluster)?;
         let api = self.connector.take(&cluster).await?;
+        let address = self.replica.address;
+        let urls = cluster.usable_endpoints();
         let own = match self.joined {
             Some(own) => own,
-            None => self.own_address(&api, &cluster).await?,
+            None => address.resolve(&api, &urls, self.last_address).await?,
         };
         self.joined = Some(own);
+        self.last_address = Some(own);
         match is_ready {
             true => self.renew(&api, own).await?,
             false => self.leave(&api, own).await?,
@@ -164,29 +209,25 @@ impl Task {
         Ok(())
     }
 
-    async fn own_address(&self, api: &Api, cluster: &Cluster) -> Result<SocketAddr, PublishError> {
-        let address = self.replica.address;
-        if !address.ip().is_unspecified() {
-            return Ok(address);
-        }
-        let ip = node_address(api, &cluster.usable_endpoints()).await?;
-        Ok(SocketAddr::new(
-            ip.ok_or(PublishError::NoAddress)?,
-            address.port(),
-        ))
-    }
-
     async fn renew(&mut self, api: &Api, own: SocketAddr) -> Result<(), PublishError> {
-        let slice = Slice::read(api).await?;
+        let mut slice = Slice::read(api).await?;
+        if !slice.can_list(own) {
+            self.is_listed = false;
+            // The Service may have changed since this replica chose its address.
+            if is_service_ipv6(api).await? != own.is_ipv6() {
+                self.joined = None;
+                return Err(PublishError::WrongFamily(own));
+            }
+            // The last apiserver to stop leaves an empty IPv4 slice, and its type is immutable.
+            slice.delete(api).await?;
+            slice = Slice::read(api).await?;
+        }
         let value = clock::wall().as_millis().to_string();
         let heartbeats = objects::heartbeat(api, own, Some(&value)).await?;
         self.members.observe(heartbeats.into_iter());
         let mut wanted = self.members.others(&slice.listed, own);
         if let Some(other) = wanted.first().filter(|it| it.port() != own.port()) {
-            self.warnings.log(format!(
-                "not joining the kubernetes Service as {own}, because {other} is in it; all replicas need the same port"
-            ));
-            return Ok(());
+            return Err(PublishError::OtherPort(*other));
         }
         wanted.insert(own);
         if self.is_listed && !slice.is_of_gateways {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use sluice_kube::{Error, Path, Request};
 use sluice_proxy::upstream::PUBLISHED_BY;
@@ -22,8 +22,13 @@ const HEARTBEAT: &str = "replica.sluice.io/";
 pub(crate) struct Slice {
     /// Empty if the slice does not exist.
     version: String,
+    address_type: String,
     pub(crate) is_of_gateways: bool,
     pub(crate) listed: BTreeSet<SocketAddr>,
+}
+
+fn address_type(address: SocketAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
 impl Slice {
@@ -41,9 +46,26 @@ impl Slice {
         let manager = labels.and_then(|it| it.get(PUBLISHED_BY.0));
         Ok(Slice {
             version: text(&slice, "/metadata/resourceVersion").to_owned(),
+            address_type: text(&slice, "/addressType").to_owned(),
             is_of_gateways: manager.is_some_and(|it| it == PUBLISHED_BY.1),
             listed: listed.collect(),
         })
+    }
+
+    pub(super) fn can_list(&self, address: SocketAddr) -> bool {
+        self.version.is_empty() || self.address_type == address_type(address)
+    }
+
+    /// Deletes the slice, unless it has changed since it was read.
+    pub(super) async fn delete(&self, api: &Api) -> Result<(), Error> {
+        let options = json!({"preconditions": {"resourceVersion": self.version}});
+        let request = Request::new(Method::DELETE, Path::fixed(SLICE))
+            .body("application/json", options.to_string().into());
+        let response = api.client().send(request).await?;
+        match response.status {
+            StatusCode::CONFLICT | StatusCode::NOT_FOUND => Ok(()),
+            _ => response.success().map(drop),
+        }
     }
 
     /// Lists `addresses`, which share a port. Returns false if the slice has changed since it was read.
@@ -64,7 +86,7 @@ impl Slice {
                 "resourceVersion": self.version,
                 "labels": {"kubernetes.io/service-name": "kubernetes", (PUBLISHED_BY.0): PUBLISHED_BY.1},
             },
-            "addressType": if first.is_ipv4() { "IPv4" } else { "IPv6" },
+            "addressType": address_type(*first),
             "endpoints": addresses.iter().map(endpoint).collect::<Vec<_>>(),
             "ports": [{"name": "https", "protocol": "TCP", "port": first.port()}],
         });

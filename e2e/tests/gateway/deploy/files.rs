@@ -276,6 +276,25 @@ fn promtool_passes_the_alert_tests() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
+fn promtool_accepts_the_job_for_the_apiservers() {
+    let dir = tempfile::tempdir().unwrap();
+    let page = read(repository("docs/in-cluster-clients.md"));
+    let mut blocks = page.split("```");
+    let job = blocks
+        .find_map(|block| block.strip_prefix("text\n"))
+        .unwrap();
+    let file = dir.path().join("prometheus.yml");
+    fs::write(&file, job).unwrap();
+    let mut promtool = tool("promtool", dir.path());
+    succeeds(
+        promtool
+            .args(["check", "config", "--syntax-only"])
+            .arg(file),
+    );
+}
+
+#[test]
 fn every_alert_is_tested_and_links_to_its_runbook() {
     let (alerts, tests) = (
         read(deploy("alerts.yaml")),

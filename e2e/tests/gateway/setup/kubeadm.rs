@@ -10,8 +10,9 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::robust::replicas::in_namespace;
 
 use super::findings;
-use super::nodes::{CLUSTER_IP, LIMIT, NODES, Nodes, SLICES, contains, until_status};
+use super::nodes::{CLUSTER_IP, Families, LIMIT, NODES, Nodes, SLICES, contains, until_status};
 
+const PAGE: &str = include_str!("../../../../docs/in-cluster-clients.md");
 const NO_RECONCILER: &str = "--endpoint-reconciler-type=none";
 const INIT: &str = "init --kubeconfig admin.conf --ca-cert ca.crt --ca-key ca.key --listen :8443 \
                     --admin-listen :9443 --identity impersonate --publish-service --out site";
@@ -34,7 +35,7 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     if !in_namespace() {
         return;
     }
-    let nodes = Nodes::start(&[NO_RECONCILER]).await;
+    let nodes = Nodes::start(Families::V4, &[NO_RECONCILER]).await;
     // As the apiservers published it before they got that flag; the next test has the restarts.
     let endpoints = NODES.map(|it| json!({"addresses": [it]}));
     let slice = json!({
@@ -53,6 +54,7 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     let mut second = run(&nodes, 1);
     nodes.until_endpoints(&[0, 1], 8443).await;
     the_endpoints_object_is_kept(&nodes).await;
+    a_slice_of_the_other_family_is_replaced(&nodes).await;
     let token = token(&nodes);
     for address in nodes.endpoints().await {
         a_pod_is_limited(&nodes, &address, &token).await;
@@ -91,30 +93,51 @@ async fn three_commands_protect_a_kubeadm_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "restarts apiservers, and needs network namespaces; run it with `make rollout`"]
 async fn the_service_moves_to_the_gateways_and_back() {
+    move_and_return(Families::V4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts apiservers, and needs network namespaces; run it with `make rollout`"]
+async fn the_service_moves_to_the_gateways_and_back_on_ipv6() {
+    move_and_return(Families::V6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts apiservers, and needs network namespaces; run it with `make rollout`"]
+async fn the_service_moves_to_the_gateways_and_back_on_dual_stack() {
+    move_and_return(Families::V4V6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts apiservers, and needs network namespaces; run it with `make rollout`"]
+async fn the_service_moves_to_the_gateways_and_back_on_dual_stack_with_ipv6_first() {
+    move_and_return(Families::V6V4).await;
+}
+
+async fn move_and_return(families: Families) {
     if !in_namespace() {
         return;
     }
-    let mut nodes = Nodes::start(&[]).await;
+    let mut nodes = Nodes::start(families, &[]).await;
     nodes.until_endpoints(&[0, 1], 6443).await;
     init(&nodes).await;
     grant(&nodes).await;
     let token = token(&nodes);
     let gateways = [run(&nodes, 0), run(&nodes, 1)];
     until_logged(&nodes, 0, NO_RECONCILER).await;
+    until_published(&nodes, true).await;
     for n in 0..2 {
         pods_work(&nodes, &token).await;
         nodes.restart_apiserver(n, &[NO_RECONCILER]).await;
     }
     nodes.until_endpoints(&[0, 1], 8443).await;
     pods_work(&nodes, &token).await;
+    until_published(&nodes, true).await;
+    a_slice_of_the_other_family_is_replaced(&nodes).await;
 
-    // The emergency command of docs/in-cluster-clients.md.
     drop(gateways);
-    let patch = json!({"endpoints": [{"addresses": [NODES[0]]}], "ports": [{"name": "https", "port": 6443}]});
-    let command = "-n default patch endpointslice kubernetes --type merge -p";
-    let (mut command, patch): (Vec<_>, _) = (command.split(' ').collect(), patch.to_string());
-    command.push(&patch);
-    nodes.kubectl.ok(&command);
+    break_the_slice(&nodes);
+    replace_slice(&nodes, families.node(0));
     nodes.until_endpoints(&[0], 6443).await;
     pods_work(&nodes, &token).await;
     let gateway = run(&nodes, 1);
@@ -135,6 +158,75 @@ async fn the_service_moves_to_the_gateways_and_back() {
     assert_eq!(slice["metadata"]["labels"], labels);
 }
 
+/// Runs the manual's emergency command.
+fn replace_slice(nodes: &Nodes, address: &str) {
+    let (before, after) = PAGE.split_once(" <<EOF\n").unwrap();
+    let command = Vec::from_iter(before.lines().next_back().unwrap().split(' ').skip(1));
+    let mut slice = after
+        .split_once("EOF")
+        .unwrap()
+        .0
+        .replace("10.0.0.1", address);
+    if address.contains(':') {
+        slice = slice.replace("IPv4", "IPv6");
+    }
+    nodes.kubectl.ok_with(&command, &slice);
+}
+
+fn break_the_slice(nodes: &Nodes) {
+    let other = if nodes.families.is_ipv6() {
+        Families::V4
+    } else {
+        Families::V6
+    };
+    replace_slice(nodes, other.node(0));
+}
+
+/// Waits until the status and the metrics of both replicas say so.
+async fn until_published(nodes: &Nodes, is_published: bool) {
+    let value = u8::from(!is_published);
+    let series = format!(r#"sluice_service_unpublished{{cluster="kubernetes"}} {value}"#);
+    for n in 0..2 {
+        let get = async |path| {
+            let response = admin(nodes, n).once("GET", path, "").await.unwrap();
+            String::from_utf8_lossy(&response.body).into_owned()
+        };
+        eventually(&series, LIMIT, || async {
+            let status = get("/admin/v1/status").await;
+            let agrees = status.contains("cannot publish itself") != is_published
+                && get("/metrics").await.contains(&series);
+            agrees.then_some(()).ok_or(status)
+        })
+        .await;
+    }
+}
+
+async fn a_slice_of_the_other_family_is_replaced(nodes: &Nodes) {
+    let is_ipv6 = nodes.families.is_ipv6();
+    nodes.kubectl.ok(&["delete", "role", "sluice-service-ipv6"]);
+    let report = nodes.sluice(findings::CHECK, is_ipv6.into());
+    assert_eq!(
+        report.contains("delete endpointslices"),
+        is_ipv6,
+        "{report}"
+    );
+    // Otherwise a replica could create the slice in the middle of the replacement.
+    nodes.kubectl.ok(&["delete", "role", "sluice-service"]);
+    until_published(nodes, false).await;
+    break_the_slice(nodes);
+    grant(nodes).await;
+    nodes.until_endpoints(&[0, 1], 8443).await;
+    until_published(nodes, true).await;
+
+    let other = if is_ipv6 { "0.0.0.0" } else { "[fd00:77::10]" };
+    let config = nodes
+        .read("site/sluice.yaml")
+        .replace(":8443", &format!("{other}:8443"));
+    fs::write(nodes.path("site/other.yaml"), config).unwrap();
+    let report = nodes.sluice("check --config site/other.yaml --live", 1);
+    contains(&report, &["is not in the Service's IP family"]);
+}
+
 /// Runs the first command, and gives each node its copy.
 async fn init(nodes: &Nodes) {
     let admin = nodes
@@ -150,9 +242,15 @@ async fn init(nodes: &Nodes) {
         200,
     )
     .await;
-    nodes.sluice(INIT, 0);
+    let mut hosts = [0, 1].map(|n| nodes.families.node(n));
+    let mut init = INIT.to_owned();
+    if nodes.families.is_dual() {
+        hosts = ["node-0", "node-1"];
+        init.extend(hosts.map(|host| format!(" --apiserver https://{host}:6443")));
+    }
+    nodes.sluice(&init, 0);
     let cluster = nodes.read("site/rules/cluster.yaml");
-    contains(&cluster, &NODES);
+    contains(&cluster, &hosts);
     contains(
         &cluster,
         &["anonymous: true", "constrainedImpersonation: true"],
@@ -283,6 +381,9 @@ fn token(nodes: &Nodes) -> String {
 /// A client with the in-cluster configuration, whose connection kube-proxy sent to `endpoint`.
 fn pod(nodes: &Nodes, endpoint: &str) -> Client {
     let client = Client::new(0, &nodes.ca.ca, None).with_address(endpoint);
+    if nodes.families.is_ipv6() {
+        return client.with_server_name("kubernetes.default.svc");
+    }
     client.with_server_name(CLUSTER_IP)
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -24,7 +25,53 @@ pub(super) const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/en
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 const BRIDGE: &str = "192.168.77.1";
 
+const NODES_V6: [&str; 2] = ["fd00:77::10", "fd00:77::11"];
+
+/// The IP families of the cluster's Services, the primary one first. With two, the nodes also have
+/// names that resolve to both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Families {
+    V4,
+    V6,
+    V4V6,
+    V6V4,
+}
+
+impl Families {
+    pub(super) fn is_ipv6(self) -> bool {
+        matches!(self, Self::V6 | Self::V6V4)
+    }
+
+    pub(super) fn is_dual(self) -> bool {
+        matches!(self, Self::V4V6 | Self::V6V4)
+    }
+
+    /// A node's address in the primary family.
+    pub(super) fn node(self, n: usize) -> &'static str {
+        if self.is_ipv6() {
+            NODES_V6[n]
+        } else {
+            NODES[n]
+        }
+    }
+
+    fn ranges(self) -> &'static str {
+        match self {
+            Self::V4 => "10.96.0.0/12",
+            Self::V6 => "fd00:96::/112",
+            Self::V4V6 => "10.96.0.0/12,fd00:96::/112",
+            Self::V6V4 => "fd00:96::/112,10.96.0.0/12",
+        }
+    }
+}
+
+fn with_port(ip: &str, port: &Value) -> String {
+    let port = port.as_u64().unwrap().try_into().unwrap();
+    SocketAddr::new(ip.parse().unwrap(), port).to_string()
+}
+
 pub(super) struct Nodes {
+    pub(super) families: Families,
     // Fields drop in order: the processes go before their directory.
     apiservers: [Option<Process>; 2],
     /// Each keeps a namespace alive.
@@ -74,6 +121,17 @@ async fn add_node(dir: &std::path::Path, n: usize) -> Process {
     holder
 }
 
+fn add_ipv6(dir: &std::path::Path, holders: &[Process]) {
+    ip("address add fd00:77::1/64 dev br0 nodad");
+    let mut hosts = String::new();
+    for (n, holder) in holders.iter().enumerate() {
+        let address = format!("address add {}/64 dev eth0 nodad", NODES_V6[n]);
+        succeed(enter(holder, "ip").args(address.split(' ')));
+        hosts += &format!("{} node-{n}\n{} node-{n}\n", NODES[n], NODES_V6[n]);
+    }
+    fs::write(dir.join("hosts"), hosts).unwrap();
+}
+
 fn serving(ca: &Authority, name: &str, addresses: &[&str]) -> Leaf {
     let names = [
         "kubernetes",
@@ -90,7 +148,7 @@ fn serving(ca: &Authority, name: &str, addresses: &[&str]) -> Leaf {
 
 impl Nodes {
     /// Call it only inside the test's own namespace. `flags` are added to kubeadm's.
-    pub(super) async fn start(flags: &[&str]) -> Nodes {
+    pub(super) async fn start(families: Families, flags: &[&str]) -> Nodes {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
@@ -98,10 +156,17 @@ impl Nodes {
         ip(&format!("address add {BRIDGE}/24 dev br0"));
         ip("link set br0 up");
         let holders = vec![add_node(at, 0).await, add_node(at, 1).await];
+        if families != Families::V4 {
+            add_ipv6(at, &holders);
+        }
         let ca = Authority::new(at, "ca");
         fs::write(at.join("ca.key"), ca.key_pem()).unwrap();
         for (n, address) in NODES.iter().enumerate() {
-            serving(&ca, &format!("apiserver-{n}"), &[address, CLUSTER_IP]);
+            serving(
+                &ca,
+                &format!("apiserver-{n}"),
+                &[address, NODES_V6[n], CLUSTER_IP],
+            );
         }
         let _ = ca.issue("sa", &[], &[]);
         let _ = Authority::new(at, "front-proxy-ca").issue("front-proxy-client", &[], &[]);
@@ -125,6 +190,7 @@ impl Nodes {
         });
         fs::write(at.join("admin.conf"), config.to_string()).unwrap();
         let mut nodes = Nodes {
+            families,
             apiservers: [None, None],
             holders,
             _store: store,
@@ -163,9 +229,10 @@ impl Nodes {
              --requestheader-group-headers=X-Remote-Group --requestheader-username-headers=X-Remote-User \
              --secure-port=6443 --service-account-issuer=https://kubernetes.default.svc.cluster.local \
              --service-account-key-file=sa.pub --service-account-signing-key-file=sa.key \
-             --service-cluster-ip-range=10.96.0.0/12 \
+             --service-cluster-ip-range={} \
              --tls-cert-file=apiserver-{n}.crt --tls-private-key-file=apiserver-{n}.key",
-            NODES[n]
+            self.families.node(n),
+            self.families.ranges()
         );
         let mut command = enter(&self.holders[n], self.parts.path("kube-apiserver"));
         command.args(flags.split(' ')).args(more);
@@ -214,6 +281,11 @@ impl Nodes {
     /// `sluice` on a node, with arguments separated by spaces.
     pub(super) fn command(&self, n: usize, arguments: &str) -> Command {
         let mut command = enter(&self.holders[n], binary());
+        if self.families.is_dual() {
+            let script = r#"mount --bind hosts /etc/hosts && exec "$0" "$@""#;
+            command = enter(&self.holders[n], "unshare");
+            command.args(["--mount", "sh", "-c", script]).arg(binary());
+        }
         command.args(arguments.split(' '));
         command.current_dir(self.dir.path());
         command
@@ -241,7 +313,7 @@ impl Nodes {
             for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
                 let (ip, port) = (&endpoint["addresses"][0], &slice["ports"][0]);
                 if endpoint["conditions"]["ready"] != false && port["name"] == "https" {
-                    found.push(format!("{}:{}", ip.as_str().unwrap(), port["port"]));
+                    found.push(with_port(ip.as_str().unwrap(), &port["port"]));
                 }
             }
         }
@@ -258,7 +330,7 @@ impl Nodes {
             for subset in object["subsets"].as_array().into_iter().flatten() {
                 for address in subset["addresses"].as_array().unwrap() {
                     let ip = address["ip"].as_str().unwrap();
-                    found.insert(format!("{ip}:{}", subset["ports"][0]["port"]));
+                    found.insert(with_port(ip, &subset["ports"][0]["port"]));
                 }
             }
             let agrees = found.iter().eq(&self.endpoints().await);
@@ -268,7 +340,9 @@ impl Nodes {
     }
 
     pub(super) async fn until_endpoints(&self, nodes: &[usize], port: u16) {
-        let wanted = nodes.iter().map(|n| format!("{}:{port}", NODES[*n]));
+        let wanted = nodes
+            .iter()
+            .map(|n| with_port(self.families.node(*n), &port.into()));
         let wanted: Vec<String> = wanted.collect();
         eventually(&format!("the endpoints {wanted:?}"), LIMIT, || async {
             let found = self.endpoints().await;

@@ -27,6 +27,8 @@ pub enum CredentialMetric {
     CheckErrors,
     /// The new CAs that a cluster publishes and the gateway lacks.
     MissingCas,
+    /// 1 while a ready replica cannot publish itself in the `kubernetes` Service.
+    Unpublished,
 }
 
 /// Returns the current values of a metric.
@@ -50,6 +52,7 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
         (CredentialMetric::LockedOut, "sluice_locked_out"),
         (CredentialMetric::CheckErrors, "sluice_check_errors"),
         (CredentialMetric::MissingCas, "sluice_missing_cas"),
+        (CredentialMetric::Unpublished, "sluice_service_unpublished"),
     ] {
         let source = Arc::clone(&source);
         register_one(meter, name, name.ends_with("_total"), move || {

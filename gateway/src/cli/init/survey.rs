@@ -27,8 +27,9 @@ use crate::cli::kubeconfig::{KubeconfigTarget, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::cache::{self, Unsupported};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
-use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
+use crate::live::service::{AGENTS_NEED_IT, SERVICE_NAME, has_agents};
 use crate::live::{certificates, request_timeout, until_probed};
+use crate::publish::SERVICE;
 use crate::publish::{Slice, local_address};
 
 /// Every namespace has it.
