@@ -16,6 +16,7 @@ use sluice_core::status::Refusal;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::answer::refuse;
+use super::handles::AdminChange;
 use super::roles::{Roles, is_read_only};
 
 /// The other end of a connection to the admin listener.
@@ -84,6 +85,21 @@ pub(super) struct Caller {
     pub(super) address: SocketAddr,
     /// False for the read-only role.
     pub(super) is_operator: bool,
+}
+
+impl Caller {
+    /// The audit record of a successful change by this caller.
+    pub(super) fn change(&self, action: &'static str, target: &str, reason: &str) -> AdminChange {
+        AdminChange {
+            who: Arc::clone(&self.user),
+            from: self.address,
+            action,
+            target: target.to_owned(),
+            how: String::new(),
+            reason: reason.to_owned(),
+            outcome: Ok(()),
+        }
+    }
 }
 
 /// Lets a request through, or answers 401 or 403.

@@ -17,7 +17,7 @@ use sluice_core::status::Refusal;
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{bad_request, done, duration, internal_error, items, read, refusal, refuse};
-use super::handles::{AdminChange, AuditSink};
+use super::handles::AuditSink;
 
 #[derive(Clone)]
 struct Handles {
@@ -105,15 +105,8 @@ async fn objects(
         Ok(None) => return refusal(no_batch(&id), &headers),
         Err(error) => return refusal(unreadable(&error), &headers),
     };
-    handles.audit.record(&AdminChange {
-        who: caller.user,
-        from: caller.address,
-        action: "bin",
-        target: format!("batch/{id}"),
-        how: String::new(),
-        reason: "read the objects".to_owned(),
-        outcome: Ok(()),
-    });
+    let change = caller.change("bin", &format!("batch/{id}"), "read the objects");
+    handles.audit.record(&change);
     let headers = [
         (header::CONTENT_TYPE, "application/x-ndjson"),
         (header::CACHE_CONTROL, "no-store"),
@@ -144,16 +137,10 @@ async fn purge(
         Ok(true) => Ok(()),
         Err(error) => Err(format!("batch {id:?} is not completely removed: {error}")),
     };
-    handles.audit.record(&AdminChange {
-        who: caller.user,
-        from: caller.address,
-        action: "bin.purge",
-        target: format!("batch/{id}"),
-        how: String::new(),
-        reason,
-        outcome: outcome.clone(),
-    });
-    match outcome {
+    let mut change = caller.change("bin.purge", &format!("batch/{id}"), &reason);
+    change.outcome = outcome;
+    handles.audit.record(&change);
+    match change.outcome {
         Ok(()) => done(StatusCode::OK, &format!("batch {id} is purged")),
         Err(message) => refusal(internal_error(message), &headers),
     }

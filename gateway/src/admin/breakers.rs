@@ -107,15 +107,6 @@ impl BreakerItem {
     }
 }
 
-/// One change of one breaker, as it is audited.
-struct Change {
-    action: &'static str,
-    scope: Target,
-    name: String,
-    how: String,
-    reason: String,
-}
-
 /// What a handler acts on. A router without a [`Manual`] keeps breakers in memory only.
 struct Context {
     handles: AdminHandles,
@@ -274,16 +265,10 @@ impl Context {
         }
         let until = body.duration.as_ref();
         let until = until.map_or("until reset".to_owned(), |text| format!("for {text}"));
-        let how = match describe(&terms.filter, stops_heartbeats).as_str() {
+        let mut change = self.change("breaker.trip", scope, name, &body.reason);
+        change.how = match describe(&terms.filter, stops_heartbeats).as_str() {
             "" => until,
             filter => format!("{until} ({filter})"),
-        };
-        let change = Change {
-            action: "breaker.trip",
-            scope,
-            name: body.name,
-            how,
-            reason: body.reason,
         };
         self.finish(change, changed, hint, warnings).await
     }
@@ -298,13 +283,7 @@ impl Context {
             let reset = self.manual.change(scope, name, Action::Reset, &terms);
             reset.map_err(BreakerError::from)
         };
-        let change = Change {
-            action: "breaker.reset",
-            scope,
-            name: body.name,
-            how: String::new(),
-            reason: body.reason,
-        };
+        let change = self.change("breaker.reset", scope, name, &body.reason);
         self.finish(change, changed, None, Vec::new()).await
     }
 
@@ -325,13 +304,8 @@ impl Context {
             terms.take_over(by);
             self.open(scope, name, Action::ramp(Ramp { from, over }), &terms)
         };
-        let change = Change {
-            action: "breaker.ramp",
-            scope,
-            name: body.name,
-            how: format!("from {}% over {}", body.from, body.over),
-            reason: body.reason,
-        };
+        let mut change = self.change("breaker.ramp", scope, name, &body.reason);
+        change.how = format!("from {}% over {}", body.from, body.over);
         self.finish(change, changed, hint, Vec::new()).await
     }
 
@@ -365,25 +339,23 @@ impl Context {
         profiles.and_then(|it| hints::of_client(&it, name, filter))
     }
 
+    /// One change of one breaker, as it is audited.
+    fn change(&self, action: &'static str, scope: Target, name: &str, reason: &str) -> AdminChange {
+        let target = format!("{}/{name}", scope.as_str());
+        self.caller.change(action, &target, reason)
+    }
+
     /// Audits the change, waits until it is saved and shared, and responds.
     async fn finish(
         &self,
-        change: Change,
+        mut change: AdminChange,
         changed: Result<(), BreakerError>,
         hint: Option<Hint>,
         mut warnings: Vec<String>,
     ) -> Result<Response, Refusal> {
-        let target = format!("{}/{}", change.scope.as_str(), change.name);
-        let message = format!("{} {target} {}", change.action, change.how);
-        self.handles.audit.record(&AdminChange {
-            who: Arc::clone(&self.caller.user),
-            from: self.caller.address,
-            action: change.action,
-            target,
-            how: change.how,
-            reason: change.reason,
-            outcome: changed.as_ref().copied().map_err(ToString::to_string),
-        });
+        let message = format!("{} {} {}", change.action, change.target, change.how);
+        change.outcome = changed.as_ref().copied().map_err(ToString::to_string);
+        self.handles.audit.record(&change);
         changed.map_err(|it| answer_fault(&it))?;
         let kept = match self.is_kept {
             true => self.manual.keep().await,

@@ -15,7 +15,7 @@ use sluice_guard::admin::{self, Change, OverrideBody, ResetBody};
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{bad_request, done, json, read, refusal};
-use super::handles::{AdminChange, AuditSink, Control};
+use super::handles::{AuditSink, Control};
 
 #[derive(Clone)]
 struct Handles {
@@ -81,19 +81,11 @@ impl Handles {
         headers: &HeaderMap,
     ) -> Response {
         let outcome = change.and_then(|change| {
-            self.audit.record(&AdminChange {
-                who: Arc::clone(&caller.user),
-                from: caller.address,
-                action,
-                target: change.target,
-                how: String::new(),
-                reason: change.reason,
-                outcome: change
-                    .outcome
-                    .as_ref()
-                    .map(drop)
-                    .map_err(|it| it.message.clone()),
-            });
+            let mut record = caller.change(action, &change.target, &change.reason);
+            if let Err(error) = &change.outcome {
+                record.outcome = Err(error.message.clone());
+            }
+            self.audit.record(&record);
             change.outcome
         });
         match outcome {

@@ -8,13 +8,15 @@
 use std::fmt::Write as _;
 
 use axum::Extension;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::RwLock;
 
 use super::AdminHandles;
 use super::access::Caller;
+
+const WITHHELD: &str = "reason withheld";
 
 /// Which probes a check is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +99,14 @@ enum HealthPath {
 }
 
 impl HealthPath {
+    fn of(uri: &Uri) -> Self {
+        if uri.path().starts_with("/livez") {
+            HealthPath::Live
+        } else {
+            HealthPath::Ready
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             HealthPath::Live => "livez",
@@ -112,46 +122,23 @@ impl HealthPath {
     }
 }
 
-pub(super) async fn live(
+pub(super) async fn all_checks(
     State(handles): State<AdminHandles>,
-    RawQuery(query): RawQuery,
+    uri: Uri,
     caller: Option<Extension<Caller>>,
 ) -> Response {
-    all(
-        &handles.health,
-        HealthPath::Live,
-        query.as_deref(),
-        caller.is_some(),
-    )
+    let health_path = HealthPath::of(&uri);
+    all(&handles.health, health_path, uri.query(), caller.is_some())
 }
 
-pub(super) async fn ready(
-    State(handles): State<AdminHandles>,
-    RawQuery(query): RawQuery,
-    caller: Option<Extension<Caller>>,
-) -> Response {
-    all(
-        &handles.health,
-        HealthPath::Ready,
-        query.as_deref(),
-        caller.is_some(),
-    )
-}
-
-pub(super) async fn live_one(
+pub(super) async fn one_check(
     State(handles): State<AdminHandles>,
     Path(check): Path<String>,
+    uri: Uri,
     caller: Option<Extension<Caller>>,
 ) -> Response {
-    one(&handles.health, HealthPath::Live, &check, caller.is_some())
-}
-
-pub(super) async fn ready_one(
-    State(handles): State<AdminHandles>,
-    Path(check): Path<String>,
-    caller: Option<Extension<Caller>>,
-) -> Response {
-    one(&handles.health, HealthPath::Ready, &check, caller.is_some())
+    let health_path = HealthPath::of(&uri);
+    one(&handles.health, health_path, &check, caller.is_some())
 }
 
 /// The response of a process whose metastore replica has not started yet. `None` unless `uri` is
@@ -194,11 +181,7 @@ fn all(
             _ if is_excluded(name) => writeln!(lines, "[+]{name} excluded: ok"),
             Ok(()) => writeln!(lines, "[+]{name} ok"),
             Err(reason) => {
-                let reason = if shows_reasons {
-                    &*reason
-                } else {
-                    "reason withheld"
-                };
+                let reason = if shows_reasons { &*reason } else { WITHHELD };
                 if check.is_required || is_strict {
                     is_ok = false;
                     writeln!(lines, "[-]{name} failed: {reason}")
@@ -234,11 +217,7 @@ fn one(
         None => text(StatusCode::NOT_FOUND, format!("no check named {name}\n")),
         Some(Ok(())) => text(StatusCode::OK, "ok".to_owned()),
         Some(Err(reason)) => {
-            let reason = if shows_reasons {
-                &*reason
-            } else {
-                "reason withheld"
-            };
+            let reason = if shows_reasons { &*reason } else { WITHHELD };
             let body = format!("internal server error: {reason}\n");
             text(StatusCode::INTERNAL_SERVER_ERROR, body)
         }

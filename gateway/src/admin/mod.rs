@@ -87,10 +87,10 @@ pub fn router(handles: AdminHandles) -> Router {
 pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> Router {
     let access = Arc::clone(&handles.access);
     let routes = more
-        .route("/livez", get(health::live))
-        .route("/livez/{check}", get(health::live_one))
-        .route("/readyz", get(health::ready))
-        .route("/readyz/{check}", get(health::ready_one))
+        .route("/livez", get(health::all_checks))
+        .route("/livez/{check}", get(health::one_check))
+        .route("/readyz", get(health::all_checks))
+        .route("/readyz/{check}", get(health::one_check))
         .route("/metrics", get(views::metrics))
         .route("/admin/v1/breakers", get(breakers::list))
         .route("/admin/v1/breakers/trip", post(breakers::trip))

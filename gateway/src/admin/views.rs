@@ -12,7 +12,7 @@ use sluice_observe::telemetry::revision;
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{done, items, json, refusal, refuse};
-use super::handles::{AdminChange, ConfigView};
+use super::handles::ConfigView;
 
 /// The version, with the commit where the build knows it.
 pub(crate) static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -76,8 +76,9 @@ pub(super) async fn reload(
     };
     let reloaded = tokio::task::spawn_blocking(reload).await;
     let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload was interrupted: {fault}")));
-    let outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
-    record(&handles, &caller, "reload", outcome);
+    let mut change = caller.change("reload", "", "");
+    change.outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
+    handles.audit.record(&change);
     match reloaded {
         Ok((config, warnings)) => with_digest(&handles, config, &warnings),
         Err(fault) => {
@@ -92,24 +93,7 @@ pub(super) async fn drain(
     State(handles): State<AdminHandles>,
     Extension(caller): Extension<Caller>,
 ) -> Response {
-    record(&handles, &caller, "drain", Ok(()));
+    handles.audit.record(&caller.change("drain", "", ""));
     handles.control.drain();
     done(StatusCode::ACCEPTED, "draining")
-}
-
-fn record(
-    handles: &AdminHandles,
-    caller: &Caller,
-    action: &'static str,
-    outcome: Result<(), String>,
-) {
-    handles.audit.record(&AdminChange {
-        who: Arc::clone(&caller.user),
-        from: caller.address,
-        action,
-        target: String::new(),
-        how: String::new(),
-        reason: String::new(),
-        outcome,
-    });
 }
