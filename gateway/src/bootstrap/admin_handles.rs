@@ -42,34 +42,24 @@ pub(super) struct Sources<'a> {
 }
 
 pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
-    let Sources {
-        config,
-        live,
-        breakers,
-        snapshot,
-        control,
-        recorder,
-        profiles,
-        telemetry,
-        store,
-        drain,
-        is_cut_off,
-        shutdown_requested,
-    } = sources;
-    let access = config
+    let health = Arc::new(health(&sources));
+    let snapshot = sources.snapshot;
+    let access = sources
+        .config
         .admin
         .as_ref()
         .map_or_else(Access::default, |admin| Access {
             allowed_groups: admin.allowed_groups.clone(),
             allowed_users: admin.allowed_users.clone(),
         });
+    let telemetry = sources.telemetry;
     let flows = Arc::clone(&snapshot);
     let endpoints = Arc::clone(&snapshot);
     let clusters = Arc::clone(&snapshot);
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
-        live,
-        endpoint_breakers: breakers.endpoint_breakers(),
+        live: sources.live,
+        endpoint_breakers: sources.breakers.endpoint_breakers(),
         flows: Arc::new(move || {
             flows
                 .load()
@@ -78,7 +68,7 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
                 .collect()
         }),
         endpoints: Arc::new(move || endpoints_json(&endpoints.load())),
-        profiles: Arc::new(move || json!(profiles.view(clock::wall()))),
+        profiles: Arc::new(move || json!(sources.profiles.view(clock::wall()))),
         metrics: Arc::new(move || {
             // A counter must exist at zero for its first errors to show as an increase.
             for route in clusters.load().routes() {
@@ -88,36 +78,30 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
                 .text()
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))
         }),
-        health: Arc::new(health(&snapshot, &control, store, &drain, is_cut_off)),
+        health,
         control: Arc::new(ProcessControl {
-            control,
+            control: sources.control,
             snapshot,
-            shutdown_requested,
+            shutdown_requested: sources.shutdown_requested,
             runtime: tokio::runtime::Handle::current(),
         }),
-        audit: Arc::new(AdminAudit(recorder)),
+        audit: Arc::new(AdminAudit(sources.recorder)),
     }
 }
 
 /// The checks behind `/livez` and `/readyz`. The process is live while its store can write. It is
 /// ready when the configuration is applied, every cluster has been probed, one is usable, and no
 /// shutdown has started.
-fn health(
-    snapshot: &Snapshot,
-    control: &ControlHandle,
-    store: Option<Store>,
-    drain: &Drain,
-    is_cut_off: Arc<AtomicBool>,
-) -> HealthChecks {
+fn health(sources: &Sources<'_>) -> HealthChecks {
     let checks = HealthChecks::new();
-    if let Some(store) = store.clone().filter(Store::is_replicated) {
+    if let Some(store) = sources.store.clone().filter(Store::is_replicated) {
         // Without its replica, the gateway still forwards requests and serves stale reads.
         checks.register_optional("metastore-replica", move || {
             let problem = store.replica_status().and_then(|it| it.unready_reason());
             problem.map_or(Ok(()), Err)
         });
     }
-    if let Some(store) = store {
+    if let Some(store) = sources.store.clone() {
         // A restart does not fix a stopped replica, and it may hold the only copy of lost writes.
         let probe = if store.is_replicated() {
             Probe::Ready
@@ -128,7 +112,7 @@ fn health(
             store.failure().map_or(Ok(()), Err)
         });
     }
-    let drain = drain.clone();
+    let drain = sources.drain.clone();
     checks.register("shutdown", Probe::Ready, move || {
         if drain.is_leaving() {
             Err("the process is shutting down".to_owned())
@@ -136,17 +120,18 @@ fn health(
             Ok(())
         }
     });
-    let control = control.clone();
+    let control = sources.control.clone();
     checks.register("configuration", Probe::Ready, move || {
         match control.state().view().generation {
             0 => Err("no configuration is active".to_owned()),
             _ => Ok(()),
         }
     });
-    let routes = Arc::clone(snapshot);
+    let routes = Arc::clone(&sources.snapshot);
     checks.register_optional(HealthChecks::STRICT, move || check_apiservers(&routes));
-    let access = crate::live::readiness(Arc::clone(snapshot));
-    let snapshot = Arc::clone(snapshot);
+    let access = crate::live::readiness(Arc::clone(&sources.snapshot));
+    let snapshot = Arc::clone(&sources.snapshot);
+    let is_cut_off = Arc::clone(&sources.is_cut_off);
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
         let snapshot = snapshot.load();

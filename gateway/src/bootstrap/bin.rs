@@ -1,4 +1,4 @@
-//! Connects the recycle bins to the snapshot, the webhook listener and the metrics.
+//! Connects the recycle bins to the snapshot and the metrics.
 
 use std::sync::Arc;
 
@@ -6,20 +6,12 @@ use arc_swap::ArcSwap;
 use sluice_bin::Bins;
 use sluice_observe::telemetry::{BinMetric, Reading, Telemetry};
 
-use crate::admin::Peer;
 use crate::snapshot::RoutingSnapshot;
 
 /// Returns a function that lists the bins of the active snapshot.
 pub(super) fn bins(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Bins {
     let snapshot = Arc::clone(snapshot);
     Arc::new(move || snapshot.load().bins().clone())
-}
-
-/// The webhook, for clients whose certificate the listener has verified.
-pub(super) fn webhook(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router {
-    sluice_bin::webhook::router(bins(snapshot), |extensions| {
-        extensions.get::<Peer>().is_some_and(|it| it.user.is_some())
-    })
 }
 
 pub(super) fn register_metrics(telemetry: &Telemetry, bins: Bins) {

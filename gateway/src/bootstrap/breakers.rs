@@ -126,15 +126,8 @@ impl Breakers {
             vec![Reading { value: 1, labels }]
         });
         observe(IncidentMetric::BreakersInSync, |it| {
-            let readings = it
-                .manual
-                .is_in_sync()
-                .into_iter()
-                .map(|is_in_sync| Reading {
-                    value: is_in_sync.into(),
-                    labels: Vec::new(),
-                });
-            readings.collect()
+            let value = it.manual.is_in_sync().map(u64::from);
+            Vec::from_iter(value.map(|value| gauges::reading(value, &[])))
         });
         observe(IncidentMetric::EndpointDiverted, Breakers::diverted);
     }

@@ -18,6 +18,7 @@ use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::gauges::reading;
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
@@ -227,11 +228,9 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
 }
 
 fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64) -> Vec<Reading> {
-    let reading = |status: AuthorizationStatus| Reading {
-        value: value(&status),
-        labels: vec![("cluster", status.cluster)],
-    };
-    authorization(snapshot).into_iter().map(reading).collect()
+    let read =
+        |status: AuthorizationStatus| reading(value(&status), &[("cluster", &status.cluster)]);
+    authorization(snapshot).into_iter().map(read).collect()
 }
 
 fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> Vec<Reading> {
@@ -239,10 +238,7 @@ fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> V
         let kinds = ["result", "decision"]
             .into_iter()
             .zip(values(cache.comparisons()));
-        kinds.map(move |(kind, value)| Reading {
-            value,
-            labels: vec![("cluster", cluster.to_owned()), ("kind", kind.to_owned())],
-        })
+        kinds.map(move |(kind, value)| reading(value, &[("cluster", cluster), ("kind", kind)]))
     });
     readings.collect()
 }
@@ -250,13 +246,7 @@ fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> V
 fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {
     let readings = snapshot.caches().flat_map(|(cluster, cache)| {
         let counts = cache.renewal_counts().into_iter();
-        counts.map(move |(result, value)| Reading {
-            value,
-            labels: vec![
-                ("cluster", cluster.to_owned()),
-                ("result", result.to_owned()),
-            ],
-        })
+        counts.map(move |(kind, count)| reading(count, &[("cluster", cluster), ("result", kind)]))
     });
     readings.collect()
 }

@@ -118,11 +118,8 @@ impl Sources {
     }
 
     fn memory_shed(&self) -> Vec<Reading> {
-        let reading = |(level, value): (Level, u64)| Reading {
-            value,
-            labels: vec![("level", level.as_str().to_owned())],
-        };
-        let limited = self.memory.limit().map(|_| self.memory.shed().map(reading));
+        let read = |(level, value): (Level, u64)| reading(value, &[("level", level.as_str())]);
+        let limited = self.memory.limit().map(|_| self.memory.shed().map(read));
         limited.into_iter().flatten().collect()
     }
 
@@ -161,13 +158,8 @@ impl Sources {
         let open = open.map(|it| (it.scope.as_str(), it.name, it.phase));
         let drained = self.manual.drained().into_iter();
         open.chain(drained.map(|it| ("endpoint", it.url, it.phase)))
-            .map(|(scope, name, phase)| Reading {
-                value: 1,
-                labels: vec![
-                    ("scope", scope.to_owned()),
-                    ("name", name),
-                    ("phase", phase.to_owned()),
-                ],
+            .map(|(scope, name, phase)| {
+                reading(1, &[("scope", scope), ("name", &name), ("phase", phase)])
             })
             .collect()
     }
@@ -203,19 +195,20 @@ impl Sources {
     }
 }
 
+pub(super) fn reading(value: u64, labels: &[(&'static str, &str)]) -> Reading {
+    let labels = Vec::from_iter(labels.iter().map(|&(key, text)| (key, text.to_owned())));
+    Reading { value, labels }
+}
+
 /// A single reading without labels.
 fn unlabelled(value: u64) -> Vec<Reading> {
-    vec![Reading {
-        value,
-        labels: Vec::new(),
-    }]
+    vec![reading(value, &[])]
 }
 
 /// One reading per counter, distinguished by `label`.
 fn by_label(label: &'static str, counts: &[(&str, &AtomicU64)]) -> Vec<Reading> {
-    let reading = |&(label_value, count): &(&str, &AtomicU64)| Reading {
-        value: count.load(Ordering::Relaxed),
-        labels: vec![(label, label_value.to_owned())],
+    let read = |&(text, count): &(&str, &AtomicU64)| {
+        reading(count.load(Ordering::Relaxed), &[(label, text)])
     };
-    counts.iter().map(reading).collect()
+    counts.iter().map(read).collect()
 }

@@ -8,6 +8,7 @@ use sluice_guard::{ClusterGuards, Clusters};
 use sluice_observe::telemetry::{GuardMetric, Reading, Telemetry};
 
 use super::BootstrapError;
+use super::gauges::reading;
 use crate::admin::Peer;
 use crate::snapshot::RoutingSnapshot;
 
@@ -22,11 +23,14 @@ pub(super) fn clusters(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Clusters {
     })
 }
 
-/// The webhook, for clients whose certificate the listener has verified.
-pub(super) fn webhook(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router {
-    sluice_guard::webhook::router(clusters(snapshot), |extensions| {
-        extensions.get::<Peer>().is_some_and(|it| it.user.is_some())
-    })
+/// The webhooks of guards and bins, for clients whose certificate the listener has verified.
+pub(super) fn webhooks(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router {
+    let bins = sluice_bin::webhook::router(super::bin::bins(snapshot), is_verified);
+    sluice_guard::webhook::router(clusters(snapshot), is_verified).merge(bins)
+}
+
+fn is_verified(extensions: &http::Extensions) -> bool {
+    extensions.get::<Peer>().is_some_and(|it| it.user.is_some())
 }
 
 /// Creates `stateDir`, so that a wrong path fails the start instead of losing a latch later.
@@ -49,10 +53,8 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 
 fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
     let per_cluster = |value: fn(&ClusterGuards) -> u64| {
-        let readings = snapshot.all_guards().map(|(name, guards)| Reading {
-            value: value(guards),
-            labels: vec![("cluster", name.to_owned())],
-        });
+        let all = snapshot.all_guards();
+        let readings = all.map(|(name, guards)| reading(value(guards), &[("cluster", name)]));
         readings.collect()
     };
     match metric {

@@ -9,6 +9,7 @@ use sluice_config::GatewayConfig;
 use sluice_observe::telemetry::{CredentialMetric, Reading, Telemetry};
 use sluice_proxy::upstream;
 
+use super::gauges::reading;
 use crate::admin::{Access, Roles};
 use crate::live::status::{Status, Statuses};
 use crate::live::token::Lifetime;
@@ -66,8 +67,7 @@ fn token_times(snapshot: &RoutingSnapshot, time: fn(Lifetime) -> i64) -> Vec<Rea
     let tokens = files.filter(|it| it.key == Certificate::TOKEN);
     let readings = tokens.filter_map(|it| {
         let value = u64::try_from(time(Lifetime::of(&it.pem)?)).ok()?;
-        let labels = vec![("cluster", it.cluster.clone())];
-        Some(Reading { value, labels })
+        Some(reading(value, &[("cluster", &it.cluster)]))
     });
     readings.collect()
 }
@@ -94,11 +94,10 @@ fn lockouts(snapshot: &RoutingSnapshot, statuses: &Statuses) -> Vec<Reading> {
 
 fn per_cluster(statuses: &Statuses, count: fn(&Status) -> usize) -> Vec<Reading> {
     let statuses = statuses.lock();
-    let readings = statuses.iter().map(|(name, status)| Reading {
-        value: count(status) as u64,
-        labels: vec![("cluster", name.clone())],
-    });
-    readings.collect()
+    let read = |(name, status): &(String, Arc<Status>)| {
+        reading(count(status) as u64, &[("cluster", name)])
+    };
+    statuses.iter().map(read).collect()
 }
 
 fn reviews(snapshot: &RoutingSnapshot, metric: CredentialMetric) -> Vec<Reading> {

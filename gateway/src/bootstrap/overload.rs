@@ -14,6 +14,7 @@ use sluice_policy::rules::LiveState;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::gauges::reading;
 use crate::admin::AuditSink;
 use crate::snapshot::RoutingSnapshot;
 
@@ -124,34 +125,24 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 }
 
 fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
-    let cluster = || ("cluster", status.cluster.clone());
+    let cluster = ("cluster", status.cluster.as_str());
     let per_endpoint = |value: fn(&EndpointStatus) -> u64| {
-        let reading = |it: &EndpointStatus| Reading {
-            value: value(it),
-            labels: vec![
-                cluster(),
-                ("endpoint", it.endpoint.clone()),
-                ("subset", it.subset.clone().unwrap_or_default()),
-            ],
+        let read = |it: &EndpointStatus| {
+            let subset = ("subset", it.subset.as_deref().unwrap_or_default());
+            reading(value(it), &[cluster, ("endpoint", &it.endpoint), subset])
         };
-        status.endpoints.iter().map(reading).collect()
+        status.endpoints.iter().map(read).collect()
     };
     let per_lane = |value: fn(&LaneStatus) -> u64| {
-        let reading = |it: &LaneStatus| Reading {
-            value: value(it),
-            labels: vec![cluster(), ("lane", it.lane.clone())],
-        };
-        status.lanes.iter().map(reading).collect()
+        let read = |it: &LaneStatus| reading(value(it), &[cluster, ("lane", &it.lane)]);
+        status.lanes.iter().map(read).collect()
     };
     let of_etcd = |value: fn(&EtcdStatus) -> Option<u64>| {
-        let (value, labels) = (status.etcd.as_ref().and_then(value), vec![cluster()]);
-        Vec::from_iter(value.map(|value| Reading { value, labels }))
+        let value = status.etcd.as_ref().and_then(value);
+        Vec::from_iter(value.map(|value| reading(value, &[cluster])))
     };
     match metric {
-        OverloadMetric::Active => vec![Reading {
-            value: status.overloaded.into(),
-            labels: vec![cluster()],
-        }],
+        OverloadMetric::Active => vec![reading(status.overloaded.into(), &[cluster])],
         OverloadMetric::Limit => per_endpoint(|it| it.limit),
         OverloadMetric::InUse => per_endpoint(|it| it.in_use),
         OverloadMetric::Waiting => per_lane(|it| it.waiting),

@@ -141,11 +141,8 @@ impl Sources {
         }
         if is_in_sync == Some(false) {
             let text = format!("breakers are not in sync with the shared store ({address})");
-            found.add(
-                Section::Replicas,
-                text,
-                "read the error in the gateway's log",
-            );
+            let fix = "read the error in the gateway's log";
+            found.add(Section::Replicas, text, fix);
         }
         let (id, members) = replicas.members();
         found.stores.push(SharedStore {
@@ -204,11 +201,8 @@ impl Sources {
             let text = format!(
                 "stateDir {path} {why}, so breakers, latches and deleted objects may not be saved"
             );
-            found.add(
-                Section::Host,
-                text,
-                "free space on its disk, and keep it writable",
-            );
+            let fix = "free space on its disk, and keep it writable";
+            found.add(Section::Host, text, fix);
         }
         if let Some(why) = self.recorder.failure() {
             let fix =
@@ -315,29 +309,20 @@ fn metastore(store: &Store, found: &mut Problems) {
     }
     if let Some(error) = store.snapshot_error() {
         let fix = "check space and permissions in metastore.snapshots.dir";
-        found.add(
-            Section::Etcd,
-            format!("the last snapshot was not saved: {error}"),
-            fix,
-        );
+        let text = format!("the last snapshot was not saved: {error}");
+        found.add(Section::Etcd, text, fix);
     }
     let (id, members) = match store.replica_status() {
         None => ("this process".to_owned(), Vec::new()),
         Some(replica) => {
             if replica.is_engine_full {
                 let fix = "make room in it; see docs/metastore-replication.md";
-                found.add(
-                    Section::Etcd,
-                    "the metastore's engine is full, so writes fail",
-                    fix,
-                );
+                let text = "the metastore's engine is full, so writes fail";
+                found.add(Section::Etcd, text, fix);
             } else if let Some(error) = &replica.engine_error {
                 let text = format!("the metastore cannot use its engine: {error}");
-                found.add(
-                    Section::Etcd,
-                    text,
-                    "start the engine, or check the network to it",
-                );
+                let fix = "start the engine, or check the network to it";
+                found.add(Section::Etcd, text, fix);
             }
             if replica.unready_reason().is_some() {
                 return;

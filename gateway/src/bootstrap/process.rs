@@ -164,13 +164,9 @@ impl Process {
         let stop = process.stop_background.child_token();
         tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop));
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
-            let (tls, router) = (Arc::new(move || tls.current()), guards::webhook(&snapshot));
-            tokio::spawn(admin::serve(
-                listener,
-                tls,
-                router.merge(bin::webhook(&snapshot)),
-                process.stop_admin.clone(),
-            ));
+            let (tls, router) = (Arc::new(move || tls.current()), guards::webhooks(&snapshot));
+            let stop = process.stop_admin.clone();
+            tokio::spawn(admin::serve(listener, tls, router, stop));
         }
         process.serves_api = serves_api;
         process.monitor_reachability(&snapshot);
@@ -352,10 +348,7 @@ impl<'a> BaseComponents<'a> {
         let gateway = tokio::spawn(gateway.serve(tls, pipeline.handler(), drain.clone()));
         let bins = bin::bins(&snapshot);
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
-        let routes = admin::cache::routes(Arc::new(move || {
-            let snapshot = caches.load();
-            cache::admin_status(&snapshot)
-        }));
+        let routes = admin::cache::routes(Arc::new(move || cache::admin_status(&caches.load())));
         let (report, report_routes) =
             SavedReport::serve(config, collector, &snapshot, &recorder, &stop_background);
         let routes = routes

@@ -172,6 +172,7 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         tokio::time::sleep(Duration::from_secs(1)).await;
         until_probed(cluster).await;
     }
+    let subject = subject(needs);
     let (mut report, mut responding) = (Report::default(), Vec::new());
     report.findings = certificates::check_all(&needs.certificates, clock::wall());
     for endpoint in cluster.endpoints() {
@@ -182,7 +183,7 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     }
     if cluster.endpoints().is_empty() {
         let (problem, fix) = ("no endpoint was found", "check spec.discovery");
-        let finding = Finding::error(&subject(needs), problem, fix);
+        let finding = Finding::error(&subject, problem, fix);
         report.findings.push(finding);
     }
     let visits = visit_all(cluster, needs, &responding).await;
@@ -202,13 +203,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             let finding = authorizers::check(api, endpoint).await;
             report.findings.extend(finding);
         }
-        Box::pin(cache::check_support(
-            api,
-            endpoint,
-            &needs.cache,
-            &mut report,
-        ))
-        .await;
+        let support = cache::check_support(api, endpoint, &needs.cache, &mut report);
+        Box::pin(support).await;
     }
     let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
     report.findings.extend(of_cas);
@@ -217,22 +213,16 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         let missing_cas = Box::pin(published_cas::check(api, needs)).await;
         report.findings.extend(missing_cas.unwrap_or_default());
         if let Some(policy) = &needs.admission {
-            let finding = Box::pin(admission::check(api, policy, &subject(needs))).await;
+            let finding = Box::pin(admission::check(api, policy, &subject)).await;
             report.findings.extend(finding);
-            let orphans = Box::pin(orphans::check(api, &subject(needs))).await;
+            let orphans = Box::pin(orphans::check(api, &subject)).await;
             report.findings.extend(orphans);
         }
         if let Some(entry) = &needs.pods {
             let finding = Box::pin(service::check_address(api, entry, &responding)).await;
             report.findings.extend(finding);
         }
-        Box::pin(cache::check(
-            api,
-            &needs.cache,
-            &subject(needs),
-            &mut report,
-        ))
-        .await;
+        Box::pin(cache::check(api, &needs.cache, &subject, &mut report)).await;
     }
     report
 }
