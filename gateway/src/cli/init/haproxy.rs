@@ -77,6 +77,8 @@ backend ready
 backend alive
     option tcp-check
     tcp-check connect default linger
+    # The last resort keeps a replica whose handshakes are only slow, as when all clients reconnect.
+    default-server inter 2s fastinter 500ms fall 5
 "
     )
 }
