@@ -7,8 +7,11 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"log"
 	"net/http"
+	"strconv"
 	"sync/atomic"
+	"time"
 )
 
 // countingReader adds the bytes that it reads to a total.
@@ -30,7 +33,7 @@ func streams() {
 	var m meter
 	m.start()
 	inTurns(len(readers), max(len(readers)/10, 1), func(n int) {
-		resp, err := open(context.Background(), readers[n], withQuery("timeoutSeconds=600"+streamingURL))
+		resp, err := openStream(readers[n])
 		if err != nil {
 			fail(err)
 		}
@@ -52,6 +55,21 @@ func streams() {
 	m.report(int64(len(readers)), 0, row{
 		"bytes": received.Load() / int64(len(readers)), "compressed": compressed.Load(), "not_from_cache": forwarded.Load(),
 	})
+}
+
+// openStream repeats a request that gets 429 up to ten times, as client-go does, and prints why.
+func openStream(reader *http.Client) (*http.Response, error) {
+	for retries := 0; ; retries++ {
+		resp, err := open(context.Background(), reader, withQuery("timeoutSeconds=600"+streamingURL))
+		if err != nil || resp.StatusCode != http.StatusTooManyRequests || retries == 10 {
+			return resp, err
+		}
+		reason, _ := io.ReadAll(resp.Body)
+		resp.Body.Close()
+		log.Printf("retrying after a 429: %q", reason)
+		seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After"))
+		time.Sleep(time.Duration(max(seconds, 1)) * time.Second)
+	}
 }
 
 func countInitialEvents(events *bufio.Reader) int {
