@@ -8,11 +8,14 @@ use http::{Method, Response};
 use sluice_cache::{Admission, Observation, Outcome};
 use sluice_core::body::Body;
 use sluice_core::mode::Mode;
+use sluice_core::request::Verb;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
+use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_policy::overload::{Overload, Permit};
 use tower::{ServiceExt as _, service_fn};
 
+use super::confirm::{Unconfirmed, may_serve};
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use super::overload::caller_of;
@@ -83,13 +86,37 @@ struct ReadAdmission<'a> {
     seats: Option<Result<Box<Permit>, Refusal>>,
 }
 
+impl ReadAdmission<'_> {
+    /// Queues a list for an apiserver while its token's review goes on. Whichever ends first decides,
+    /// so a storm of new pods stays in the cache, and a hung review delays nobody.
+    async fn is_reviewed_before_its_turn(&mut self) -> bool {
+        let Some(Unconfirmed::Token { digest }) = self.exchange.unconfirmed else {
+            return false;
+        };
+        if self.exchange.info.get().verb() != Verb::List || !self.has_fair_queue() {
+            return false;
+        }
+        let route = self.exchange.route.get().clone();
+        let headers = self.exchange.request.headers().clone();
+        let wall = self.exchange.trace.wall();
+        let review = (route.authenticator).confirm_token(digest, &headers, wall, ReviewWait::Long);
+        tokio::select! {
+            biased;
+            () = self.wait_for_seats() => false,
+            Ok(Confirmation::Recent | Confirmation::Renewed) = review => true,
+        }
+    }
+}
+
 impl Admission for ReadAdmission<'_> {
     fn is_caller_known(&self) -> bool {
         !self.exchange.is_unverified
     }
 
     async fn confirm_caller(&mut self, is_stale: bool) -> bool {
-        super::confirm::may_serve(self.exchange, is_stale).await
+        may_serve(self.exchange, is_stale).await
+            || (Box::pin(self.is_reviewed_before_its_turn()).await
+                && may_serve(self.exchange, is_stale).await)
     }
 
     fn is_short_of_capacity(&self) -> bool {
@@ -104,7 +131,7 @@ impl Admission for ReadAdmission<'_> {
 
     async fn wait_for_seats(&mut self) {
         let exchange = &mut *self.exchange;
-        if let Some(overload) = &exchange.overload {
+        if let (Some(overload), None) = (&exchange.overload, &self.seats) {
             let caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
             let entry = overload.enter(exchange.info.get(), caller, clock::now());
             self.queued_since = entry.is_queued().then(clock::now);
