@@ -39,3 +39,12 @@ pub fn from_store(error: &metastore::Error) -> Refusal {
         _ => internal(error.to_string()),
     }
 }
+
+/// A field whose value is not one of `supported`. Both are shown as given.
+pub(crate) fn unsupported_value(field: &str, value: &str, supported: &str) -> Cause {
+    Cause {
+        reason: "FieldValueNotSupported",
+        message: format!("Unsupported value: {value}: supported values: {supported}"),
+        field: field.to_owned(),
+    }
+}

@@ -11,18 +11,14 @@ use serde_json::{Value, json};
 use sluice_core::status::Refusal;
 use sluice_metastore::Watcher;
 use sluice_metastore::events::Watch;
-use sluice_metastore::read::{At, Range};
+use sluice_metastore::read::Range;
 
 use super::json_path;
 use super::keys;
 use super::meta::Peek;
 use super::resource::{Registry, ResourceKind};
-use super::storage::{
-    DeleteOptions, NAMESPACE_FINALIZER, Object, Part, Storage, Target, WriteOptions,
-};
+use super::storage::{NAMESPACE_FINALIZER, Object, Part, Storage, Target, WriteOptions};
 
-/// Objects per read while a namespace is emptied.
-const CHUNK: usize = 500;
 /// The minimum delay before rechecking a blocked namespace. The store changes constantly, and each
 /// check reads every kind.
 const RECHECK_DELAY: Duration = Duration::from_millis(200);
@@ -128,7 +124,7 @@ async fn finalize(
 ) -> Result<bool, Refusal> {
     let mut is_empty = true;
     for kind in kinds.iter().filter(|kind| kind.is_namespaced()) {
-        is_empty &= delete_objects(storage, kind, name).await?;
+        is_empty &= storage.delete_all(kind, name).await?;
     }
     if !is_empty {
         return Ok(false);
@@ -151,45 +147,4 @@ async fn finalize(
         .update(target, Part::Finalizers, options, remove_finalizer)
         .await?;
     Ok(true)
-}
-
-/// Deletes the objects of one kind in a namespace. Returns whether all are gone.
-async fn delete_objects(
-    storage: &Storage,
-    kind: &ResourceKind,
-    namespace: &str,
-) -> Result<bool, Refusal> {
-    let prefix = keys::prefix(kind);
-    let mut from = keys::range(&keys::prefix_in(kind, namespace));
-    let mut is_empty = true;
-    loop {
-        let range = Range {
-            at: At::Latest,
-            limit: Some(CHUNK),
-            ..Range::of(from.clone())
-        };
-        let page = storage.store().read(&range).await;
-        let page = page.map_err(|e| super::errors::from_store(&e))?;
-        for record in &page.records {
-            let Some((namespace, name)) = keys::parse(kind, &prefix, record.key()) else {
-                continue;
-            };
-            let target = Target {
-                kind,
-                namespace,
-                name,
-            };
-            let deleted = storage.delete(target, &DeleteOptions::default()).await;
-            is_empty &= match deleted {
-                Ok(deleted) => deleted.is_gone(),
-                Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => true,
-                Err(refusal) => return Err(refusal),
-            };
-        }
-        let last = page.records.last().filter(|_| page.more);
-        let Some(last) = last else {
-            return Ok(is_empty);
-        };
-        from = keys::after(from, last.key());
-    }
 }

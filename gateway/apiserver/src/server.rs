@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response};
-use serde_json::Value;
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::identity::UserInfo;
@@ -22,7 +21,7 @@ use super::crd::{self, Definitions};
 use super::documents::Documents;
 use super::errors;
 use super::namespaces;
-use super::rbac::{self, Attributes, Authorizer, message};
+use super::rbac::{self, Authorizer};
 use super::resource::{Registry, ResourceKind};
 use super::reviews::{self, Review};
 use super::serve::{self, Call};
@@ -166,7 +165,9 @@ impl ApiServer {
     /// Whether RBAC allows `user` to make the request.
     #[must_use]
     pub fn allows(&self, user: &UserInfo, info: &RequestInfo) -> bool {
-        self.authorize(user, &serve::attributes(info)).is_ok()
+        self.authorizer
+            .require(user, &serve::attributes(info))
+            .is_ok()
     }
 
     /// Resolves impersonation and routes the request. After an RBAC or CRD write, waits for it to
@@ -208,7 +209,8 @@ impl ApiServer {
         parts: &Parts,
         body: Body,
     ) -> Result<Response<Body>, Refusal> {
-        self.authorize(&ctx.user, &serve::attributes(info))?;
+        self.authorizer
+            .require(&ctx.user, &serve::attributes(info))?;
         if !info.is_resource() {
             return self.serve_non_resource(info, parts);
         }
@@ -292,25 +294,6 @@ impl ApiServer {
         let answer = review.answer(&self.authorizer, &ctx.user, info, object)?;
         let bytes = Body::from(answer.to_string().into_bytes());
         Ok(serve::json(reviews::RESPONSE_STATUS, bytes))
-    }
-
-    fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Result<(), Refusal> {
-        let decision = self.authorizer.authorize(user, attributes);
-        if decision.allowed {
-            Ok(())
-        } else {
-            Err(message::forbidden(user, attributes, &decision.reason))
-        }
-    }
-
-    /// Checks that a role or binding grants no more than the user has.
-    pub(super) fn check_escalation(
-        &self,
-        user: &UserInfo,
-        resource: &str,
-        object: &Value,
-    ) -> Result<(), Refusal> {
-        self.authorizer.check_escalation(user, resource, object)
     }
 }
 

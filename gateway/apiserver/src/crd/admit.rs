@@ -7,7 +7,7 @@ use sluice_core::net::dns_names;
 use super::CLEANUP_FINALIZER;
 use super::definition::{at, is_built_in, list, text, texts};
 use super::view::{ByName, conflict};
-use crate::errors::{CAUSES_MAX, Cause};
+use crate::errors::{CAUSES_MAX, Cause, unsupported_value};
 use crate::object::DEPTH_MAX;
 
 /// The most versions in one CRD. Each adds a discovery entry and an OpenAPI document.
@@ -91,19 +91,8 @@ fn default(object: &mut Value) {
     }
 }
 
-fn quoted(value: &str) -> String {
-    Value::from(value).to_string()
-}
-
 fn unsupported(field: &str, value: &str, supported: &str) -> Cause {
-    Cause {
-        reason: "FieldValueNotSupported",
-        message: format!(
-            "Unsupported value: {}: supported values: {supported}",
-            quoted(value)
-        ),
-        field: field.to_owned(),
-    }
+    unsupported_value(field, &Value::from(value).to_string(), supported)
 }
 
 fn check(object: &Value) -> Vec<Cause> {

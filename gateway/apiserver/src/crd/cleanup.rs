@@ -8,16 +8,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sluice_core::status::Refusal;
-use sluice_metastore::read::Range;
 
 use super::definition::{text, texts};
 use super::{CLEANUP_FINALIZER, Definition, GROUP, PLURAL};
 use crate::resource::{Registry, ResourceKind};
-use crate::storage::{DeleteOptions, Object, Part, Storage, Target, WriteOptions};
-use crate::{errors, keys, meta};
+use crate::storage::{Object, Part, Storage, Target, WriteOptions};
+use crate::{errors, meta};
 
-/// Custom resources per read.
-const PAGE: usize = 500;
 /// The delay before retrying after a store error, or while finalizers block deletion.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -26,12 +23,12 @@ pub(super) fn spawn(storage: Storage, definition: Arc<Definition>) {
     tokio::spawn(async move {
         loop {
             match delete_instances(&storage, &definition).await {
-                Ok(Remaining::Nothing) => match remove_finalizer(&storage, &definition).await {
+                Ok(true) => match remove_finalizer(&storage, &definition).await {
                     Ok(()) => return,
                     Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => return,
                     Err(refusal) => report(&definition, &refusal),
                 },
-                Ok(Remaining::Blocked) => {}
+                Ok(false) => {}
                 // The store has stopped or failed. Cleanup resumes at the next start.
                 Err(refusal) if refusal.code == http::StatusCode::SERVICE_UNAVAILABLE => return,
                 Err(refusal) => report(&definition, &refusal),
@@ -52,61 +49,13 @@ fn report(definition: &Definition, refusal: &Refusal) {
     );
 }
 
-/// Whether custom resources remain after a pass.
-enum Remaining {
-    Nothing,
-    Blocked,
-}
-
-async fn delete_instances(
-    storage: &Storage,
-    definition: &Definition,
-) -> Result<Remaining, Refusal> {
+/// Deletes a CRD's custom resources. Returns whether all are gone.
+async fn delete_instances(storage: &Storage, definition: &Definition) -> Result<bool, Refusal> {
     // All versions share one key prefix, so any of them lists every object.
     let Some(kind) = definition.kinds.first() else {
-        return Ok(Remaining::Nothing);
+        return Ok(true);
     };
-    let prefix = keys::prefix(kind);
-    let mut range = Range::of(keys::range(&prefix));
-    range.limit = Some(PAGE);
-    let mut remaining = Remaining::Nothing;
-    loop {
-        let page = storage
-            .store()
-            .read(&range)
-            .await
-            .map_err(|e| errors::from_store(&e))?;
-        for record in &page.records {
-            let Some((namespace, name)) = keys::parse(kind, &prefix, record.key()) else {
-                continue;
-            };
-            let target = Target {
-                kind,
-                namespace,
-                name,
-            };
-            match storage.delete(target, &DeleteOptions::default()).await {
-                Ok(crate::storage::Deleted::Gone(_)) => {}
-                Ok(crate::storage::Deleted::Marked(_)) => remaining = Remaining::Blocked,
-                Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => {}
-                Err(refusal) => return Err(refusal),
-            }
-        }
-        match page.records.last() {
-            Some(last) if page.more => {
-                let mut next = last.key().to_vec();
-                // Appending a zero byte gives the smallest key after this one.
-                next.push(0);
-                let (start, end) = (
-                    next.into(),
-                    range.range.end().map(bytes::Bytes::copy_from_slice),
-                );
-                let Some(end) = end else { return Ok(remaining) };
-                range.range = sluice_metastore::KeyRange::Between(start, end);
-            }
-            _ => return Ok(remaining),
-        }
-    }
+    storage.delete_all(kind, "").await
 }
 
 /// Removes the cleanup finalizer, which deletes the CRD unless it has other finalizers.

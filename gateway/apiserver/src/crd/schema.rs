@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::errors::{CAUSES_MAX, Cause};
+use crate::errors::{CAUSES_MAX, Cause, unsupported_value};
 
 /// The most bytes of defaults for one object. Nested defaults multiply, and a larger object could
 /// not be stored anyway.
@@ -439,14 +439,7 @@ fn wrong_type(path: &str, value: &Value, expected: Kind) -> Cause {
 
 fn unsupported(path: &str, value: &Value, enum_values: &[Value]) -> Cause {
     let enum_values: Vec<String> = enum_values.iter().map(Value::to_string).collect();
-    Cause {
-        reason: "FieldValueNotSupported",
-        message: format!(
-            "Unsupported value: {value}: supported values: {}",
-            enum_values.join(", ")
-        ),
-        field: path.to_owned(),
-    }
+    unsupported_value(path, &value.to_string(), &enum_values.join(", "))
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use jiff::Timestamp;
 use serde_json::Value;
 use sluice_metastore::events::Change;
 use sluice_metastore::{Error, Record, Revision};
@@ -53,10 +52,7 @@ impl Definitions {
         let follower = Follower::spawn(storage.store().clone(), range, view)?;
         let (known, sources) = (Arc::clone(&by_name), storage.sources().clone());
         registry.check_definitions(Arc::new(move |object: &mut Value| {
-            let now = (sources.now)();
-            // Kubernetes timestamps have whole seconds.
-            let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
-            admit(object, &known.load(), &now.to_string())
+            admit(object, &known.load(), &sources.timestamp())
         }));
         Ok(Definitions {
             by_name,

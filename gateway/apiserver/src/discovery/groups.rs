@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::resource::{ResourceKind, Scope, Table, VERBS};
+use crate::reviews::Review;
 
 /// A group with its versions, the preferred one first.
 #[derive(Debug)]
@@ -19,7 +20,7 @@ pub(super) struct GroupVersion {
 }
 
 /// A resource's discovery entry.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Resource {
     pub(super) plural: String,
     pub(super) singular: String,
@@ -40,46 +41,6 @@ pub(super) struct Subresource {
     pub(super) verbs: &'static [&'static str],
 }
 
-/// The review kinds, as (group, plural, kind, namespaced).
-const REVIEWS: [(&str, &str, &str, bool); 6] = [
-    (
-        "authentication.k8s.io",
-        "selfsubjectreviews",
-        "SelfSubjectReview",
-        false,
-    ),
-    (
-        "authentication.k8s.io",
-        "tokenreviews",
-        "TokenReview",
-        false,
-    ),
-    (
-        "authorization.k8s.io",
-        "localsubjectaccessreviews",
-        "LocalSubjectAccessReview",
-        true,
-    ),
-    (
-        "authorization.k8s.io",
-        "selfsubjectaccessreviews",
-        "SelfSubjectAccessReview",
-        false,
-    ),
-    (
-        "authorization.k8s.io",
-        "selfsubjectrulesreviews",
-        "SelfSubjectRulesReview",
-        false,
-    ),
-    (
-        "authorization.k8s.io",
-        "subjectaccessreviews",
-        "SubjectAccessReview",
-        false,
-    ),
-];
-
 const READ_WRITE: &[&str] = &["get", "patch", "update"];
 
 /// All groups: built-in groups before custom ones, each sorted by name, so the core group is first.
@@ -88,22 +49,16 @@ pub(super) fn groups(table: &Table) -> Vec<Group> {
     for kind in table.kinds() {
         push(&mut groups, &kind.group, &kind.version, resource(kind));
     }
-    for (group, plural, kind, is_namespaced) in REVIEWS {
-        push(
-            &mut groups,
-            group,
-            "v1",
-            Resource {
-                plural: plural.to_owned(),
-                singular: kind.to_ascii_lowercase(),
-                kind: kind.to_owned(),
-                is_namespaced,
-                verbs: vec!["create"],
-                short_names: Vec::new(),
-                categories: Vec::new(),
-                subresources: Vec::new(),
-            },
-        );
+    for review in Review::ALL {
+        let entry = Resource {
+            plural: review.plural(),
+            singular: review.kind().to_ascii_lowercase(),
+            kind: review.kind().to_owned(),
+            is_namespaced: review == Review::LocalAccess,
+            verbs: vec!["create"],
+            ..Resource::default()
+        };
+        push(&mut groups, review.group(), "v1", entry);
     }
     for group in &mut groups {
         group

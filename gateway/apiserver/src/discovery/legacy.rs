@@ -49,7 +49,8 @@ pub(crate) fn root(mut paths: Vec<String>) -> Value {
     json!({"paths": paths})
 }
 
-fn path_of(group: &str, version: &str) -> String {
+/// `api/v1` or `apis/<group>/<version>`.
+pub(crate) fn path_of(group: &str, version: &str) -> String {
     if group.is_empty() {
         format!("api/{version}")
     } else {

@@ -8,4 +8,4 @@ mod legacy;
 mod tests;
 
 pub(crate) use aggregated::{Version, aggregated};
-pub(crate) use legacy::{legacy, root};
+pub(crate) use legacy::{legacy, path_of, root};

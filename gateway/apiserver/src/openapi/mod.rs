@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde_json::{Map, Value, json};
 
 use super::crd::Definitions;
+use super::discovery::path_of;
 use super::documents::Document;
 use super::resource::{ResourceKind, Table};
 use super::version;
@@ -33,11 +34,12 @@ pub(crate) fn build(
 ) {
     let mut by_version: BTreeMap<String, Vec<&ResourceKind>> = BTreeMap::new();
     for kind in table.kinds() {
-        by_version.entry(root_of(kind)).or_default().push(kind);
+        let root = path_of(&kind.group, &kind.version);
+        by_version.entry(root).or_default().push(kind);
     }
     let mut index = Map::new();
     for (root, kinds) in by_version {
-        let document = Document::of(&group_version(&kinds, definitions));
+        let document = Document::of(&group_version(&root, &kinds, definitions));
         let url = format!("/openapi/v3/{root}?hash={}", document.hash);
         index.insert(root.clone(), json!({"serverRelativeURL": url}));
         documents.insert(format!("openapi/v3/{root}"), document);
@@ -49,20 +51,11 @@ pub(crate) fn build(
     documents.insert("openapi/v2".to_owned(), Document::of(&v2_document(table)));
 }
 
-/// `api/v1` or `apis/<group>/<version>`.
-fn root_of(kind: &ResourceKind) -> String {
-    if kind.group.is_empty() {
-        format!("api/{}", kind.version)
-    } else {
-        format!("apis/{}/{}", kind.group, kind.version)
-    }
-}
-
-fn group_version(kinds: &[&ResourceKind], definitions: &Definitions) -> Value {
+fn group_version(root: &str, kinds: &[&ResourceKind], definitions: &Definitions) -> Value {
     let mut all_paths = Map::new();
     let mut all_schemas = schemas::shared();
     for kind in kinds {
-        paths::add(kind, &root_of(kind), &mut all_paths);
+        paths::add(kind, root, &mut all_paths);
         schemas::add(kind, definitions, &mut all_schemas);
     }
     json!({

@@ -110,33 +110,23 @@ fn list(kind: &ResourceKind) -> Value {
     operation(kind, "list", &list_name_of(kind), parameters)
 }
 
-fn write_parameters() -> Vec<Value> {
-    vec![
-        query("dryRun", "string"),
-        query("fieldManager", "string"),
-        query("fieldValidation", "string"),
-    ]
+fn with_body(kind: &ResourceKind, action: &str, content: Value) -> Value {
+    let parameters =
+        ["dryRun", "fieldManager", "fieldValidation"].map(|name| query(name, "string"));
+    let mut operation = operation(kind, action, &name_of(kind), parameters.into());
+    if let Some(operation) = operation.as_object_mut() {
+        let body = json!({"content": content, "required": true});
+        operation.insert("requestBody".to_owned(), body);
+    }
+    operation
 }
 
 fn write(kind: &ResourceKind, action: &str) -> Value {
-    let mut operation = operation(kind, action, &name_of(kind), write_parameters());
     let content = json!({"application/json": {"schema": reference(&name_of(kind))}});
-    if let Some(operation) = operation.as_object_mut() {
-        let body = json!({"content": content, "required": true});
-        operation.insert("requestBody".to_owned(), body);
-    }
-    operation
+    with_body(kind, action, content)
 }
 
 fn patch(kind: &ResourceKind) -> Value {
-    let mut operation = operation(kind, "patch", &name_of(kind), write_parameters());
-    let content: Map<String, Value> = PATCHES
-        .iter()
-        .map(|media| ((*media).to_owned(), json!({"schema": {"type": "object"}})))
-        .collect();
-    if let Some(operation) = operation.as_object_mut() {
-        let body = json!({"content": content, "required": true});
-        operation.insert("requestBody".to_owned(), body);
-    }
-    operation
+    let content = PATCHES.map(|media| (media, json!({"schema": {"type": "object"}})));
+    with_body(kind, "patch", Value::from_iter(content))
 }

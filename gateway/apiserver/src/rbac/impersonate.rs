@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use sluice_core::identity::{UserInfo, add_implied_groups, service_account};
 use sluice_core::status::{Refusal, Stage};
 
-use super::{Attributes, Authorizer, message};
+use super::{Attributes, Authorizer};
 
 const PREFIX: &str = "impersonate-";
 const USER: &str = "impersonate-user";
@@ -17,15 +17,6 @@ const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
 /// The most impersonation headers. Each costs an RBAC evaluation, and client-go sends only a few.
 const HEADERS_MAX: usize = 256;
-
-/// The requested identity, before authorization.
-#[derive(Debug, Default)]
-struct RequestedIdentity {
-    user: String,
-    uid: String,
-    groups: Vec<String>,
-    extra: Vec<(String, Vec<String>)>,
-}
 
 impl Authorizer {
     /// Returns the identity that `user` impersonates, or `None` if the headers request none.
@@ -38,8 +29,8 @@ impl Authorizer {
         user: &UserInfo,
         headers: &HeaderMap,
     ) -> Result<Option<UserInfo>, Refusal> {
-        let requested = read(headers)?;
-        if requested.user.is_empty() {
+        let mut requested = read(headers)?;
+        if requested.name.is_empty() {
             let others = !requested.groups.is_empty() || !requested.extra.is_empty();
             if others || !requested.uid.is_empty() {
                 return Err(Refusal::bad_request(
@@ -51,27 +42,24 @@ impl Authorizer {
             return Ok(None);
         }
         self.authorize_identity(user, &requested)?;
-        Ok(Some(into_user(requested)))
+        add_implied_groups(&requested.name, &mut requested.groups);
+        Ok(Some(requested))
     }
 
-    fn authorize_identity(
-        &self,
-        user: &UserInfo,
-        requested: &RequestedIdentity,
-    ) -> Result<(), Refusal> {
-        let account = service_account(&requested.user);
-        self.authorize_part(
+    fn authorize_identity(&self, user: &UserInfo, requested: &UserInfo) -> Result<(), Refusal> {
+        let account = service_account(&requested.name);
+        self.require(
             user,
             &match account {
                 Some((namespace, name)) => part("", "serviceaccounts", namespace, name),
-                None => part("", "users", "", &requested.user),
+                None => part("", "users", "", &requested.name),
             },
         )?;
         for group in &requested.groups {
-            self.authorize_part(user, &part("", "groups", "", group))?;
+            self.require(user, &part("", "groups", "", group))?;
         }
         if !requested.uid.is_empty() {
-            self.authorize_part(
+            self.require(
                 user,
                 &part("authentication.k8s.io", "uids", "", &requested.uid),
             )?;
@@ -80,19 +68,10 @@ impl Authorizer {
             for value in values {
                 let mut attributes = part("authentication.k8s.io", "userextras", "", value);
                 attributes.subresource = key;
-                self.authorize_part(user, &attributes)?;
+                self.require(user, &attributes)?;
             }
         }
         Ok(())
-    }
-
-    fn authorize_part(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Result<(), Refusal> {
-        let decision = self.authorize(user, attributes);
-        if decision.allowed {
-            Ok(())
-        } else {
-            Err(message::forbidden(user, attributes, &decision.reason))
-        }
     }
 }
 
@@ -112,25 +91,9 @@ fn part<'a>(
     }
 }
 
-fn into_user(requested: RequestedIdentity) -> UserInfo {
-    let RequestedIdentity {
-        user,
-        uid,
-        mut groups,
-        extra,
-    } = requested;
-    add_implied_groups(&user, &mut groups);
-    UserInfo {
-        name: user,
-        uid,
-        groups,
-        extra,
-    }
-}
-
 /// Parses the `Impersonate-*` headers. An empty user name or group is treated as absent.
-fn read(headers: &HeaderMap) -> Result<RequestedIdentity, Refusal> {
-    let mut requested = RequestedIdentity::default();
+fn read(headers: &HeaderMap) -> Result<UserInfo, Refusal> {
+    let mut requested = UserInfo::default();
     let mut parts = 0;
     for (name, value) in headers {
         let name = name.as_str();
@@ -148,7 +111,7 @@ fn read(headers: &HeaderMap) -> Result<RequestedIdentity, Refusal> {
         };
         let value = value.to_owned();
         match name {
-            USER => set_once(&mut requested.user, value, name)?,
+            USER => set_once(&mut requested.name, value, name)?,
             UID => set_once(&mut requested.uid, value, name)?,
             GROUP => requested.groups.push(value),
             _ => match name.strip_prefix(EXTRA) {

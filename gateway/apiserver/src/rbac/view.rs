@@ -6,13 +6,14 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
 use sluice_core::identity::UserInfo;
+use sluice_core::status::Refusal;
 use sluice_metastore::events::Change;
 use sluice_metastore::store::Store;
 use sluice_metastore::{Error, Record, Revision};
 
 use super::index::{Index, Objects};
 use super::rule::Rule;
-use super::{Attributes, Decision, GROUP};
+use super::{Attributes, Decision, GROUP, message};
 use crate::follow::{Follower, View};
 use crate::keys;
 
@@ -45,6 +46,20 @@ impl Authorizer {
     #[must_use]
     pub fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Decision {
         Decision::of_masters(user).unwrap_or_else(|| self.index.load().decide(user, attributes))
+    }
+
+    /// As [`Authorizer::authorize`], with a 403 for a denial.
+    pub(crate) fn require(
+        &self,
+        user: &UserInfo,
+        attributes: &Attributes<'_>,
+    ) -> Result<(), Refusal> {
+        let decision = self.authorize(user, attributes);
+        if decision.allowed {
+            Ok(())
+        } else {
+            Err(message::forbidden(user, attributes, &decision.reason))
+        }
     }
 
     /// Every rule of the user in a namespace, cluster-wide ones included.

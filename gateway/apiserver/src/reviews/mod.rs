@@ -39,24 +39,30 @@ pub enum Review {
 }
 
 impl Review {
+    pub(crate) const ALL: [Review; 6] = [
+        Review::SelfSubject,
+        Review::SelfAccess,
+        Review::Access,
+        Review::LocalAccess,
+        Review::SelfRules,
+        Review::Token,
+    ];
+
     /// The review that a resource path names, if any.
     #[must_use]
     pub fn of(group: &str, version: &str, plural: &str) -> Option<Review> {
         if version != "v1" {
             return None;
         }
-        match (group, plural) {
-            (AUTHENTICATION, "selfsubjectreviews") => Some(Review::SelfSubject),
-            (AUTHENTICATION, "tokenreviews") => Some(Review::Token),
-            (AUTHORIZATION, "selfsubjectaccessreviews") => Some(Review::SelfAccess),
-            (AUTHORIZATION, "subjectaccessreviews") => Some(Review::Access),
-            (AUTHORIZATION, "localsubjectaccessreviews") => Some(Review::LocalAccess),
-            (AUTHORIZATION, "selfsubjectrulesreviews") => Some(Review::SelfRules),
-            _ => None,
-        }
+        let is_named = |review: &Review| review.group() == group && review.plural() == plural;
+        Review::ALL.into_iter().find(is_named)
     }
 
-    fn kind(self) -> &'static str {
+    pub(crate) fn plural(self) -> String {
+        self.kind().to_ascii_lowercase() + "s"
+    }
+
+    pub(crate) fn kind(self) -> &'static str {
         match self {
             Review::SelfSubject => "SelfSubjectReview",
             Review::SelfAccess => "SelfSubjectAccessReview",
@@ -67,7 +73,7 @@ impl Review {
         }
     }
 
-    fn group(self) -> &'static str {
+    pub(crate) fn group(self) -> &'static str {
         match self {
             Review::SelfSubject | Review::Token => AUTHENTICATION,
             _ => AUTHORIZATION,

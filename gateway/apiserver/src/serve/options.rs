@@ -167,11 +167,7 @@ fn parse_version(text: &str) -> Result<Option<Revision>, Refusal> {
 }
 
 fn unsupported_match(given: &str, supported: &str) -> Cause {
-    Cause {
-        reason: "FieldValueNotSupported",
-        message: format!("Unsupported value: \"{given}\": supported values: {supported}"),
-        field: "resourceVersionMatch".into(),
-    }
+    errors::unsupported_value("resourceVersionMatch", &format!("\"{given}\""), supported)
 }
 
 fn refuse(causes: &[Cause]) -> Result<(), Refusal> {

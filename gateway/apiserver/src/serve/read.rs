@@ -2,13 +2,13 @@
 //! tables and metadata-only lists are rendered in memory.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::iter;
 
 use bytes::Bytes;
+use futures_util::stream;
 use http::{Response, StatusCode};
 use http_body::Frame;
+use http_body_util::StreamBody;
 use serde_json::json;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::status::Refusal;
@@ -108,10 +108,9 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
     if list.records.is_empty() && list.head.is_none() && first.ends_with(b"\n") {
         return Body::from(first);
     }
-    Body::boxed(Streamed {
-        first: Some(first),
-        list,
-    })
+    let chunks = iter::once(first).chain(iter::from_fn(move || list.chunk()));
+    let frames = chunks.map(|chunk| Ok::<_, BodyError>(Frame::data(chunk)));
+    Body::boxed(StreamBody::new(stream::iter(frames)))
 }
 
 /// Encodes a list in chunks, directly from the stored values.
@@ -158,34 +157,5 @@ impl ListEncoder {
             (count, size) = (count + 1, with_record);
         }
         (count, size)
-    }
-}
-
-struct Streamed {
-    first: Option<Bytes>,
-    list: ListEncoder,
-}
-
-impl http_body::Body for Streamed {
-    type Data = Bytes;
-    type Error = Never;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Never>>> {
-        let this = self.get_mut();
-        let chunk = this.first.take().or_else(|| this.list.chunk());
-        Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
-    }
-}
-
-/// The error type of a body that cannot fail.
-#[derive(Debug)]
-pub(super) struct Never(Infallible);
-
-impl From<Never> for BodyError {
-    fn from(never: Never) -> Self {
-        match never.0 {}
     }
 }

@@ -12,7 +12,6 @@ use super::options;
 use super::patch::Patch;
 use super::{Call, read};
 use crate::errors::{self, Cause};
-use crate::keys;
 use crate::meta;
 use crate::protobuf::TypeMeta;
 use crate::storage::{DeleteOptions, Deleted, Object, Part, Stored, Target, WriteOptions};
@@ -111,23 +110,9 @@ pub(crate) async fn delete_collection(
     let listed = storage
         .list(call.kind, call.namespace(), &selectors, &list_options)
         .await?;
-    let prefix = keys::prefix(call.kind);
-    for record in &listed.records {
-        let Some((namespace, name)) = keys::parse(call.kind, &prefix, record.key()) else {
-            continue;
-        };
-        let target = Target {
-            kind: call.kind,
-            namespace,
-            name,
-        };
-        match storage.delete(target, &options).await {
-            Err(refusal) if refusal.code == StatusCode::NOT_FOUND => {}
-            other => {
-                other?;
-            }
-        }
-    }
+    storage
+        .delete_records(call.kind, &listed.records, &options)
+        .await?;
     let body = read::body(&call, &ResponseFormat::Plain, listed)?;
     Ok(format::json(StatusCode::OK, body))
 }
@@ -298,6 +283,7 @@ impl<'a> Call<'a> {
         }
         let object = Value::Object(object.clone());
         self.server
+            .authorizer()
             .check_escalation(&self.ctx.user, &self.kind.plural, &object)
     }
 }

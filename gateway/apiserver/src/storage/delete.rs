@@ -5,6 +5,8 @@
 
 use serde_json::json;
 use sluice_core::status::Refusal;
+use sluice_metastore::Record;
+use sluice_metastore::read::At;
 
 use super::update::{check_uid, has_finalizers};
 use super::{ATTEMPTS_MAX, Storage, Stored, Target, decoded, prepare};
@@ -13,7 +15,10 @@ use crate::json_path;
 use crate::keys;
 use crate::meta;
 use crate::object;
+use crate::resource::ResourceKind;
 
+/// Objects per read in [`Storage::delete_all`].
+const PAGE: usize = 500;
 /// Namespaces that cannot be deleted.
 const PROTECTED_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 
@@ -103,6 +108,54 @@ impl Storage {
             });
         }
         Err(errors::modified(kind, name))
+    }
+
+    /// Deletes a kind's objects in `namespace`, or in all namespaces if that is empty. Returns
+    /// whether all are gone.
+    pub(crate) async fn delete_all(
+        &self,
+        kind: &ResourceKind,
+        namespace: &str,
+    ) -> Result<bool, Refusal> {
+        let options = DeleteOptions::default();
+        let mut from = keys::range(&keys::prefix_in(kind, namespace));
+        let mut all_gone = true;
+        loop {
+            let range = self.range(from.clone(), At::Latest, Some(PAGE));
+            let page = self.store.read(&range).await;
+            let page = page.map_err(|e| errors::from_store(&e))?;
+            all_gone &= self.delete_records(kind, &page.records, &options).await?;
+            let Some(last) = page.records.last().filter(|_| page.more) else {
+                return Ok(all_gone);
+            };
+            from = keys::after(from, last.key());
+        }
+    }
+
+    /// Deletes the objects of `records` that still exist. Returns whether all are gone.
+    pub(crate) async fn delete_records(
+        &self,
+        kind: &ResourceKind,
+        records: &[Record],
+        options: &DeleteOptions,
+    ) -> Result<bool, Refusal> {
+        let prefix = keys::prefix(kind);
+        let mut all_gone = true;
+        for record in records {
+            let Some((namespace, name)) = keys::parse(kind, &prefix, record.key()) else {
+                continue;
+            };
+            let target = Target {
+                kind,
+                namespace,
+                name,
+            };
+            match self.delete(target, options).await {
+                Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => {}
+                deleted => all_gone &= deleted?.is_gone(),
+            }
+        }
+        Ok(all_gone)
     }
 
     fn mark_deleted(&self, is_namespace: bool, object: &mut super::Object) {

@@ -69,7 +69,7 @@ impl Default for ClockAndRandom {
 
 impl ClockAndRandom {
     /// The current time in RFC 3339, in whole seconds.
-    fn timestamp(&self) -> String {
+    pub(crate) fn timestamp(&self) -> String {
         let now = (self.now)();
         let whole = Timestamp::from_second(now.as_second()).unwrap_or(now);
         whole.to_string()
