@@ -82,6 +82,7 @@ impl Mean {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Client {
     pub(super) name: Arc<str>,
     pub(super) meter: Meter,
@@ -122,19 +123,13 @@ impl Client {
     pub(super) fn new(name: Arc<str>, second: u64) -> Self {
         Client {
             name,
-            meter: Meter::default(),
             mean: Mean {
                 next: second,
                 ..Mean::default()
             },
             first_seen: second,
-            earlier: None,
-            is_new: false,
             last_seen: second,
-            weight: 0.0,
-            is_active: false,
-            flag: None,
-            detail: None,
+            ..Client::default()
         }
     }
 

@@ -84,6 +84,7 @@ pub struct Counters {
 }
 
 /// All clients together.
+#[derive(Default)]
 pub(super) struct Total {
     pub(super) meter: Meter,
     pub(super) timeline: Timeline,
@@ -92,6 +93,7 @@ pub(super) struct Total {
     latency: Percentiles,
 }
 
+#[derive(Default)]
 pub(super) struct Engine {
     pub(super) settings: Settings,
     pub(super) clients: Vec<Client>,
@@ -109,32 +111,6 @@ pub(super) struct Engine {
     rows: usize,
     /// The score that earns details while they are scarce.
     bar: f64,
-}
-
-impl Default for Engine {
-    fn default() -> Self {
-        Engine {
-            settings: Settings::default(),
-            clients: Vec::new(),
-            index: HashMap::default(),
-            active: Vec::new(),
-            objects: Objects::default(),
-            total: Total {
-                meter: Meter::default(),
-                timeline: Timeline::new(History::new(0)),
-                latencies: Steps::default(),
-                days: DailyPeaks::default(),
-                latency: Percentiles::new(),
-            },
-            second: 0,
-            first_second: 0,
-            past: Vec::new(),
-            counters: Counters::default(),
-            detailed: 0,
-            rows: 0,
-            bar: 0.0,
-        }
-    }
 }
 
 /// Evictions free an eighth at once, so that a flood of new names does not cost a sort each.

@@ -76,7 +76,7 @@ pub(super) struct Hour {
     unflagged_peaks: Option<PeakCounts>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct History {
     pub(super) current: Hour,
     past: VecDeque<Hour>,
@@ -101,11 +101,8 @@ impl History {
                 number: now / HOUR,
                 ..Hour::default()
             },
-            past: VecDeque::new(),
-            week: Vec::new(),
-            recent_peaks: VecDeque::new(),
-            elevated_peaks: None,
             counted: now,
+            ..History::default()
         }
     }
 

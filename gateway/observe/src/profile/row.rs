@@ -85,13 +85,15 @@ impl<'a> RowKey<'a> {
 /// A histogram that is accurate to 10 % and grows with its largest value, to about 2 KiB.
 pub(super) struct Percentiles(Histogram<u32>);
 
+impl Default for Percentiles {
+    fn default() -> Self {
+        Percentiles(Histogram::new(1).expect("one digit is a valid precision"))
+    }
+}
+
 impl Percentiles {
     /// Five hours in microseconds, or 16 GiB.
     const MAX: u64 = 1 << 34;
-
-    pub(super) fn new() -> Self {
-        Percentiles(Histogram::new(1).expect("one digit is a valid precision"))
-    }
 
     pub(super) fn record(&mut self, value: u64) {
         // It resizes itself for any value up to the bound.
@@ -181,8 +183,8 @@ impl Row {
             sources: Sources::new(),
             last_shape: None,
             last_source: None,
-            latency: Percentiles::new(),
-            size: Percentiles::new(),
+            latency: Percentiles::default(),
+            size: Percentiles::default(),
             lists: ListCounts::default(),
             released_shapes: ShapesView::default(),
             period: Period::default(),

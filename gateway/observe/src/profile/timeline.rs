@@ -48,6 +48,7 @@ impl<T: Copy + Default> Steps<T> {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Timeline {
     steps: Steps<Step>,
     pub(super) history: History,

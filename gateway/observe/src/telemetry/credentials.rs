@@ -5,7 +5,7 @@ use std::sync::Arc;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::Meter;
 
-use super::gauges::{Reading, register_one};
+use super::gauges::{Reading, register_all};
 
 /// A metric of certificates or tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum CredentialMetric {
 pub type CredentialSource = Arc<dyn Fn(CredentialMetric) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register(meter: &Meter, source: CredentialSource) {
-    for (metric, name) in [
+    let metrics = [
         (
             CredentialMetric::CertificateExpiry,
             "sluice_certificate_expiration_timestamp_seconds",
@@ -53,12 +53,8 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
         (CredentialMetric::CheckErrors, "sluice_check_errors"),
         (CredentialMetric::MissingCas, "sluice_missing_cas"),
         (CredentialMetric::Unpublished, "sluice_service_unpublished"),
-    ] {
-        let source = Arc::clone(&source);
-        register_one(meter, name, name.ends_with("_total"), move || {
-            source(metric)
-        });
-    }
+    ];
+    register_all(meter, &metrics, &source);
     meter
         .f64_observable_counter("sluice_token_review_seconds_total")
         .with_callback(move |observer| {
