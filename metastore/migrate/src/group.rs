@@ -9,14 +9,15 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use sluice_metastore::Revision;
 use sluice_metastore::etcd::client::etcdserverpb::WatchResponse;
 use sluice_metastore::etcd::client::mvccpb::Event;
 use sluice_metastore::etcd::client::mvccpb::event::EventType;
 use sluice_metastore::events::Change;
-use sluice_metastore::{LeaseId, Record, Revision};
 
 use super::MigrateError;
 use super::error::shown;
+use super::exact::record;
 
 /// Events that are not a whole revision yet.
 #[derive(Debug, Default)]
@@ -82,7 +83,6 @@ fn put_changes(changes: &mut Vec<Change>, events: &[Event], at: i64) -> Result<(
         else {
             continue;
         };
-        let number = |field: i64| u64::try_from(field).unwrap_or(0);
         let is_delete = event.r#type() == EventType::Delete;
         if is_delete && born.get(&kv.key) == Some(&true) {
             continue;
@@ -90,17 +90,10 @@ fn put_changes(changes: &mut Vec<Change>, events: &[Event], at: i64) -> Result<(
         changes.push(if is_delete {
             Change::Delete {
                 key: kv.key.clone(),
-                revision: Revision::new(number(at)),
+                revision: Revision::new(u64::try_from(at).unwrap_or(0)),
             }
         } else {
-            Change::Put(Record::new(
-                &kv.key,
-                &kv.value,
-                Revision::new(number(kv.create_revision)),
-                Revision::new(number(at)),
-                number(kv.version),
-                LeaseId(kv.lease),
-            ))
+            Change::Put(record(kv))
         });
     }
     if changes.len() == before {
