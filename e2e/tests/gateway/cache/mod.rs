@@ -28,6 +28,7 @@ mod memory;
 mod objects;
 mod operations;
 mod outage;
+mod queued;
 mod quiet;
 mod recovery;
 mod relay;
