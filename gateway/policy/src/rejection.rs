@@ -15,13 +15,17 @@ use sluice_ratelimit::Rejection;
 const RETRY_AFTER_MAX: u32 = 60;
 
 pub(crate) fn too_many_requests(stage: Stage, message: String, rejection: &Rejection) -> Refusal {
+    retry_after(stage, message, whole_seconds(rejection.retry_after))
+}
+
+pub(crate) fn retry_after(stage: Stage, message: String, seconds: u32) -> Refusal {
     let mut refusal = Refusal::new(
         stage,
         StatusCode::TOO_MANY_REQUESTS,
         "TooManyRequests",
         message,
     );
-    refusal.retry_after = Some(whole_seconds(rejection.retry_after));
+    refusal.retry_after = Some(seconds);
     refusal
 }
 

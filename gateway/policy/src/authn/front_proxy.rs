@@ -88,20 +88,24 @@ impl FrontProxies {
             let Some(key) = key.filter(|key| !key.is_empty()) else {
                 continue;
             };
-            let key = unescape(key);
-            let value = text(value)?;
-            match extra.iter_mut().find(|(known, _)| *known == key) {
-                Some((_, values)) => values.push(value),
-                None => extra.push((key, vec![value])),
-            }
+            add_extra(&mut extra, key, vec![text(value)?]);
         }
         Ok(extra)
     }
 }
 
+/// Merges values by decoded key, because a key can be percent-encoded in several ways.
+pub(super) fn add_extra(extra: &mut Vec<(String, Vec<String>)>, key: &str, values: Vec<String>) {
+    let key = unescape(key);
+    match extra.iter_mut().find(|(known, _)| *known == key) {
+        Some((_, known)) => known.extend(values),
+        None => extra.push((key, values)),
+    }
+}
+
 /// Percent-decodes the key of an extra from its header name. As in an apiserver, one invalid escape
 /// leaves the whole key unchanged. So does a result that is not UTF-8.
-pub(super) fn unescape(key: &str) -> String {
+fn unescape(key: &str) -> String {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !key.split('%').skip(1).all(is_escape) {
         return key.to_owned();

@@ -142,25 +142,14 @@ impl Authenticator {
     /// Creates an authenticator.
     #[must_use]
     pub fn new(options: AuthenticatorOptions) -> Self {
-        let AuthenticatorOptions {
-            front_proxies,
-            authority,
-            local,
-            tokens,
-            impersonation,
-            rights,
-            anonymous,
-        } = options;
-        let (local, impersonation) = (local.map(Arc::new), impersonation.map(Arc::new));
-        let anonymous = anonymous.then(|| Arc::new(UserInfo::anonymous()));
         Authenticator {
-            front_proxies,
-            client_cas: authority.map(|it| Arc::new(ClientCas::new(it))),
-            local,
-            tokens,
-            impersonation,
-            rights,
-            anonymous,
+            front_proxies: options.front_proxies,
+            client_cas: options.authority.map(|ca| Arc::new(ClientCas::new(ca))),
+            local: options.local.map(Arc::new),
+            tokens: options.tokens,
+            impersonation: options.impersonation.map(Arc::new),
+            rights: options.rights,
+            anonymous: options.anonymous.then(|| Arc::new(UserInfo::anonymous())),
             reauthenticates: true,
             passed_impersonation: None,
         }
@@ -305,10 +294,8 @@ impl Authenticator {
         headers: &HeaderMap,
         unix_now: Duration,
     ) -> Result<Arc<UserInfo>, Refusal> {
-        Ok(self
-            .identify(source, connection, headers, unix_now)
-            .await?
-            .0)
+        let (user, _) = self.identify(source, connection, headers, unix_now).await?;
+        Ok(user)
     }
 
     /// Authenticates the caller, without regard to impersonation.
@@ -323,14 +310,9 @@ impl Authenticator {
         headers: &HeaderMap,
         unix_now: Duration,
     ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
-        self.identify_with(
-            source,
-            connection,
-            headers,
-            unix_now,
-            IdentifyOptions::default(),
-        )
-        .await
+        let options = IdentifyOptions::default();
+        self.identify_with(source, connection, headers, unix_now, options)
+            .await
     }
 
     /// [`Authenticator::identify`], for a request that is checked further elsewhere.
@@ -564,14 +546,8 @@ fn token_refusal(rejection: TokenRejection, reason: &str) -> Refusal {
 
 /// 429: the review was throttled, so its result is unknown.
 fn throttled(what: &str, seconds: u32) -> Refusal {
-    let mut refusal = Refusal::new(
-        Stage::Authn,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        format!("too many {what}; try again later"),
-    );
-    refusal.retry_after = Some(seconds);
-    refusal
+    let message = format!("too many {what}; try again later");
+    crate::rejection::retry_after(Stage::Authn, message, seconds)
 }
 
 /// 503: the reviewer or the issuer's keys are unavailable, so the token may still be valid.
@@ -582,12 +558,8 @@ fn unverifiable(reason: impl std::fmt::Display) -> Refusal {
 
 /// kube-apiserver's 401, with the reason appended.
 fn unauthorized(reason: impl std::fmt::Display) -> Refusal {
-    Refusal::new(
-        Stage::Authn,
-        StatusCode::UNAUTHORIZED,
-        "Unauthorized",
-        format!("Unauthorized: {reason}"),
-    )
+    let text = format!("Unauthorized: {reason}");
+    Refusal::new(Stage::Authn, StatusCode::UNAUTHORIZED, "Unauthorized", text)
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ pub(super) enum CertificateRejection {
     #[error("the client certificate is not trusted by this cluster: {0}")]
     Untrusted(rustls::Error),
     #[error("the client certificate cannot be read: {0}")]
-    Unreadable(String),
+    Unreadable(&'static str),
     #[error("the client certificate has no user name: its subject has no common name")]
     NoCommonName,
 }
@@ -252,20 +252,16 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, CertificateReje
             .map(|text| text.string()),
         _ => attribute.as_str().ok().map(str::to_owned),
     };
-    decoded.ok_or_else(|| CertificateRejection::Unreadable("its subject is not text".to_owned()))
+    decoded.ok_or(CertificateRejection::Unreadable("its subject is not text"))
 }
 
 /// Builds the user from a certificate's subject.
 fn read_subject(parsed: &X509Certificate<'_>) -> Result<UserInfo, CertificateRejection> {
     let subject = parsed.subject();
     // The last common name wins where there are several, as in Go.
-    let name = match subject.iter_common_name().last() {
-        Some(attribute) => text(attribute)?,
-        None => String::new(),
-    };
-    if name.is_empty() {
-        return Err(CertificateRejection::NoCommonName);
-    }
+    let name = subject.iter_common_name().last().map(text).transpose()?;
+    let name = name.filter(|name| !name.is_empty());
+    let name = name.ok_or(CertificateRejection::NoCommonName)?;
     let mut groups = subject
         .iter_organization()
         .map(text)
@@ -277,14 +273,12 @@ fn read_subject(parsed: &X509Certificate<'_>) -> Result<UserInfo, CertificateRej
     let uid = match (uids.next(), uids.next()) {
         (None, _) => String::new(),
         (Some(attribute), None) if attribute.as_slice().is_empty() => {
-            return Err(CertificateRejection::Unreadable(
-                "its UID is empty".to_owned(),
-            ));
+            return Err(CertificateRejection::Unreadable("its UID is empty"));
         }
         (Some(attribute), None) => text(attribute)?,
         (Some(_), Some(_)) => {
             return Err(CertificateRejection::Unreadable(
-                "its subject has several UIDs".to_owned(),
+                "its subject has several UIDs",
             ));
         }
     };

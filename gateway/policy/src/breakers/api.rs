@@ -39,27 +39,16 @@ pub struct BreakerRow {
 
 impl From<ManualBreaker> for BreakerRow {
     fn from(breaker: ManualBreaker) -> Self {
-        let ManualBreaker {
-            scope,
-            name,
-            phase,
-            admitting_percent,
-            reason,
-            by,
-            since_seconds,
-            remaining_seconds,
-            refused,
-        } = breaker;
         BreakerRow {
-            scope: scope.as_str().to_owned(),
-            name,
-            phase: phase.to_owned(),
-            admitting_percent,
-            reason,
-            by,
-            since_seconds,
-            remaining_seconds,
-            refused,
+            scope: breaker.scope.as_str().to_owned(),
+            name: breaker.name,
+            phase: breaker.phase.to_owned(),
+            admitting_percent: breaker.admitting_percent,
+            reason: breaker.reason,
+            by: breaker.by,
+            since_seconds: breaker.since_seconds,
+            remaining_seconds: breaker.remaining_seconds,
+            refused: breaker.refused,
         }
     }
 }

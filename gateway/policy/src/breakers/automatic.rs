@@ -44,19 +44,12 @@ impl AutomaticChange {
     pub const AUTHOR: &str = "system:sluice";
 
     fn log(&self) {
-        let AutomaticChange {
-            action,
-            client,
-            how,
-            reason,
-            outcome,
-        } = self;
-        let outcome = outcome.as_ref().map_err(ToString::to_string);
+        let outcome = self.outcome.as_ref().map_err(ToString::to_string);
         tracing::warn!(
-            action,
-            ?client,
-            how,
-            reason,
+            action = self.action,
+            client = ?self.client,
+            how = self.how,
+            reason = self.reason,
             ?outcome,
             "automatic client breaker"
         );

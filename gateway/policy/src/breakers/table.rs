@@ -34,10 +34,7 @@ const AGE_MAX: Duration = Duration::from_secs(20 * 365 * 24 * 60 * 60);
 /// When a trip's time runs out, the clients who waited do not all return at once.
 const POLICY: BreakerPolicy = BreakerPolicy {
     ramp: Ramp {
-        from: match Percent::new(20) {
-            Some(percent) => percent,
-            None => Percent::ALL,
-        },
+        from: Percent::new(20).expect("20 is a percentage"),
         over: Duration::from_secs(10),
     },
     ..BreakerPolicy::MANUAL

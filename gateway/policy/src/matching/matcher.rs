@@ -79,15 +79,8 @@ struct ResourceTerm {
     resource: Option<Box<str>>,
     /// `None` for all.
     group: Option<Box<str>>,
-    sub: SubTerm,
-}
-
-#[derive(Debug)]
-enum SubTerm {
-    /// With and without subresource.
-    All,
-    /// That subresource, or with `""` none.
-    Just(Box<str>),
+    /// `None` with and without subresource; `""` for no subresource.
+    sub: Option<Box<str>>,
 }
 
 impl ResourceTerm {
@@ -111,29 +104,19 @@ impl ResourceTerm {
         if is_part_glob || group.is_some_and(|group| group.contains('*')) {
             return Err("combines \"*\" with other text: list each resource");
         }
-        let resource = (resource != "*").then(|| resource.into());
+        let resource = (resource != "*").then(|| Box::<str>::from(resource));
         Ok(ResourceTerm {
-            sub: match sub {
-                Some(sub) => SubTerm::Just(sub.into()),
-                None if resource.is_none() => SubTerm::All,
-                None => SubTerm::Just("".into()),
-            },
+            sub: sub.or(resource.is_some().then_some("")).map(Box::from),
             resource,
             group: group.map(Box::from),
         })
     }
 
     fn admits(&self, subject: &Subject<'_>) -> bool {
-        let is_sub = match &self.sub {
-            SubTerm::All => true,
-            SubTerm::Just(sub) => **sub == *subject.subresource,
-        };
-        is_sub
-            && self
-                .resource
-                .as_deref()
-                .is_none_or(|it| it == subject.resource)
-            && self.group.as_deref().is_none_or(|it| it == subject.group)
+        let allows = |term: Option<&str>, value: &str| term.is_none_or(|term| term == value);
+        allows(self.sub.as_deref(), subject.subresource)
+            && allows(self.resource.as_deref(), subject.resource)
+            && allows(self.group.as_deref(), subject.group)
     }
 }
 
@@ -149,16 +132,11 @@ impl ResourceTerms {
         let mut terms = ResourceTerms::default();
         for (place, entry) in entries.iter().enumerate() {
             let fault = |fault: &str| (place, format!("\"{entry}\" {fault}"));
+            let parse = |text: &str| ResourceTerm::parse(text).map_err(fault);
             match excluding(entry) {
                 Some("*") => return Err(fault("excludes everything: remove it")),
-                Some(excluded) => {
-                    terms
-                        .excluded
-                        .push(ResourceTerm::parse(excluded).map_err(fault)?);
-                }
-                None => terms
-                    .wanted
-                    .push(ResourceTerm::parse(entry).map_err(fault)?),
+                Some(excluded) => terms.excluded.push(parse(excluded)?),
+                None => terms.wanted.push(parse(entry)?),
             }
         }
         Ok(terms)

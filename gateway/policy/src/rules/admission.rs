@@ -28,7 +28,7 @@ pub struct Admission {
     decided_by: Option<Arc<RuleState>>,
     subset: Option<Arc<str>>,
     would_refuse: Vec<Arc<RuleState>>,
-    is_exempt: bool,
+    pub(super) is_exempt: bool,
 }
 
 impl Admission {
@@ -125,10 +125,6 @@ impl Admission {
         if self.subset.is_none() {
             self.subset = subset.map(Arc::clone);
         }
-    }
-
-    pub(super) fn exempt(&mut self, is_exempt: bool) {
-        self.is_exempt = is_exempt;
     }
 }
 

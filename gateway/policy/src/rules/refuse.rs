@@ -5,7 +5,7 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::{Reason, Rejection};
 
 use super::spec::Refuse;
-use crate::rejection::too_many_requests;
+use crate::rejection::{retry_after, too_many_requests};
 
 /// Refused by a rule's limit; `limit` describes it.
 pub(super) fn by_limit(rule: &str, limit: &str, rejection: &Rejection) -> Refusal {
@@ -28,27 +28,18 @@ pub(super) fn always(rule: &str, refuse: Refuse, advice: Option<&str>, noise: u6
         Refuse::Busy => {
             let advice = advice.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!("rule {rule} temporarily rejects this request{advice}");
-            let mut refusal = Refusal::new(
-                Stage::Breaker,
-                StatusCode::TOO_MANY_REQUESTS,
-                "TooManyRequests",
-                message,
-            );
             let spread = u32::try_from(noise % u64::from(ALWAYS_WAIT_SECONDS)).unwrap_or(0);
-            refusal.retry_after = Some(ALWAYS_WAIT_SECONDS + spread);
-            refusal
+            retry_after(Stage::Breaker, message, ALWAYS_WAIT_SECONDS + spread)
         }
-        Refuse::Forbidden => Refusal::new(
-            Stage::Limit,
-            StatusCode::FORBIDDEN,
-            "Forbidden",
-            match advice {
+        Refuse::Forbidden => {
+            let message = match advice {
                 Some(advice) => format!("rule {rule} forbids this request: {advice}"),
                 None => {
                     format!("rule {rule} forbids this request; contact the gateway's administrator")
                 }
-            },
-        ),
+            };
+            Refusal::new(Stage::Limit, StatusCode::FORBIDDEN, "Forbidden", message)
+        }
     };
     refusal.rule = Some(rule.to_owned());
     refusal

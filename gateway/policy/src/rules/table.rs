@@ -144,12 +144,9 @@ impl Limit<RateSpec, Bucket> {
     }
 
     fn take(&self, live: &LiveState, input: &RuleInput<'_>) -> Result<Token, Rejection> {
-        let RateSpec {
-            quota,
-            is_global,
-            key: fields,
-        } = &self.spec;
-        if *is_global {
+        let quota = &self.spec.quota;
+        let fields = &self.spec.key;
+        if self.spec.is_global {
             let name = global::name(&key(self.id, fields, self.client_key, input));
             live.global.check(name, quota, input.at, input.noise)?;
             return Ok(Token::Global(name));
@@ -173,10 +170,7 @@ impl Entry {
     /// Whether a rule lets it in without a limit.
     #[must_use]
     pub fn is_exempt(&self) -> bool {
-        match self {
-            Entry::Admitted(admission) => admission.is_exempt(),
-            Entry::Waiting(_) => false,
-        }
+        matches!(self, Entry::Admitted(admission) if admission.is_exempt())
     }
 }
 

@@ -53,14 +53,6 @@ struct DecisionKey {
     attributes: Attributes,
 }
 
-/// One mode, as it is tried for a request.
-#[derive(Clone, Copy)]
-struct Attempt {
-    mode: Mode,
-    /// Only a denial in the last mode denies the request, and counts against the caller.
-    is_last: bool,
-}
-
 /// Authorizes impersonation with the cluster's own authorizer.
 pub struct Impersonation {
     reviewer: Arc<dyn Reviewer>,
@@ -124,11 +116,8 @@ impl Impersonation {
         info: &RequestInfo,
     ) -> Result<(UserInfo, bool), Refusal> {
         let Some(Constrained { last_modes, .. }) = &self.constrained else {
-            let attempt = Attempt {
-                mode: Mode::Classic,
-                is_last: true,
-            };
-            self.check_mode(attempt, caller, &target, info).await?;
+            self.check_mode(Mode::Classic, true, caller, &target, info)
+                .await?;
             return Ok((target.into_user(false), false));
         };
         let applicable = Mode::applicable(caller, &target);
@@ -139,8 +128,7 @@ impl Impersonation {
         let mut refusals = Vec::new();
         for &mode in &modes {
             let is_last = modes.last() == Some(&mode);
-            let attempt = Attempt { mode, is_last };
-            if let Err(refusal) = self.check_mode(attempt, caller, &target, info).await {
+            if let Err(refusal) = self.check_mode(mode, is_last, caller, &target, info).await {
                 refusals.push(refusal);
                 continue;
             }
@@ -157,10 +145,12 @@ impl Impersonation {
         Err(refusal.expect("the classic mode fits every target"))
     }
 
-    /// Checks every permission that one mode requires.
+    /// Checks every permission that one mode requires. Only a denial in the last mode denies the
+    /// request, and counts against the caller.
     async fn check_mode(
         self: &Arc<Self>,
-        Attempt { mode, is_last }: Attempt,
+        mode: Mode,
+        is_last: bool,
         caller: &Arc<UserInfo>,
         target: &RequestedIdentity,
         info: &RequestInfo,
@@ -194,22 +184,17 @@ impl Impersonation {
             caller: Arc::clone(caller),
             attributes,
         };
-        let allowed = self
-            .decision(&key, is_last)
-            .await
-            .map_err(|error| match error {
-                ReviewError::Throttled(seconds) => {
-                    super::throttled("denied or pending impersonation checks", seconds)
-                }
-                ReviewError::Unavailable(outage) => {
-                    let text = format!("impersonation could not be authorized: {outage}");
-                    Refusal::unavailable(Stage::Authn, text)
-                }
-            })?;
-        if allowed {
-            Ok(())
-        } else {
-            Err(key.attributes.forbidden(&caller.name))
+        match self.decision(&key, is_last).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(key.attributes.forbidden(&caller.name)),
+            Err(ReviewError::Throttled(seconds)) => {
+                let what = "denied or pending impersonation checks";
+                Err(super::throttled(what, seconds))
+            }
+            Err(ReviewError::Unavailable(outage)) => {
+                let text = format!("impersonation could not be authorized: {outage}");
+                Err(Refusal::unavailable(Stage::Authn, text))
+            }
         }
     }
 
@@ -223,13 +208,9 @@ impl Impersonation {
             return Ok(allowed);
         }
         self.denials.check(Source::User(&key.caller.name))?;
+        let review = Arc::clone(self).send_review(key.clone(), is_last);
         self.single_flight
-            .run(
-                key.clone(),
-                &key.caller.name,
-                None,
-                Arc::clone(self).send_review(key.clone(), is_last),
-            )
+            .run(key.clone(), &key.caller.name, None, review)
             .await
     }
 

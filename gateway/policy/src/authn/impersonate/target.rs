@@ -7,10 +7,10 @@ use sluice_core::identity::{UserInfo, add_implied_groups};
 use sluice_core::net::dns_names::is_subdomain;
 use sluice_core::status::{Refusal, Stage};
 
-use crate::authn::front_proxy::unescape;
+use crate::authn::front_proxy::add_extra;
 
 /// The identity that a request wants to impersonate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::authn) struct RequestedIdentity {
     pub(super) name: String,
     pub(super) uid: String,
@@ -35,21 +35,16 @@ impl RequestedIdentity {
     /// The effective user. Only constrained impersonation adds a node to `system:nodes`.
     pub(in crate::authn) fn into_user(self, is_constrained: bool) -> UserInfo {
         let is_node = is_constrained && self.node().is_some();
-        let RequestedIdentity {
-            name,
-            uid,
-            mut groups,
-            extra,
-        } = self;
+        let mut groups = self.groups;
         if is_node && groups.is_empty() {
             groups.push("system:nodes".to_owned());
         }
-        add_implied_groups(&name, &mut groups);
+        add_implied_groups(&self.name, &mut groups);
         UserInfo {
-            name,
-            uid,
+            name: self.name,
+            uid: self.uid,
             groups,
-            extra,
+            extra: self.extra,
         }
     }
 }
@@ -60,12 +55,7 @@ impl RequestedIdentity {
 /// 400 if a header is unknown, ambiguous or not UTF-8, or if there is a group, UID or extra without
 /// a user.
 pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<RequestedIdentity>, Refusal> {
-    let mut target = RequestedIdentity {
-        name: String::new(),
-        uid: String::new(),
-        groups: Vec::new(),
-        extra: Vec::new(),
-    };
+    let mut target = RequestedIdentity::default();
     let mut needs_user = false;
     for header in headers.keys() {
         let Some(field) = header.as_str().strip_prefix("impersonate-") else {
@@ -105,7 +95,7 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<RequestedIden
             _ => {
                 let key = field.strip_prefix("extra-").filter(|key| !key.is_empty());
                 let key = key.ok_or_else(|| invalid("is not a known impersonation header"))?;
-                add_extra(&mut target.extra, unescape(key), values);
+                add_extra(&mut target.extra, key, values);
             }
         }
     }
@@ -118,12 +108,4 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<RequestedIden
         return Err(Refusal::bad_request(Stage::Authn, text));
     }
     Ok(None)
-}
-
-/// Merges values by decoded key, because a key can be percent-encoded in several ways.
-fn add_extra(extra: &mut Vec<(String, Vec<String>)>, key: String, mut values: Vec<String>) {
-    match extra.iter_mut().find(|(known, _)| *known == key) {
-        Some((_, known)) => known.append(&mut values),
-        None => extra.push((key, values)),
-    }
 }

@@ -54,9 +54,8 @@ pub(super) fn valid_until(
     unix_now: Duration,
     leeway: Duration,
 ) -> Result<Duration, ClaimsError> {
-    let Some(expires) = expiry(claims) else {
-        return Err(ClaimsError::NoExpiry);
-    };
+    let expires = claims.get("exp").and_then(timestamp);
+    let expires = expires.ok_or(ClaimsError::NoExpiry)?;
     let until = expires.saturating_add(leeway);
     if until <= unix_now {
         return Err(ClaimsError::Expired);
@@ -69,11 +68,6 @@ pub(super) fn valid_until(
         },
     }
     Ok(until)
-}
-
-/// The `exp` claim.
-fn expiry(claims: &Claims) -> Option<Duration> {
-    claims.get("exp").and_then(timestamp)
 }
 
 /// Whether the `aud` claim contains one of `audiences`.

@@ -209,19 +209,15 @@ impl KeyRing {
             // Reuse the result of a fetch that ran while this call waited for the lock.
             let is_newer = |loaded: &LoadedKeys| Some(loaded.generation) != seen;
             let is_after_request = last_attempt.started >= requested;
+            let is_recent = now.duration_since(last_attempt.started) < REFETCH_MIN;
             match (&last_attempt.outcome, current) {
                 (Ok(()), Some(current)) if is_after_request || is_newer(&current) => {
                     return Fetched::Fresh(current);
                 }
-                (Err(outage), _)
-                    if is_after_request
-                        || now.duration_since(last_attempt.started) < REFETCH_MIN =>
-                {
+                (Err(outage), _) if is_after_request || is_recent => {
                     return Fetched::Failed(outage.clone());
                 }
-                _ if now.duration_since(last_attempt.started) < REFETCH_MIN => {
-                    return Fetched::TooSoon;
-                }
+                _ if is_recent => return Fetched::TooSoon,
                 _ => {}
             }
         }

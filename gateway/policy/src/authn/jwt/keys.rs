@@ -229,10 +229,8 @@ fn spki_key(der: &[u8]) -> Option<Key> {
 }
 
 fn rsa_key(modulus: &[u8], exponent: &[u8]) -> Option<Key> {
-    let (modulus, exponent) = (
-        without_leading_zeros(modulus),
-        without_leading_zeros(exponent),
-    );
+    let modulus = without_leading_zeros(modulus);
+    let exponent = without_leading_zeros(exponent);
     let algorithms = AlgorithmFamily::Rsa.algorithms().iter().copied();
     (modulus.len() * 8 >= RSA_BITS_MIN && !exponent.is_empty()).then(|| Key {
         id: None,

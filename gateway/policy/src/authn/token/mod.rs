@@ -344,11 +344,9 @@ impl TokenReviews {
             return Ok(Err(TokenRejection::Invalid));
         }
         self.failure_limit.check(source)?;
-        let (this, token, unix_now) = (
-            Arc::clone(self),
-            presented.token.to_owned(),
-            presented.unix_now,
-        );
+        let this = Arc::clone(self);
+        let token = presented.token.to_owned();
+        let unix_now = presented.unix_now;
         let reviewing = async move {
             // Another review may have finished during the wait for a permit.
             if let Some(result) = this.cached(digest, Purpose::Decision).await {
@@ -366,13 +364,9 @@ impl TokenReviews {
             Ok(result)
         };
         let client = host(presented.source).to_string();
+        let key = (digest, Purpose::Decision);
         self.unknown
-            .run(
-                (digest, Purpose::Decision),
-                &client,
-                None,
-                Box::pin(reviewing),
-            )
+            .run(key, &client, None, Box::pin(reviewing))
             .await
     }
 

@@ -38,12 +38,7 @@ impl TokenReviews {
         signed: Option<Arc<UserInfo>>,
         wait: ReviewWait,
     ) -> Result<ReviewResult, ReviewError> {
-        let PresentedToken {
-            token,
-            digest,
-            unix_now,
-            ..
-        } = presented;
+        let PresentedToken { token, digest, .. } = presented;
         let (key, last) = ((digest, Purpose::Request), self.accepted.get(&digest).await);
         let is_fresh = last.as_ref().is_some_and(|last| last.is_fresh());
         let expiry = last.as_ref().and_then(|last| last.expiry);
@@ -60,9 +55,9 @@ impl TokenReviews {
         if is_fresh {
             return Ok(Ok(user));
         }
-        let review = self.renewal(token, key, unix_now);
+        let review = self.renewal(token, key, presented.unix_now);
         // An apiserver closes the shared connection on which it gets an invalid token.
-        if rejection.is_some() || expiry.is_some_and(|end| end <= unix_now) {
+        if rejection.is_some() || expiry.is_some_and(|end| end <= presented.unix_now) {
             let result = self
                 .known
                 .run(key, &user.name, Some(REVIEW_WAIT), review)
@@ -81,12 +76,8 @@ impl TokenReviews {
         presented: PresentedToken<'_>,
         wait: ReviewWait,
     ) -> Result<ReviewResult, ReviewError> {
-        let PresentedToken {
-            token,
-            digest,
-            unix_now,
-            ..
-        } = presented;
+        let PresentedToken { token, digest, .. } = presented;
+        let unix_now = presented.unix_now;
         let (this, token, purpose) = (Arc::clone(self), token.to_owned(), Purpose::Request);
         let review = Box::pin(async move {
             match this.cached(digest, purpose).await {

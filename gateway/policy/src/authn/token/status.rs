@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use sluice_core::identity::{UserInfo, add_authenticated_group};
+use sluice_kube::fields::{strings, text};
 
 /// What Go and etcd report when a webhook or the store has failed. Text is matched because
 /// `status.error` has no code, and is also set for ordinary invalid tokens.
@@ -28,31 +29,18 @@ pub(super) fn outage_symptom(status: &Value) -> Option<&'static str> {
 
 /// Parses `status.user` or `status.userInfo`. Missing fields are left empty.
 pub(super) fn user(user: &Value) -> UserInfo {
-    let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
-    let texts = |value: Option<&Value>| -> Vec<String> {
-        let list = value
-            .and_then(Value::as_array)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        list.iter()
-            .filter_map(|v| v.as_str().map(str::to_owned))
-            .collect()
-    };
-    let mut groups = texts(user.get("groups"));
-    let name = text(user.get("username"));
+    let owned = |list: Vec<&str>| -> Vec<String> { list.into_iter().map(str::to_owned).collect() };
+    let mut groups = owned(strings(user, "/groups"));
+    let name = text(user, "/username").to_owned();
     add_authenticated_group(&name, &mut groups);
-    let extra = user
-        .get("extra")
-        .and_then(Value::as_object)
-        .map(|map| {
-            map.iter()
-                .map(|(k, v)| (k.clone(), texts(Some(v))))
-                .collect()
-        })
-        .unwrap_or_default();
+    let fields = user.get("extra").and_then(Value::as_object);
+    let mut extra = Vec::new();
+    for (key, values) in fields.into_iter().flatten() {
+        extra.push((key.clone(), owned(strings(values, ""))));
+    }
     UserInfo {
         name,
-        uid: text(user.get("uid")),
+        uid: text(user, "/uid").to_owned(),
         groups,
         extra,
     }

@@ -110,7 +110,7 @@ impl<'a> Entering<'a> {
             }
             is_exempt &= rule.continues || rule.is_exempt();
         }
-        self.admission.exempt(is_exempt && walk.is_decided());
+        self.admission.is_exempt = is_exempt && walk.is_decided();
         Ok(())
     }
 

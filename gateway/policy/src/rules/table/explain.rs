@@ -210,10 +210,8 @@ impl Volume {
 
 impl Limit<RateSpec, Bucket> {
     fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> RateState {
-        let (quota, key) = (
-            &self.spec.quota,
-            key(self.id, &self.spec.key, self.client_key, input),
-        );
+        let quota = &self.spec.quota;
+        let key = key(self.id, &self.spec.key, self.client_key, input);
         let burst = quota.burst().get();
         let tokens = if self.spec.is_global {
             live.global.available(global::name(&key), quota, input.at)
