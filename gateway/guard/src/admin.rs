@@ -213,12 +213,8 @@ pub async fn grant(
             }
         };
         granted.map_err(|why| {
-            Refusal::new(
-                Stage::Admin,
-                StatusCode::CONFLICT,
-                "Conflict",
-                why.to_string(),
-            )
+            let message = why.to_string();
+            Refusal::new(Stage::Admin, StatusCode::CONFLICT, "Conflict", message)
         })?;
         Ok(save(&guards, format!("override granted for {object}: {how}")).await)
     };
@@ -323,10 +319,8 @@ async fn reset_limit(
 /// A pod that cannot be read in time is named.
 async fn remaining(guards: &ClusterGuards, pods: Vec<Abandoned>) -> Vec<String> {
     let share = Share::default();
-    let (reader, deadline) = (
-        guards.reader(None, &share),
-        Instant::now() + POD_READS_TIMEOUT,
-    );
+    let reader = guards.reader(None, &share);
+    let deadline = Instant::now() + POD_READS_TIMEOUT;
     let mut names = Vec::new();
     for pod in pods {
         let path = Resource::core("pods")

@@ -128,10 +128,8 @@ impl Reader for LiveReader<'_> {
             collection = collection.metadata();
         }
         let mut pages = Pages::new(collection).starting_at(token);
-        let (read, limit) = (
-            Read::new(*self),
-            list.limit.try_into().unwrap_or(usize::MAX),
-        );
+        let read = Read::new(*self);
+        let limit = list.limit.try_into().unwrap_or(usize::MAX);
         let result = pages.next(read.client(), limit).await;
         let Some(Some(page)) = read.finish(list.path.clone(), result)? else {
             return Ok(Page::default());

@@ -137,10 +137,7 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
 }
 
 fn user(request: &Value) -> UserInfo {
-    let groups = request
-        .pointer("/userInfo/groups")
-        .and_then(Value::as_array);
-    let groups = groups.into_iter().flatten().filter_map(Value::as_str);
+    let groups = sluice_kube::fields::strings(request, "/userInfo/groups").into_iter();
     UserInfo {
         name: text(request, "/userInfo/username").to_owned(),
         uid: text(request, "/userInfo/uid").to_owned(),

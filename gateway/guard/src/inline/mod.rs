@@ -87,11 +87,7 @@ pub fn operation<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> Option<Operat
         ) if !info.name().is_empty() => Action::Update,
         _ => return None,
     };
-    let resource = Resource {
-        group: info.group(),
-        version: info.version(),
-        plural: info.resource(),
-    };
+    let resource = Resource::new(info.group(), info.version(), info.resource());
     let is_namespace = resource.is("", "namespaces");
     info.is_resource().then(|| Operation {
         action,

@@ -209,11 +209,7 @@ async fn in_namespace(
     for batch in resources.chunks(READS_MAX) {
         let mut searches = Vec::new();
         for found in batch {
-            let resource = Resource {
-                group: &found.group,
-                version: &found.version,
-                plural: &found.plural,
-            };
+            let resource = Resource::new(&found.group, &found.version, &found.plural);
             searches.push(protected_in(scope, resource, namespace, reader));
         }
         if let Some(found) = try_join_all(searches).await?.into_iter().flatten().next() {

@@ -39,12 +39,16 @@ pub struct Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
-    pub(crate) const fn core(plural: &'a str) -> Self {
+    pub(crate) const fn new(group: &'a str, version: &'a str, plural: &'a str) -> Self {
         Resource {
-            group: "",
-            version: "v1",
+            group,
+            version,
             plural,
         }
+    }
+
+    pub(crate) const fn core(plural: &'a str) -> Self {
+        Resource::new("", "v1", plural)
     }
 
     /// Whether it is this resource, in any version.

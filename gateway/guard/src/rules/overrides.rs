@@ -192,17 +192,14 @@ impl Overrides {
     }
 
     pub(super) fn deletes_namespace(&self, name: &str, now: u64) -> bool {
-        self.0.iter().any(
-            |Entry {
-                 grant, used_for, ..
-             }| {
-                used_for.is_empty()
-                    && grant.expires_ms > now
-                    && grant.action == Action::Delete
-                    && grant.resource == "namespaces"
-                    && grant.name == name
-            },
-        )
+        self.0.iter().any(|entry| {
+            let grant = &entry.grant;
+            entry.used_for.is_empty()
+                && grant.expires_ms > now
+                && grant.action == Action::Delete
+                && grant.resource == "namespaces"
+                && grant.name == name
+        })
     }
 
     pub(super) fn list(&self, now: u64) -> Vec<(Override, bool)> {

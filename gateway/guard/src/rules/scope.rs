@@ -177,13 +177,8 @@ impl Scope {
     /// Whether the operation deletes a container that can hold objects of this scope. The match
     /// selects those objects, so it need not include the container.
     pub(super) fn covers_contents(&self, op: &Operation<'_>) -> bool {
-        let has_custom_resource = |(plural, group)| {
-            self.has_resource(Resource {
-                group,
-                version: "",
-                plural,
-            })
-        };
+        let has_custom_resource =
+            |(plural, group)| self.has_resource(Resource::new(group, "", plural));
         let can_hold = match Container::of(op.resource) {
             None => false,
             Some(Container::Claim) => self.has_volumes(),
@@ -204,11 +199,7 @@ impl Scope {
 
     /// Whether any resource of an API group can be in the scope.
     pub(super) fn has_group(&self, group: &str) -> bool {
-        let whole_group = Resource {
-            group,
-            version: "",
-            plural: "",
-        };
+        let whole_group = Resource::new(group, "", "");
         let is_in_group = |it: &ResourceTerm| it.group.as_ref().is_none_or(|it| it == group);
         self.resources.iter().any(is_in_group) && !self.excludes(whole_group)
     }

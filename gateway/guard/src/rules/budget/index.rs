@@ -154,12 +154,7 @@ fn requirements(selector: &Value) -> (String, Vec<Vec<String>>) {
     let mut choices: Vec<Vec<String>> = parts.iter().map(|it| vec![it.clone()]).collect();
     for expression in items(selector, "/matchExpressions") {
         let key = text(expression, "/key");
-        let mut values: Vec<&str> = Vec::new();
-        values.extend(
-            items(expression, "/values")
-                .iter()
-                .filter_map(Value::as_str),
-        );
+        let mut values = sluice_kube::fields::strings(expression, "/values");
         values.sort_unstable();
         values.dedup();
         parts.push(match text(expression, "/operator") {

@@ -26,11 +26,7 @@ use index::Budget;
 pub(super) use exempt::TAINT_CONTROLLERS;
 pub(super) use index::BudgetIndex;
 
-const BUDGETS: Resource<'static> = Resource {
-    group: "policy",
-    version: "v1",
-    plural: "poddisruptionbudgets",
-};
+const BUDGETS: Resource<'static> = Resource::new("policy", "v1", "poddisruptionbudgets");
 
 /// How long a reservation lasts. The disruption controller waits two minutes for an eviction to
 /// show; a longer time only costs live counts, and covers a controller that is down.
