@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
 use sluice_config::LOCAL_CLUSTER;
+use sluice_kube::fields::items;
 
 use super::admin_client::AdminClientError;
 use super::audit_files::warn;
@@ -12,11 +12,8 @@ use super::fleet::Fleet;
 /// The upstream clusters of a running gateway, or else its embedded API server.
 pub async fn of_gateway(admin: &Fleet) -> Result<BTreeSet<String>, AdminClientError> {
     let endpoints = admin.read("/admin/v1/endpoints").await?;
-    let items = endpoints.get("items").and_then(Value::as_array);
-    let names = items
-        .into_iter()
-        .flatten()
-        .filter_map(|it| it.get("cluster")?.as_str());
+    let rows = items(&endpoints, "/items").iter();
+    let names = rows.filter_map(|it| it.get("cluster")?.as_str());
     let mut names: BTreeSet<_> = names.map(str::to_owned).collect();
     if names.is_empty() {
         names.insert(LOCAL_CLUSTER.to_owned());

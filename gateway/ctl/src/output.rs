@@ -132,10 +132,8 @@ pub fn elide(text: &str, width: usize) -> String {
         return text.to_owned();
     }
     let kept = width.saturating_sub(3);
-    let (head, tail) = (
-        text.chars().take(kept / 2),
-        text.chars().skip(length - kept.div_ceil(2)),
-    );
+    let head = text.chars().take(kept / 2);
+    let tail = text.chars().skip(length - kept.div_ceil(2));
     head.chain("...".chars()).chain(tail).collect()
 }
 

@@ -1,13 +1,14 @@
 //! Progress of a long command, on standard error: a bar on a terminal, otherwise a line every few
 //! seconds.
 
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_migrate::Report;
+
+use crate::output::note;
 
 /// The interval between progress lines when there is no terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,8 +37,8 @@ impl Progress {
 impl Report for Progress {
     fn say(&self, text: &str) {
         match self.phase.lock().as_ref() {
-            Some(phase) => phase.bar.suspend(|| print(text)),
-            None => print(text),
+            Some(phase) => phase.bar.suspend(|| note(text)),
+            None => note(text),
         }
     }
 
@@ -55,7 +56,7 @@ impl Report for Progress {
         // indicatif draws nothing into a file or a pipe.
         if phase.bar.is_hidden() && clock::since(phase.logged) >= LOG_INTERVAL {
             phase.logged = clock::now();
-            print(&phase.summary());
+            note(phase.summary());
         }
     }
 
@@ -63,7 +64,7 @@ impl Report for Progress {
         if let Some(phase) = self.phase.lock().take() {
             let summary = phase.summary();
             phase.bar.finish_and_clear();
-            print(&summary);
+            note(summary);
         }
     }
 }
@@ -116,11 +117,6 @@ impl Phase {
             seconds => format!("{line}, {seconds} s"),
         }
     }
-}
-
-/// A closed terminal must not stop the command.
-fn print(line: &str) {
-    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 #[cfg(test)]

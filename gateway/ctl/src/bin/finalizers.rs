@@ -31,10 +31,6 @@ fn operator_finalizers(object: &Value) -> Vec<&str> {
     finalizers
 }
 
-fn definition(entry: &Entry) -> String {
-    format!("{}.{}", entry.record.resource, entry.key.group)
-}
-
 /// Checks all entries, because an operator also finalizes those that `--only` leaves out.
 pub(super) async fn find_pending(
     session: &Session<'_>,
@@ -59,8 +55,9 @@ pub(super) async fn find_pending(
         .map(|entry| async move { (entry, session.get(entry.path()).await) });
     let (mut reads, mut pending) = (reads.buffer_unordered(CONCURRENCY), BTreeMap::new());
     while let Some((entry, live)) = reads.next().await {
+        let definition = format!("{}.{}", entry.record.resource, entry.key.group);
         let loses_container =
-            containers.contains(&&entry.key.namespace) || containers.contains(&&definition(entry));
+            containers.contains(&&entry.key.namespace) || containers.contains(&&definition);
         let failure = match live {
             Ok(Some(live)) if is_terminating(&live) || loses_container => {
                 removal_command(&entry.key, &entry.record.resource, &live).map(Failure::Finalizing)

@@ -130,12 +130,8 @@ async fn preview(session: &Session<'_>, plan: &Plan) -> Report {
         is_dry_run: true,
         ..Report::default()
     };
-    announce(
-        session,
-        plan,
-        &report,
-        &format!("Plan for {}:", session.server()),
-    );
+    let title = format!("Plan for {}:", session.server());
+    announce(session, plan, &report, &title);
     controllers::announce(session, plan);
     let total = plan.steps().count() as u64;
     session.progress.begin("checking", "objects", Some(total));

@@ -22,10 +22,8 @@ const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 fn claim_of(volume: &Value) -> Key {
     let field = |pointer| text(volume, pointer);
-    let (namespace, name) = (
-        field("/spec/claimRef/namespace"),
-        field("/spec/claimRef/name"),
-    );
+    let namespace = field("/spec/claimRef/namespace");
+    let name = field("/spec/claimRef/name");
     Key::new(CLAIM.0, CLAIM.1, namespace, name)
 }
 

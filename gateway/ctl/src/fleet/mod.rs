@@ -168,10 +168,8 @@ pub fn origin(response: &Value, row: &Value) -> Option<String> {
 
 /// Such as ` (on 1 of 2: NAME)`; empty unless only some replicas have a merged row.
 pub fn partial_origin(response: &Value, row: &Value) -> String {
-    let (some, all) = (
-        merge::list(row, "replicas").len(),
-        merge::list(response, "replicas").len(),
-    );
+    let some = merge::list(row, "replicas").len();
+    let all = merge::list(response, "replicas").len();
     let names = origin(response, row).filter(|_| some < all);
     names.map_or_else(String::new, |names| {
         format!(" (on {some} of {all}: {names})")
