@@ -22,10 +22,8 @@ pub(super) async fn save(job: &Job<'_>, owners: &Owners) -> Result<(), SaveError
     let found = search::run(job, owners).await;
     if let Some(cause) = &found.failure {
         // No denial, or one API that is down would stop the deletion of every custom resource.
-        let (target, error) = (
-            &job.deletion.target,
-            SaveError::Search(Box::new(cause.clone())),
-        );
+        let target = &job.deletion.target;
+        let error = SaveError::Search(Box::new(cause.clone()));
         if !matches!(cause, SaveError::Skipped) {
             job.bin
                 .record_failure(&job.deletion.user.name, &target.path().to_string(), &error);
