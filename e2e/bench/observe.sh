@@ -4,23 +4,6 @@
 # One gateway runs at a time, so each pays for its own feeds. Nothing is pinned.
 # shellcheck shell=bash
 
-# observe_rules DIR APISERVER_URL: writes the observing site to DIR/site.
-observe_rules() {
-    local dir=$1
-    cat >"$dir/kubeconfig" <<YAML
-apiVersion: v1
-kind: Config
-current-context: origin
-contexts: [{ name: origin, context: { cluster: origin, user: load } }]
-clusters: [{ name: origin, cluster: { server: "$2", certificate-authority: pki/ca.crt } }]
-users: [{ name: load, user: { client-certificate: pki/load.crt, client-key: pki/load.key } }]
-YAML
-    # An apiserver serves requests some seconds before it is ready, which `init` requires.
-    as_client "$dir" --retry 60 --retry-delay 1 -o /dev/null "$2/readyz"
-    "$SLUICE" init --observe --kubeconfig "$dir/kubeconfig" --out "$dir/site" \
-        --ca-cert "$dir/pki/ca.crt" --ca-key "$dir/pki/ca.key" >/dev/null
-}
-
 # observe_metric DIR ADMIN_PORT PATTERN: the sum of the matching series.
 observe_metric() {
     as_client "$1" "https://127.0.0.1:$2/metrics" | awk -v pattern="$3" '$0 ~ pattern { n += $NF } END { print n + 0 }'
@@ -46,7 +29,7 @@ bench_observe() {
     python3 "$HERE/gateway-load/gwload.py" gen "$dir" --port-base 28730 --apiserver "$direct" >/dev/null
     start_cluster "$dir" $port
     "${driver[@]}" --server "$direct" fill
-    observe_rules "$dir" "$direct"
+    init_site "$dir" $front $port --observe --name origin
     for who in forwarding sluice; do
         mkdir "$dir/$who"
         ln -s ../pki "$dir/$who/pki"
@@ -68,7 +51,7 @@ bench_observe() {
             pid=$!
             PIDS+=("$pid")
             wait_ready "$dir" $front || { tail -n 5 "$dir/$who.log" >&2; exit 1; }
-            [ "$who" = forwarding ] || observe_warm "$dir" $front
+            [ "$who" = forwarding ] || observe_warm "$dir" $front || { tail -n 5 "$dir/$who.log" >&2; exit 1; }
             for row in GET LIST "consistent LIST" watch; do
                 say "round $round of $ROUNDS: observe $row, $who"
                 read -ra arguments <<<"${options[$row]}"

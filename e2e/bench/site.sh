@@ -10,7 +10,7 @@ issue_front_proxy() {
         -keyout "$1/front-proxy-client.key" -out "$1/front-proxy-client.crt" 2>/dev/null
 }
 
-# init_site DIR PORT APISERVER_PORT: writes DIR/site, and grants the gateway its rights.
+# init_site DIR PORT APISERVER_PORT [INIT_OPTION...]: writes DIR/site, and grants the gateway its rights.
 init_site() {
     local dir=$1 port=$2 server=https://127.0.0.1:$3 kubectl
     kubectl=$(e2e/parts/build.sh kubectl | cut -f2)
@@ -25,7 +25,7 @@ YAML
     as_client "$dir" --retry 60 --retry-delay 1 -o /dev/null "$server/readyz" || { say "$server is not ready"; exit 1; }
     rm -rf "$dir/site"
     "$SLUICE" init --kubeconfig "$dir/admin.conf" --ca-cert "$dir/pki/ca.crt" --ca-key "$dir/pki/ca.key" --out "$dir/site" \
-        --listen "127.0.0.1:$port" --admin-listen "127.0.0.1:$((port + 1))" --apiserver "$server" >&2
+        --listen "127.0.0.1:$port" --admin-listen "127.0.0.1:$((port + 1))" --apiserver "$server" "${@:4}" >&2
     "$kubectl" --kubeconfig "$dir/admin.conf" --cache-dir "$dir/kubectl" apply -f "$dir/site/rbac.yaml" >/dev/null
 }
 
