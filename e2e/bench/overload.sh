@@ -6,6 +6,7 @@
 #     long      ten minutes through Sluice, a row per minute, then the time to recover
 #     cpu       the gateway's CPU per GET with and without the policy
 #   STORM_SECONDS=30 LONG_STORM_SECONDS=600 STORM_TARGETS="direct sluice"
+#   REUSE_APISERVER=1   the settled storms share an apiserver, so their peak memory does not compare
 #
 # Each storm gets a new apiserver and the site of `sluice init` without its cache. Nothing is pinned.
 # shellcheck shell=bash
@@ -76,18 +77,28 @@ overload_counted_pods() {
         awk '/^apiserver_resource_objects\{group="",resource="pods"\}/ { n = $2 } END { print n + 0 }'
 }
 
+# The apiserver counts objects once a minute.
+overload_wait_counted() {
+    for _ in $(seq 90); do
+        [ "$(overload_counted_pods)" != 5000 ] || return 0
+        sleep 2
+    done
+    say "the apiserver has not counted the pods"
+    exit 1
+}
+
 # overload_storm GROUP TARGET OPTION...
 overload_storm() {
     local group=$1 target=$2 port=$OVERLOAD_APISERVER apiserver
     say "storm, $group, $target"
-    overload_cluster 5000
-    if [ "$group" != early ]; then
-        # The apiserver counts objects once a minute.
-        for _ in $(seq 90); do
-            [ "$(overload_counted_pods)" != 5000 ] || break
-            sleep 2
-        done
+    if [ ${#PIDS[@]} = "$OVERLOAD_FIRST_PID" ]; then
+        overload_cluster 5000
+    else
+        # The apiserver is still encoding the last storm's lists.
+        sleep 5
     fi
+    [ "$group" = early ] || overload_wait_counted
+    local gateway_index=${#PIDS[@]}
     apiserver=${PIDS[-1]}
     if [ "$target" = sluice ]; then
         port=$OVERLOAD_FRONT
@@ -99,7 +110,11 @@ overload_storm() {
     overload_load --server "https://127.0.0.1:$port" --client "$OVERLOAD_DIR/pki/agent" --node "$OVERLOAD_DIR/pki/node" \
         --admin "$OVERLOAD_DIR/pki/plain-user" --pid "$apiserver" --label "$target" --case "storm, $group" \
         --clients 300 --path '/api/v1/pods?resourceVersion=0' "${@:3}" storm | tee -a "$ROWS"
-    overload_stop
+    if [[ $group == settled && ${REUSE_APISERVER:-} == 1 ]]; then
+        overload_kill "$gateway_index"
+    else
+        overload_stop
+    fi
 }
 
 overload_cpu() {
@@ -135,6 +150,7 @@ bench_overload() {
             for target in ${STORM_TARGETS:-direct sluice}; do
                 overload_storm "$group" "$target" --seconds "${STORM_SECONDS:-30}"
             done
+            overload_stop
             ;;
         long) overload_storm long sluice --seconds "${LONG_STORM_SECONDS:-600}" --recovery ;;
         cpu) overload_cpu ;;

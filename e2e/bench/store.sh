@@ -7,7 +7,7 @@
 #            are compacted away
 #   memory   1,000,000 keys of 512 bytes once: resident memory, then the time of a restart; ours
 #            also with a memory limit of a quarter of the values
-# STORE_GROUPS names those wanted, of these four.
+# STORE_GROUPS names those wanted, of these four. STORE_ROWS=REGEX runs only the loads whose case matches.
 # The server under test has core 0, the driver core 1; both sync every write.
 # shellcheck shell=bash
 
@@ -53,6 +53,7 @@ halt() {
 load() {
     local server=$1 case=$2
     shift 2
+    [[ $case =~ ${STORE_ROWS:-.} ]] || return 0
     taskset -c 1 "$OUT/store-load" --endpoint "$URL" --pid "$PID" --label "$server" --case "$case" \
         --seconds "$SECONDS_EACH" "$@" | tee -a "$ROWS"
 }

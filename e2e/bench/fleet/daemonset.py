@@ -5,6 +5,8 @@ import argparse
 import http.client
 import json
 import os
+import shutil
+import signal
 import statistics
 import subprocess
 import sys
@@ -53,6 +55,12 @@ class Bench:
         # Until then, Priority and Fairness takes these lists for cheap ones.
         counted = f'apiserver_resource_objects{{group="",resource="pods"}} {OBJECTS}'.encode()
         until("the apiserver counts the pods", lambda: counted in plane.call(self.api, "GET", "/metrics"), 180, 2)
+
+    def replace_gateway(self) -> None:
+        """The new one has an empty cache, and knows no client."""
+        self.plane.stop("gateway", signal.SIGKILL)
+        shutil.rmtree(self.plane.dir / "site")
+        self.gateway = self.plane.start_gateway([self.api])
 
     def create(self, path: str, name: str, **fields: object) -> None:
         self.plane.call(self.api, "POST", path, {"metadata": {"name": name}, **fields})
@@ -140,17 +148,21 @@ def main() -> None:
     parser.add_argument("--paths", nargs="+", choices=PATHS, default=PATHS)
     parser.add_argument("--pods", nargs="+", type=int, default=[300, 1200], help="sizes of the DaemonSet; default: 300 1200")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--reuse-apiserver", action="store_true", help="replace only the gateway between rounds")
     options = parser.parse_args()
     if min(options.rounds, *options.pods) < 1:
         parser.error("--rounds and --pods must be at least 1")
     rows: dict[int, list[Row]] = {pods: [] for pods in options.pods}
-    for _ in range(options.rounds):
+    for rounds in [options.rounds] if options.reuse_apiserver else [1] * options.rounds:
         with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as plane:
             bench = Bench(plane)
-            for path in options.paths:
-                with bench.flow_schema() if path == "flowschema" else nullcontext():
-                    for pods, results in rows.items():
-                        results.append(bench.storm(path, pods))
+            for number in range(rounds):
+                if number:
+                    bench.replace_gateway()
+                for path in options.paths:
+                    with bench.flow_schema() if path == "flowschema" else nullcontext():
+                        for pods, results in rows.items():
+                            results.append(bench.storm(path, pods))
     for pods, results in rows.items():
         print("", *summarize(pods, results), sep="\n")
 
