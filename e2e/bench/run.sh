@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [production|fleet|capacity|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but production, capacity and failover; the store takes about ten minutes
+# usage: run.sh [headline|production|fleet|capacity|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   NEW_CONNECTIONS=0 run.sh gateway    without the slow row of new connections
+#   DIRECT=0 run.sh gateway             without the row that has no proxy
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #   BASELINE=/old/sluice run.sh writes  beside another binary; also for gateway
 #
@@ -178,6 +179,7 @@ bench_gateway() {
     done
     for round in $(seq "$ROUNDS"); do
         for who in direct "${FRONTS[@]}" sluice; do
+            [[ $who != direct || ${DIRECT:-1} != 0 ]] || continue
             say "round $round of $ROUNDS: gateway, $who"
             # Alone on one core, load and origin wait for each other longer than any gateway takes.
             local port=${ports[$who]} pids="" core=0
@@ -187,6 +189,13 @@ bench_gateway() {
                 --pin-server 0 --pin-load $core --upstream-ports $base --label $who | tee -a "$ROWS"
         done
     done
+}
+
+# HEADLINE holds the groups; see fleet/README.md.
+bench_headline() {
+    local arguments
+    read -ra arguments <<<"${HEADLINE:-}"
+    SLUICE=$SLUICE $HERE/fleet/headline.py "${arguments[@]}"
 }
 
 # PRODUCTION holds the setups and further arguments; see fleet/README.md.
@@ -262,7 +271,7 @@ bench_kubemark() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use production, fleet, capacity, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -44,6 +44,11 @@ class PlaneError(Exception):
     """A part of the control plane does not do what the benchmark needs."""
 
 
+def bench_cache() -> Path:
+    user_cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    return Path(os.environ.get("SLUICE_CACHE") or user_cache / "sluice") / "bench"
+
+
 def free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))

@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 import shutil
 import signal
 import sys
@@ -12,7 +11,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from plane import Plane, part, pod_spec, send
+from plane import Plane, bench_cache, part, pod_spec, send
 
 NAMESPACES = 10
 PODS_PER_APPLICATION = 30
@@ -55,8 +54,7 @@ def populate(plane: Plane, port: int, nodes: int, pods_per_node: int) -> None:
 
 def seeded_data(nodes: int, pods_per_node: int) -> Path:
     """The cached data directory. Copy it before use."""
-    user_cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    cache = Path(os.environ.get("SLUICE_CACHE") or user_cache / "sluice") / "bench"
+    cache = bench_cache()
     # The parts' paths contain their versions.
     inputs = json.dumps([Path(__file__).read_text(), pod_spec(""), part("etcd"), part("kube-apiserver")])
     data = cache / f"etcd-{nodes}x{pods_per_node}-{hashlib.sha256(inputs.encode()).hexdigest()[:12]}"
