@@ -98,6 +98,10 @@ pub struct CacheAuthorization {
     /// authorize most reads without a `SubjectAccessReview`.
     #[serde(default)]
     pub local: bool,
+    /// With `local`, a node also needs no review for a Secret or ConfigMap that one of its cached
+    /// pods refers to. Without `local` it has no effect.
+    #[serde(default)]
+    pub node_volumes: bool,
 }
 
 fn default_memory_limit() -> Located<ByteSize> {

@@ -26,7 +26,7 @@ stop_one() {
 gateways_with_replicas() {
     local port=$1 index own config cache=$DIR/site/rules/cache.yaml
     echo '  metastorePrefix: /registry' >>"$cache"
-    if grep -q 'authorization: {local: true}' "$cache"; then echo '  nodeLeases: {local: true}' >>"$cache"; fi
+    if grep -q 'authorization: {local: true' "$cache"; then echo '  nodeLeases: {local: true}' >>"$cache"; fi
     # The tests' gateway starts last, so that it is a follower.
     for index in 2 1 0; do
         own=$((port + 10 * index)) config=$DIR/site/sluice-$index.yaml

@@ -119,6 +119,14 @@ impl Selector {
         }
     }
 
+    /// Only for the index: it does not test the node's name.
+    pub(crate) fn indexed_by_node(namespace: &str, node: &str) -> Self {
+        Selector {
+            node: Some(Term::new(":node", node)),
+            ..Selector::in_namespace(namespace)
+        }
+    }
+
     /// `None` if the cache cannot write this kind in that form.
     pub(crate) fn in_form(self, codec: &Arc<Codec>, form: Form) -> Option<Self> {
         codec.in_form(form).map(|_| Selector { form, ..self })

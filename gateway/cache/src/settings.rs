@@ -37,6 +37,8 @@ pub struct Settings {
     pub metastore_prefix: Option<String>,
     /// The apiservers authorize with Node and RBAC alone, so reads may be allowed without a review.
     pub authorizes_locally: bool,
+    /// With `authorizes_locally`, cached pods allow their nodes to read their Secrets and ConfigMaps.
+    pub authorizes_node_volumes: bool,
     /// Renewals of node Leases may be written straight to the metastore.
     pub renews_node_leases: bool,
 }
@@ -56,6 +58,7 @@ impl Default for Settings {
             batch_events: None,
             metastore_prefix: None,
             authorizes_locally: false,
+            authorizes_node_volumes: false,
             renews_node_leases: false,
         }
     }

@@ -78,8 +78,10 @@ impl Access {
             return Agreement::Unknown;
         };
         let differs = if (verdict == Verdict::Allowed) == is_allowed {
-            let local = self.local.load();
-            !is_allowed && local.as_ref().is_some_and(|it| it.grants(request))
+            match self.local.load_full() {
+                Some(local) if !is_allowed => local.grants_despite_refusal(request).await,
+                _ => false,
+            }
         } else {
             // Either the rights changed just after the response, or reviews do not tell what
             // requests get. Only the latter happens twice.

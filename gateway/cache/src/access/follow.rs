@@ -408,7 +408,7 @@ impl<'a> Follower<'a> {
 }
 
 /// The age of a proof at which the next one starts, if the last one `took` this long.
-fn renew_after(took: Duration) -> Duration {
+pub(super) fn renew_after(took: Duration) -> Duration {
     PROVE_EVERY.min(PROOF_VALID_FOR.saturating_sub(took * 3 / 2))
 }
 

@@ -2,8 +2,8 @@
 //! against reviews that they do.
 
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -18,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::authorizers::{FlagMonitor, IneligibleReason};
 use super::follow::Follower;
-use super::rbac::{Permission, Rbac};
+use super::rbac::{PROOF_VALID_FOR, Permission, Rbac};
 use super::trust::{Class, Fallback, Trust};
+use super::volumes::{NodeVolumes, PodGrant};
 use super::{AccessRequest, node};
 use crate::cache::Shared;
 use crate::settings::qualified;
@@ -79,31 +80,44 @@ impl AuthorizationStatus {
 }
 
 /// What allows a read.
-#[derive(Clone, Copy)]
 enum Basis<'a> {
     Masters,
     Node,
     Rbac(Permission<'a>),
+    Pod(PodGrant),
 }
 
 impl Basis<'_> {
     fn permission(&self) -> Option<&Permission<'_>> {
         match self {
             Basis::Rbac(permission) => Some(permission),
-            Basis::Masters | Basis::Node => None,
+            Basis::Masters | Basis::Node | Basis::Pod(_) => None,
         }
     }
 
-    /// Only RBAC's decisions expire; `accepts` gets the time at which this one does.
+    /// Decisions that rest on a proof expire; `accepts` gets the time at which this one does.
     fn is_valid(&self, accepts: impl FnOnce(Instant) -> bool) -> bool {
-        self.permission()
-            .is_none_or(|it| it.valid_until().is_some_and(accepts))
+        let proven_at = match self {
+            Basis::Masters | Basis::Node => return true,
+            Basis::Rbac(permission) => permission.proven_at,
+            Basis::Pod(grant) => grant.proven_at,
+        };
+        proven_at.is_some_and(|began| accepts(began + PROOF_VALID_FOR))
+    }
+
+    /// Whether an apiserver that is still loading its pods does not explain a refusal.
+    async fn is_contradicted(&self, request: &AccessRequest) -> bool {
+        match self {
+            Basis::Pod(grant) => grant.is_contradicted(request).await,
+            Basis::Masters | Basis::Node | Basis::Rbac(_) => true,
+        }
     }
 }
 
 pub(super) struct Local {
     cluster: Arc<dyn Upstream>,
     rbac: Rbac,
+    volumes: NodeVolumes,
     flags: FlagMonitor,
     trust: Mutex<Trust>,
     proposed: Notify,
@@ -116,6 +130,7 @@ impl Local {
         let local = Arc::new(Local {
             cluster: Arc::clone(&shared.cluster),
             rbac: Rbac::new(),
+            volumes: NodeVolumes::new(Weak::clone(&shared.cache)),
             flags: FlagMonitor::default(),
             trust: Mutex::default(),
             proposed: Notify::new(),
@@ -127,7 +142,9 @@ impl Local {
             let follow = |kind| Follower::new(&*this.cluster, &this.rbac, kind).run();
             let following = join_all(this.rbac.kinds.iter().map(follow));
             let flags = Box::pin(this.flags.run(&*this.cluster));
-            let running = async { tokio::join!(following, flags, Box::pin(this.verify())) };
+            let is_kept_current = || this.rbac.is_kept_current.load(Ordering::Relaxed);
+            let pods = Box::pin(this.volumes.prove_when_needed(is_kept_current));
+            let running = async { tokio::join!(following, flags, pods, Box::pin(this.verify())) };
             this.stop.run_until_cancelled(running).await;
         });
         local
@@ -139,8 +156,11 @@ impl Local {
 
     pub(super) fn keep_current(&self, is_kept: bool) {
         self.rbac.is_kept_current.store(is_kept, Ordering::Relaxed);
-        for kind in self.rbac.kinds.iter().filter(|_| is_kept) {
-            kind.proof_wanted.notify_one();
+        if is_kept {
+            self.volumes.request_proof();
+            for kind in &self.rbac.kinds {
+                kind.proof_wanted.notify_one();
+            }
         }
     }
 
@@ -179,8 +199,10 @@ impl Local {
             Some(Basis::Masters)
         } else if node::allows(&request.user, &request.action()) {
             Some(Basis::Node)
+        } else if let Some(permission) = self.rbac.permission(request, now) {
+            Some(Basis::Rbac(permission))
         } else {
-            self.rbac.permission(request, now).map(Basis::Rbac)
+            self.volumes.grant(request).map(Basis::Pod)
         }
     }
 
@@ -196,6 +218,9 @@ impl Local {
         let Some(basis) = self.basis(request, now) else {
             return false;
         };
+        if let Basis::Pod(_) = basis {
+            self.volumes.request_proof();
+        }
         let class = self.class(&basis, request);
         let mut trust = self.trust.lock();
         if !trust.is_confirmed(class) {
@@ -235,11 +260,13 @@ impl Local {
         }
     }
 
-    /// Whether the copies allow the read, whatever reviews have said of its class.
-    pub(super) fn grants(&self, request: &AccessRequest) -> bool {
+    /// Whether the copies allow a read that a review has refused, whatever is known of its class.
+    pub(super) async fn grants_despite_refusal(&self, request: &AccessRequest) -> bool {
         let now = clock::now();
-        let basis = self.basis(request, now);
-        basis.is_some_and(|it| it.is_valid(|until| now < until))
+        let Some(basis) = self.basis(request, now) else {
+            return false;
+        };
+        basis.is_valid(|until| now < until) && basis.is_contradicted(request).await
     }
 
     /// Whether the read is allowed until a time that `accepts`. It causes no proof and no sample.
@@ -269,6 +296,9 @@ impl Local {
         let class = self.class(&basis, request);
         if verdict == Verdict::Allowed {
             self.trust.lock().confirm(class);
+        } else if matches!(basis, Basis::Pod(_)) && self.cluster.usable_endpoints().is_empty() {
+            // An examination would outlast the apiservers' start, and hold up the recovery.
+            self.trust.lock().suspend(class);
         } else if basis.is_valid(|until| now < until) && !self.cluster.is_starting() {
             self.trust.lock().contradict(class, request);
         }
@@ -326,7 +356,7 @@ impl Local {
         tokio::join!(confirming, sampling, examining);
     }
 
-    /// Whether the apiservers keep refusing a read while the same binding and role allow it.
+    /// Whether the apiservers keep refusing a read while a pod, or the same binding and role, allow it.
     async fn is_real_difference(&self, request: &Arc<AccessRequest>) -> bool {
         let versions = |basis: &Basis<'_>| basis.permission().map(|it| it.versions);
         let Some(before) = self.basis(request, clock::now()).as_ref().map(versions) else {
@@ -338,6 +368,10 @@ impl Local {
                 return false;
             }
         }
+        match self.basis(request, clock::now()) {
+            Some(basis) if basis.is_contradicted(request).await => {}
+            _ => return false,
+        }
         // Only a later proof rules out a revocation that the copy has not seen yet.
         let refused = clock::now();
         while clock::since(refused) < PROOF_WAIT {
@@ -345,8 +379,11 @@ impl Local {
             let Some(basis) = basis.filter(|it| versions(it) == before) else {
                 return false;
             };
-            match basis.permission() {
-                Some(it) if it.proven_at < Some(refused) => it.note_use(),
+            match basis {
+                Basis::Rbac(it) if it.proven_at < Some(refused) => it.note_use(),
+                Basis::Pod(grant) if grant.proven_at < Some(refused) => {
+                    self.volumes.request_proof();
+                }
                 _ => return true,
             }
             sleep(PROOF_POLL).await;

@@ -10,7 +10,9 @@ mod limiter;
 mod local;
 mod node;
 mod rbac;
+mod references;
 mod trust;
+mod volumes;
 
 use std::future::pending;
 use std::ops::ControlFlow;
@@ -290,16 +292,7 @@ impl Access {
             self.allowed_locally.fetch_add(1, Ordering::Relaxed);
             return Decision::Allowed;
         }
-        let entry = match self.entries.get(request).await {
-            Some(entry) => entry,
-            None => {
-                Box::pin(
-                    self.entries
-                        .get_with_by_ref(request, async { Arc::default() }),
-                )
-                .await
-            }
-        };
+        let entry = self.entry(request).await;
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
@@ -319,6 +312,23 @@ impl Access {
             permit.finish(clock::since(began));
         }
         decision
+    }
+
+    async fn entry(&self, request: &Arc<AccessRequest>) -> Arc<Entry> {
+        if let Some(entry) = self.entries.get(request).await {
+            return entry;
+        }
+        let new = async { Arc::default() };
+        Box::pin(self.entries.get_with_by_ref(request, new)).await
+    }
+
+    /// Records a yes that ends now, so that [`Access::renew`] takes the read up. A pod's grant alone
+    /// would be lost with the feed of pods, which can happen just before an outage.
+    pub(crate) async fn keep_for_outage(&self, request: &Arc<AccessRequest>) {
+        let expired = clock::now().checked_sub(ALLOWED_FOR);
+        let entry = self.entry(request).await;
+        let mut results = entry.results.lock();
+        results.allowed = results.allowed.max(expired);
     }
 
     /// Completes a decision that no read waits for any more, or cancels it if there are too many.
@@ -382,7 +392,10 @@ impl Access {
     pub(crate) async fn renew(&self, cluster: &dyn Upstream) {
         let (now, local) = (clock::now(), self.local.load_full());
         let is_local = |request: &AccessRequest| {
-            (local.as_ref()).is_some_and(|it| it.allowed_while(request, |until| now < until))
+            local.as_ref().is_some_and(|local| {
+                (!request.is_of_volume() || local.depends_on_proof(request))
+                    && local.allowed_while(request, |until| now < until)
+            })
         };
         let due = self.entries.iter().filter_map(|(request, entry)| {
             let age = now.saturating_duration_since(entry.results.lock().allowed?);

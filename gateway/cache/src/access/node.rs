@@ -1,6 +1,6 @@
 //! The reads that Kubernetes' Node authorizer allows from the request alone.
 //!
-//! Left out is what depends on the node's pods, such as Secrets, and what a feature gate can take
+//! Left out is what depends on the node's pods (see `volumes`), and what a feature gate can take
 //! away. Without `AuthorizeNodeWithSelectors`, which is off by default before 1.32, a node may read
 //! all pods, nodes and resource slices, so these rules are then a subset.
 

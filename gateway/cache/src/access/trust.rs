@@ -91,9 +91,14 @@ impl Trust {
         }
     }
 
+    /// The class needs reviews until one agrees.
+    pub(super) fn suspend(&mut self, class: Class) {
+        self.confirmed.remove(&class);
+    }
+
     /// The class needs reviews from now on. One contradiction is examined at a time.
     pub(super) fn contradict(&mut self, class: Class, request: &Arc<AccessRequest>) {
-        self.confirmed.remove(&class);
+        self.suspend(class);
         self.suspect
             .get_or_insert_with(|| (class, Arc::clone(request)));
     }

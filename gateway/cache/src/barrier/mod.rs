@@ -79,6 +79,8 @@ pub(crate) struct Barrier {
     check_requested: Notify,
     /// Set while checks fail. Requests then do not wait for a proof.
     lag: Mutex<Option<Lag>>,
+    /// When the last successful [`Barrier::prove`] began.
+    proven_at: Mutex<Option<Instant>>,
     is_stalled: AtomicBool,
     /// Since the last check, a read has asked whether the cluster is quiet.
     is_quiet_wanted: AtomicBool,
@@ -94,6 +96,7 @@ impl Barrier {
             store_health: StoreHealth::default(),
             check_requested: Notify::new(),
             lag: Mutex::default(),
+            proven_at: Mutex::default(),
             is_stalled: AtomicBool::new(false),
             is_quiet_wanted: AtomicBool::new(false),
         }
@@ -170,6 +173,28 @@ impl Barrier {
         }
         self.pass_by_probe(contents, probe_delay).await
             && self.pass_definition(contents, None, PROOF_TIMEOUT).await
+    }
+
+    /// As [`Barrier::pass`] in the background: it may take long, and its failure changes nothing.
+    /// The caller must limit the time.
+    pub(crate) async fn prove(&self, contents: &Contents) -> bool {
+        let began = clock::now();
+        let Some(revision) = self.prober.current_revision().await else {
+            return false;
+        };
+        self.skip_unchanged(contents);
+        let has_passed = timeout(CHECK_TIMEOUT, contents.reached(revision))
+            .await
+            .is_ok();
+        if has_passed {
+            *self.proven_at.lock() = Some(began);
+        }
+        has_passed
+    }
+
+    /// The contents have every write that was acknowledged before this time.
+    pub(crate) fn proven_at(&self) -> Option<Instant> {
+        *self.proven_at.lock()
     }
 
     async fn pass_by_probe(&self, contents: &Contents, probe_delay: Duration) -> bool {

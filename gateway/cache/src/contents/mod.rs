@@ -345,6 +345,18 @@ impl Contents {
         self.state.read().store.objects().get(key).cloned()
     }
 
+    /// The objects that may be on a node, as the index holds hashes, and their revision.
+    pub(crate) fn candidates_on_node(
+        &self,
+        namespace: &str,
+        node: &str,
+    ) -> Option<(Vec<Arc<Object>>, u64)> {
+        let selector = Selector::indexed_by_node(namespace, node);
+        let state = self.state.read();
+        let candidates = state.store.candidates(&selector, &selector.keys(""))?;
+        Some((candidates, state.revision))
+    }
+
     /// All objects and their revision.
     pub(crate) fn objects(&self) -> Option<(Objects, u64)> {
         let state = self.state.read();

@@ -15,6 +15,9 @@ use crate::cache::PagePermit;
 use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
 
+/// After an outage, each page of pods queues behind the reviews that the last one will end.
+const POD_PAGE_BYTES_MIN: usize = 8 << 20;
+
 /// New contents, and where they are from.
 pub(super) struct Loaded {
     pub(super) contents: Arc<Contents>,
@@ -49,6 +52,9 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let compresses = Box::pin(source.compresses(version.as_ref())).await;
     let definition = Box::pin(read_definition(source)).await?;
     let mut pages = source.pages(None);
+    if feed.decides_node_volumes() {
+        pages.bytes_min = POD_PAGE_BYTES_MIN;
+    }
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
     let names = (&*feed.key.api_version(), &*found.kind);

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::barrier::{Barrier, LagCause};
 use crate::cache::{PagePermit, Shared};
-use crate::codec::Malformed;
+use crate::codec::{Encoding, Malformed};
 use crate::contents::Contents;
 use crate::eviction::NoRoom;
 use crate::sizes::extrapolate;
@@ -322,6 +322,15 @@ impl Feed {
 
     pub(crate) fn is_ready(&self) -> bool {
         self.link.borrow().phase == Phase::Ready
+    }
+
+    /// Whether its objects allow nodes to read Secrets and ConfigMaps.
+    pub(crate) fn decides_node_volumes(&self) -> bool {
+        let settings = self.shared.settings.load();
+        settings.authorizes_locally
+            && settings.authorizes_node_volumes
+            && (&*self.key.group, &*self.key.resource) == ("", "pods")
+            && self.key.encoding == Encoding::Protobuf
     }
 
     /// Returns when the resource no longer exists.

@@ -235,7 +235,7 @@ impl<'a> Source<'a> {
 
     /// An object as it was at a revision. Apiservers answer this from etcd, never from their own
     /// cache.
-    pub(super) async fn stored(
+    pub(crate) async fn stored(
         self,
         codec: &Codec,
         object: &Object,
@@ -269,6 +269,7 @@ impl<'a> Source<'a> {
                 None => pages,
             },
             limit: FIRST_PAGE_ITEMS,
+            bytes_min: *PAGE_BYTES.start(),
             bytes_read: 0,
             remaining: 0,
             warnings: Vec::new(),
@@ -295,6 +296,8 @@ pub(super) struct Pages<'a> {
     source: Source<'a>,
     pages: sluice_kube::Pages,
     limit: usize,
+    /// The least size that it aims at for a page.
+    pub(super) bytes_min: usize,
     bytes_read: usize,
     /// The items after the last page that was read.
     pub(super) remaining: u64,
@@ -324,8 +327,7 @@ impl Pages<'_> {
         self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
         self.bytes_read += page.bytes;
         self.remaining = page.list.remaining;
-        let page_bytes =
-            (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
+        let page_bytes = (self.bytes_read / PAGE_SHARE).clamp(self.bytes_min, *PAGE_BYTES.end());
         let count = page.list.items.len();
         let fitting = |bytes: usize| bytes * count / page.bytes.max(1);
         let items = fitting(page_bytes).max(10).min(fitting(permit.bytes / 2));

@@ -29,7 +29,13 @@ impl Attempt<'_> {
             self.in_time(deciding).await.transpose()?
         };
         match decision {
-            Some(Decision::Allowed) => Ok(()),
+            Some(Decision::Allowed) => {
+                let serves_stale = || self.cache.shared.settings.load().stale_for.is_some();
+                if self.access_request.is_of_volume() && serves_stale() {
+                    Box::pin(access.keep_for_outage(&self.access_request)).await;
+                }
+                Ok(())
+            }
             Some(Decision::Denied) => Err(Miss::Access),
             Some(Decision::Failed) | None => Err(Miss::Unreviewed),
         }

@@ -275,7 +275,8 @@ spec:
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
   # each read, and is suspended while an apiserver's /flagz shows another authorizer.
-  authorization: {{local: {is_local}}}
+  # nodeVolumes extends it to the Secrets and ConfigMaps of a node's pods.
+  authorization: {{local: {is_local}, nodeVolumes: {is_local}}}
 "
     )
 }

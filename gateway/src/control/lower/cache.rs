@@ -32,6 +32,7 @@ pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Setting
         let prefix = spec.metastore_prefix.as_ref();
         settings.metastore_prefix = prefix.map(|it| it.trim_end_matches('/').to_owned());
         settings.authorizes_locally = spec.authorization.local;
+        settings.authorizes_node_volumes = spec.authorization.node_volumes;
         settings.renews_node_leases = *spec.node_leases.local;
     }
     settings

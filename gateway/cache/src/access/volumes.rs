@@ -1,0 +1,150 @@
+//! Finds the cached pod that lets a node read a Secret or a ConfigMap, and proves the pods current.
+//!
+//! One proof serves all nodes. It is renewed only while decisions depend on it.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use sluice_core::runtime::clock;
+use sluice_kube::{Attributes, Client, Limits, Verdict};
+use tokio::sync::Notify;
+use tokio::time::{sleep_until, timeout};
+
+use super::follow::renew_after;
+use super::rbac::PROOF_VALID_FOR;
+use super::{AccessRequest, node_name, references};
+use crate::cache::Cache;
+use crate::codec::Encoding;
+use crate::feed::Feed;
+use crate::object::Object;
+
+/// From the start of a proof that has failed to the next one.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The pod that allows a read.
+pub(super) struct PodGrant {
+    feed: Arc<Feed>,
+    pod: Arc<Object>,
+    /// The cache had the pod at this revision.
+    revision: u64,
+    /// It had not been deleted by this time.
+    pub(super) proven_at: Option<Instant>,
+}
+
+pub(super) struct NodeVolumes {
+    cache: Weak<Cache>,
+    proof_wanted: Notify,
+}
+
+impl NodeVolumes {
+    pub(super) fn new(cache: Weak<Cache>) -> Self {
+        NodeVolumes {
+            cache,
+            proof_wanted: Notify::new(),
+        }
+    }
+
+    /// The feed that the kubelets' watches have started, if the policy lets it decide.
+    fn pods(&self) -> Option<Arc<Feed>> {
+        let cache = self.cache.upgrade()?;
+        let feed = cache.feed("", "v1", "pods", Encoding::Protobuf);
+        feed.filter(|feed| feed.decides_node_volumes())
+    }
+
+    pub(super) fn grant(&self, request: &AccessRequest) -> Option<PodGrant> {
+        let action = request.action();
+        if !request.is_of_volume() || action.namespace.is_empty() {
+            return None;
+        }
+        let node = node_name(&request.user)?;
+        let feed = self.pods()?;
+        let (contents, barrier) = feed.link.borrow().data.clone()?;
+        // Read first: a proof that ends after the lookup could include the pod's deletion.
+        let proven_at = barrier.proven_at();
+        let (candidates, revision) = contents.candidates_on_node(action.namespace, node)?;
+        let pod = candidates.into_iter().find(|pod| {
+            pod.namespace() == action.namespace
+                && references::grants(&pod.bytes, node, action.resource, action.name)
+        })?;
+        Some(PodGrant {
+            feed,
+            pod,
+            revision,
+            proven_at,
+        })
+    }
+
+    pub(super) fn request_proof(&self) {
+        self.proof_wanted.notify_one();
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn prove_when_needed(&self, is_kept_current: impl Fn() -> bool) {
+        loop {
+            if !is_kept_current() {
+                self.proof_wanted.notified().await;
+            }
+            let began = clock::now();
+            let Some((contents, barrier)) =
+                self.pods().and_then(|feed| feed.link.borrow().data.clone())
+            else {
+                sleep_until(clock::next_second().into()).await;
+                continue;
+            };
+            let proving = async {
+                let pause = match timeout(PROOF_VALID_FOR, barrier.prove(&contents)).await {
+                    Ok(true) => renew_after(clock::since(began)),
+                    Ok(false) | Err(_) => RETRY_AFTER,
+                };
+                sleep_until((began + pause).into()).await;
+            };
+            contents.retired.run_until_cancelled(proving).await;
+        }
+    }
+}
+
+impl PodGrant {
+    /// Whether a ready apiserver refuses the read, and not because it has yet to load the pod.
+    pub(super) async fn is_contradicted(&self, request: &AccessRequest) -> bool {
+        for endpoint in self.feed.shared.cluster.usable_endpoints() {
+            if Box::pin(self.is_contradicted_at(&endpoint, request)).await == Some(true) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// `/readyz` does not wait for the Node authorizer's graph, but a node may get its pod only once
+    /// the graph has it. `None` if the apiserver does not answer.
+    async fn is_contradicted_at(&self, endpoint: &str, request: &AccessRequest) -> Option<bool> {
+        let transport = self.feed.shared.cluster.at(endpoint);
+        let client = Client::new(&*transport, Limits::SMALL);
+        let get = |resource, namespace, name| Attributes {
+            verb: "get",
+            version: "v1",
+            resource,
+            namespace,
+            name,
+            ..Attributes::default()
+        };
+        let own_node = get("nodes", "", node_name(&request.user)?);
+        let own_pod = get("pods", self.pod.namespace(), self.pod.name());
+        let mut verdicts = Vec::new();
+        // The read comes last, because the graph may get the pod meanwhile.
+        for action in [own_node, own_pod, request.action()] {
+            verdicts.push(client.review(&request.user, &action).await.ok()?);
+        }
+        match verdicts.as_slice() {
+            [.., Verdict::Allowed] => Some(false),
+            // It runs a Node authorizer that lacks the pod, so the store shows which side is right.
+            [Verdict::Allowed, Verdict::NoOpinion, Verdict::NoOpinion] => {
+                let contents = self.feed.contents()?;
+                let source = self.feed.source(endpoint);
+                let stored = source.stored(&contents.codec, &self.pod, self.revision);
+                let version = stored.await.ok()?.map(|pod| pod.resource_version());
+                Some(version != Some(self.pod.resource_version()))
+            }
+            _ => Some(true),
+        }
+    }
+}
