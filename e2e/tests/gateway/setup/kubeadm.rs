@@ -285,7 +285,10 @@ fn defaults_fit_kubeadm(nodes: &Nodes) {
     contains(&cluster, &NODES);
     contains(&cluster, &["https://localhost:6443", "discovery:"]);
     contains(&cluster, &["mode: frontProxy", "passTokens: true"]);
-    contains(&nodes.read("defaults/rules/cache.yaml"), &["{local: true}"]);
+    contains(
+        &nodes.read("defaults/rules/cache.yaml"),
+        &["{local: true, nodeVolumes: true}"],
+    );
 }
 
 /// Runs the second command.

@@ -93,7 +93,14 @@ fn features_are_on(plane: &K3sLikeCluster) {
             .contains("anonymous: true")
     );
     let cache = plane.read("first/rules/cache.yaml");
-    contains(&cache, &["- secrets", "- servicecidrs", "{local: true}"]);
+    contains(
+        &cache,
+        &[
+            "- secrets",
+            "- servicecidrs",
+            "{local: true, nodeVolumes: true}",
+        ],
+    );
     contains(&plane.read("first/rbac.yaml"), &["also allows nodes/proxy"]);
     contains(&plane.read("first/sluice.yaml"), &["\nsharedGuardState:"]);
     contains(&plane.read("first/rules/bin.yaml"), &["tls/bin.key"]);
@@ -224,7 +231,10 @@ async fn managed(plane: &K3sLikeCluster, token: &str) {
     let cluster = plane.read("managed/rules/cluster.yaml");
     contains(&cluster, &[&server]);
     assert!(!cluster.contains("discovery"), "{cluster}");
-    contains(&plane.read("managed/rules/cache.yaml"), &["{local: false}"]);
+    contains(
+        &plane.read("managed/rules/cache.yaml"),
+        &["{local: false, nodeVolumes: false}"],
+    );
     let pod = Client::new(site.port, &plane.path("managed/tls/server-ca.crt"), None);
     let user = who_am_i(&pod.with_token(token)).await;
     assert_eq!(user["username"], "system:serviceaccount:default:app");

@@ -3,7 +3,7 @@
 use super::state::ReviewFault::{self, Fails, NotAllowed};
 use super::*;
 
-const REVOKED_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const REVOKED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Gateway {
     async fn with_local_authorization() -> (Self, ApiServer) {
@@ -15,7 +15,7 @@ impl Gateway {
         (gateway, apiserver)
     }
 
-    fn set_review(&self, user: &'static str, fault: ReviewFault) {
+    pub(super) fn set_review(&self, user: &'static str, fault: ReviewFault) {
         self.apiserver
             .change(|state| _ = state.review_faults.insert(user, fault));
     }

@@ -18,7 +18,9 @@ use sluice_proxy::upstream::IdentityMode;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::pods;
 use super::state::{Endpoint, ReviewFault, State, Write, event};
+use crate::codec::Encoding;
 use crate::upstream::Upstream;
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
@@ -30,6 +32,15 @@ fn respond(status: StatusCode, body: Body) -> Response<Body> {
 
 fn ok(text: impl ToString) -> Response<Body> {
     respond(StatusCode::OK, text.to_string().into_bytes().into())
+}
+
+/// Only pods are in protobuf.
+fn protobuf(body: Body, is_watch: bool) -> Response<Body> {
+    let content_type = Encoding::Protobuf.content_type(is_watch);
+    Response::builder()
+        .header("content-type", content_type)
+        .body(body)
+        .unwrap()
 }
 
 #[derive(Clone)]
@@ -151,7 +162,8 @@ impl ApiServer {
         }
         self.requests.lock().push(info.uri().to_string());
         let delay = self.state.borrow().delay;
-        let is_stored = info.resource() == "configmaps" || info.group().starts_with("rbac.");
+        let is_stored =
+            matches!(info.resource(), "configmaps" | "pods") || info.group().starts_with("rbac.");
         Ok(match (info.resource(), info.path()) {
             // As behind a conversion webhook that never responds.
             _ if is_stored && info.group() == "hung.example.com" => std::future::pending().await,
@@ -173,9 +185,10 @@ impl ApiServer {
                 )
             }
             ("apiservices", _) if info.is_watch() => self.watch(index, info),
-            ("", path) if path.starts_with("/api") => ok(
-                json!({"resources": [{"name": "configmaps", "kind": "ConfigMap", "namespaced": true}]}),
-            ),
+            ("", path) if path.starts_with("/api") => ok(json!({"resources": [
+                {"name": "configmaps", "kind": "ConfigMap", "namespaced": true},
+                {"name": "pods", "kind": "Pod", "namespaced": true},
+            ]})),
             (_, "/version") => ok(json!({"minor": self.state.borrow().minor})),
             _ => respond(StatusCode::FORBIDDEN, Body::default()),
         })
@@ -196,6 +209,12 @@ impl ApiServer {
         self.reviewed.lock().push(user.to_owned());
         match self.state.borrow().review_faults.get(user) {
             Some(ReviewFault::Fails) => respond(StatusCode::BAD_REQUEST, Body::default()),
+            Some(ReviewFault::Denied) => ok(json!({"status": {"allowed": false, "denied": true}})),
+            Some(ReviewFault::Refuses(resources)) => {
+                let resource = &review["spec"]["resourceAttributes"]["resource"];
+                let is_refused = resources.iter().any(|refused| *resource == *refused);
+                ok(json!({"status": {"allowed": !is_refused}}))
+            }
             fault => ok(json!({"status": {"allowed": fault.is_none()}})),
         }
     }
@@ -225,6 +244,9 @@ impl ApiServer {
         if revision < state.compacted {
             return respond(StatusCode::GONE, Body::default());
         }
+        if info.resource() == "pods" {
+            return protobuf(pods::list(&state, info, revision).into(), false);
+        }
         let items = state.items(info, revision);
         ok(format!(
             r#"{{"kind":"ConfigMapList","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}"}},"items":{items}}}"#
@@ -235,7 +257,11 @@ impl ApiServer {
     fn watch(&self, index: usize, info: RequestInfo) -> Response<Body> {
         let (state, now) = (self.state.borrow(), Instant::now());
         let start = info.resource_version().parse().unwrap_or(state.revision);
+        let is_of_pods = info.resource() == "pods";
         if start < state.endpoints[index].history_from {
+            if is_of_pods {
+                return respond(StatusCode::GONE, Body::default());
+            }
             let status = json!({"kind": "Status", "code": 410, "reason": "Expired"});
             return ok(format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n"));
         }
@@ -257,10 +283,11 @@ impl ApiServer {
             let frame = Frame::data(Bytes::from(watch.next().await?));
             Some((Ok::<_, BodyError>(frame), watch))
         });
-        respond(
-            StatusCode::OK,
-            Body::boxed(StreamBody::new(Box::pin(frames))),
-        )
+        let body = Body::boxed(StreamBody::new(Box::pin(frames)));
+        if is_of_pods {
+            return protobuf(body, true);
+        }
+        respond(StatusCode::OK, body)
     }
 }
 
@@ -278,7 +305,7 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
-    async fn next(&mut self) -> Option<String> {
+    async fn next(&mut self) -> Option<Vec<u8>> {
         loop {
             {
                 let (state, now) = (self.changes.borrow_and_update(), Instant::now());
@@ -288,23 +315,37 @@ impl OpenWatch {
                 }
                 let is_stuck = match resource {
                     "configmaps" => endpoint.is_stuck,
+                    "pods" => state.are_pods_stuck,
                     _ => state.are_roles_stuck,
                 };
+                if !is_stuck
+                    && resource == "pods"
+                    && let Some(next) = state
+                        .pod_events
+                        .iter()
+                        .find(|next| next.revision > self.sent)
+                {
+                    self.sent = next.revision;
+                    return Some(next.frame());
+                }
                 if !is_stuck && let Some((revision, line)) = state.next_event(&self.info, self.sent)
                 {
                     self.sent = revision;
                     // ConfigMaps exist in any version, so that a test can have many feeds.
                     let version = format!("{}/{}", self.info.group(), self.info.version());
                     let version = json!(version.trim_start_matches('/')).to_string();
-                    return Some(line.replace("\"v1\"", &version));
+                    return Some(line.replace("\"v1\"", &version).into_bytes());
                 }
                 if now >= self.next_bookmark {
                     self.next_bookmark = now + BOOKMARK_EVERY;
                     let listed_at = endpoint.listed_at.get(resource).copied();
                     let known = listed_at.max(state.changed_at(resource)).unwrap_or(0);
                     if !is_stuck && known > self.replayed_to && self.info.allow_watch_bookmarks() {
+                        if resource == "pods" {
+                            return Some(pods::bookmark(known));
+                        }
                         let metadata = json!({"resourceVersion": known.to_string()});
-                        return Some(event("BOOKMARK", &metadata));
+                        return Some(event("BOOKMARK", &metadata).into_bytes());
                     }
                 }
             }

@@ -7,11 +7,13 @@ mod compression;
 mod contract;
 mod failover;
 mod model;
+mod pods;
 mod reads;
 mod replica;
 mod restart;
 mod state;
 mod takeover;
+mod volumes;
 mod waits;
 
 use std::collections::VecDeque;

@@ -8,6 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sluice_core::request::RequestInfo;
 
+use super::pods::PodEvent;
+
 pub(super) struct Write {
     pub(super) revision: u64,
     pub(super) name: String,
@@ -33,6 +35,9 @@ pub(super) struct Endpoint {
 #[derive(Clone, Copy)]
 pub(super) enum ReviewFault {
     NotAllowed,
+    /// Only these resources are not allowed.
+    Refuses(&'static [&'static str]),
+    Denied,
     Fails,
 }
 
@@ -62,6 +67,9 @@ pub(super) struct State {
     pub(super) guests_unbound_at: Option<u64>,
     /// Watches of roles and bindings stay open and deliver nothing.
     pub(super) are_roles_stuck: bool,
+    pub(super) pod_events: Vec<PodEvent>,
+    /// Watches of pods stay open and deliver nothing.
+    pub(super) are_pods_stuck: bool,
 }
 
 impl State {
@@ -102,6 +110,7 @@ impl State {
     pub(super) fn changed_at(&self, resource: &str) -> Option<u64> {
         match resource {
             "configmaps" => self.writes.last().map(|write| write.revision),
+            "pods" => self.pod_events.last().map(|event| event.revision),
             "clusterrolebindings" => self.guests_unbound_at,
             _ => None,
         }

@@ -63,7 +63,7 @@ const ROLES: u64 = 4;
 const BINDINGS: u64 = 4;
 const READS: usize = 700;
 
-fn pick<T: Copy>(rng: &mut SeededRng, of: &[T]) -> T {
+pub(super) fn pick<T: Copy>(rng: &mut SeededRng, of: &[T]) -> T {
     *rng.pick(of).unwrap()
 }
 

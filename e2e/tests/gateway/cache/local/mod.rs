@@ -2,6 +2,7 @@
 
 mod differential;
 mod faults;
+mod volumes;
 
 use std::time::Duration;
 
@@ -34,6 +35,12 @@ async fn local_decisions_equal_the_apiservers() {
     await_state(&cluster, "ready").await;
 
     let checks = Checks::default();
+    checks
+        .run(
+            "node volumes",
+            volumes::random_pods_and_reads(&cluster, seed),
+        )
+        .await;
     checks
         .run("random policies", reads.random_policies(&cluster))
         .await;

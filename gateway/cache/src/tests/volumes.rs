@@ -1,0 +1,301 @@
+//! Local decisions on a node's volumes while pods move, their feed stalls, or reviews disagree.
+
+use http::{Response, StatusCode};
+use sluice_core::mode::Mode;
+
+use super::access::REVOKED_WITHIN;
+use super::pods::{Pod, PodEvent};
+use super::state::ReviewFault::{self, Denied, Fails, NotAllowed, Refuses};
+use super::*;
+
+const NODE: &str = "system:node:0";
+const OTHER_NODE: &str = "system:node:1";
+const POD: Pod = Pod {
+    node: "0",
+    mirror: None,
+};
+const VOLUME: &str = "resourceVersion=0&fieldSelector=metadata.name%3Da";
+
+/// A Node authorizer whose graph does not have the pod.
+const LACKS_POD: ReviewFault = Refuses(&["pods", "configmaps"]);
+
+impl ApiServer {
+    /// Deletes the pod if it exists, and creates `new`.
+    fn replace_pod(&self, new: Option<Pod>) {
+        self.change(|state| {
+            let last = state.pod_events.last().filter(|event| !event.is_deletion);
+            let old = last.map(|event| event.pod);
+            for (pod, is_deletion) in [(old, true), (new, false)] {
+                let Some(pod) = pod else { continue };
+                state.revision += 1;
+                state.pod_events.push(PodEvent {
+                    revision: state.revision,
+                    pod,
+                    is_deletion,
+                });
+            }
+        });
+    }
+}
+
+impl Gateway {
+    async fn with_node_volumes() -> (Self, ApiServer) {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        apiserver.replace_pod(Some(POD));
+        gateway.configure(|settings| {
+            settings.resources.push(CachedResource::new("pods"));
+            settings.authorizes_locally = true;
+            settings.authorizes_node_volumes = true;
+        });
+        let pods =
+            json!({"group": "", "version": "v1", "resource": "pods", "encoding": "protobuf"});
+        gateway
+            .cache
+            .start_feeds(&[serde_json::from_value(pods).unwrap()]);
+        gateway.cache.loaded().await;
+        assert_eq!(gateway.keep_mounting(NODE, 20 * SECOND).await, "local");
+        (gateway, apiserver)
+    }
+
+    /// As [`Gateway::result`], but a hit that no review allowed is `local`.
+    async fn mount(&self, node: &str) -> &'static str {
+        let before = self.cache.authorization().allowed_locally;
+        match self.result(node, VOLUME).await {
+            "hit" if self.cache.authorization().allowed_locally > before => "local",
+            result => result,
+        }
+    }
+
+    /// Reads twice a second, while other resources change. Returns the last result.
+    async fn keep_mounting(&self, node: &str, time: Duration) -> &'static str {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            self.mount(node).await;
+            self.apiserver.write_other();
+            sleep(SECOND / 2).await;
+        }
+        self.mount(node).await
+    }
+
+    async fn assert_no_fallback_for(&self, seconds: u32) {
+        for second in 0..seconds {
+            self.keep_mounting(NODE, SECOND).await;
+            let status = self.cache.authorization();
+            assert!(!status.is_fallback(), "after {second} s: {status:?}");
+        }
+    }
+
+    /// Observes one read a second, to which the apiserver responds with `status`.
+    async fn observe_mounts(&self, node: &str, status: StatusCode, expected: &str) {
+        let context = self.context(node);
+        let info = request(VOLUME);
+        for _ in 0..30 {
+            let observation = self
+                .cache
+                .observe(&context, &info, &HeaderMap::new(), || false);
+            let mut response = Response::new(Body::default());
+            *response.status_mut() = status;
+            assert_eq!(observation.finish(&info, &mut response), expected);
+            sleep(SECOND).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_is_decided_locally_only_with_both_keys() {
+    let (gateway, _) = Gateway::with_node_volumes().await;
+    for (local, volumes, expected) in [
+        (false, true, "hit"),
+        (true, true, "local"),
+        (true, false, "hit"),
+        (true, true, "local"),
+    ] {
+        gateway.configure(|settings| {
+            settings.authorizes_locally = local;
+            settings.authorizes_node_volumes = volumes;
+        });
+        let result = gateway.keep_mounting(NODE, 5 * SECOND).await;
+        assert_eq!(result, expected, "local: {local}, nodeVolumes: {volumes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_pod_grants_nothing_even_with_an_empty_annotation() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    for (mirror, expected) in [(Some("hash"), "hit"), (Some(""), "hit"), (None, "local")] {
+        apiserver.replace_pod(Some(Pod { mirror, ..POD }));
+        let result = gateway.keep_mounting(NODE, REVOKED_WITHIN).await;
+        assert_eq!(result, expected, "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_grant_follows_a_pod_that_is_made_again_on_another_node() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    // No sample can then correct a wrong decision.
+    gateway.set_review(NODE, Fails);
+    gateway.set_review(OTHER_NODE, Fails);
+    assert_eq!(gateway.mount(OTHER_NODE).await, "access");
+    apiserver.replace_pod(Some(Pod { node: "1", ..POD }));
+    assert_eq!(gateway.keep_mounting(OTHER_NODE, 5 * SECOND).await, "local");
+    assert_eq!(gateway.mount(NODE).await, "access");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_feed_of_pods_does_not_delay_a_revocation() {
+    for stale_for in [None, Some(600 * SECOND)] {
+        let (gateway, apiserver) = Gateway::with_node_volumes().await;
+        gateway.configure(|settings| settings.stale_for = stale_for);
+        // Without samples, only the age of the proof can stop these reads.
+        gateway.set_review(NODE, Fails);
+        assert_eq!(gateway.keep_mounting(NODE, 20 * SECOND).await, "local");
+        apiserver.change(|state| state.are_pods_stuck = true);
+        apiserver.replace_pod(None);
+        assert_eq!(gateway.keep_mounting(NODE, SECOND).await, "local");
+        assert_eq!(
+            gateway.keep_mounting(NODE, REVOKED_WITHIN - SECOND).await,
+            "access"
+        );
+        for _ in 0..60 {
+            assert_eq!(gateway.keep_mounting(NODE, SECOND).await, "access");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_that_a_stalled_feed_has_missed_causes_no_fallback() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    apiserver.change(|state| state.are_pods_stuck = true);
+    apiserver.replace_pod(None);
+    gateway.set_review(NODE, LACKS_POD);
+    gateway.assert_no_fallback_for(60).await;
+    assert_eq!(gateway.mount(NODE).await, "access");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_apiserver_that_refuses_nodes_just_after_a_restart_causes_no_fallback() {
+    // Health checks can miss a quick restart.
+    for downtime in [Duration::ZERO, 20 * SECOND] {
+        let (gateway, apiserver) = Gateway::with_node_volumes().await;
+        if !downtime.is_zero() {
+            apiserver.set(|endpoint| endpoint.is_down = true);
+            sleep(downtime).await;
+        }
+        apiserver.restart();
+        gateway.set_review(NODE, LACKS_POD);
+        apiserver.reviewed.lock().clear();
+        gateway.assert_no_fallback_for(30).await;
+        assert!(!apiserver.reviewed.lock().is_empty());
+        apiserver.change(|state| state.review_faults.clear());
+        gateway.assert_no_fallback_for(15).await;
+        assert_eq!(gateway.mount(NODE).await, "local", "{downtime:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_refusal_of_a_volume_falls_back_until_reviews_agree() {
+    // An apiserver without the Node authorizer, and one with a stricter rule.
+    for fault in [NotAllowed, Refuses(&["configmaps"])] {
+        let (gateway, apiserver) = Gateway::with_node_volumes().await;
+        gateway.set_review(NODE, fault);
+        assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "access");
+        let status = gateway.cache.authorization();
+        assert!(status.is_fallback(), "{status:?}");
+        assert!(status.error.unwrap().contains(NODE));
+
+        apiserver.change(|state| state.review_faults.clear());
+        assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "local");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_only_the_cache_has_causes_a_fallback() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    apiserver.change(|state| state.pod_events.clear());
+    gateway.set_review(NODE, LACKS_POD);
+    assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "access");
+    assert!(gateway.cache.authorization().is_fallback());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denied_volume_falls_back_for_good_even_just_after_a_restart() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    apiserver.restart();
+    gateway.set_review(NODE, Denied);
+    assert_eq!(gateway.keep_mounting(NODE, REVOKED_WITHIN).await, "access");
+    apiserver.change(|state| state.review_faults.clear());
+    assert_eq!(gateway.keep_mounting(NODE, 60 * SECOND).await, "hit");
+    assert!(gateway.cache.authorization().is_fallback());
+}
+
+/// A kubelet starts its watch and then sends nothing for minutes.
+#[tokio::test(start_paused = true)]
+async fn stale_for_serves_a_volume_that_was_read_before_the_outage() {
+    for idle in [Duration::ZERO, 300 * SECOND] {
+        let (gateway, apiserver) = Gateway::with_node_volumes().await;
+        gateway.configure(|settings| settings.stale_for = Some(600 * SECOND));
+        gateway.keep_mounting(NODE, 5 * SECOND).await;
+        // This node has no review that could be renewed.
+        apiserver.replace_pod(Some(Pod { node: "1", ..POD }));
+        gateway.set_review(NODE, LACKS_POD);
+        sleep(SECOND / 10).await;
+        assert_eq!(gateway.mount(OTHER_NODE).await, "local");
+        sleep(idle).await;
+        apiserver.set(|endpoint| endpoint.is_down = true);
+        sleep(60 * SECOND).await;
+        assert_eq!(gateway.mount(OTHER_NODE).await, "stale", "{idle:?}");
+        assert_eq!(gateway.mount("system:node:2").await, "access");
+        sleep(600 * SECOND).await;
+        assert_eq!(gateway.mount(OTHER_NODE).await, "lagging");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_revive_the_grant_of_a_stalled_feed() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    gateway.configure(|settings| settings.stale_for = Some(600 * SECOND));
+    gateway.set_review(NODE, Fails);
+    apiserver.change(|state| state.are_pods_stuck = true);
+    apiserver.replace_pod(None);
+    assert_eq!(gateway.keep_mounting(NODE, 15 * SECOND).await, "access");
+    // An answered review shows that the outage has not begun yet.
+    assert_eq!(gateway.mount("ann").await, "hit");
+    apiserver.set(|endpoint| endpoint.is_down = true);
+    sleep(30 * SECOND).await;
+    assert_eq!(gateway.mount(NODE).await, "access");
+}
+
+#[tokio::test(start_paused = true)]
+async fn observe_mode_compares_volumes_and_takes_no_restart_for_a_difference() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    gateway.configure(|settings| settings.mode = Mode::Observe);
+    // This keeps the proof current, as the reads of other nodes would.
+    gateway.configure(|settings| settings.stale_for = Some(600 * SECOND));
+    gateway.set_review(OTHER_NODE, LACKS_POD);
+    gateway
+        .observe_mounts(OTHER_NODE, StatusCode::FORBIDDEN, "access")
+        .await;
+    let before = gateway.cache.authorization().allowed_locally;
+    gateway
+        .observe_mounts(NODE, StatusCode::OK, "would_hit")
+        .await;
+    assert!(gateway.cache.authorization().allowed_locally > before);
+    assert!(gateway.cache.comparisons().decisions > 0);
+    assert_eq!(gateway.cache.comparisons().decision_differences, 0);
+
+    apiserver.restart();
+    gateway.keep_mounting(NODE, 5 * SECOND).await;
+    gateway.set_review(NODE, LACKS_POD);
+    gateway
+        .observe_mounts(NODE, StatusCode::FORBIDDEN, "access")
+        .await;
+    assert_eq!(gateway.cache.comparisons().decision_differences, 0);
+
+    apiserver.change(|state| state.review_faults.clear());
+    assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "local");
+    gateway.set_review(NODE, Refuses(&["configmaps"]));
+    gateway
+        .observe_mounts(NODE, StatusCode::FORBIDDEN, "access")
+        .await;
+    assert!(gateway.cache.comparisons().decision_differences > 0);
+}
