@@ -104,14 +104,6 @@ impl Basis<'_> {
         };
         proven_at.is_some_and(|began| accepts(began + PROOF_VALID_FOR))
     }
-
-    /// Whether an apiserver that is still loading its pods does not explain a refusal.
-    async fn is_contradicted(&self, request: &AccessRequest) -> bool {
-        match self {
-            Basis::Pod(grant) => grant.is_contradicted(request).await,
-            Basis::Masters | Basis::Node | Basis::Rbac(_) => true,
-        }
-    }
 }
 
 pub(super) struct Local {
@@ -249,6 +241,11 @@ impl Local {
         })
     }
 
+    /// Whether only a pod could allow the read.
+    pub(super) fn depends_on_pod(&self, request: &AccessRequest) -> bool {
+        request.is_of_volume() && self.rbac.permission(request, clock::now()).is_none()
+    }
+
     /// Returns when [`Local::allows`] says yes, which may be never.
     pub(super) async fn await_allowed(&self, request: &Arc<AccessRequest>) {
         loop {
@@ -263,10 +260,11 @@ impl Local {
     /// Whether the copies allow a read that a review has refused, whatever is known of its class.
     pub(super) async fn grants_despite_refusal(&self, request: &AccessRequest) -> bool {
         let now = clock::now();
-        let Some(basis) = self.basis(request, now) else {
-            return false;
-        };
-        basis.is_valid(|until| now < until) && basis.is_contradicted(request).await
+        match self.basis(request, now) {
+            // It needs no proof, because it does not take a deletion for a difference.
+            Some(Basis::Pod(grant)) => grant.is_contradicted(request).await,
+            basis => basis.is_some_and(|basis| basis.is_valid(|until| now < until)),
+        }
     }
 
     /// Whether the read is allowed until a time that `accepts`. It causes no proof and no sample.
@@ -359,18 +357,16 @@ impl Local {
     /// Whether the apiservers keep refusing a read while a pod, or the same binding and role, allow it.
     async fn is_real_difference(&self, request: &Arc<AccessRequest>) -> bool {
         let versions = |basis: &Basis<'_>| basis.permission().map(|it| it.versions);
-        let Some(before) = self.basis(request, clock::now()).as_ref().map(versions) else {
-            return false;
+        let before = match self.basis(request, clock::now()) {
+            Some(Basis::Pod(grant)) if !grant.is_contradicted(request).await => return false,
+            Some(basis) => versions(&basis),
+            None => return false,
         };
         for _ in 0..REPEATS {
             sleep(REPEAT_EVERY).await;
             if self.review(request).await != Some(Verdict::NoOpinion) {
                 return false;
             }
-        }
-        match self.basis(request, clock::now()) {
-            Some(basis) if basis.is_contradicted(request).await => {}
-            _ => return false,
         }
         // Only a later proof rules out a revocation that the copy has not seen yet.
         let refused = clock::now();

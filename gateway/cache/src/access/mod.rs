@@ -262,11 +262,13 @@ impl Access {
     }
 
     /// Whether [`Access::decide`] would say yes without a review. It never waits.
+    /// A pod's grant does not count: a kubelet's first watch of a Secret has no time to join a burst.
     pub(crate) fn is_allowed_now(&self, request: &Arc<AccessRequest>) -> bool {
-        self.allows_locally(request) || self.is_allowed_by_review(request)
+        let allows = |local: &Local| !local.depends_on_pod(request) && local.allows(request);
+        self.local.load().as_deref().is_some_and(allows) || self.is_allowed_by_review(request)
     }
 
-    /// As [`Access::is_allowed_now`], but a yes counts as the read's decision.
+    /// Whether the read is allowed without waiting. A yes counts as its decision.
     pub(crate) fn decide_at_once(&self, request: &Arc<AccessRequest>) -> bool {
         let is_local = self.allows_locally(request);
         if is_local {
@@ -393,8 +395,7 @@ impl Access {
         let (now, local) = (clock::now(), self.local.load_full());
         let is_local = |request: &AccessRequest| {
             local.as_ref().is_some_and(|local| {
-                (!request.is_of_volume() || local.depends_on_proof(request))
-                    && local.allowed_while(request, |until| now < until)
+                !local.depends_on_pod(request) && local.allowed_while(request, |until| now < until)
             })
         };
         let due = self.entries.iter().filter_map(|(request, entry)| {

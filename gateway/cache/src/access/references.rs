@@ -43,9 +43,9 @@ pub(super) fn grants(pod: &[u8], node: &str, resource: &str, name: &str) -> bool
     };
     let has = |path: FieldPath, text: &str| contains(pod, path, text).ok();
     !name.is_empty()
+        && has(ANNOTATION_KEYS, MIRROR_ANNOTATION) == Some(false)
         && paths.iter().any(|path| has(path, name) == Some(true))
         && has(NODE_NAME, node) == Some(true)
-        && has(ANNOTATION_KEYS, MIRROR_ANNOTATION) == Some(false)
 }
 
 /// Any field on the path can be repeated.

@@ -21,6 +21,12 @@ use crate::object::Object;
 /// From the start of a proof that has failed to the next one.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// A node's 110 pods at 19 kB each. The search runs on the client's thread, and pods can be padded.
+const SEARCHED_BYTES_MAX: usize = 2 << 20;
+
+/// No pod can have this name.
+const ABSENT_POD: &str = "sluice_probe";
+
 /// The pod that allows a read.
 pub(super) struct PodGrant {
     feed: Arc<Feed>,
@@ -62,7 +68,12 @@ impl NodeVolumes {
         // Read first: a proof that ends after the lookup could include the pod's deletion.
         let proven_at = barrier.proven_at();
         let (candidates, revision) = contents.candidates_on_node(action.namespace, node)?;
-        let pod = candidates.into_iter().find(|pod| {
+        let mut bytes = 0;
+        let mut searched = candidates.into_iter().take_while(|pod| {
+            bytes += pod.bytes.len();
+            bytes <= SEARCHED_BYTES_MAX
+        });
+        let pod = searched.find(|pod| {
             pod.namespace() == action.namespace
                 && references::grants(&pod.bytes, node, action.resource, action.name)
         })?;
@@ -107,7 +118,8 @@ impl PodGrant {
     /// Whether a ready apiserver refuses the read, and not because it has yet to load the pod.
     pub(super) async fn is_contradicted(&self, request: &AccessRequest) -> bool {
         for endpoint in self.feed.shared.cluster.usable_endpoints() {
-            if Box::pin(self.is_contradicted_at(&endpoint, request)).await == Some(true) {
+            let asking = Box::pin(self.is_contradicted_at(&endpoint, request));
+            if timeout(PROOF_VALID_FOR, asking).await == Ok(Some(true)) {
                 return true;
             }
         }
@@ -129,22 +141,24 @@ impl PodGrant {
         };
         let own_node = get("nodes", "", node_name(&request.user)?);
         let own_pod = get("pods", self.pod.namespace(), self.pod.name());
-        let mut verdicts = Vec::new();
+        let any_pod = get("pods", self.pod.namespace(), ABSENT_POD);
         // The read comes last, because the graph may get the pod meanwhile.
-        for action in [own_node, own_pod, request.action()] {
-            verdicts.push(client.review(&request.user, &action).await.ok()?);
+        let actions = [own_node, own_pod, any_pod, request.action()];
+        let mut allowed = [false; 4];
+        for (action, is_allowed) in actions.iter().zip(&mut allowed) {
+            *is_allowed = client.review(&request.user, action).await.ok()? == Verdict::Allowed;
         }
-        match verdicts.as_slice() {
-            [.., Verdict::Allowed] => Some(false),
-            // It runs a Node authorizer that lacks the pod, so the store shows which side is right.
-            [Verdict::Allowed, Verdict::NoOpinion, Verdict::NoOpinion] => {
-                let contents = self.feed.contents()?;
-                let source = self.feed.source(endpoint);
-                let stored = source.stored(&contents.codec, &self.pod, self.revision);
-                let version = stored.await.ok()?.map(|pod| pod.resource_version());
-                Some(version != Some(self.pod.resource_version()))
-            }
-            _ => Some(true),
+        let [has_node_authorizer, gets_own_pod, gets_any_pod, may_read] = allowed;
+        // RBAC can let a node get any pod, as Kubernetes does before 1.32.
+        let has_loaded_pod = gets_own_pod && !gets_any_pod;
+        if may_read || has_loaded_pod || !has_node_authorizer {
+            return Some(!may_read);
         }
+        // The graph may lack the pod, so the store shows which side is right.
+        let contents = self.feed.contents()?;
+        let source = self.feed.source(endpoint);
+        let stored = source.stored(&contents.codec, &self.pod, self.revision);
+        let version = stored.await.ok()?.map(|pod| pod.resource_version());
+        Some(version != Some(self.pod.resource_version()))
     }
 }

@@ -211,8 +211,10 @@ impl ApiServer {
             Some(ReviewFault::Fails) => respond(StatusCode::BAD_REQUEST, Body::default()),
             Some(ReviewFault::Denied) => ok(json!({"status": {"allowed": false, "denied": true}})),
             Some(ReviewFault::Refuses(resources)) => {
-                let resource = &review["spec"]["resourceAttributes"]["resource"];
-                let is_refused = resources.iter().any(|refused| *resource == *refused);
+                let asked = &review["spec"]["resourceAttributes"];
+                let is_listed =
+                    |refused: &&str| asked["resource"] == *refused || asked["name"] == *refused;
+                let is_refused = resources.iter().any(is_listed);
                 ok(json!({"status": {"allowed": !is_refused}}))
             }
             fault => ok(json!({"status": {"allowed": fault.is_none()}})),

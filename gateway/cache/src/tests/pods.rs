@@ -10,6 +10,7 @@ pub(super) struct Pod {
     pub(super) node: &'static str,
     /// The value of the mirror annotation.
     pub(super) mirror: Option<&'static str>,
+    pub(super) status_bytes: usize,
 }
 
 pub(super) struct PodEvent {
@@ -33,7 +34,8 @@ impl PodEvent {
         let config_map = field(19, field(1, field(1, "a")));
         let volume = [field(1, "config"), field(2, config_map)].concat();
         let spec = [field(1, volume), field(10, self.pod.node)].concat();
-        [field(1, metadata), field(2, spec)].concat()
+        let status = field(3, "x".repeat(self.pod.status_bytes));
+        [field(1, metadata), field(2, spec), field(3, status)].concat()
     }
 
     pub(super) fn frame(&self) -> Vec<u8> {

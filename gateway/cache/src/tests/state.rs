@@ -35,7 +35,7 @@ pub(super) struct Endpoint {
 #[derive(Clone, Copy)]
 pub(super) enum ReviewFault {
     NotAllowed,
-    /// Only these resources are not allowed.
+    /// Only these resources and names are not allowed.
     Refuses(&'static [&'static str]),
     Denied,
     Fails,

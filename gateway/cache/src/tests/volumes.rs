@@ -5,6 +5,7 @@ use sluice_core::mode::Mode;
 
 use super::access::REVOKED_WITHIN;
 use super::pods::{Pod, PodEvent};
+use super::reads::STREAMING;
 use super::state::ReviewFault::{self, Denied, Fails, NotAllowed, Refuses};
 use super::*;
 
@@ -13,11 +14,18 @@ const OTHER_NODE: &str = "system:node:1";
 const POD: Pod = Pod {
     node: "0",
     mirror: None,
+    status_bytes: 0,
 };
 const VOLUME: &str = "resourceVersion=0&fieldSelector=metadata.name%3Da";
 
 /// A Node authorizer whose graph does not have the pod.
 const LACKS_POD: ReviewFault = Refuses(&["pods", "configmaps"]);
+
+/// The same where a node may get any pod.
+const HIDES_GRAPH: ReviewFault = Refuses(&["configmaps"]);
+
+/// One that has the pod, and yet refuses its volume.
+const STRICTER: ReviewFault = Refuses(&["sluice_probe", "configmaps"]);
 
 impl ApiServer {
     /// Deletes the pod if it exists, and creates `new`.
@@ -130,6 +138,33 @@ async fn a_mirror_pod_grants_nothing_even_with_an_empty_annotation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_padded_pod_is_left_to_a_review() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    for (status_bytes, expected) in [(2 << 20, "hit"), (1 << 20, "local")] {
+        apiserver.replace_pod(Some(Pod {
+            status_bytes,
+            ..POD
+        }));
+        assert_eq!(gateway.keep_mounting(NODE, REVOKED_WITHIN).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pods_grant_does_not_make_first_watches_wait_for_a_proof() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    apiserver.write("b", Some("red"));
+    apiserver.write_other();
+    sleep(SECOND / 100).await;
+    let info = request(&format!("{STREAMING}&fieldSelector=metadata.name%3Da"));
+    let context = gateway.context(NODE);
+    let headers = HeaderMap::new();
+    let began = Instant::now();
+    let watches = join_all((0..64).map(|_| gateway.cache.read(&context, &info, &headers))).await;
+    assert!(watches.iter().all(|watch| watch.name() == "narrow"));
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_grant_follows_a_pod_that_is_made_again_on_another_node() {
     let (gateway, apiserver) = Gateway::with_node_volumes().await;
     // No sample can then correct a wrong decision.
@@ -175,14 +210,18 @@ async fn a_deletion_that_a_stalled_feed_has_missed_causes_no_fallback() {
 #[tokio::test(start_paused = true)]
 async fn an_apiserver_that_refuses_nodes_just_after_a_restart_causes_no_fallback() {
     // Health checks can miss a quick restart.
-    for downtime in [Duration::ZERO, 20 * SECOND] {
+    for (downtime, fault) in [
+        (Duration::ZERO, LACKS_POD),
+        (20 * SECOND, LACKS_POD),
+        (20 * SECOND, HIDES_GRAPH),
+    ] {
         let (gateway, apiserver) = Gateway::with_node_volumes().await;
         if !downtime.is_zero() {
             apiserver.set(|endpoint| endpoint.is_down = true);
             sleep(downtime).await;
         }
         apiserver.restart();
-        gateway.set_review(NODE, LACKS_POD);
+        gateway.set_review(NODE, fault);
         apiserver.reviewed.lock().clear();
         gateway.assert_no_fallback_for(30).await;
         assert!(!apiserver.reviewed.lock().is_empty());
@@ -195,7 +234,7 @@ async fn an_apiserver_that_refuses_nodes_just_after_a_restart_causes_no_fallback
 #[tokio::test(start_paused = true)]
 async fn a_lasting_refusal_of_a_volume_falls_back_until_reviews_agree() {
     // An apiserver without the Node authorizer, and one with a stricter rule.
-    for fault in [NotAllowed, Refuses(&["configmaps"])] {
+    for fault in [NotAllowed, STRICTER] {
         let (gateway, apiserver) = Gateway::with_node_volumes().await;
         gateway.set_review(NODE, fault);
         assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "access");
@@ -245,7 +284,7 @@ async fn stale_for_serves_a_volume_that_was_read_before_the_outage() {
         sleep(60 * SECOND).await;
         assert_eq!(gateway.mount(OTHER_NODE).await, "stale", "{idle:?}");
         assert_eq!(gateway.mount("system:node:2").await, "access");
-        sleep(600 * SECOND).await;
+        sleep(560 * SECOND).await;
         assert_eq!(gateway.mount(OTHER_NODE).await, "lagging");
     }
 }
@@ -269,8 +308,6 @@ async fn an_outage_does_not_revive_the_grant_of_a_stalled_feed() {
 async fn observe_mode_compares_volumes_and_takes_no_restart_for_a_difference() {
     let (gateway, apiserver) = Gateway::with_node_volumes().await;
     gateway.configure(|settings| settings.mode = Mode::Observe);
-    // This keeps the proof current, as the reads of other nodes would.
-    gateway.configure(|settings| settings.stale_for = Some(600 * SECOND));
     gateway.set_review(OTHER_NODE, LACKS_POD);
     gateway
         .observe_mounts(OTHER_NODE, StatusCode::FORBIDDEN, "access")
@@ -293,7 +330,7 @@ async fn observe_mode_compares_volumes_and_takes_no_restart_for_a_difference() {
 
     apiserver.change(|state| state.review_faults.clear());
     assert_eq!(gateway.keep_mounting(NODE, 30 * SECOND).await, "local");
-    gateway.set_review(NODE, Refuses(&["configmaps"]));
+    gateway.set_review(NODE, STRICTER);
     gateway
         .observe_mounts(NODE, StatusCode::FORBIDDEN, "access")
         .await;
