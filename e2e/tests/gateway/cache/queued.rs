@@ -19,7 +19,10 @@ use tokio::task::JoinSet;
 use super::cluster::{LIMIT, anonymous, write_policy};
 
 const LIST: &str = "/api/v1/configmaps?resourceVersion=0";
-const BLOCKER: &str = "/api/v1/namespaces/default/services/slow";
+/// A list of the same kind, which the cache forwards.
+const BLOCKER: &str = "/api/v1/configmaps?resourceVersion=0&pretty=true";
+/// The limit of seats grows each second, so a short queue would drain.
+const QUEUED_MIN: u64 = 400;
 const REVIEW_LASTS: Duration = Duration::from_secs(4);
 const OVERLOAD: &str = "apiVersion: sluice.io/v1alpha1\nkind: OverloadPolicy\n\
     metadata: { name: default }\nspec: { cluster: main, maxWait: 60s }\n";
@@ -41,7 +44,7 @@ async fn respond(request: Request<Incoming>, mut phase: watch::Receiver<Phase>) 
     let body = match request.uri().path() {
         // Requests give their seats back if probes show that the apiserver is idle.
         "/livez" => pending().await,
-        BLOCKER => {
+        _ if request.uri().to_string().contains(BLOCKER) => {
             drop(phase.wait_for(|phase| *phase == Phase::SeatsReleased).await);
             json!({})
         }
@@ -90,15 +93,15 @@ async fn await_requests(stack: &Stack, expected: u64) -> u64 {
     .await
 }
 
-/// Sends requests of the lists' own user until some queue, which also uses up its reserved seats.
+/// Sends requests of the lists' own user until many queue, which also uses up its reserved seats.
 async fn take_all_seats(stack: &Stack) -> JoinSet<()> {
     let mut blockers = JoinSet::new();
-    while await_requests(stack, blockers.len() as u64).await == 0 {
-        assert!(blockers.len() < 500, "nothing queues");
+    while await_requests(stack, blockers.len() as u64).await < QUEUED_MIN {
+        assert!(blockers.len() < 10_000, "nothing queues");
         let caller = anonymous(stack)
             .await
             .with("authorization", "Bearer blocker");
-        for _ in 0..20 {
+        for _ in 0..100 {
             let caller = caller.clone();
             blockers.spawn(async move { drop(caller.get(BLOCKER).await) });
         }
