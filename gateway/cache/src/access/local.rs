@@ -246,6 +246,10 @@ impl Local {
         request.is_of_volume() && self.rbac.permission(request, clock::now()).is_none()
     }
 
+    pub(super) fn awaits_pods(&self) -> bool {
+        self.cluster.is_starting() && self.volumes.pods().is_some()
+    }
+
     /// Returns when [`Local::allows`] says yes, which may be never.
     pub(super) async fn await_allowed(&self, request: &Arc<AccessRequest>) {
         loop {
@@ -294,9 +298,6 @@ impl Local {
         let class = self.class(&basis, request);
         if verdict == Verdict::Allowed {
             self.trust.lock().confirm(class);
-        } else if matches!(basis, Basis::Pod(_)) && self.cluster.usable_endpoints().is_empty() {
-            // An examination would outlast the apiservers' start, and hold up the recovery.
-            self.trust.lock().suspend(class);
         } else if basis.is_valid(|until| now < until) && !self.cluster.is_starting() {
             self.trust.lock().contradict(class, request);
         }

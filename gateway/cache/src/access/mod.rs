@@ -32,6 +32,7 @@ use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
 use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout_at};
 
 use crate::cache::Shared;
 use crate::upstream::Upstream;
@@ -66,7 +67,7 @@ const DETACHED_MAX: usize = 4;
 const BURST_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// After this long, a watch is forwarded. A kubelet updates its volumes only once a minute.
-const VOLUME_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const VOLUME_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The longest that a feed takes to notice a silent apiserver, with default ping settings.
 const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
@@ -302,18 +303,33 @@ impl Access {
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
-        let permit = match Box::pin(self.pace(request, is_resumed)).await {
-            ControlFlow::Continue(permit) => permit,
-            ControlFlow::Break(decision) => return decision,
-        };
-        let began = clock::now();
-        Box::pin(self.review(cluster, request, &entry)).await;
-        let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
-        // A refused connection is quick, and shows nothing about the load.
-        if let Some(permit) = permit.filter(|_| decision != Decision::Failed) {
-            permit.finish(clock::since(began));
+        let deadline = clock::now() + VOLUME_WAIT_MAX;
+        loop {
+            let permit = match Box::pin(self.pace(request, is_resumed, deadline)).await {
+                ControlFlow::Continue(permit) => permit,
+                ControlFlow::Break(decision) => return decision,
+            };
+            let began = clock::now();
+            Box::pin(self.review(cluster, request, &entry)).await;
+            let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
+            let may_wait = is_resumed && clock::now() < deadline;
+            if decision == Decision::Denied && may_wait && self.awaits_pods(request) {
+                // It keeps its permit, because the next review would be refused too.
+                sleep(DENIED_FOR).await;
+                continue;
+            }
+            // A refused connection is quick, and shows nothing about the load.
+            if let Some(permit) = permit.filter(|_| decision != Decision::Failed) {
+                permit.finish(clock::since(began));
+            }
+            return decision;
         }
-        decision
+    }
+
+    /// Whether a node reads a volume while all apiservers are down or starting. They refuse that until
+    /// they have loaded the pods, so forwarding it would only delay them, and end in a 429.
+    pub(crate) fn awaits_pods(&self, request: &AccessRequest) -> bool {
+        request.is_of_volume() && self.local.load().as_deref().is_some_and(Local::awaits_pods)
     }
 
     async fn entry(&self, request: &Arc<AccessRequest>) -> Arc<Entry> {
@@ -345,12 +361,17 @@ impl Access {
         &self,
         request: &Arc<AccessRequest>,
         is_resumed: bool,
+        volume_deadline: Instant,
     ) -> ControlFlow<Decision, Option<ReviewPermit<'_>>> {
         let is_volume = is_resumed && request.is_of_volume();
         let local = self.local.load_full();
         let admission = match local.filter(|local| local.depends_on_proof(request)) {
             Some(local) => self.burst_reviews.admit(local.await_allowed(request)).await,
-            None if is_volume => self.volume_reviews.admit(pending()).await,
+            None if is_volume => {
+                let admitting =
+                    timeout_at(volume_deadline.into(), self.volume_reviews.admit(pending()));
+                admitting.await.unwrap_or(Admission::TimedOut)
+            }
             None if is_resumed => self.burst_reviews.admit(pending()).await,
             None => return ControlFlow::Continue(None),
         };

@@ -91,14 +91,9 @@ impl Trust {
         }
     }
 
-    /// The class needs reviews until one agrees.
-    pub(super) fn suspend(&mut self, class: Class) {
-        self.confirmed.remove(&class);
-    }
-
     /// The class needs reviews from now on. One contradiction is examined at a time.
     pub(super) fn contradict(&mut self, class: Class, request: &Arc<AccessRequest>) {
-        self.suspend(class);
+        self.confirmed.remove(&class);
         self.suspect
             .get_or_insert_with(|| (class, Arc::clone(request)));
     }

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::aggregation::is_built_in;
 use crate::barrier::{Barrier, LagCause};
 use crate::cache::{PagePermit, Shared};
 use crate::codec::{Encoding, Malformed};
@@ -61,6 +62,9 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 /// Pauses before the next list, doubling while lists fail or do not last.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// The pause while all apiservers are down or starting, when a list fails at its first request.
+const STARTING_PAUSE: Duration = Duration::from_secs(1);
 
 /// Lets the apiservers start to use a changed definition before the next list.
 const REDEFINED_PAUSE: Duration = Duration::from_secs(1);
@@ -385,6 +389,13 @@ impl Feed {
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
                 Stop::Redefined => sleep(pause.max(REDEFINED_PAUSE)).await,
+                // Clients return seconds after an apiserver first serves, long before it is ready.
+                Stop::Source(SourceError::Unreachable(_) | SourceError::NotReady)
+                    if self.shared.cluster.is_starting() && is_built_in(&self.key.group) =>
+                {
+                    self.wait_to_list(STARTING_PAUSE).await;
+                    pause = Duration::ZERO;
+                }
                 _ if self.wait_to_list(pause).await => pause = Duration::ZERO,
                 _ => {}
             }

@@ -13,7 +13,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
 use super::wait::Wait;
-use crate::access::AccessRequest;
+use crate::access::{AccessRequest, VOLUME_WAIT_MAX};
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
@@ -304,7 +304,10 @@ impl Attempt<'_> {
         } else {
             RECONNECT_WAIT
         };
-        let wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
+        let mut wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
+        if self.resumes_from().is_some() && self.cache.access.awaits_pods(&self.access_request) {
+            wait = VOLUME_WAIT_MAX;
+        }
         let mut changes = feed.link.subscribe();
         let shared = &self.cache.shared;
         let may_be_stale =

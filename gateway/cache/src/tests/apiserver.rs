@@ -398,7 +398,7 @@ impl Upstream for ApiServer {
     }
 
     fn is_starting(&self) -> bool {
-        false
+        self.state.borrow().is_starting
     }
 
     fn is_endpoint_starting<'a>(&'a self, _: &'a str) -> BoxFuture<'a, bool> {

@@ -70,6 +70,8 @@ pub(super) struct State {
     pub(super) pod_events: Vec<PodEvent>,
     /// Watches of pods stay open and deliver nothing.
     pub(super) are_pods_stuck: bool,
+    /// No endpoint has been ready since it went down.
+    pub(super) is_starting: bool,
 }
 
 impl State {

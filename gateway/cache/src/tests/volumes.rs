@@ -8,6 +8,7 @@ use super::pods::{Pod, PodEvent};
 use super::reads::STREAMING;
 use super::state::ReviewFault::{self, Denied, Fails, NotAllowed, Refuses};
 use super::*;
+use crate::feed::BURST_SIZE;
 
 const NODE: &str = "system:node:0";
 const OTHER_NODE: &str = "system:node:1";
@@ -50,19 +51,24 @@ impl Gateway {
     async fn with_node_volumes() -> (Self, ApiServer) {
         let (gateway, apiserver) = Gateway::start(1).await;
         apiserver.replace_pod(Some(POD));
-        gateway.configure(|settings| {
+        gateway.start_node_volumes();
+        gateway.cache.loaded().await;
+        assert_eq!(gateway.keep_mounting(NODE, 20 * SECOND).await, "local");
+        (gateway, apiserver)
+    }
+
+    fn start_node_volumes(&self) {
+        self.configure(|settings| {
             settings.resources.push(CachedResource::new("pods"));
             settings.authorizes_locally = true;
             settings.authorizes_node_volumes = true;
         });
         let pods =
             json!({"group": "", "version": "v1", "resource": "pods", "encoding": "protobuf"});
-        gateway
-            .cache
-            .start_feeds(&[serde_json::from_value(pods).unwrap()]);
-        gateway.cache.loaded().await;
-        assert_eq!(gateway.keep_mounting(NODE, 20 * SECOND).await, "local");
-        (gateway, apiserver)
+        self.cache.start_feeds(&[
+            serde_json::from_value(pods).unwrap(),
+            feed_name("configmaps"),
+        ]);
     }
 
     /// As [`Gateway::result`], but a hit that no review allowed is `local`.
@@ -228,6 +234,60 @@ async fn an_apiserver_that_refuses_nodes_just_after_a_restart_causes_no_fallback
         apiserver.change(|state| state.review_faults.clear());
         gateway.assert_no_fallback_for(15).await;
         assert_eq!(gateway.mount(NODE).await, "local", "{downtime:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_power_cut_volume_watches_wait_until_the_apiserver_has_loaded_the_pods() {
+    let apiserver = ApiServer::new(1);
+    apiserver.replace_pod(Some(POD));
+    let seen = apiserver.write("a", Some("red"));
+    apiserver.change(|state| state.is_starting = true);
+    apiserver.set(|endpoint| endpoint.is_down = true);
+    apiserver.set(|endpoint| endpoint.is_unready = true);
+    let gateway = Gateway::cold(&apiserver);
+    gateway.set_review(NODE, LACKS_POD);
+    gateway.start_node_volumes();
+    let starting = async {
+        sleep(17 * SECOND).await;
+        apiserver.set(|endpoint| endpoint.is_down = false);
+        sleep(2 * SECOND).await;
+        assert!(
+            gateway
+                .cache
+                .status()
+                .iter()
+                .all(crate::FeedStatus::is_ready)
+        );
+        sleep(20 * SECOND).await;
+        apiserver.change(|state| state.review_faults.clear());
+    };
+    let began = Instant::now();
+    let watches = join_all((0..100).map(|_| gateway.watch(0, NAMED_A, seen)));
+    let (watches, ()) = tokio::join!(watches, starting);
+    let hits = watches
+        .iter()
+        .flatten()
+        .filter(|watch| watch.result == "hit");
+    assert_eq!(hits.count(), 100 - BURST_SIZE);
+    assert!(began.elapsed() <= 41 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_volume_waits_only_if_it_resumes_while_the_apiservers_start() {
+    let (gateway, apiserver) = Gateway::with_node_volumes().await;
+    let seen = apiserver.write("a", Some("red"));
+    gateway.set_review(OTHER_NODE, LACKS_POD);
+    for (is_starting, seconds) in [(false, 0), (true, 30)] {
+        apiserver.change(|state| state.is_starting = is_starting);
+        sleep(2 * SECOND).await;
+        let began = Instant::now();
+        let watch = gateway.watch(1, NAMED_A, seen).await.unwrap();
+        assert_eq!(
+            [watch.result, gateway.mount(OTHER_NODE).await],
+            ["access"; 2]
+        );
+        assert_eq!(began.elapsed().as_secs(), seconds);
     }
 }
 
