@@ -246,8 +246,8 @@ impl Local {
         request.is_of_volume() && self.rbac.permission(request, clock::now()).is_none()
     }
 
-    pub(super) fn awaits_pods(&self) -> bool {
-        self.cluster.is_starting() && self.volumes.pods().is_some()
+    pub(super) fn awaits_pods(&self, request: &AccessRequest) -> bool {
+        self.cluster.is_starting() && self.volumes.may_grant(request)
     }
 
     /// Returns when [`Local::allows`] says yes, which may be never.

@@ -329,7 +329,8 @@ impl Access {
     /// Whether a node reads a volume while all apiservers are down or starting. They refuse that until
     /// they have loaded the pods, so forwarding it would only delay them, and end in a 429.
     pub(crate) fn awaits_pods(&self, request: &AccessRequest) -> bool {
-        request.is_of_volume() && self.local.load().as_deref().is_some_and(Local::awaits_pods)
+        let awaits = |local: &Local| local.awaits_pods(request);
+        request.is_of_volume() && self.local.load().as_deref().is_some_and(awaits)
     }
 
     async fn entry(&self, request: &Arc<AccessRequest>) -> Arc<Entry> {

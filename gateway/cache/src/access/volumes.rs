@@ -15,7 +15,7 @@ use super::rbac::PROOF_VALID_FOR;
 use super::{AccessRequest, node_name, references};
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::feed::Feed;
+use crate::feed::{Feed, Phase};
 use crate::object::Object;
 
 /// From the start of a proof that has failed to the next one.
@@ -51,7 +51,7 @@ impl NodeVolumes {
     }
 
     /// The feed that the kubelets' watches have started, if the policy lets it decide.
-    pub(super) fn pods(&self) -> Option<Arc<Feed>> {
+    fn pods(&self) -> Option<Arc<Feed>> {
         let cache = self.cache.upgrade()?;
         let feed = cache.feed("", "v1", "pods", Encoding::Protobuf);
         feed.filter(|feed| feed.decides_node_volumes())
@@ -83,6 +83,15 @@ impl NodeVolumes {
             revision,
             proven_at,
         })
+    }
+
+    /// Whether a pod allows the read, or may turn out to once the pods have loaded.
+    pub(super) fn may_grant(&self, request: &AccessRequest) -> bool {
+        let is_loading = |feed: Arc<Feed>| {
+            let link = feed.link.borrow();
+            link.data.is_none() && matches!(link.phase, Phase::Loading | Phase::Reconnecting)
+        };
+        self.pods().is_some_and(is_loading) || self.grant(request).is_some()
     }
 
     pub(super) fn request_proof(&self) {

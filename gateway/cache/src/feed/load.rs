@@ -47,7 +47,10 @@ pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
 
 async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
-    let found = source.discover().await?;
+    let found = source.discover().await.map_err(|error| match error {
+        SourceError::Unreachable(_) => Stop::NoDiscovery(error),
+        _ => Stop::Source(error),
+    })?;
     let version = source.version().await?;
     let compresses = Box::pin(source.compresses(version.as_ref())).await;
     let definition = Box::pin(read_definition(source)).await?;

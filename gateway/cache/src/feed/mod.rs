@@ -63,7 +63,7 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The pause while all apiservers are down or starting, when a list fails at its first request.
+/// The pause while all apiservers are down or starting, after an attempt that cost them nothing.
 const STARTING_PAUSE: Duration = Duration::from_secs(1);
 
 /// Lets the apiservers start to use a changed definition before the next list.
@@ -87,6 +87,9 @@ const WRONG_REMEMBERED_FOR: Duration = Duration::from_secs(60);
 enum Stop {
     #[error(transparent)]
     Source(#[from] SourceError),
+    /// The apiserver was unreachable before any page was requested.
+    #[error(transparent)]
+    NoDiscovery(SourceError),
     #[error("the cache differs from the apiserver: {0}")]
     Mismatch(Malformed),
     #[error("its CustomResourceDefinition has changed")]
@@ -390,7 +393,7 @@ impl Feed {
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
                 Stop::Redefined => sleep(pause.max(REDEFINED_PAUSE)).await,
                 // Clients return seconds after an apiserver first serves, long before it is ready.
-                Stop::Source(SourceError::Unreachable(_) | SourceError::NotReady)
+                Stop::NoDiscovery(_) | Stop::Source(SourceError::NotReady)
                     if self.shared.cluster.is_starting() && is_built_in(&self.key.group) =>
                 {
                     self.wait_to_list(STARTING_PAUSE).await;

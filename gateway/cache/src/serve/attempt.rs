@@ -39,6 +39,9 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// How long a watch in a burst waits for the events that it has missed. They take a second or two.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
 
+/// All waits of a node's watch of a volume together, while the apiservers start.
+const HOLD_MAX: Duration = Duration::from_secs(60);
+
 /// A response, and whether it is stale.
 pub(super) type Served = (Response<Body>, bool);
 
@@ -115,7 +118,15 @@ impl Attempt<'_> {
             Operation::Watch(options) => options.timeout,
             Operation::List(_) | Operation::Get => None,
         };
-        match self.timeout.into_iter().chain(duration).min() {
+        let timeout = self.timeout.into_iter().chain(duration).min();
+        if self.info.is_watch() && self.cache.access.awaits_pods(&self.access_request) {
+            // This wait is long enough to hold up a shutdown.
+            let limit = timeout.map_or(HOLD_MAX, |timeout| HOLD_MAX.min(timeout / 4));
+            let held = Box::pin(timeout_at((self.context.received + limit).into(), wait));
+            let closing = self.context.close_token();
+            return Box::pin(closing.run_until_cancelled(held)).await?.ok();
+        }
+        match timeout {
             Some(timeout) => {
                 let deadline = self.context.received + timeout / 4;
                 Box::pin(timeout_at(deadline.into(), wait)).await.ok()

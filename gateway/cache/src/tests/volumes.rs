@@ -263,7 +263,12 @@ async fn after_a_power_cut_volume_watches_wait_until_the_apiserver_has_loaded_th
         apiserver.change(|state| state.review_faults.clear());
     };
     let began = Instant::now();
-    let watches = join_all((0..100).map(|_| gateway.watch(0, NAMED_A, seen)));
+    let resume = async |n: usize| {
+        gateway
+            .watch(0, &format!("{NAMED_A}&labelSelector=%21absent{n}"), seen)
+            .await
+    };
+    let watches = join_all((0..100).map(resume));
     let (watches, ()) = tokio::join!(watches, starting);
     let hits = watches
         .iter()
@@ -271,24 +276,34 @@ async fn after_a_power_cut_volume_watches_wait_until_the_apiserver_has_loaded_th
         .filter(|watch| watch.result == "hit");
     assert_eq!(hits.count(), 100 - BURST_SIZE);
     assert!(began.elapsed() <= 41 * SECOND);
+    assert!(gateway.cache.authorization().reviews <= 32 * 23 + 100);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_volume_waits_only_if_it_resumes_while_the_apiservers_start() {
     let (gateway, apiserver) = Gateway::with_node_volumes().await;
     let seen = apiserver.write("a", Some("red"));
+    gateway.set_review(NODE, LACKS_POD);
     gateway.set_review(OTHER_NODE, LACKS_POD);
-    for (is_starting, seconds) in [(false, 0), (true, 30)] {
+    // The samples end local decisions.
+    assert_eq!(gateway.keep_mounting(NODE, 5 * SECOND).await, "access");
+    for (node, is_starting, seconds) in [(0, false, 0), (1, true, 0), (0, true, 30)] {
         apiserver.change(|state| state.is_starting = is_starting);
         sleep(2 * SECOND).await;
         let began = Instant::now();
-        let watch = gateway.watch(1, NAMED_A, seen).await.unwrap();
-        assert_eq!(
-            [watch.result, gateway.mount(OTHER_NODE).await],
-            ["access"; 2]
-        );
+        let watch = gateway.watch(node, NAMED_A, seen).await.unwrap();
+        assert_eq!([watch.result, gateway.mount(NODE).await], ["access"; 2]);
         assert_eq!(began.elapsed().as_secs(), seconds);
     }
+
+    sleep(2 * SECOND).await;
+    let began = Instant::now();
+    let stopping = async {
+        sleep(3 * SECOND).await;
+        gateway.connection.drain.ending.cancel();
+    };
+    tokio::join!(gateway.watch(0, NAMED_A, seen), stopping);
+    assert_eq!(began.elapsed().as_secs(), 3);
 }
 
 #[tokio::test(start_paused = true)]
