@@ -48,6 +48,7 @@ verify-fmt:
 
 verify-scripts:
 	.ci/lint.sh
+	python3 -B -m doctest e2e/bench/fleet/capacity_search.py
 
 verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny.toml bans licenses

@@ -15,6 +15,10 @@ def round_size(nodes: float) -> int:
     return max(2, round(float(f"{nodes:.2g}")))
 
 
+def is_next_step(size: int, larger: int) -> bool:
+    return bool(larger / size <= STEP ** 1.5)
+
+
 @dataclass
 class History:
     # Each has `nodes`, `holds` and `missed`. The oldest comes first.
@@ -35,24 +39,38 @@ class History:
         return min((size for size in self.sizes() if size > self.largest_confirmed() and not all(self.outcomes(size))), default=None)
 
     def result(self) -> Row | None:
-        size = self.largest_confirmed()
-        return {"value": size, "at_least": self.ceiling() is None, "runs": self.runs} if size else None
+        """The value is only a lower bound unless the next step has failed.
+
+        >>> held = [{"nodes": 510, "holds": True}] * 3
+        >>> [History([*held, {"nodes": failed, "holds": False}]).result()["at_least"] for failed in (640, 800)]
+        [False, True]
+        """
+        size, ceiling = self.largest_confirmed(), self.ceiling()
+        if not size:
+            return None
+        return {"value": size, "at_least": ceiling is None or not is_next_step(size, ceiling), "runs": self.runs}
 
     def next_size(self, start: int) -> int | None:
-        """None once the size is found, or the remaining runs cannot confirm another."""
+        """None once the size is found, or the remaining runs cannot confirm another.
+
+        It skips no step on the way down, because too small a direct size would inflate the ratios.
+
+        >>> runs = [(800, True), (1000, False), (800, False)]
+        >>> History([{"nodes": nodes, "holds": holds} for nodes, holds in runs]).next_size(800)
+        640
+        """
         if not self.runs:
             return start
         left = RUNS_MAX - len(self.runs)
         ceiling = self.ceiling()
         best = max((size for size in self.sizes() if ceiling is None or size < ceiling), default=0)
         if ceiling and not best:
-            # After a second size has failed, the start was far off.
-            lower = round_size(ceiling / STEP ** min(len(self.sizes()), 2))
+            lower = round_size(ceiling / STEP)
             return lower if left >= HOLDS_IN_A_ROW and lower < ceiling else None
         # One run is spare, because a size near the limit often fails when it is repeated.
         if left > HOLDS_IN_A_ROW:
             if ceiling is None:
                 return round_size(best * STEP)
-            if ceiling / best > STEP ** 1.5:
+            if not is_next_step(best, ceiling):
                 return round_size(math.sqrt(best * ceiling))
         return best if 0 < HOLDS_IN_A_ROW - len(self.outcomes(best)) <= left else None
