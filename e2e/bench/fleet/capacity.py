@@ -15,7 +15,7 @@ from cluster import SETUPS, Cluster, Nodes, Row
 from kept_runs import KeptRuns
 from plane import Plane, PlaneError, part
 
-DEFAULT_SIZES = [("direct", 1400), ("front", 2500), ("leases", 4000)]
+DEFAULT_SIZES = [("direct", 510), ("front", 1020), ("leases", 2040)]
 DIRECT_START = 800
 # Multiples of the direct size, at which a search starts.
 GOALS = {"front": 2, "leases": 4}
