@@ -160,7 +160,7 @@ class Bench:
         else:
             print(f"no ratio yet: each side needs a size that held three times in a row, in {self.kept.dir}")
         if self.origin:
-            self.publish({name: ratio | self.origin for name, ratio in ratios.items()})
+            self.publish({name: ratio | self.origin for name, ratio in ratios.items() if not figures.is_undecided(ratio)})
 
     def publish(self, ratios: dict[str, Row]) -> None:
         before = figures.load()
