@@ -147,7 +147,7 @@ class Bench:
         while count := self.history(setup).next_size(start):
             self.run(setup, count)
 
-    def report(self) -> None:
+    def report(self) -> dict[str, Row]:
         for setup in SETUPS:
             history = self.history(setup)
             for count in history.sizes():
@@ -161,6 +161,7 @@ class Bench:
             print(f"no ratio yet: each side needs a size that held three times in a row, in {self.kept.dir}")
         if self.origin:
             self.publish({name: ratio | self.origin for name, ratio in ratios.items() if not figures.is_undecided(ratio)})
+        return ratios
 
     def publish(self, ratios: dict[str, Row]) -> None:
         before = figures.load()
@@ -169,15 +170,19 @@ class Bench:
             name = f"capacity-{setup}"
             if name in before and name not in ratios and self.is_refuted(setup, before[name]):
                 del results[name]
+                print(f"{name} is removed from docs/headline.json: the runs above contradict it", file=sys.stderr)
         if results != before:
             figures.save(results)
         if results and (ratios or results != before):
             figures.draw()
 
     def is_refuted(self, setup: str, figure: Row) -> bool:
-        """Whether one of a published ratio's sizes has failed since, with the same binary and machine."""
-        outcomes = self.history(setup).outcomes(figure["sluice"]["value"]) + self.history("direct").outcomes(figure["peer"]["value"])
-        return (figure["binary_sha256"], figure["machine"]) == (self.kept.binary, self.kept.machine) and not all(outcomes)
+        """Whether one of a published ratio's sizes has failed since, or a larger direct size is confirmed."""
+        if (figure["binary_sha256"], figure["machine"]) != (self.kept.binary, self.kept.machine):
+            return False
+        direct = self.history("direct")
+        outcomes = self.history(setup).outcomes(figure["sluice"]["value"]) + direct.outcomes(figure["peer"]["value"])
+        return not all(outcomes) or direct.largest_confirmed() > figure["peer"]["value"]
 
 
 def parse_kills(text: str) -> list[list[str]]:
@@ -218,9 +223,11 @@ def main() -> None:
             for setup, count in args.sizes or DEFAULT_SIZES:
                 if len(bench.history(setup).outcomes(count)) < number:
                     bench.run(setup, count)
-    bench.report()
+    ratios = bench.report()
     if unknown := [setup for setup, _ in searches if not bench.history(setup).result()]:
         raise PlaneError(f"no size of {', '.join(unknown)} held three times in a row: name sizes without --search")
+    if undecided := [setup for setup, _ in searches if (ratio := ratios.get(f"capacity-{setup}")) and figures.is_undecided(ratio)]:
+        raise PlaneError(f"the ratio of {', '.join(undecided)} is undecided: name larger sizes without --search")
 
 
 if __name__ == "__main__":

@@ -10,7 +10,8 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 import figures
-from capacity import Bench
+from capacity import Bench, main
+from plane import PlaneError
 
 
 class PublishedRatios(unittest.TestCase):
@@ -43,3 +44,16 @@ class PublishedRatios(unittest.TestCase):
 
     def test_a_failure_of_its_size_removes_it(self) -> None:
         self.assertEqual(self.report("first", held={}, failed={"front": 1000}), [])
+
+    def test_a_larger_direct_size_removes_it(self) -> None:
+        self.assertEqual(self.report("first", held={"direct": 800, "front": 1200}, failed={}), [])
+
+    def test_a_search_fails_while_its_ratio_is_undecided(self) -> None:
+        # Nine runs of each setup leave the search none.
+        for _ in range(3):
+            self.report("second", held={"direct": 500, "front": 1000}, failed={})
+        with patch.object(sys, "argv", ["capacity.py", "--search", "direct", "front"]):
+            with self.assertRaises(PlaneError):
+                main()
+            self.assertEqual(self.report("second", held={}, failed={"direct": 620}), ["at least 2.00x"])
+            main()
