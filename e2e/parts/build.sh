@@ -18,6 +18,8 @@
 set -u
 # Go would otherwise download a newer toolchain by itself.
 export GOTOOLCHAIN=local
+# The compiler spends less CPU on garbage collection, and more memory.
+export GOGC=${GOGC:-400}
 
 K8S_VERSION=${SLUICE_K8S_VERSION:-1.36.2}
 ETCD_VERSION=${SLUICE_ETCD_VERSION:-3.7.3}
@@ -54,8 +56,9 @@ build_part() {
         # A package of tests is compiled to a program, too.
         local compile=(go build)
         case $name in *.test) compile=(go test -c -vet=off) ;; esac
+        # -w drops the debug data, so the compiler need not write it.
         if "$writer" "$src" "$version" >"$log" 2>&1 &&
-            (cd "$src" && CGO_ENABLED=0 GOFLAGS=-mod=mod "${compile[@]}" -trimpath \
+            (cd "$src" && CGO_ENABLED=0 GOFLAGS=-mod=mod "${compile[@]}" -trimpath -gcflags=all=-dwarf=false \
                 -ldflags "-s -w $ldflags" -o "$bin.tmp" "$package") >>"$log" 2>&1 &&
             mv "$bin.tmp" "$bin"; then
             say "built $name $version"
