@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU128;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -45,7 +45,6 @@ pub struct Connection {
     /// Unused; always `u64::MAX`.
     #[deprecated(note = "the listener does not pace bodies")]
     pub room: AtomicU64,
-    certificate_end: OnceLock<Option<i64>>,
 }
 
 /// The result of verifying a client certificate.
@@ -91,18 +90,20 @@ impl Connection {
             known_proxy: ArcSwapOption::const_empty(),
             #[expect(deprecated, reason = "the field needs a value")]
             room: AtomicU64::new(u64::MAX),
-            certificate_end: OnceLock::new(),
         }
     }
 
-    /// The Unix time at which the client's unverified certificate expires.
+    /// The Unix time at which the client's unverified certificate expires. Each call parses it.
     pub fn certificate_end(&self) -> Option<i64> {
-        *self.certificate_end.get_or_init(|| {
-            let leaf = crate::net::certificate::parse_shallow(self.client_chain.first()?)?;
-            Some(leaf.validity().not_after.timestamp())
-        })
+        let leaf = crate::net::certificate::parse_shallow(self.client_chain.first()?)?;
+        Some(leaf.validity().not_after.timestamp())
     }
 }
+
+/// A request extension: [`Connection::certificate_end`], which a listener computes once per connection.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct CertificateEnd(pub Option<i64>);
 
 /// The request state that several stages need. The parsed attributes are passed separately, in
 /// `crate::request::RequestInfo`.

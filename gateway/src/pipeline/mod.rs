@@ -33,7 +33,7 @@ use futures_util::future::{Either, ready};
 use http::Request;
 use http::header::USER_AGENT;
 use sluice_core::body::Body;
-use sluice_core::context::{Connection, RequestId};
+use sluice_core::context::{CertificateEnd, Connection, RequestId};
 use sluice_core::net::forwarded;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::{Refusal, Stage};
@@ -168,7 +168,8 @@ impl Gateway {
             self.recorder.clone(),
             self.metrics.clone(),
         );
-        if let Some(end) = connection.certificate_end() {
+        let parsed = request.extensions_mut().remove::<CertificateEnd>();
+        if let Some(end) = parsed.map_or_else(|| connection.certificate_end(), |it| it.0) {
             let left = end as f64 - trace.wall().as_secs_f64();
             self.metrics.presented_certificate(left);
         }

@@ -11,7 +11,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use rustls_pki_types::ServerName;
 use sluice_gateway::body::{Body, BodyError, NoWriteTimeout};
-use sluice_gateway::context::Connection;
+use sluice_gateway::context::{CertificateEnd, Connection};
 use sluice_gateway::drain::Drain;
 use sluice_gateway::listener::{
     ClientCertificates, Handler, Listener, ListenerCounters, ListenerOptions, TlsError, TlsSource,
@@ -59,6 +59,8 @@ fn telling() -> Handler {
             return Ok(response);
         }
         let connection = request.extensions().get::<Arc<Connection>>().unwrap();
+        let end = request.extensions().get::<CertificateEnd>().unwrap();
+        assert_eq!(end.0, connection.certificate_end());
         let text = format!(
             "{} {:?} {}",
             connection.peer.ip(),
@@ -391,4 +393,30 @@ async fn an_answered_handshake_that_times_out_is_reset() {
     tcp.write_all(&hello).await.unwrap();
     let end = tcp.read_to_end(&mut Vec::new()).await;
     assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+}
+
+/// Any further field, even a private one, would break programs that do this.
+#[test]
+#[expect(deprecated, reason = "the pattern names every field")]
+fn other_crates_can_build_and_destructure_a_connection() {
+    let address = "127.0.0.1:1".parse().unwrap();
+    let connection = Connection {
+        client_chain: vec![Authority::new().client_der.clone()],
+        ..Connection::new(address, address, sluice_core::runtime::clock::now())
+    };
+    assert!(connection.certificate_end().is_some());
+    let Connection {
+        peer,
+        forwarders: _,
+        local,
+        server_name: _,
+        client_chain,
+        accepted: _,
+        drain: _,
+        lines: _,
+        known: _,
+        known_proxy: _,
+        room: _,
+    } = connection;
+    assert_eq!((peer, local, client_chain.len()), (address, address, 1));
 }

@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use sluice_core::body::{Body, Overdue};
-use sluice_core::context::Connection;
+use sluice_core::context::{CertificateEnd, Connection};
 use sluice_core::status::Stage;
 use tower::ServiceExt as _;
 
@@ -31,6 +31,7 @@ const PREFETCH_BYTES: usize = 8 * 1024;
 pub(super) struct Http1Service {
     handler: Handler,
     info: Arc<Connection>,
+    certificate_end: CertificateEnd,
     state: Arc<ConnectionState>,
     header_bytes_max: usize,
     body_timeout: Duration,
@@ -44,6 +45,7 @@ impl Http1Service {
     ) -> Self {
         Http1Service {
             handler: serving.handler.clone(),
+            certificate_end: CertificateEnd(info.certificate_end()),
             info,
             state,
             header_bytes_max: serving.options.header_bytes_max as usize,
@@ -72,6 +74,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
             return Box::pin(std::future::ready(Ok(response.map(Paced::new))));
         }
         request.extensions_mut().insert(Arc::clone(&self.info));
+        request.extensions_mut().insert(self.certificate_end);
         let state = Arc::clone(&self.state);
         Box::pin(serve(
             request,

@@ -11,7 +11,7 @@ use http::{Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use sluice_core::body::{Body, Overdue};
-use sluice_core::context::Connection;
+use sluice_core::context::{CertificateEnd, Connection};
 use sluice_core::status::{Refusal, Stage};
 use tower::ServiceExt as _;
 
@@ -36,6 +36,7 @@ const EXPECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Http2Service {
     handler: Handler,
     info: Arc<Connection>,
+    certificate_end: CertificateEnd,
     state: Arc<ConnectionState>,
     backpressure: Arc<Backpressure>,
     header_names_max: usize,
@@ -77,6 +78,7 @@ impl Http2Service {
         let options = &serving.options;
         Http2Service {
             handler: serving.handler.clone(),
+            certificate_end: CertificateEnd(info.certificate_end()),
             info,
             state: Arc::default(),
             backpressure,
@@ -136,6 +138,7 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
             }
         };
         request.extensions_mut().insert(Arc::clone(&self.info));
+        request.extensions_mut().insert(self.certificate_end);
         let handler = self.handler.clone();
         Box::pin(async move {
             let request = if request.body().is_end_stream() {
