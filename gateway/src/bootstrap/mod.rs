@@ -13,6 +13,7 @@ mod activation;
 mod admin_handles;
 mod audit;
 mod bin;
+mod bounds;
 mod breakers;
 mod cache;
 pub(crate) mod descriptors;

@@ -1,7 +1,8 @@
 //! Finds the problems of this process in the state that its components already keep.
 //!
-//! Nothing here is remembered, so a problem clears with its cause. Thresholds are those of
-//! `config/deploy/alerts.yaml`. What any one client can cause at will is not a problem.
+//! Nothing here is remembered, so a problem clears with its cause; a reached bound takes up to a
+//! minute. Thresholds are those of `config/deploy/alerts.yaml`. What any one client can cause at
+//! will is not a problem, unless it uses up something that all share.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use sluice_policy::authn::ClientCas;
 use sluice_policy::breakers::Manual;
 use sluice_proxy::upstream::Access;
 
-use super::{gauges, preflight};
+use super::{bounds, gauges, preflight};
 use crate::admin::problems::{Problems, SharedStore};
 use crate::control::{self, ConfigState};
 use crate::global_limits::Replicas;
@@ -63,6 +64,7 @@ impl Sources {
         self.sharing(&mut found);
         self.access(&snapshot, &mut found);
         self.host(&mut found);
+        bounds::find(&mut found);
         deletions(&snapshot, names_objects, &mut found);
         if let Some(store) = &self.store {
             metastore(store, &mut found);

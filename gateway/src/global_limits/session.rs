@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::clock;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore_client::{AccessError, ConnectError};
@@ -99,6 +100,9 @@ async fn publish_usage(replicas: &Replicas, channel: Channel) -> Result<Infallib
             at: now(replicas),
             spent: replicas.live.global.take_usage(KEYS_MAX),
         };
+        if report.spent.len() == KEYS_MAX {
+            Bound::SharedKeys.hit(KEYS_MAX);
+        }
         let put = pb::PutRequest {
             key: replicas.key.clone(),
             value: report.encode(),

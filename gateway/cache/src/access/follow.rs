@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
+use parking_lot::Mutex;
+use sluice_core::runtime::bounds::{AtBound, Bound};
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Pages, Resource, Transport};
 use sluice_objects::raw;
@@ -144,6 +146,8 @@ pub(super) struct Follower<'a> {
     kind: &'a Kind,
     /// An estimate of the copy's memory.
     bytes: AtomicUsize,
+    /// Set while the resource is too large to copy.
+    at_bound: Mutex<Option<AtBound>>,
 }
 
 impl<'a> Follower<'a> {
@@ -153,6 +157,7 @@ impl<'a> Follower<'a> {
             rbac,
             kind,
             bytes: AtomicUsize::new(0),
+            at_bound: Mutex::default(),
         }
     }
 
@@ -184,6 +189,7 @@ impl<'a> Follower<'a> {
                     self.report(&stop);
                     must_list = true;
                     if matches!(stop, Stop::TooLarge) {
+                        *self.at_bound.lock() = Some(Bound::RbacCopy.hold(BYTES_MAX >> 20));
                         sleep(PAUSE_IF_TOO_LARGE).await;
                     }
                 }
@@ -240,6 +246,7 @@ impl<'a> Follower<'a> {
         if *must_list {
             self.list(&*transport).await?;
             *must_list = false;
+            *self.at_bound.lock() = None;
         }
         let watching = self.watch(&*transport, WATCH_SECONDS, u64::MAX);
         let lasts = Duration::from_secs(WATCH_SECONDS) + PAGE.timeout;

@@ -10,6 +10,7 @@ use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
 use foldhash::quality::RandomState;
 use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::runtime::bounds::Bound;
 
 /// Kubernetes has about 160 resources and subresources.
 const BUILT_IN_MAX: usize = 256;
@@ -72,6 +73,7 @@ impl Resources {
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .is_err()
             {
+                Bound::ResourceLabels.hit(max);
                 return ResourceId::OTHER;
             }
             let dot = if group.is_empty() { "" } else { "." };

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use sluice_core::runtime::bounds::Bound;
 use sluice_ratelimit::{
     Bucket, Debt, Epoch, Global, InFlight, KEYS_MAX_DEFAULT, Keyed, Moment, Reason, RuleId,
 };
@@ -24,7 +25,7 @@ const GONE_GRACE: Duration = Duration::from_secs(600);
 
 /// Requests that wait for their turn under all rules together. Each keeps its head, some KiB, and a
 /// stream of its client's connection.
-const WAITING_MAX: u64 = 16_384;
+const WAITING_MAX: usize = 16_384;
 
 /// A rule's number leaves room for the kinds of limits it has.
 const KINDS: u64 = 3;
@@ -44,6 +45,8 @@ pub struct LiveState {
     breakers: Arc<Breakers>,
     rules: Mutex<Rules>,
     waiting: AtomicU64,
+    /// The lookups that had found a map full by the last sweep.
+    overflows: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +78,7 @@ impl LiveState {
             breakers: Arc::new(Breakers::new(now)),
             rules: Mutex::default(),
             waiting: AtomicU64::new(0),
+            overflows: AtomicU64::new(0),
         })
     }
 
@@ -119,6 +123,7 @@ impl LiveState {
 
     /// Forgets what is idle: for a timer, every ten seconds or so.
     pub fn sweep(&self, now: Instant) {
+        self.report_full_maps();
         self.breakers.sweep(now);
         let now = self.moment(now);
         let mut gone = Vec::new();
@@ -136,12 +141,23 @@ impl LiveState {
         self.global.buckets().sweep(now, |_| false);
     }
 
+    fn report_full_maps(&self) {
+        let overflows = self.buckets.shared_hits()
+            + self.in_flight.shared_hits()
+            + self.debts.shared_hits()
+            + self.global.buckets().shared_hits();
+        if self.overflows.swap(overflows, Ordering::Relaxed) < overflows {
+            Bound::RuleKeys.hit(KEYS_MAX_DEFAULT);
+        }
+    }
+
     /// Whether one more may wait; if so it is counted until it is let go by [`LiveState::go_on`].
     pub(super) fn may_wait(&self) -> bool {
-        let add = |waiting: u64| (waiting < WAITING_MAX).then(|| waiting + 1);
+        let add = |waiting: u64| (waiting < WAITING_MAX as u64).then(|| waiting + 1);
         let counted = &self.waiting;
         counted
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .inspect_err(|_| Bound::RuleQueues.hit(WAITING_MAX))
             .is_ok()
     }
 
@@ -316,4 +332,26 @@ pub struct RuleCounts {
     pub waited: u64,
     /// Requests that wait now.
     pub waiting: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_core::runtime::{bounds, clock};
+    use sluice_ratelimit::Key;
+
+    use super::*;
+
+    #[test]
+    fn full_maps_and_queues_are_reported() {
+        let now = clock::now();
+        let mut live = Arc::into_inner(LiveState::new(now, 0)).unwrap();
+        live.debts = Keyed::new(0);
+        live.debts
+            .get(&Key::new(RuleId::new(0)), live.moment(now), Debt::default);
+        live.sweep(now);
+        while live.may_wait() {}
+        let reached = bounds::reached();
+        assert_eq!(reached.get(&Bound::RuleKeys), Some(&KEYS_MAX_DEFAULT));
+        assert_eq!(reached.get(&Bound::RuleQueues), Some(&WAITING_MAX));
+    }
 }

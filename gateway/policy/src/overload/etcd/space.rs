@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use sluice_core::mode::Mode;
+use sluice_core::runtime::bounds::Bound;
 
 use super::{EtcdSettings, EtcdStatus};
 
@@ -173,6 +174,7 @@ impl Space {
             return rate.add(bytes);
         }
         if self.writers.len() >= WRITERS_MAX {
+            Bound::Writers.hit(WRITERS_MAX);
             let mut all = Vec::from_iter(self.writers.drain());
             all.sort_by_key(|(_, rate)| whole(rate.mean * RATE_SECONDS + rate.since_reading));
             self.writers.extend(all.into_iter().skip(WRITERS_MAX / 2));

@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use sluice_core::runtime::bounds::Bound;
 use tokio_util::sync::CancellationToken;
 
 use self::error::DiscoveryError;
@@ -161,6 +162,7 @@ fn normalize(mut found: Vec<EndpointSpec>) -> Result<Vec<EndpointSpec>, Discover
             found = found.len(),
             "only the first {ENDPOINTS_MAX} endpoints are used"
         );
+        Bound::Endpoints.hit(ENDPOINTS_MAX);
         found.truncate(ENDPOINTS_MAX);
     }
     Ok(found)
