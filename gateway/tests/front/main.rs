@@ -39,6 +39,7 @@ mod kubegateway;
 mod listening;
 mod mixed_versions;
 mod pipeline;
+mod pools;
 mod readiness;
 mod secure;
 mod sharing;

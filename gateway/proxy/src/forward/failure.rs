@@ -186,6 +186,16 @@ pub(super) fn no_tunnel_sockets() -> Refusal {
     too_many_requests("the gateway's limit of open files allows no more tunnels".to_owned())
 }
 
+pub(super) fn no_stream(is_watch: bool) -> Refusal {
+    let message = "the gateway's upstream connections for watches and logs are full; if this lasts, raise its limit of open files";
+    let mut refusal = too_many_requests(message.to_owned());
+    if is_watch {
+        // An informer backs off by itself, but only after ten retries if it gets this header.
+        refusal.retry_after = None;
+    }
+    refusal
+}
+
 fn too_many_requests(message: String) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Forward,

@@ -61,8 +61,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    AccessKind, AttemptOutcome, Cluster, IdentityMode, Lease, LoadClass, PickCriteria, PoolKind,
-    ReplayBuffer, SendBody, SendFailure, Ticket, Tried, View,
+    AccessKind, AttemptOutcome, Cluster, ConnectError, IdentityMode, Lease, LoadClass,
+    PickCriteria, PoolKind, ReplayBuffer, SendBody, SendFailure, Ticket, Tried, View,
 };
 use attempts::AttemptRecorder;
 use body::{InFlight, Size};
@@ -433,7 +433,7 @@ impl Outgoing {
     ) -> Result<(Response<UpstreamBody>, Lease), Failure> {
         let endpoint = &ticket.endpoint;
         self.recorder.begin();
-        let leasing = view.lease(self.mode, endpoint, self.pool_kind);
+        let leasing = view.lease(self.mode, endpoint, criteria.class, self.pool_kind);
         let lease = tokio::select! {
             biased; // an open connection needs no timer
             lease = leasing => lease.map_err(Failure::Connect)?,
@@ -531,7 +531,12 @@ impl Outgoing {
         endpoint: &str,
     ) -> Result<(), Refusal> {
         if !self.should_retry_failure(cluster, view, &failure) {
-            return Err(failure.into_refusal(endpoint));
+            return Err(match failure {
+                Failure::Connect(ConnectError::Full(_)) if self.shape.is_long_running => {
+                    failure::no_stream(self.shape.is_watch)
+                }
+                failure => failure.into_refusal(endpoint),
+            });
         }
         if matches!(failure, Failure::Broken(_)) && !self.is_safe() {
             self.uncertain_write = Some(Box::new(failure.into_refusal(endpoint)));

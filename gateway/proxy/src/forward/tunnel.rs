@@ -15,6 +15,7 @@ use futures_util::future::{Either, select};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use sluice_core::context::{Cancellation, Names};
+use sluice_core::runtime::bounds::Bound;
 use sluice_core::status::Refusal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
@@ -239,11 +240,15 @@ pub(super) struct TunnelPermit {
 impl TunnelPermit {
     /// Takes one of the cluster's `limit` permits, and one of the process's.
     pub(super) fn take(counters: &Arc<ClusterCounters>, limit: u64) -> Result<Self, Refusal> {
-        let sockets = TUNNELS.try_take().ok_or_else(failure::no_tunnel_sockets)?;
+        let Some(sockets) = TUNNELS.try_take() else {
+            Bound::Tunnels.hit(TUNNELS.max());
+            return Err(failure::no_tunnel_sockets());
+        };
         let more = |open| (open < limit).then_some(open + 1);
         counters
             .tunnels_open
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .inspect_err(|_| Bound::Tunnels.hit(usize::try_from(limit).unwrap_or(usize::MAX)))
             .map_err(failure::too_many_tunnels)?;
         Ok(TunnelPermit {
             counters: Arc::clone(counters),

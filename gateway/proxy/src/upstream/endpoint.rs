@@ -17,11 +17,12 @@ use super::balance::watch_registry::WatchRegistry;
 use super::health::divert::{Class, Outcomes};
 use super::health::outlier::{AttemptOutcome, OutlierDetector, State};
 use super::health::probe::{ProbeState, ProbeStatus};
+use super::pool::Pool;
 use super::pool::connect::Address;
 use super::pool::dial::Dialer;
+use super::pool::metering::Metering;
 use super::pool::resolve::Resolver;
 use super::pool::window::Window;
-use super::pool::{Metering, Pool};
 use super::spec::{ClusterSpec, UpstreamError};
 
 /// Load is counted per class. Watches last for minutes and cost little; counted with other
@@ -47,16 +48,34 @@ pub(crate) enum PoolKind {
     Anonymous,
 }
 
-impl PoolKind {
-    fn pools() -> [Pool; 4] {
-        let ordinary = Pool::new(Window::Narrow, Metering::AtLeastOne);
-        let bulk = Pool::new(Window::Wide, Metering::AtLeastOne);
-        let isolated = || Pool::new(Window::Narrow, Metering::Strict);
-        [ordinary, bulk, isolated(), isolated()]
+/// The pools for clients' requests, by [`LoadClass`] and [`PoolKind`]. The classes share no
+/// connection, so a heartbeat never waits for a stream or a handshake behind watches.
+pub(super) struct ClientPools {
+    short: [Pool; 4],
+    long: [Pool; 4],
+}
+
+impl ClientPools {
+    fn new() -> Self {
+        let [short, long] = [LoadClass::Short, LoadClass::Long].map(|class| {
+            let ordinary = Pool::new(Window::Narrow, Metering::AtLeastOne(class));
+            let bulk = Pool::new(Window::Wide, Metering::AtLeastOne(class));
+            let isolated = || Pool::new(Window::Narrow, Metering::Strict(class));
+            [ordinary, bulk, isolated(), isolated()]
+        });
+        ClientPools { short, long }
     }
 
-    fn among(self, [ordinary, bulk, proxied, anonymous]: &[Pool; 4]) -> &Pool {
-        match self {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Pool> {
+        self.short.iter().chain(&self.long)
+    }
+
+    pub(super) fn get(&self, class: LoadClass, kind: PoolKind) -> &Pool {
+        let [ordinary, bulk, proxied, anonymous] = match class {
+            LoadClass::Short => &self.short,
+            LoadClass::Long => &self.long,
+        };
+        match kind {
             PoolKind::Ordinary => ordinary,
             PoolKind::Bulk => bulk,
             PoolKind::Proxied => proxied,
@@ -70,10 +89,10 @@ pub(crate) struct Endpoint {
     /// `scheme://host:port`, which identifies the endpoint across reloads.
     pub(crate) id: Arc<str>,
     pub(crate) address: Arc<Address>,
-    /// Connections for clients' requests, by [`PoolKind`].
-    pub(super) pools: [Pool; 4],
+    /// Connections for clients' requests.
+    pub(super) pools: ClientPools,
     /// The same without the gateway's certificate, for passed tokens in another identity mode.
-    pub(super) token_pools: [Pool; 4],
+    pub(super) token_pools: ClientPools,
     /// Connections for the gateway's own reads, such as the cache's feeds. No client can stall
     /// those, so their wide windows need no permit.
     pub(super) own_reads: Pool,
@@ -167,11 +186,11 @@ impl Endpoint {
         Ok(Endpoint {
             id: url.into(),
             address,
-            pools: PoolKind::pools(),
-            token_pools: PoolKind::pools(),
+            pools: ClientPools::new(),
+            token_pools: ClientPools::new(),
             own_reads: Pool::new(Window::Wide, Metering::Exempt),
             own_reviews: Pool::new(Window::Narrow, Metering::Exempt),
-            self_reviews: Pool::new(Window::Narrow, Metering::AtLeastOne),
+            self_reviews: Pool::new(Window::Narrow, Metering::AtLeastOne(LoadClass::Short)),
             outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
             writes: Outcomes::new(now),
@@ -191,16 +210,8 @@ impl Endpoint {
         })
     }
 
-    pub(crate) fn pool(&self, pool_kind: PoolKind) -> &Pool {
-        pool_kind.among(&self.pools)
-    }
-
-    pub(super) fn token_pool(&self, pool_kind: PoolKind) -> &Pool {
-        pool_kind.among(&self.token_pools)
-    }
-
     fn client_pools(&self) -> impl Iterator<Item = &Pool> {
-        self.pools.iter().chain(&self.token_pools)
+        self.pools.all().chain(self.token_pools.all())
     }
 
     pub(super) fn load(&self, class: LoadClass) -> u64 {

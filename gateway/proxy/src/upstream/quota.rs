@@ -9,6 +9,12 @@ use super::pool::window::{WIDE_STREAMS_MAX, wide_streams_within};
 /// Pooled connections for clients' requests.
 pub(super) static CONNECTIONS: Quota = Quota::new(usize::MAX);
 
+/// Further ones, for short requests only.
+pub(super) static SHORT_RESERVE: Quota = Quota::new(0);
+
+/// Even with 1,024 open files, an eighth carries the 600 requests that an apiserver runs at once.
+const SHORT_RESERVE_DIVISOR: usize = 8;
+
 /// Tunnels, each of which has two sockets.
 pub(crate) static TUNNELS: Quota = Quota::new(usize::MAX);
 
@@ -17,7 +23,11 @@ pub(crate) static WIDE_STREAMS: Quota = Quota::new(WIDE_STREAMS_MAX);
 
 /// Limits the sockets that clients can make the process open.
 pub fn limit_sockets(pooled_connections: usize, tunnels: usize) {
-    CONNECTIONS.max.store(pooled_connections, Ordering::Relaxed);
+    let reserve = pooled_connections.div_ceil(SHORT_RESERVE_DIVISOR);
+    SHORT_RESERVE.max.store(reserve, Ordering::Relaxed);
+    CONNECTIONS
+        .max
+        .store(pooled_connections - reserve, Ordering::Relaxed);
     TUNNELS.max.store(tunnels, Ordering::Relaxed);
 }
 
@@ -44,8 +54,12 @@ impl Quota {
         }
     }
 
+    pub(crate) fn max(&self) -> usize {
+        self.max.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn try_take(&'static self) -> Option<Permit> {
-        let max = self.max.load(Ordering::Relaxed);
+        let max = self.max();
         let more = |used| (used < max).then_some(used + 1);
         let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
         self.used.fetch_update(set, fetch, more).ok()?;
@@ -54,7 +68,7 @@ impl Quota {
 
     /// Whether more than half is free.
     pub(super) fn is_ample(&self) -> bool {
-        self.used.load(Ordering::Relaxed) < self.max.load(Ordering::Relaxed) / 2
+        self.used.load(Ordering::Relaxed) < self.max() / 2
     }
 
     /// Takes a unit even beyond the limit.

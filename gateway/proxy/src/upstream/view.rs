@@ -115,6 +115,7 @@ impl View {
         &self,
         mode: IdentityMode,
         endpoint: &Endpoint,
+        class: LoadClass,
         kind: PoolKind,
     ) -> Result<Lease, ConnectError> {
         let (kind, window) = match kind {
@@ -124,10 +125,11 @@ impl View {
             },
             _ => (kind, None),
         };
-        let pool = match mode == self.spec.identity {
-            true => endpoint.pool(kind),
-            false => endpoint.token_pool(kind),
+        let pools = match mode == self.spec.identity {
+            true => &endpoint.pools,
+            false => &endpoint.token_pools,
         };
+        let pool = pools.get(class, kind);
         let lease = pool.lease(&endpoint.address, self.connector_for(mode));
         Ok(lease.await?.holding(window))
     }
@@ -320,10 +322,10 @@ impl View {
 
     pub(super) fn sweep(&self) {
         for endpoint in self.endpoints() {
-            for pool in &endpoint.pools {
+            for pool in endpoint.pools.all() {
                 pool.sweep(self.connector.generation);
             }
-            for pool in &endpoint.token_pools {
+            for pool in endpoint.token_pools.all() {
                 pool.sweep(self.token_connector.generation);
             }
             endpoint.self_reviews.sweep(self.token_connector.generation);

@@ -48,7 +48,7 @@ pub enum ConnectError {
     /// The HTTP handshake failed, or the TLS settings are unusable.
     #[error("{0}")]
     Http(String),
-    /// The pool is at its connection limit, and every connection at its stream limit.
+    /// Every connection is at its stream limit, and the pool cannot open enough further ones.
     #[error("all {0} connections to the endpoint are full")]
     Full(usize),
 }

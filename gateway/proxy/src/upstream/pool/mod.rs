@@ -3,8 +3,8 @@
 //! Streams beyond the endpoint's limit would queue inside a connection, so the pool counts them and
 //! opens another connection when all are full. Using few connections is deliberate, because it
 //! improves write batching. A connection leaves the pool when it closes, gets GOAWAY, or its
-//! credentials are replaced; its streams run to completion. Bounds: [`CONNECTIONS_MAX`], the
-//! process's `quota`, and the connect timeout for waiting.
+//! credentials are replaced; its streams run to completion. Bounds: its [`Metering`],
+//! [`CONNECTS_MAX`], and the connect timeout for waiting.
 //!
 //! A request prefers connections of its own worker (runtime). If those are full, it uses another
 //! worker's at once and starts a connect for later requests, so no worker waits or fails while
@@ -14,7 +14,9 @@ pub(super) mod connect;
 pub(super) mod credentials;
 pub(super) mod dial;
 pub(super) mod http2;
+mod index;
 pub(super) mod io;
+pub(super) mod metering;
 pub(super) mod replay;
 pub(super) mod resolve;
 pub(super) mod send;
@@ -23,36 +25,26 @@ pub(super) mod window;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use arc_swap::ArcSwap;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use sluice_core::runtime::workers::{self, WorkerId};
 use tokio::sync::Notify;
 
 use self::connect::{Address, ConnectError, Connector};
 use self::http2::{Http2, Http2Driver};
+use self::index::Index;
+use self::metering::{Metering, Socket};
 use self::send::{SendBody, SendFailure};
 use self::window::Window;
 use super::quota::{self, Permit};
 
-/// Connections per endpoint. With kube-apiserver's default of 100 streams, this is 25,600 streams,
-/// more than one apiserver serves.
-const CONNECTIONS_MAX: usize = 256;
+/// Concurrent connects of a pool, so that a burst of watches does not flood an apiserver with
+/// handshakes. Even if each takes a second, they add 3,200 streams a second.
+const CONNECTS_MAX: usize = 32;
 
 /// The assumed stream limit of a new connection, for deciding how many to open for the waiters.
 const STREAMS_EXPECTED: usize = 100;
-
-/// How a pool's connections count against the process's quota.
-#[derive(Clone, Copy)]
-pub(super) enum Metering {
-    /// Not at all: they use the descriptors that are reserved for the gateway.
-    Exempt,
-    /// An empty pool may always open one, so that other pools cannot make its endpoint unreachable.
-    AtLeastOne,
-    /// Without that exception, for pools that a client can empty while it keeps its streams.
-    Strict,
-}
 
 /// The connections to one endpoint.
 pub(crate) struct Pool {
@@ -62,7 +54,7 @@ pub(crate) struct Pool {
 struct Inner {
     window: Window,
     metering: Metering,
-    connections: ArcSwap<Vec<Arc<Pooled>>>,
+    connections: RwLock<Index<Arc<Pooled>>>,
     opening: Mutex<Opening>,
     waiters: AtomicUsize,
     changed: Notify,
@@ -71,7 +63,7 @@ struct Inner {
     is_shut: AtomicBool,
 }
 
-/// The state of connects. Its lock also guards changes of the connection list.
+/// The state of connects. Its lock is taken before that of the connections.
 #[derive(Default)]
 struct Opening {
     in_progress: usize,
@@ -86,9 +78,12 @@ struct Opening {
 /// One connection.
 struct Pooled {
     sender: Http2,
+    /// Its key in the index.
+    number: u64,
     /// Where its driver runs.
     worker: WorkerId,
     generation: u64,
+    /// This and `streams_max` use `SeqCst`, so that of two concurrent changes one updates the index.
     in_flight: AtomicUsize,
     streams_max: AtomicUsize,
     is_closed: AtomicBool,
@@ -107,7 +102,7 @@ impl Pool {
         let inner = Arc::new(Inner {
             window,
             metering,
-            connections: ArcSwap::default(),
+            connections: RwLock::new(Index::new()),
             opening: Mutex::default(),
             waiters: AtomicUsize::new(0),
             changed: Notify::new(),
@@ -142,6 +137,7 @@ impl Pool {
         let inner = &self.inner;
         let waiting = Waiting::new(inner);
         let failures_before = inner.opening.lock().failures;
+        let opened_before = self.opened();
         let deadline = tokio::time::Instant::now() + connector.timeout;
         loop {
             let mut changed = std::pin::pin!(inner.changed.notified());
@@ -157,6 +153,8 @@ impl Pool {
                 drop(waiting);
                 return match inner.take(connector.generation) {
                     Some(lease) => Ok(lease),
+                    // Others took the new streams, which is no fault of the endpoint.
+                    None if self.opened() > opened_before => Err(ConnectError::Full(self.len())),
                     None => Err(ConnectError::Timeout(connector.timeout)),
                 };
             }
@@ -165,7 +163,7 @@ impl Pool {
 
     /// Connections that can be used.
     pub(crate) fn len(&self) -> usize {
-        self.inner.connections.load().len()
+        self.inner.connections.read().len()
     }
 
     /// Connections opened since the beginning.
@@ -179,16 +177,17 @@ impl Pool {
         let inner = &self.inner;
         let mut opening = inner.opening.lock();
         opening.failures_swept = opening.failures;
-        let mut kept: Vec<Arc<Pooled>> = Vec::new();
-        for connection in inner.connections.load().iter() {
+        let all = Vec::from_iter(inner.connections.read().all().cloned());
+        let mut has_kept = false;
+        for connection in all {
             let is_used = connection.was_used.swap(false, Ordering::Relaxed)
                 || connection.in_flight.load(Ordering::Relaxed) > 0;
-            let is_closed = connection.is_closed.load(Ordering::Relaxed);
-            if connection.generation == generation && !is_closed && (is_used || kept.is_empty()) {
-                kept.push(Arc::clone(connection));
+            if connection.is_usable(generation) && (is_used || !has_kept) {
+                has_kept = true;
+            } else {
+                inner.connections.write().remove(connection.number);
             }
         }
-        inner.connections.store(Arc::new(kept));
     }
 }
 
@@ -197,21 +196,32 @@ impl Drop for Pool {
     fn drop(&mut self) {
         let _guard = self.inner.opening.lock();
         self.inner.is_shut.store(true, Ordering::Relaxed);
-        self.inner.connections.store(Arc::default());
+        *self.inner.connections.write() = Index::new();
     }
 }
 
 impl Inner {
     fn take(&self, generation: u64) -> Option<Lease> {
-        let connections = self.connections.load();
-        let here = workers::here();
-        let own = connections.iter().filter(|c| c.worker == here);
-        let others = connections.iter().filter(|c| c.worker != here);
-        let found = own.chain(others).find(|c| c.take(generation))?;
+        let connections = self.connections.read();
+        let found = connections
+            .free(workers::here())
+            .find(|it| it.take(generation));
+        let connection = Arc::clone(found?);
+        drop(connections);
+        if connection.is_full() {
+            connection.update_index();
+        }
         Some(Lease {
-            connection: Arc::clone(found),
+            connection,
             window: None,
         })
+    }
+
+    /// Wakes a waiter for each stream. Waking all would make a burst cost the square of its size.
+    fn wake(&self, streams: usize) {
+        for _ in 0..streams.min(self.waiters.load(Ordering::Relaxed)) {
+            self.changed.notify_one();
+        }
     }
 
     /// Starts as many connects as the waiters need, unless one has failed since this wait began.
@@ -231,19 +241,16 @@ impl Inner {
             .waiters
             .load(Ordering::Relaxed)
             .div_ceil(STREAMS_EXPECTED);
-        let open = self.connections.load().len();
-        if open >= CONNECTIONS_MAX {
-            return Err(ConnectError::Full(open));
-        }
-        while opening.in_progress < wanted.min(CONNECTIONS_MAX - open) {
+        while opening.in_progress < wanted.min(CONNECTS_MAX) {
             if !self.open(&mut opening, to, connector) {
                 break;
             }
         }
-        match opening.in_progress {
-            0 => Err(ConnectError::Full(open)),
-            _ => Ok(()),
+        if opening.in_progress == 0 {
+            self.metering.report_full();
+            return Err(ConnectError::Full(self.connections.read().len()));
         }
+        Ok(())
     }
 
     /// Starts a background connect for the current worker, one at a time.
@@ -252,10 +259,7 @@ impl Inner {
         let mut opening = self.opening.lock();
         let is_calm = opening.in_progress == 0 && opening.failures == opening.failures_swept;
         // This connection only saves CPU, so it leaves the last descriptors to those that are needed.
-        if is_calm
-            && quota::CONNECTIONS.is_ample()
-            && self.connections.load().len() < CONNECTIONS_MAX
-        {
+        if is_calm && quota::CONNECTIONS.is_ample() {
             self.open(&mut opening, to, connector);
         }
     }
@@ -267,15 +271,10 @@ impl Inner {
         to: &Arc<Address>,
         connector: &Arc<Connector>,
     ) -> bool {
-        let permit = match self.metering {
-            Metering::Exempt => None,
-            Metering::AtLeastOne if opening.in_progress == 0 && self.is_empty(connector) => {
-                Some(quota::CONNECTIONS.overdraw())
-            }
-            Metering::AtLeastOne | Metering::Strict => match quota::CONNECTIONS.try_take() {
-                None => return false,
-                permit => permit,
-            },
+        let count = self.connections.read().len() + opening.in_progress;
+        let is_empty = opening.in_progress == 0 && self.is_empty(connector);
+        let Some(socket) = self.metering.admit(count, is_empty) else {
+            return false;
         };
         opening.in_progress += 1;
         let inner = Arc::clone(self);
@@ -283,16 +282,16 @@ impl Inner {
         // A separate task, so that the connection outlives the request that needed it.
         tokio::spawn(async move {
             let opened = connector.http2(&to, inner.window).await;
-            inner.finish_opening(opened, to, connector.generation, permit);
+            inner.finish_opening(opened, to, connector.generation, socket);
         });
         true
     }
 
     /// Whether no connection can take this connector's requests, even once its streams end.
     fn is_empty(&self, connector: &Connector) -> bool {
-        let connections = self.connections.load();
+        let connections = self.connections.read();
         !connections
-            .iter()
+            .all()
             .any(|pooled| pooled.is_usable(connector.generation))
     }
 
@@ -301,44 +300,43 @@ impl Inner {
         opened: Result<(Http2, Http2Driver), ConnectError>,
         to: Arc<Address>,
         generation: u64,
-        permit: Option<Permit>,
+        socket: Socket,
     ) {
         let mut opening = self.opening.lock();
         opening.in_progress -= 1;
         match opened {
             Ok(_) if self.is_shut.load(Ordering::Relaxed) => {}
             Ok((sender, driver)) => {
+                let streams = driver.streams_max().unwrap_or(0);
+                let number = self.opened.fetch_add(1, Ordering::Relaxed);
                 let connection = Arc::new(Pooled {
                     sender,
+                    number,
                     worker: workers::here(),
                     generation,
                     in_flight: AtomicUsize::new(0),
-                    streams_max: AtomicUsize::new(driver.streams_max().unwrap_or(0)),
+                    streams_max: AtomicUsize::new(streams),
                     is_closed: AtomicBool::new(false),
                     was_used: AtomicBool::new(true),
                     pool: Arc::clone(self),
                 });
-                let mut list = self.connections.load().to_vec();
-                list.push(Arc::clone(&connection));
-                self.connections.store(Arc::new(list));
-                self.opened.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(drive(connection, driver, to, permit));
+                self.connections
+                    .write()
+                    .insert(number, connection.worker, Arc::clone(&connection));
+                tokio::spawn(drive(connection, driver, to, socket));
+                self.wake(streams);
             }
             Err(failure) => {
                 opening.failures += 1;
                 opening.last_failure = Some(failure);
+                self.changed.notify_waiters();
             }
         }
-        drop(opening);
-        self.changed.notify_waiters();
     }
 
-    fn remove(&self, gone: &Arc<Pooled>) {
-        let _guard = self.opening.lock();
-        let mut list = self.connections.load().to_vec();
-        list.retain(|connection| !Arc::ptr_eq(connection, gone));
-        self.connections.store(Arc::new(list));
-        self.changed.notify_waiters();
+    fn remove(&self, gone: &Pooled) {
+        self.connections.write().remove(gone.number);
+        self.wake(1);
     }
 }
 
@@ -347,7 +345,7 @@ async fn drive(
     connection: Arc<Pooled>,
     mut driver: Http2Driver,
     to: Arc<Address>,
-    _socket: Option<Permit>,
+    _socket: Socket,
 ) {
     // The task must not keep the sender alive: a connection that has left the list ends when its
     // last lease does.
@@ -359,7 +357,8 @@ async fn drive(
         let polled = std::pin::Pin::new(&mut driver).poll(cx);
         if !is_leaving && let Some(connection) = weak.upgrade() {
             if let Some(max) = driver.streams_max() {
-                if connection.streams_max.swap(max, Ordering::Relaxed) < max {
+                if connection.streams_max.swap(max, Ordering::SeqCst) != max {
+                    connection.update_index();
                     pool.changed.notify_waiters();
                 }
             } else {
@@ -380,15 +379,25 @@ impl Pooled {
         self.generation == generation && !self.is_closed.load(Ordering::Relaxed)
     }
 
+    fn is_full(&self) -> bool {
+        self.in_flight.load(Ordering::SeqCst) >= self.streams_max.load(Ordering::SeqCst)
+    }
+
+    /// Follows each change of `is_full`, which it reads under the lock so that the last call is right.
+    fn update_index(&self) {
+        let mut connections = self.pool.connections.write();
+        connections.set_free(self.number, !self.is_full());
+    }
+
     fn take(&self, generation: u64) -> bool {
         if !self.is_usable(generation) {
             return false;
         }
-        let max = self.streams_max.load(Ordering::Relaxed);
+        let max = self.streams_max.load(Ordering::SeqCst);
         let more = |n: usize| (n < max).then_some(n + 1);
         let taken = self
             .in_flight
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, more)
             .is_ok();
         if taken && !self.was_used.load(Ordering::Relaxed) {
             self.was_used.store(true, Ordering::Relaxed);
@@ -428,11 +437,12 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.connection.in_flight.fetch_sub(1, Ordering::Relaxed);
-        let pool = &self.connection.pool;
-        if pool.waiters.load(Ordering::Relaxed) > 0 {
-            pool.changed.notify_one();
+        let connection = &self.connection;
+        let before = connection.in_flight.fetch_sub(1, Ordering::SeqCst);
+        if before >= connection.streams_max.load(Ordering::SeqCst) {
+            connection.update_index();
         }
+        connection.pool.wake(1);
     }
 }
 
@@ -454,6 +464,9 @@ impl<'a> Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
+        // The next waiter takes a remaining stream, or starts the next connects.
+        if self.0.waiters.fetch_sub(1, Ordering::Relaxed) > 1 {
+            self.0.changed.notify_one();
+        }
     }
 }

@@ -1,0 +1,49 @@
+//! Pools of many connections, with one stream each to keep the tests small.
+
+use futures_util::future::join_all;
+use http::{Response, StatusCode};
+
+use crate::fake::{Fake, Options, answer, script};
+use crate::rig::{Rig, text, until};
+
+const WATCH: &str = "/api/v1/pods?watch=true";
+const NODE: &str = "/api/v1/nodes/a";
+
+async fn with_endless_watches() -> (Fake, Rig) {
+    let endless = script(|mut exchange| async move {
+        if exchange.request.uri().query() != Some("watch=true") {
+            return answer(exchange, StatusCode::OK, "{}").await;
+        }
+        let mut stream = exchange
+            .respond
+            .send_response(Response::new(()), false)
+            .unwrap();
+        let _ = std::future::poll_fn(|cx| stream.poll_reset(cx)).await;
+    });
+    let options = Options {
+        streams_max: 1,
+        ..Options::default()
+    };
+    let fake = Fake::start(options, endless).await;
+    let rig = Rig::of([fake.url()]).await;
+    (fake, rig)
+}
+
+#[tokio::test]
+async fn a_burst_of_watches_gets_all_the_connections_that_it_needs() {
+    let (_fake, rig) = with_endless_watches().await;
+    let mut node = rig.http2().await;
+    assert_eq!(text(node.get(NODE).await).await, "{}");
+    let clients = [rig.http2().await, rig.http2().await];
+    // The second burst must find the streams that the first has freed.
+    for _ in 0..2 {
+        let burst = clients.iter().cycle().take(300).cloned();
+        let watches = join_all(burst.map(async |mut client| client.get(WATCH).await)).await;
+        assert!(watches.iter().all(|watch| watch.status() == StatusCode::OK));
+        let opened = rig.cluster.endpoints()[0].connections_opened;
+        assert!((301..400).contains(&opened), "{opened} connections");
+        assert_eq!(text(node.get(NODE).await).await, "{}");
+        drop(watches);
+        until(|| rig.cluster.endpoints()[0].long_running == 0).await;
+    }
+}
