@@ -15,6 +15,8 @@ use crate::rig::{Front, LARGE, QUICK, TIMEOUT, WATCH, benchmark, is_full, smoke_
 const DESCRIPTORS: usize = 256;
 const CLIENTS: usize = 300;
 
+const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/a";
+
 /// Established connections keep working, the accept loop does not spin, and a waiting client is
 /// accepted once descriptors are free.
 #[tokio::test(flavor = "multi_thread")]
@@ -44,6 +46,7 @@ async fn gateway_survives_running_out_of_descriptors() {
         (accepted > 32.0).then_some(()).ok_or(accepted.to_string())
     })
     .await;
+    status_names(&front, "client connections, so new ones wait").await;
     let newcomer = front.site.superuser_client();
     let waiting = tokio::spawn(async move {
         let response = newcomer.once("GET", QUICK, "").await;
@@ -112,7 +115,62 @@ async fn watches_leave_descriptors_for_others() {
         }
     };
     assert_eq!(refused.status(), 429);
+    assert!(!refused.headers().contains_key("retry-after"));
     assert_eq!(user.once("GET", LARGE, "").await.unwrap().status, 200);
+    assert_eq!(user.once("PUT", LEASE, "{}").await.unwrap().status, 201);
+    // More than one connection carries, so they need the descriptors that the watches left.
+    let mut reads = JoinSet::new();
+    for connection in [user.http2().await.unwrap(), user.http2().await.unwrap()] {
+        for _ in 0..150 {
+            let connection = connection.clone();
+            let path = format!("{QUICK}?slow");
+            reads.spawn(async move { connection.send("GET", &path, "").await.unwrap().status });
+        }
+    }
+    assert!(reads.join_all().await.iter().all(|status| *status == 200));
+    status_names(&front, "upstream connections for watches").await;
+    drop(watches);
+    eventually("a watch to be accepted again", TIMEOUT, || async {
+        let request = user.request("GET", WATCH).body(Default::default());
+        let watch = user.http2().await.unwrap().open(request.unwrap()).await;
+        let status = watch.unwrap().status();
+        (status == 200).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_over_http1_leave_client_connections_for_others() {
+    let mut front = Front::of(1).await;
+    front
+        .gateway
+        .start_after(&format!("ulimit -n {DESCRIPTORS}"));
+    front.gateway.ready().await;
+    let (user, mut watches) = (front.site.superuser_client(), Vec::new());
+    let refused = loop {
+        let connecting = tokio::time::timeout(TIMEOUT, user.http1()).await;
+        let mut connection = connecting.expect("a connection is left").unwrap();
+        let request = http::Request::get(WATCH).header("host", "127.0.0.1");
+        let watch = connection.send_request(request.body(Default::default()).unwrap());
+        let watch = watch.await.unwrap();
+        if watch.status() != 200 {
+            break watch;
+        }
+        watches.push((connection, watch));
+    };
+    assert_eq!(refused.status(), 429);
+    assert_eq!(refused.headers()["connection"], "close");
+    assert_eq!(user.once("PUT", LEASE, "{}").await.unwrap().status, 201);
+    status_names(&front, "client connections for HTTP/1.1 watches").await;
+}
+
+async fn status_names(front: &Front, limit: &str) {
+    eventually("the status to name the limit", TIMEOUT, || async {
+        let status = front.gateway.admin.once("GET", "/admin/v1/status", "");
+        let status = status.await.unwrap().json().to_string();
+        status.contains(limit).then_some(()).ok_or(status)
+    })
+    .await;
 }
 
 /// During a flood of stalled, invalid and unused handshakes, existing and new clients are served

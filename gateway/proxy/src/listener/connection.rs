@@ -17,6 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::handshake::{HandshakeError, Handshakes};
 use super::proxy_protocol;
+use super::slots::Slots;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::batch::Batched;
 
@@ -34,6 +35,7 @@ pub(super) struct Serving {
     pub(super) handler: Handler,
     pub(super) drain: Drain,
     pub(super) counters: Arc<ListenerCounters>,
+    pub(super) slots: Slots,
     handshakes: Handshakes,
 }
 
@@ -47,6 +49,7 @@ impl Serving {
     ) -> Self {
         Serving {
             handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
+            slots: Slots::new(options.connections_max),
             options,
             tls,
             handler,

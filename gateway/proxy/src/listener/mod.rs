@@ -18,6 +18,7 @@ mod options;
 mod paced;
 mod proxy_protocol;
 mod request_body;
+mod slots;
 mod tls;
 
 use std::convert::Infallible;
@@ -29,7 +30,6 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tower::util::BoxCloneSyncService;
 
 pub use compressed::compress_watch;
@@ -37,6 +37,7 @@ pub use options::ListenerOptions;
 pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
 use connection::Serving;
+use slots::Slots;
 use sluice_core::body::Body;
 use sluice_core::runtime::drain::Drain;
 use sluice_core::runtime::memory::{Level, Memory};
@@ -161,7 +162,6 @@ impl Listener {
     /// Accepts connections until shortly after `drain` starts. They continue as tasks of the
     /// drain's tracker.
     pub async fn serve(self, tls: Arc<TlsSource>, handler: Handler, drain: Drain) {
-        let permits = Arc::new(Semaphore::new(self.options.connections_max));
         let memory = Arc::clone(&self.options.memory);
         let serving = Arc::new(Serving::new(
             self.options,
@@ -181,7 +181,7 @@ impl Listener {
                 biased; // stopping comes first
                 () = drain.cut() => return,
                 () = &mut grace => return,
-                accepted = accept(&self.socket, &permits) => accepted,
+                accepted = accept(&self.socket, &serving.slots) => accepted,
             };
             let Some((tcp, peer, permit)) = accepted else {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -208,11 +208,8 @@ impl Listener {
 type Permit = tokio::sync::OwnedSemaphorePermit;
 
 /// Waits for a permit, then for a connection. `None` if accepting fails.
-async fn accept(
-    socket: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> Option<(TcpStream, SocketAddr, Permit)> {
-    let permit = Arc::clone(permits).acquire_owned().await.ok()?;
+async fn accept(socket: &TcpListener, slots: &Slots) -> Option<(TcpStream, SocketAddr, Permit)> {
+    let permit = slots.take().await?;
     // Detached from this runtime, because the connection's worker serves it.
     let accepted = socket.accept().await;
     match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {

@@ -22,6 +22,7 @@ use crate::listener::Handler;
 use crate::listener::connection::Serving;
 use crate::listener::paced::Paced;
 use crate::listener::request_body::RequestBody;
+use crate::listener::slots::Slots;
 
 /// Of a body with a known length, this much is received before the request is handled. A small write
 /// then holds no permit while it trickles in, and keeps its connection if it is rejected.
@@ -33,6 +34,7 @@ pub(super) struct Http1Service {
     info: Arc<Connection>,
     certificate_end: CertificateEnd,
     state: Arc<ConnectionState>,
+    slots: Slots,
     header_bytes_max: usize,
     body_timeout: Duration,
 }
@@ -48,6 +50,7 @@ impl Http1Service {
             certificate_end: CertificateEnd(info.certificate_end()),
             info,
             state,
+            slots: serving.slots.clone(),
             header_bytes_max: serving.options.header_bytes_max as usize,
             body_timeout: serving.options.content_timeout,
         }
@@ -66,10 +69,14 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
             header_size::of("", request.headers()),
             self.header_bytes_max,
         );
-        if bytes > bytes_max {
+        let refusal = if bytes > bytes_max {
             let message =
                 format!("the request has {bytes} bytes of headers; the limit is {bytes_max}");
-            let refusal = header_size::too_large(Stage::Request, message);
+            Some(header_size::too_large(Stage::Request, message))
+        } else {
+            self.slots.refusal(&request)
+        };
+        if let Some(refusal) = refusal {
             let response = closing(refusal.into_response(request.headers()));
             return Box::pin(std::future::ready(Ok(response.map(Paced::new))));
         }
