@@ -2,7 +2,7 @@
 //!
 //! A watch is moved by closing it between two events; its client resumes from the last resource
 //! version. The oldest goes first, because it has the longest history. Finished watches stay in the
-//! list until the next count, which bounds them to one second's worth.
+//! list until it is counted or would have to grow.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,14 @@ impl WatchRegistry {
     /// Registers a watch until its handle is dropped.
     pub(crate) fn register(&self) -> Arc<WatchHandle> {
         let handle = Arc::new(WatchHandle::default());
-        self.list.lock().push_back(Arc::downgrade(&handle));
+        let mut list = self.list.lock();
+        if list.len() == list.capacity() {
+            list.retain(|handle| handle.strong_count() > 0);
+            // As many watches again must start before the next pass.
+            let open = list.len();
+            list.reserve(open);
+        }
+        list.push_back(Arc::downgrade(&handle));
         handle
     }
 
@@ -91,5 +98,16 @@ mod tests {
         );
         registry.close_oldest(9);
         assert!(is_closing(&rest[2]));
+    }
+
+    #[test]
+    fn finished_watches_do_not_accumulate() {
+        let registry = WatchRegistry::default();
+        let open: Vec<_> = (0..10).map(|_| registry.register()).collect();
+        for _ in 0..10_000 {
+            drop(registry.register());
+        }
+        assert!(registry.list.lock().len() <= 4 * open.len());
+        assert_eq!(registry.count(), open.len());
     }
 }
