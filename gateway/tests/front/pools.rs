@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
+use sluice_gateway::upstream::CallOptions;
 
 use crate::fake::{Fake, Options, answer, script};
 use crate::rig::{Rig, text, until};
@@ -46,4 +47,22 @@ async fn a_burst_of_watches_gets_all_the_connections_that_it_needs() {
         drop(watches);
         until(|| rig.cluster.endpoints()[0].long_running == 0).await;
     }
+}
+
+#[tokio::test]
+#[expect(deprecated, reason = "the shortest way to open a watch of the gateway")]
+async fn feeds_that_fill_their_pool_leave_streams_for_probes() {
+    let (fake, rig) = with_endless_watches().await;
+    let (url, options, mut feeds) = (fake.url(), CallOptions::default(), Vec::new());
+    let open = || {
+        rig.cluster
+            .open_at(&url, WATCH, "application/json", options.timeout)
+    };
+    for _ in 0..256 {
+        feeds.push(open().await.unwrap());
+    }
+    assert!(open().await.is_err());
+    let (status, _) = rig.cluster.read(NODE, options).await.unwrap();
+    assert_eq!(status, StatusCode::OK);
+    assert_eq!(rig.cluster.endpoints()[0].failed, 0);
 }

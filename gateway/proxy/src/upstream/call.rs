@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use http_body_util::StreamBody;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::net::via;
+use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
 use super::balance::criteria::PickCriteria;
@@ -209,6 +210,13 @@ impl Call {
         self.headers.contains_key(AUTHORIZATION)
     }
 
+    fn is_own_short_read(&self) -> bool {
+        let info = RequestInfo::parse(&self.method, &self.path.clone().into(), &self.headers);
+        self.method == Method::GET
+            && !self.has_client_token()
+            && info.is_ok_and(|it| !it.is_long_running())
+    }
+
     pub(super) fn streaming(path: &str, accept: &'static str) -> Result<Self, CallError> {
         Ok(Call {
             method: Method::GET,
@@ -266,6 +274,7 @@ impl AttemptError {
     /// Only a failed connection counts against the endpoint.
     fn outcome(&self) -> AttemptOutcome {
         match self {
+            AttemptError::Connect(ConnectError::Full(_)) => AttemptOutcome::Neutral,
             AttemptError::Connect(_) => AttemptOutcome::Failure,
             AttemptError::Send(SendFailure::Broken(error)) if is_connection_error(error) => {
                 AttemptOutcome::Failure
@@ -308,7 +317,13 @@ impl View {
             Method::GET => (&endpoint.own_reads, &self.own_connector),
             _ => (&endpoint.own_reviews, &self.own_connector),
         };
-        let lease = pool.lease(&endpoint.address, connector).await?;
+        let lease = match pool.lease(&endpoint.address, connector).await {
+            // Feeds can fill the pool for reads, but never that for reviews.
+            Err(ConnectError::Full(_)) if call.is_own_short_read() => {
+                Box::pin(endpoint.own_reviews.lease(&endpoint.address, connector)).await?
+            }
+            leased => leased?,
+        };
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
         let mut headers = match call.has_client_token() {
             true => common_headers(),
