@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use sluice_core::mode::Mode;
+use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
@@ -377,7 +378,11 @@ impl Cache {
         if let Some(running) = feeds.iter().find(|it| it.key == key) {
             return Some(Arc::clone(running));
         }
-        if feeds.len() >= feeds_max || !FeedKey::is_supported(&key.group, &key.resource) {
+        if !FeedKey::is_supported(&key.group, &key.resource) {
+            return None;
+        }
+        if feeds.len() >= feeds_max {
+            Bound::Feeds.hit(feeds_max);
             return None;
         }
         let feed = Feed::spawn(key, &self.shared);

@@ -51,6 +51,12 @@ impl Problems {
         let line = Line::problem(text, fix);
         self.items.push(Problem { section, line });
     }
+
+    /// Adds a line that needs no attention.
+    pub(crate) fn note(&mut self, section: SectionName, text: String) {
+        let line = Line::new(false, text);
+        self.items.push(Problem { section, line });
+    }
 }
 
 /// `find` may block. It is told whether the caller may see the names of objects.

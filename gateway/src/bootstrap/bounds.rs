@@ -11,8 +11,9 @@ pub(super) fn find(found: &mut Problems) {
     for (bound, limit) in bounds::reached() {
         let (what, effect) = describe(bound);
         let text = format!("reached the limit of {limit} {what}, so {effect}");
-        if let Some(fix) = fix(bound) {
-            found.add(Section::Host, text, fix);
+        match fix(bound) {
+            Some(fix) => found.add(Section::Host, text, fix),
+            None => found.note(Section::Host, text),
         }
     }
 }
@@ -76,4 +77,22 @@ fn fix(bound: Bound) -> Option<&'static str> {
         | Bound::GuardedObjects
         | Bound::BinFiles => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_bound_that_harms_clients_needs_attention() {
+        let _held = [Bound::RuleKeys.hold(7), Bound::Profiles.hold(9)];
+        let mut found = Problems::default();
+        find(&mut found);
+        let found = serde_json::to_value(found).unwrap();
+        for (text, expected) in [("7 bucket keys", true), ("9 client profiles", false)] {
+            let mut items = found["items"].as_array().unwrap().iter();
+            let item = items.find(|it| it["text"].as_str().unwrap().contains(text));
+            assert_eq!(item.unwrap()["needsAttention"], expected, "{text}");
+        }
+    }
 }

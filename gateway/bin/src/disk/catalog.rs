@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use sluice_core::runtime::bounds::Bound;
+
 use super::eviction::Victims;
 use super::format::{Header, Summary};
 use super::search::Fingerprint;
@@ -288,6 +290,10 @@ impl Catalog {
                 continue;
             }
             let lacks_space = self.used_from(class).bytes > ceiling(class, self.bounds.bytes);
+            if !lacks_space {
+                let files = ceiling(class, FILES_MAX);
+                Bound::BinFiles.hit(usize::try_from(files).unwrap_or(usize::MAX));
+            }
             let mut victims = Victims::new(self.oldest_first(class).filter_map(|(_, id)| {
                 let batch = self.batches.get(&id)?;
                 let size = match lacks_space {

@@ -24,10 +24,12 @@ use arc_swap::ArcSwapOption;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use moka::notification::RemovalCause;
 use moka::policy::EvictionPolicy;
 use parking_lot::Mutex;
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
 use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
@@ -54,7 +56,7 @@ const DENIED_FOR: Duration = Duration::from_secs(1);
 const KEEP_UNUSED_FOR: Duration = Duration::from_secs(600);
 
 /// About 50,000 results.
-const BYTES_MAX: u64 = 32 << 20;
+const BYTES_MAX: usize = 32 << 20;
 
 /// With `staleFor`, a yes of this age is renewed, within this many reviews a second.
 const RENEW_AFTER: Duration = Duration::from_secs(5);
@@ -205,9 +207,14 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn new() -> Self {
         let entries = moka::future::Cache::builder()
-            .max_capacity(BYTES_MAX)
+            .max_capacity(BYTES_MAX as u64)
             .weigher(|request: &Arc<AccessRequest>, _: &Arc<Entry>| request.weight())
             .eviction_policy(EvictionPolicy::lru())
+            .eviction_listener(|_, _, cause| {
+                if cause == RemovalCause::Size {
+                    Bound::Reviews.hit(BYTES_MAX >> 20);
+                }
+            })
             .time_to_idle(KEEP_UNUSED_FOR)
             .build_with_hasher(foldhash::quality::RandomState::default());
         Access {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use foldhash::HashMap;
 use foldhash::quality::FixedState;
 use parking_lot::Mutex;
+use sluice_core::runtime::bounds::Bound;
 
 /// Each Lease has one renewal forwarded in this time, which is every sixth of a kubelet. It also
 /// bounds how long a change at the apiservers, such as encryption, goes unnoticed.
@@ -75,6 +76,8 @@ impl Verified {
         }
         if state.by_key.len() < ENTRIES_MAX {
             state.by_key.insert(key.into(), entry);
+        } else {
+            Bound::Leases.hit(ENTRIES_MAX);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! How long a decision lasts, and local authorization while roles are stuck or reviews disagree.
 
+use sluice_core::runtime::bounds::{self, Bound};
+
 use super::state::ReviewFault::{self, Fails, NotAllowed};
 use super::*;
 
@@ -39,6 +41,18 @@ impl Gateway {
         assert_eq!(self.result(user, ANY_VERSION).await, "hit");
         self.cache.authorization().allowed_locally > before
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_many_bindings_are_reported_until_they_fit() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    apiserver.change(|state| state.bound_subjects = 230_000);
+    gateway.configure(|settings| settings.authorizes_locally = true);
+    sleep(300 * SECOND).await;
+    assert_eq!(bounds::reached().get(&Bound::RbacCopy), Some(&64));
+    apiserver.change(|state| state.bound_subjects = 1);
+    sleep(400 * SECOND).await;
+    assert_eq!(bounds::reached().get(&Bound::RbacCopy), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -65,6 +65,8 @@ pub(super) struct State {
     pub(super) review_faults: BTreeMap<&'static str, ReviewFault>,
     /// The revision at which the binding of `guests` was deleted.
     pub(super) guests_unbound_at: Option<u64>,
+    /// The subjects of the only RoleBinding, if there is one.
+    pub(super) bound_subjects: usize,
     /// Watches of roles and bindings stay open and deliver nothing.
     pub(super) are_roles_stuck: bool,
     pub(super) pod_events: Vec<PodEvent>,
@@ -99,6 +101,11 @@ impl State {
             ("clusterroles", "") => json!([{
                 "metadata": {"name": "reader", "resourceVersion": "1"},
                 "rules": [{"apiGroups": [""], "resources": ["*"], "verbs": ["*"]}],
+            }]),
+            ("rolebindings", "") if self.bound_subjects > 0 => json!([{
+                "metadata": {"name": "large", "namespace": "n", "resourceVersion": "1"},
+                "roleRef": {"kind": "ClusterRole", "name": "reader"},
+                "subjects": vec![json!({"kind": "User", "name": "a"}); self.bound_subjects],
             }]),
             ("clusterrolebindings", "") => match self.guests_unbound_at {
                 Some(_) => json!([binding("staff", 1)]),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sluice_core::mode::Mode;
+use sluice_core::runtime::bounds::Bound;
 
 use super::contents::needs_contents;
 use super::object::Labelled as _;
@@ -59,6 +60,7 @@ impl Guards {
                         .or_insert_with(|| self.slim(op, object));
                 }
                 if count > COLLECTION_MAX && demand.is_enforced {
+                    Bound::GuardedObjects.hit(COLLECTION_MAX);
                     return Err(ReadError::TooMany(COLLECTION_MAX));
                 }
                 if count > COLLECTION_MAX

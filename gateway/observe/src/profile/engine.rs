@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::quality::RandomState;
+use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::log_limit::may_warn;
 
 use super::anomaly::Flag;
@@ -216,6 +217,7 @@ impl Engine {
             return *number;
         }
         if self.clients.len() >= CLIENTS_MAX {
+            Bound::Profiles.hit(CLIENTS_MAX);
             self.evict_clients();
         }
         let mut client = Client::new(name.into(), self.second);

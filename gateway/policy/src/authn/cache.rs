@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use moka::future::Cache;
+use moka::notification::RemovalCause;
 use sluice_core::identity::UserInfo;
+use sluice_core::runtime::bounds::Bound;
 
 use super::bearer::TokenDigest;
 
 /// The capacity of one cache.
-const CACHE_BYTES_MAX: u64 = 64 << 20;
+const CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// The minimum weight of an entry. That allows 32,768 ordinary users, more than the pods of a large
 /// cluster.
@@ -23,7 +25,12 @@ pub(super) fn user_cache<V: Clone + Send + Sync + 'static>(
 ) -> Cache<TokenDigest, V> {
     Cache::builder()
         .weigher(move |_, entry| u32::try_from(weight(user(entry))).unwrap_or(u32::MAX))
-        .max_capacity(CACHE_BYTES_MAX)
+        .max_capacity(CACHE_BYTES_MAX as u64)
+        .eviction_listener(|_, _, cause| {
+            if cause == RemovalCause::Size {
+                Bound::Tokens.hit(CACHE_BYTES_MAX / USER_BYTES_MIN);
+            }
+        })
         .time_to_idle(idle)
         .build()
 }
@@ -54,5 +61,6 @@ mod tests {
         }
         cache.run_pending_tasks().await;
         assert!((1..64).contains(&cache.entry_count()), "{cache:?}");
+        assert!(sluice_core::runtime::bounds::reached().contains_key(&Bound::Tokens));
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use sluice_core::runtime::bounds::Bound;
 use tokio::sync::OwnedMutexGuard;
 
 /// Three times the nodes that Kubernetes supports. Forgetting one costs a review.
@@ -26,6 +27,7 @@ impl SentExpiries {
         let newest = {
             let mut nodes = self.0.lock();
             if nodes.len() >= NODES_MAX {
+                Bound::ExpiredNodes.hit(NODES_MAX);
                 nodes.clear();
             }
             Arc::clone(nodes.entry(user.to_owned()).or_default())
