@@ -22,6 +22,7 @@ pub(super) mod resolve;
 pub(super) mod send;
 pub(super) mod window;
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -43,7 +44,7 @@ use super::quota::{self, Permit};
 /// handshakes. Even if each takes a second, they add 3,200 streams a second.
 const CONNECTS_MAX: usize = 32;
 
-/// The assumed stream limit of a new connection, for deciding how many to open for the waiters.
+/// The assumed stream limit of a pool's first connections, for deciding how many to open.
 const STREAMS_EXPECTED: usize = 100;
 
 /// The connections to one endpoint.
@@ -67,6 +68,8 @@ struct Inner {
 #[derive(Default)]
 struct Opening {
     in_progress: usize,
+    /// The stream limit of the newest connection.
+    streams: Option<NonZeroUsize>,
     /// The total of failed connects. A waiter gives up when one fails after it began to wait.
     failures: u64,
     last_failure: Option<ConnectError>,
@@ -135,7 +138,7 @@ impl Pool {
     ) -> Result<Lease, ConnectError> {
         to.resolver.first_lookup().await;
         let inner = &self.inner;
-        let waiting = Waiting::new(inner);
+        let mut waiting = Waiting::new(inner);
         let failures_before = inner.opening.lock().failures;
         let opened_before = self.opened();
         let deadline = tokio::time::Instant::now() + connector.timeout;
@@ -143,6 +146,7 @@ impl Pool {
             let mut changed = std::pin::pin!(inner.changed.notified());
             changed.as_mut().enable();
             if let Some(lease) = inner.take(connector.generation) {
+                waiting.is_served = true;
                 return Ok(lease);
             }
             if let Err(error) = inner.open_enough(to, connector, failures_before) {
@@ -237,10 +241,8 @@ impl Inner {
         {
             return Err(failure.clone());
         }
-        let wanted = self
-            .waiters
-            .load(Ordering::Relaxed)
-            .div_ceil(STREAMS_EXPECTED);
+        let streams = opening.streams.map_or(STREAMS_EXPECTED, NonZeroUsize::get);
+        let wanted = self.waiters.load(Ordering::Relaxed).div_ceil(streams);
         while opening.in_progress < wanted.min(CONNECTS_MAX) {
             if !self.open(&mut opening, to, connector) {
                 break;
@@ -324,7 +326,9 @@ impl Inner {
                     .write()
                     .insert(number, connection.worker, Arc::clone(&connection));
                 tokio::spawn(drive(connection, driver, to, socket));
-                self.wake(streams);
+                opening.streams = NonZeroUsize::new(streams);
+                // The waiter that gets no stream starts the next connects.
+                self.wake(streams.saturating_add(1));
             }
             Err(failure) => {
                 opening.failures += 1;
@@ -453,20 +457,27 @@ impl std::fmt::Debug for Lease {
 }
 
 /// Counts a waiter until dropped.
-struct Waiting<'a>(&'a Inner);
+struct Waiting<'a> {
+    pool: &'a Inner,
+    is_served: bool,
+}
 
 impl<'a> Waiting<'a> {
     fn new(inner: &'a Inner) -> Self {
         inner.waiters.fetch_add(1, Ordering::Relaxed);
-        Waiting(inner)
+        Waiting {
+            pool: inner,
+            is_served: false,
+        }
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        // The next waiter takes a remaining stream, or starts the next connects.
-        if self.0.waiters.fetch_sub(1, Ordering::Relaxed) > 1 {
-            self.0.changed.notify_one();
+        self.pool.waiters.fetch_sub(1, Ordering::Relaxed);
+        // The next waiter must learn of a full pool too.
+        if !self.is_served {
+            self.pool.wake(1);
         }
     }
 }
