@@ -67,6 +67,7 @@ pub struct ConnectionDrain {
     /// This connection's position in the drain schedule, from 0 to 1.
     share: f64,
     watches: Arc<WatchSpread>,
+    started: CancellationToken,
 }
 
 /// Staggers the closing of one connection's watches.
@@ -78,6 +79,12 @@ struct WatchSpread {
 }
 
 impl ConnectionDrain {
+    /// Completes when the process begins to drain, which is before this connection's turn.
+    #[doc(hidden)]
+    pub async fn started(&self) {
+        self.started.cancelled().await;
+    }
+
     /// Completes when the calling watch should close. Each call gets a different delay.
     pub(crate) async fn watch_ending(&self) {
         self.ending.cancelled().await;
@@ -120,6 +127,7 @@ impl Drain {
             tracker: self.inner.tracker.clone(),
             share: spread(number),
             watches: Arc::default(),
+            started: self.inner.started.clone(),
         }
     }
 

@@ -195,6 +195,7 @@ impl ClientCas {
             biased; // a round also finishes after a success
             verified = decided => return Ok(verified),
             () = self.round_finished.notified(), if !outwaits_failures => {}
+            () = connection.drain.started(), if outwaits_failures => {}
             () = tokio::time::sleep(Self::PROOF_LIFETIME) => {}
         }
         let message = "the client certificate could not be verified: no apiserver has recently \

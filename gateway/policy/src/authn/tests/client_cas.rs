@@ -142,3 +142,25 @@ async fn watch_is_served_as_soon_as_a_starting_apiserver_responds() {
     let (watch, get, ()) = tokio::join!(request(true), request(false), probes);
     assert_eq!((watch, get), ((true, 10), (false, 1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_the_wait_for_a_starting_apiserver() {
+    let ca = Ca::new();
+    let authn = trusting(&[&ca]);
+    authn.client_cas().unwrap().require_probe();
+    let drain = sluice_core::runtime::drain::Drain::new();
+    let mut node = connection(vec![ca.leaf("node", "")]);
+    node.drain = drain.connection();
+    let options = IdentifyOptions {
+        outwaits_start: true,
+        ..IdentifyOptions::default()
+    };
+    let (began, headers) = (clock::now(), HeaderMap::new());
+    let watch = authn.identify_with(node.peer.ip(), &node, &headers, IN_2026, options);
+    let (result, ()) = tokio::join!(watch, async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        drain.start(Duration::from_secs(60));
+    });
+    assert_eq!(result.unwrap_err().code, 503);
+    assert_eq!(clock::since(began).as_secs(), 2);
+}
