@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
+use futures_util::future::join;
 use parking_lot::Mutex;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::bounds::Bound;
@@ -22,6 +23,7 @@ use crate::contents::Responses;
 use crate::demand::Demands;
 use crate::feed::{Feed, FeedKey, Phase, Usage};
 use crate::leases::Leases;
+use crate::release::release_watches;
 use crate::serve::{OverlappingLists, Sampler};
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
@@ -50,6 +52,8 @@ pub(crate) struct Shared {
     pub(crate) stop: CancellationToken,
     pub(crate) responses: Responses,
     pub(crate) demands: Demands,
+    /// Notified while a feed has watches that must move to the apiservers.
+    pub(crate) release_wanted: Notify,
     /// Each has half of the memory for pages, in equal parts. They are apart so that a custom
     /// resource's response never waits behind slow requests for built-in ones.
     built_in_pages: Semaphore,
@@ -158,6 +162,7 @@ impl Cache {
                 settings: ArcSwap::from_pointee(settings),
                 responses: Responses::new(&budget),
                 demands: Demands::default(),
+                release_wanted: Notify::new(),
                 built_in_pages: Semaphore::new(PAGES_MAX as usize),
                 custom_pages: Semaphore::new(PAGES_MAX as usize),
                 cache: Weak::clone(cache),
@@ -171,18 +176,15 @@ impl Cache {
         tokio::spawn(maintain(Arc::downgrade(&cache)));
         let shared = Arc::clone(&cache.shared);
         tokio::spawn(async move {
-            shared
-                .stop
-                .run_until_cancelled(shared.responses.run())
-                .await
+            let running = join(shared.responses.run(), Box::pin(release_watches(&shared)));
+            shared.stop.run_until_cancelled(running).await;
         });
         cache
     }
 
     /// Takes new settings. Feeds of resources that stay keep their contents and watches.
     pub fn apply(&self, mut settings: Settings) {
-        let is_observing = settings.mode == Mode::Observe;
-        if is_observing {
+        if settings.mode == Mode::Observe {
             (settings.stale_for, settings.renews_node_leases) = (None, false);
         }
         let old = self.resources.load();
@@ -194,7 +196,6 @@ impl Cache {
             )
         });
         self.resources.store(Arc::new(counted.collect()));
-        self.shared.budget.set_limit(settings.memory_limit);
         if settings.max_forwarded_lists != self.shared.settings.load().max_forwarded_lists {
             self.forwarded_lists
                 .store(Arc::new(Semaphore::new(settings.max_forwarded_lists)));
@@ -205,12 +206,8 @@ impl Cache {
             // Otherwise the first reads of custom resources would wait for the APIServices.
             self.aggregation.start(&self.shared);
         }
+        self.apply_memory_limit();
         self.remove_unused_feeds();
-        if is_observing {
-            // Their clients resume, and are forwarded.
-            let feeds = self.feeds.load();
-            (feeds.iter().filter_map(|it| it.contents())).for_each(|it| it.end_watches());
-        }
     }
 
     /// A resource's objects as JSON, whether or not the policy names it. The first call starts the
@@ -405,8 +402,10 @@ impl Cache {
             let is_read = feed.is_serving(now)
                 && (feed.usage.is_requested(now) || link.serves_stale(settings.stale_for));
             // A watch that is closed early may have too old a version to resume at an apiserver.
-            let is_draining = watched.is_some() && is_automatic(key);
-            let is_served = origin != Origin::Aggregated && (is_read || is_draining);
+            let is_served = origin != Origin::Aggregated && (is_read || watched.is_some());
+            if feed.is_releasing() {
+                self.shared.release_wanted.notify_one();
+            }
             // An extension server has taken the resource over.
             if let Some(contents) = watched.filter(|_| origin == Origin::Aggregated) {
                 contents.mark_wrong();
@@ -431,6 +430,7 @@ async fn maintain(cache: Weak<Cache>) {
         tokio::time::sleep_until(clock::next_second().into()).await;
         let Some(cache) = cache.upgrade() else { return };
         cache.review_demand(clock::now());
+        cache.apply_memory_limit();
         cache.remove_unused_feeds();
         let cluster = &*cache.shared.cluster;
         if cache.shared.settings.load().stale_for.is_some() && cluster.is_ready() {

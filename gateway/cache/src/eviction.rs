@@ -37,6 +37,11 @@ struct Rank {
 }
 
 impl Rank {
+    const HIGHEST: Rank = Rank {
+        reason: Reason::Guards,
+        uses_per_byte: f64::INFINITY,
+    };
+
     fn new(reason: Reason, uses: f64, bytes: u64, is_loaded: bool) -> Self {
         let factor = if is_loaded { 1.0 } else { NEWCOMER_FACTOR };
         Rank {
@@ -130,6 +135,16 @@ impl Cache {
             choose(rank, loaded.clone(), budget.object_excess(whole))?;
         }
         choose(rank, loaded, excess)
+    }
+
+    /// The lowest feeds, without which the objects fit in `bytes_max`.
+    pub(crate) fn feeds_beyond(&self, bytes_max: u64) -> Vec<Arc<Feed>> {
+        let (feeds, now) = (self.feeds.load(), clock::now());
+        let loaded = feeds.iter().filter(|it| it.contents().is_some());
+        let loaded = loaded.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let loaded: Vec<_> = loaded.collect();
+        let held: u64 = loaded.iter().map(|(_, bytes, _)| bytes).sum();
+        choose(Rank::HIGHEST, loaded, held.saturating_sub(bytes_max)).unwrap_or_default()
     }
 
     /// As `secrets (protobuf, about 85 MiB)`.

@@ -29,6 +29,7 @@ mod feed;
 mod leases;
 mod object;
 mod read;
+mod release;
 mod selector;
 mod serve;
 mod settings;

@@ -75,6 +75,11 @@ impl Settings {
             .any(|named| named.matches(group, plural))
     }
 
+    /// Whether clients' reads of this resource can have a feed.
+    pub(crate) fn covers(&self, group: &str, plural: &str) -> bool {
+        self.names(group, plural) || self.is_automatic_for(group, plural)
+    }
+
     /// Whether demand decides if this resource has a feed.
     pub(crate) fn is_automatic_for(&self, group: &str, plural: &str) -> bool {
         self.is_automatic

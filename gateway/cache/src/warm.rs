@@ -65,13 +65,7 @@ impl Cache {
             names.extend_from_slice(before);
         }
         let settings = self.shared.settings.load();
-        names.retain(
-            |FeedName {
-                 group, resource, ..
-             }| {
-                settings.names(group, resource) || settings.is_automatic_for(group, resource)
-            },
-        );
+        names.retain(|name| settings.covers(&name.group, &name.resource));
         names.truncate(FEEDS_MAX);
         names.sort_unstable();
         names.dedup();

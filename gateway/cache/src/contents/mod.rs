@@ -333,7 +333,17 @@ impl Contents {
 
     /// Ends every open watch once it has sent its pending events.
     pub(crate) fn end_watches(&self) {
-        self.state.read().watchers.end_all();
+        self.end_some_watches(usize::MAX);
+    }
+
+    /// The same for up to `count_max` watches. Returns their number.
+    pub(crate) fn end_some_watches(&self, count_max: usize) -> usize {
+        self.state.read().watchers.end(count_max)
+    }
+
+    /// Whether any watch has not been told to end.
+    pub(crate) fn has_lasting_watches(&self) -> bool {
+        self.state.read().watchers.lasting().next().is_some()
     }
 
     /// Frees the ring, which a stalled watcher of retired contents would otherwise keep.

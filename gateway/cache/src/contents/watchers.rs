@@ -158,10 +158,20 @@ impl Watchers {
         }
     }
 
-    pub(super) fn end_all(&self) {
-        for watcher in self.by_term.values().flat_map(HashMap::values) {
+    /// Those that have not been told to end.
+    pub(super) fn lasting(&self) -> impl Iterator<Item = &Arc<Watcher>> {
+        let all = self.by_term.values().flat_map(HashMap::values);
+        all.filter(|watcher| !watcher.must_end())
+    }
+
+    /// Returns how many it has told to end.
+    pub(super) fn end(&self, count_max: usize) -> usize {
+        let mut count = 0;
+        for watcher in self.lasting().take(count_max) {
             watcher.must_end.store(true, Ordering::Release);
             watcher.waker.wake();
+            count += 1;
         }
+        count
     }
 }

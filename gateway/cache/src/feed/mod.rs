@@ -17,7 +17,7 @@ mod usage;
 mod verify;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -170,6 +170,8 @@ pub(crate) struct Feed {
     pub(crate) backfill: Backfill,
     /// Stops the feed, and is cancelled when it has stopped by itself.
     pub(crate) stop: CancellationToken,
+    /// See [`Feed::is_displaced`].
+    pub(crate) displaced: AtomicBool,
     error: Mutex<Option<String>>,
     /// What its objects would take, as far as its last list or contents have shown.
     expected_bytes: AtomicU64,
@@ -203,6 +205,7 @@ impl Feed {
             stop: shared.stop.child_token(),
             concurrent_reads: Arc::default(),
             backfill: Backfill::default(),
+            displaced: AtomicBool::new(false),
             error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
             known_bytes: AtomicU64::new(0),
@@ -562,6 +565,10 @@ impl Feed {
             Phase::TooLarge => ("tooLarge", None),
             Phase::Unavailable => ("unavailable", None),
         };
+        let reason = match self.is_releasing() {
+            true => Reason::Draining,
+            false => self.reason(clock::now()),
+        };
         let uses_metastore = barrier.is_some_and(|it| it.uses_metastore());
         let count = |it: &AtomicU64| it.load(Ordering::Relaxed);
         FeedStatus {
@@ -570,7 +577,7 @@ impl Feed {
             version: self.key.version.clone(),
             encoding: self.key.encoding.name().to_owned(),
             state: state.to_owned(),
-            reason: self.reason(clock::now()).name().to_owned(),
+            reason: reason.name().to_owned(),
             error: (self.error.lock().clone()).or_else(|| Some(lag?.cause.to_string())),
             endpoint: self.endpoint().map(|it| it.to_string()),
             objects: sizes.objects,

@@ -371,6 +371,7 @@ impl Attempt<'_> {
 fn feed_state(feed: &Feed, link: &Link) -> FeedState {
     let is_stale = || link.serves_stale(feed.shared.settings.load().stale_for);
     match (link.phase, &link.data) {
+        _ if feed.is_displaced() => FeedState::TooLarge,
         (Phase::Ready, Some((_, barrier))) if !barrier.is_behind() => FeedState::Current,
         (Phase::Ready, _) => FeedState::Behind,
         (Phase::Reconnecting, _) if is_stale() => FeedState::Stale,

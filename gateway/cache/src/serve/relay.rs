@@ -260,7 +260,7 @@ impl Follower {
     fn take_over(&self, seen: Seen) -> Option<Body> {
         let (relay, feed) = (&self.relay, self.feed()?);
         feed.usage.note_read(clock::now());
-        let contents = feed.current()?;
+        let contents = feed.current().filter(|_| !feed.is_displaced())?;
         if (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it)) {
             return None;
         }

@@ -189,7 +189,10 @@ impl ApiServer {
                 {"name": "configmaps", "kind": "ConfigMap", "namespaced": true},
                 {"name": "pods", "kind": "Pod", "namespaced": true},
             ]})),
-            (_, "/version") => ok(json!({"minor": self.state.borrow().minor})),
+            (_, "/version") => {
+                self.use_core().await;
+                ok(json!({"minor": self.state.borrow().minor}))
+            }
             _ => respond(StatusCode::FORBIDDEN, Body::default()),
         })
     }

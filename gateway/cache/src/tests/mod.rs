@@ -9,6 +9,7 @@ mod failover;
 mod model;
 mod pods;
 mod reads;
+mod release;
 mod replica;
 mod restart;
 mod state;

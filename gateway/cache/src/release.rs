@@ -1,0 +1,105 @@
+//! Moves watches to the apiservers when a reload has taken their feed away.
+//!
+//! A large cluster's watches would starve its heartbeats if they resumed all at once. They end in
+//! batches instead, and their feeds keep running, with their memory, until the last has left.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sluice_core::mode::Mode;
+use sluice_core::runtime::clock;
+use sluice_kube::{Client, Limits, Path, Request};
+use tokio::time::sleep;
+
+use crate::cache::{Cache, Shared};
+use crate::feed::Feed;
+use crate::upstream::Upstream;
+
+/// At most 500 watches a second, which take an apiserver less than one core to start.
+const BATCH_WATCHES: usize = 50;
+const BATCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause grows by this multiple of the slowest apiserver's response time.
+const LATENCY_FACTOR: u32 = 4;
+
+/// What an error or a 429 counts as.
+const FAILED_LATENCY: Duration = Duration::from_secs(1);
+
+impl Feed {
+    /// Whether it must give way to a lower memory limit. It then takes no new reads.
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.displaced.load(Ordering::Relaxed)
+    }
+
+    /// Whether it has watches that the settings no longer let it serve.
+    pub(crate) fn is_releasing(&self) -> bool {
+        let settings = self.shared.settings.load();
+        let is_withdrawn = settings.mode == Mode::Observe
+            || !settings.covers(&self.key.group, &self.key.resource)
+            || self.is_displaced();
+        let has_watches = || self.contents().is_some_and(|it| it.sizes().watchers > 0);
+        is_withdrawn && has_watches()
+    }
+}
+
+impl Cache {
+    /// Applies the settings' memory limit, unless that would evict a feed that has watches.
+    pub(crate) fn apply_memory_limit(&self) {
+        let _changing = self.changing_feeds.lock();
+        let settings = self.shared.settings.load();
+        let mut displaced = Vec::new();
+        if settings.memory_limit < self.shared.budget.limit() {
+            displaced = self.feeds_beyond(settings.object_limit());
+        }
+        let mut contents = displaced.iter().filter_map(|feed| feed.contents());
+        if !contents.any(|contents| contents.has_lasting_watches()) {
+            self.shared.budget.set_limit(settings.memory_limit);
+            displaced.clear();
+        }
+        for feed in self.feeds.load().iter() {
+            let is_displaced = displaced.iter().any(|other| Arc::ptr_eq(other, feed));
+            feed.displaced.store(is_displaced, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether it has ended any watch.
+    fn release_batch(&self) -> bool {
+        let feeds = self.feeds.load();
+        let releasing = feeds.iter().filter(|feed| feed.is_releasing());
+        let mut ended = 0;
+        for contents in releasing.filter_map(|feed| feed.contents()) {
+            ended += contents.end_some_watches(BATCH_WATCHES - ended);
+        }
+        ended > 0
+    }
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn release_watches(shared: &Shared) {
+    loop {
+        shared.release_wanted.notified().await;
+        while Weak::upgrade(&shared.cache).is_some_and(|cache| cache.release_batch()) {
+            sleep(BATCH_PAUSE).await;
+            sleep(slowest_latency(&*shared.cluster).await * LATENCY_FACTOR).await;
+        }
+    }
+}
+
+/// How long a trivial request waits behind the last batch.
+async fn slowest_latency(cluster: &dyn Upstream) -> Duration {
+    let endpoints = cluster.serving_endpoints();
+    let requests = endpoints.iter().map(|endpoint| latency(cluster, endpoint));
+    let latencies = join_all(requests).await;
+    latencies.into_iter().max().unwrap_or(FAILED_LATENCY)
+}
+
+async fn latency(cluster: &dyn Upstream, endpoint: &str) -> Duration {
+    let (transport, began) = (cluster.at(endpoint), clock::now());
+    let client = Client::new(&*transport, Limits::SMALL);
+    match client.headers(Request::get(Path::fixed("/version"))).await {
+        Ok(parts) if parts.status != 429 && !parts.status.is_server_error() => clock::since(began),
+        _ => clock::since(began).max(FAILED_LATENCY),
+    }
+}
