@@ -69,15 +69,15 @@ impl ReviewLimiter {
         }
     }
 
-    /// One that admits fewer reviews while they queue at the apiservers.
-    pub(super) fn adaptive(wait_max: Duration) -> Self {
+    /// One that admits fewer reviews while they queue at the apiservers. Callers limit the wait.
+    pub(super) fn adaptive() -> Self {
         let limit = Limit {
             permits: REVIEWS_MAX,
             fastest: Duration::MAX,
         };
         ReviewLimiter {
             limit: Some(Mutex::new(limit)),
-            ..ReviewLimiter::new(wait_max)
+            ..ReviewLimiter::new(Duration::MAX)
         }
     }
 

@@ -246,7 +246,12 @@ impl Local {
         request.is_of_volume() && self.rbac.permission(request, clock::now()).is_none()
     }
 
-    pub(super) fn awaits_pods(&self, request: &AccessRequest) -> bool {
+    pub(super) fn pod_load_deadline(&self, since: Instant) -> Option<Instant> {
+        let deadline = self.volumes.pods()?.load_deadline(since)?;
+        (self.state().0 != AuthorizationStatus::FALLBACK).then_some(deadline)
+    }
+
+    pub(super) fn awaits_apiservers(&self, request: &AccessRequest) -> bool {
         self.cluster.is_starting() && self.volumes.may_grant(request)
     }
 

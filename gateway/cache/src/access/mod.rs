@@ -6,6 +6,7 @@
 mod authorizers;
 mod compare;
 mod follow;
+mod hold;
 mod limiter;
 mod local;
 mod node;
@@ -34,7 +35,7 @@ use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::IdentityMode;
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::sleep;
 
 use crate::cache::Shared;
 use crate::upstream::Upstream;
@@ -67,9 +68,6 @@ const DETACHED_MAX: usize = 4;
 
 /// After this long, a read is reviewed without a permit.
 const BURST_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// After this long, a watch is forwarded. A kubelet updates its volumes only once a minute.
-pub(crate) const VOLUME_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The longest that a feed takes to notice a silent apiserver, with default ping settings.
 const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
@@ -222,7 +220,7 @@ impl Access {
             last_response: Mutex::default(),
             local: ArcSwapOption::empty(),
             burst_reviews: ReviewLimiter::new(BURST_WAIT_MAX),
-            volume_reviews: ReviewLimiter::adaptive(VOLUME_WAIT_MAX),
+            volume_reviews: ReviewLimiter::adaptive(),
             detached: Arc::new(Semaphore::new(DETACHED_MAX)),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
@@ -291,7 +289,7 @@ impl Access {
     }
 
     /// `is_resumed` marks a watch whose client has its objects already. After a restart, all of a
-    /// cluster's arrive together.
+    /// cluster's arrive together. For a node's volume, the caller must then use [`Access::hold`].
     pub(crate) async fn decide(
         &self,
         cluster: &dyn Upstream,
@@ -310,17 +308,15 @@ impl Access {
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
-        let deadline = clock::now() + VOLUME_WAIT_MAX;
         loop {
-            let permit = match Box::pin(self.pace(request, is_resumed, deadline)).await {
+            let permit = match Box::pin(self.pace(request, is_resumed)).await {
                 ControlFlow::Continue(permit) => permit,
                 ControlFlow::Break(decision) => return decision,
             };
             let began = clock::now();
             Box::pin(self.review(cluster, request, &entry)).await;
             let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
-            let may_wait = is_resumed && clock::now() < deadline;
-            if decision == Decision::Denied && may_wait && self.awaits_pods(request) {
+            if decision == Decision::Denied && is_resumed && self.awaits_apiservers(request) {
                 // It keeps its permit, because the next review would be refused too.
                 sleep(DENIED_FOR).await;
                 continue;
@@ -331,13 +327,6 @@ impl Access {
             }
             return decision;
         }
-    }
-
-    /// Whether a node reads a volume while all apiservers are down or starting. They refuse that until
-    /// they have loaded the pods, so forwarding it would only delay them, and end in a 429.
-    pub(crate) fn awaits_pods(&self, request: &AccessRequest) -> bool {
-        let awaits = |local: &Local| local.awaits_pods(request);
-        request.is_of_volume() && self.local.load().as_deref().is_some_and(awaits)
     }
 
     async fn entry(&self, request: &Arc<AccessRequest>) -> Arc<Entry> {
@@ -369,16 +358,16 @@ impl Access {
         &self,
         request: &Arc<AccessRequest>,
         is_resumed: bool,
-        volume_deadline: Instant,
     ) -> ControlFlow<Decision, Option<ReviewPermit<'_>>> {
         let is_volume = is_resumed && request.is_of_volume();
         let local = self.local.load_full();
         let admission = match local.filter(|local| local.depends_on_proof(request)) {
             Some(local) => self.burst_reviews.admit(local.await_allowed(request)).await,
             None if is_volume => {
-                let admitting =
-                    timeout_at(volume_deadline.into(), self.volume_reviews.admit(pending()));
-                admitting.await.unwrap_or(Admission::TimedOut)
+                let admission = self.volume_reviews.admit(pending()).await;
+                // With the permit, so that the other watches wake one by one behind it.
+                self.wait_for_pods().await;
+                admission
             }
             None if is_resumed => self.burst_reviews.admit(pending()).await,
             None => return ControlFlow::Continue(None),

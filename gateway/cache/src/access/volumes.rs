@@ -51,7 +51,7 @@ impl NodeVolumes {
     }
 
     /// The feed that the kubelets' watches have started, if the policy lets it decide.
-    fn pods(&self) -> Option<Arc<Feed>> {
+    pub(super) fn pods(&self) -> Option<Arc<Feed>> {
         let cache = self.cache.upgrade()?;
         let feed = cache.feed("", "v1", "pods", Encoding::Protobuf);
         feed.filter(|feed| feed.decides_node_volumes())

@@ -51,6 +51,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         SourceError::Unreachable(_) => Stop::NoDiscovery(error),
         _ => Stop::Source(error),
     })?;
+    feed.note_list();
     let version = source.version().await?;
     let compresses = Box::pin(source.compresses(version.as_ref())).await;
     let definition = Box::pin(read_definition(source)).await?;
@@ -129,6 +130,7 @@ async fn fill<'a>(
 ) -> Result<Store, Stop> {
     let (shared, mut store) = (&feed.shared, Store::new(&feed.shared.budget));
     loop {
+        feed.note_page();
         let bytes: u64 = page.items.iter().map(|it| it.len() as u64).sum();
         let count = store.objects().len() + page.items.len();
         feed.note_size(store.held_bytes() + bytes, count, pages.remaining);

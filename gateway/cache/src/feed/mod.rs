@@ -10,6 +10,7 @@ mod concurrent;
 mod follow;
 mod gap;
 mod load;
+mod progress;
 mod reason;
 mod resume;
 mod source;
@@ -39,9 +40,11 @@ use backfill::Backfill;
 use checks::Check;
 use gap::Gap;
 use load::Loaded;
+use progress::LoadProgress;
 
 pub(crate) use backfill::History;
 pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
+pub(crate) use progress::LOAD_AWAITED_MAX;
 pub(crate) use reason::Reason;
 pub(crate) use source::{Definition, FeedKey, Source, SourceError};
 pub(crate) use usage::Usage;
@@ -184,6 +187,7 @@ pub(crate) struct Feed {
     /// Set if the previous contents were right, but could not be resumed.
     gap: Mutex<Option<Arc<Gap>>>,
     last_check: Mutex<Option<Check>>,
+    load_progress: Mutex<Option<LoadProgress>>,
 }
 
 impl Feed {
@@ -213,6 +217,7 @@ impl Feed {
             was_wrong: Mutex::default(),
             gap: Mutex::default(),
             last_check: Mutex::default(),
+            load_progress: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -415,6 +420,9 @@ impl Feed {
         let keeps_failing = pause >= FAILING_PAUSE && cluster.is_ready() && !cluster.is_starting();
         self.link
             .send_modify(|link| link.keeps_failing = keeps_failing);
+        if !cluster.is_ready() {
+            *self.load_progress.lock() = None;
+        }
         let has_recovered = back_off(cluster, pause).await;
         if has_recovered {
             self.link
@@ -499,6 +507,7 @@ impl Feed {
             data = link.data.take();
         });
         let Some((contents, _)) = data else { return };
+        *self.load_progress.lock() = None;
         contents.retire(clock::now());
         self.backfill.note_progress();
         let mut link = self.link.subscribe();

@@ -27,7 +27,7 @@ const WATCH: Limits = Limits {
 };
 
 /// The apiserver's own limit for a list.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A page is sized to a small part of what has been read so far, because the allocator keeps its
 /// buffers for a while. Large resources still get large pages, each of which the apiserver counts.

@@ -13,7 +13,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
 use super::wait::Wait;
-use crate::access::{AccessRequest, VOLUME_WAIT_MAX};
+use crate::access::AccessRequest;
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
@@ -38,9 +38,6 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a watch in a burst waits for the events that it has missed. They take a second or two.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
-
-/// All waits of a node's watch of a volume together, while the apiservers start.
-const HOLD_MAX: Duration = Duration::from_secs(60);
 
 /// A response, and whether it is stale.
 pub(super) type Served = (Response<Body>, bool);
@@ -119,20 +116,25 @@ impl Attempt<'_> {
             Operation::List(_) | Operation::Get => None,
         };
         let timeout = self.timeout.into_iter().chain(duration).min();
-        if self.info.is_watch() && self.cache.access.awaits_pods(&self.access_request) {
-            // This wait is long enough to hold up a shutdown.
-            let limit = timeout.map_or(HOLD_MAX, |timeout| HOLD_MAX.min(timeout / 4));
-            let held = Box::pin(timeout_at((self.context.received + limit).into(), wait));
-            let closing = self.context.close_token();
-            return Box::pin(closing.run_until_cancelled(held)).await?.ok();
+        let (access, received) = (&self.cache.access, self.context.received);
+        let deadline = timeout.map(|timeout| received + timeout / 4);
+        if !self.is_resumed_volume() {
+            return Box::pin(until(deadline, wait)).await;
         }
-        match timeout {
-            Some(timeout) => {
-                let deadline = self.context.received + timeout / 4;
-                Box::pin(timeout_at(deadline.into(), wait)).await.ok()
-            }
-            None => Some(wait.await),
-        }
+        let held = Box::pin(access.hold(&self.access_request, received, wait));
+        // This wait is long enough to hold up a shutdown.
+        let closing = self.context.close_token();
+        Box::pin(until(deadline, closing.run_until_cancelled(held))).await??
+    }
+
+    /// Whether its client has the objects already. One that lists again names its last version too.
+    pub(super) fn is_resumed(&self) -> bool {
+        let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
+        is_relist || self.resumes_from().is_some()
+    }
+
+    pub(super) fn is_resumed_volume(&self) -> bool {
+        self.is_resumed() && self.access_request.is_of_volume()
     }
 
     /// Serves a lone consistent read if nothing at all has been written, which one probe shows.
@@ -278,6 +280,11 @@ impl Attempt<'_> {
         let seen = self.resumes_from().ok_or(Miss::History)?;
         let mut sent_expiry = None;
         if self.access_request.is_of_volume() {
+            let is_missing = feed.history_above(contents, seen) == History::Missing;
+            if is_missing && self.cache.access.is_loading_pods() {
+                // By the time it is authorized, the apiservers may have dropped these events.
+                feed.backfill.request(seen);
+            }
             let locking = feed.backfill.sent_expiries.lock(&self.context.user.name);
             let locked = self.in_time(timeout(HISTORY_WAIT, locking)).await;
             sent_expiry = locked.and_then(Result::ok);
@@ -315,10 +322,11 @@ impl Attempt<'_> {
         } else {
             RECONNECT_WAIT
         };
-        let mut wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
-        if self.resumes_from().is_some() && self.cache.access.awaits_pods(&self.access_request) {
-            wait = VOLUME_WAIT_MAX;
-        }
+        let wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
+        let access = &self.cache.access;
+        let is_held = self.resumes_from().is_some()
+            && self.access_request.is_of_volume()
+            && (access.is_loading_pods() || access.awaits_apiservers(&self.access_request));
         let mut changes = feed.link.subscribe();
         let shared = &self.cache.shared;
         let may_be_stale =
@@ -327,7 +335,7 @@ impl Attempt<'_> {
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
         let is_pending = |link: &Link| link.phase == Phase::Reconnecting || link.is_loading();
         let settled = changes.wait_for(|link| !is_pending(link) || is_outage(link));
-        drop(timeout(wait, settled).await);
+        drop(until((!is_held).then(|| clock::now() + wait), settled).await);
     }
 
     pub(super) fn selector(&self, contents: &Contents) -> Option<Selector> {
@@ -365,6 +373,13 @@ impl Attempt<'_> {
             },
             Version::Any | Version::Latest => passing.await,
         }
+    }
+}
+
+async fn until<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline.into(), wait).await.ok(),
+        None => Some(wait.await),
     }
 }
 

@@ -3,22 +3,21 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use sluice_core::status::Refusal;
 use tokio::time::timeout;
 
 use super::attempt::{Attempt, NARROW_WAIT};
+use super::queue::too_many_requests;
 use super::wait::Wait;
 use crate::access::Decision;
 use crate::contents::Contents;
 use crate::feed::BURST_SIZE;
-use crate::read::Version;
 use crate::status::Miss;
 
 impl Attempt<'_> {
     pub(super) async fn authorize(&self, contents: &Contents) -> Result<(), Miss> {
         let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
-        // An informer that lists again names its last version too.
-        let is_relist = self.info.is_watch() && matches!(self.read.version, Version::AtLeast(_));
-        let is_resumed = is_relist || self.resumes_from().is_some();
+        let is_resumed = self.is_resumed();
         let decision = if access.decide_at_once(&self.access_request) {
             Some(Decision::Allowed)
         } else if is_resumed || matches!(self.wait, Wait::InBurst | Wait::InFairQueue) {
@@ -39,6 +38,14 @@ impl Attempt<'_> {
             Some(Decision::Denied) => Err(Miss::Access),
             Some(Decision::Failed) | None => Err(Miss::Unreviewed),
         }
+    }
+
+    /// For a watch whose wait for the pods has ended without a decision. So have thousands of others.
+    pub(super) fn refusal_after_hold(&self) -> Option<Refusal> {
+        let (access, received) = (&self.cache.access, self.context.received);
+        let was_held = self.is_resumed_volume() && access.pod_load_deadline(received).is_some();
+        let message = "the gateway is loading the pods that authorize this watch; try again later";
+        was_held.then(|| too_many_requests(self.context, message))
     }
 
     pub(super) async fn authorize_in_outage(&self, since: Instant) -> Result<(), Miss> {

@@ -58,7 +58,7 @@ pub enum Outcome {
     Served(Response<Body>, bool),
     /// The caller must forward it.
     Forward(Forwarding),
-    /// It waited too long to be forwarded.
+    /// It waited too long to be served or forwarded.
     Rejected(Refusal),
 }
 
@@ -289,6 +289,9 @@ impl Cache {
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
     match attempt.serve(feed).await {
         Ok((response, is_stale)) => Outcome::Served(response, is_stale),
+        Err(Miss::Unreviewed) if let Some(refusal) = attempt.refusal_after_hold() => {
+            Outcome::Rejected(refusal)
+        }
         Err(miss) => Outcome::Forward(Forwarding::new(miss, attempt.info.is_watch())),
     }
 }

@@ -222,6 +222,10 @@ fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {
         "too many large lists of {} cannot be served from the cache; try again later, or list in pages of {PAGE_ITEMS}",
         info.resource()
     );
+    too_many_requests(context, &message)
+}
+
+pub(super) fn too_many_requests(context: &RequestContext, message: &str) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Limit,
         StatusCode::TOO_MANY_REQUESTS,

@@ -164,10 +164,16 @@ impl ApiServer {
         let delay = self.state.borrow().delay;
         let is_stored =
             matches!(info.resource(), "configmaps" | "pods") || info.group().starts_with("rbac.");
+        let (slow_pages, page_delay) = self.state.borrow().slow_pod_pages;
+        let page: usize = info.continue_token().parse().unwrap_or(0);
         Ok(match (info.resource(), info.path()) {
             // As behind a conversion webhook that never responds.
             _ if is_stored && info.group() == "hung.example.com" => std::future::pending().await,
             _ if is_stored && info.is_watch() => self.watch(index, info),
+            ("pods", _) if info.name().is_empty() && page < slow_pages => {
+                sleep(page_delay).await;
+                protobuf(pods::empty_page(self.revision(), page + 1).into(), false)
+            }
             _ if is_stored => {
                 sleep(delay).await;
                 self.list(index, &info)

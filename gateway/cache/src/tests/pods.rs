@@ -60,6 +60,11 @@ pub(super) fn list(state: &State, info: &RequestInfo, revision: u64) -> Vec<u8> 
     envelope("PodList", &list)
 }
 
+pub(super) fn empty_page(revision: u64, next: usize) -> Vec<u8> {
+    let metadata = [field(2, revision.to_string()), field(3, next.to_string())];
+    envelope("PodList", &field(1, metadata.concat()))
+}
+
 pub(super) fn bookmark(revision: u64) -> Vec<u8> {
     frame("BOOKMARK", &field(1, field(6, revision.to_string())))
 }

@@ -10,9 +10,9 @@ use super::state::ReviewFault::{self, Denied, Fails, NotAllowed, Refuses};
 use super::*;
 use crate::feed::BURST_SIZE;
 
-const NODE: &str = "system:node:0";
+pub(super) const NODE: &str = "system:node:0";
 const OTHER_NODE: &str = "system:node:1";
-const POD: Pod = Pod {
+pub(super) const POD: Pod = Pod {
     node: "0",
     mirror: None,
     status_bytes: 0,
@@ -30,7 +30,7 @@ const STRICTER: ReviewFault = Refuses(&["sluice_probe", "configmaps"]);
 
 impl ApiServer {
     /// Deletes the pod if it exists, and creates `new`.
-    fn replace_pod(&self, new: Option<Pod>) {
+    pub(super) fn replace_pod(&self, new: Option<Pod>) {
         self.change(|state| {
             let last = state.pod_events.last().filter(|event| !event.is_deletion);
             let old = last.map(|event| event.pod);
@@ -57,7 +57,7 @@ impl Gateway {
         (gateway, apiserver)
     }
 
-    fn start_node_volumes(&self) {
+    pub(super) fn start_node_volumes(&self) {
         self.configure(|settings| {
             settings.resources.push(CachedResource::new("pods"));
             settings.authorizes_locally = true;
@@ -287,7 +287,7 @@ async fn a_refused_volume_waits_only_if_it_resumes_while_the_apiservers_start() 
     gateway.set_review(OTHER_NODE, LACKS_POD);
     // The samples end local decisions.
     assert_eq!(gateway.keep_mounting(NODE, 5 * SECOND).await, "access");
-    for (node, is_starting, seconds) in [(0, false, 0), (1, true, 0), (0, true, 30)] {
+    for (node, is_starting, seconds) in [(0, false, 0), (1, true, 0), (0, true, 60)] {
         apiserver.change(|state| state.is_starting = is_starting);
         sleep(2 * SECOND).await;
         let began = Instant::now();

@@ -64,7 +64,7 @@ impl Backfill {
         self.sent_expiries.clear();
     }
 
-    /// Only for a watch that has been authorized.
+    /// Only for a watch that has been authorized, or a node's that waits for the pods.
     pub(crate) fn request(&self, revision: u64) {
         self.demand.add(revision);
     }

@@ -1,0 +1,76 @@
+//! The deadline for all waits of a node's resumed watch of a Secret or a ConfigMap.
+//!
+//! These are most of a cluster's watches, and they return together. Their clients have the objects
+//! already, so waiting harms less than sending them all to the apiservers.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use sluice_core::runtime::clock;
+use tokio::time::{sleep, timeout_at};
+
+use super::local::Local;
+use super::{Access, AccessRequest};
+use crate::feed::LOAD_AWAITED_MAX;
+
+/// A kubelet updates its volumes only once a minute.
+const USUAL_WAIT: Duration = Duration::from_secs(30);
+
+/// While the apiservers start, they refuse nodes until they have loaded the pods.
+const STARTING_WAIT: Duration = Duration::from_secs(60);
+
+/// Only the few watches that have a review's permit poll.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+impl Access {
+    /// Gives up at the deadline of a watch that began to wait at `since`. Each page of pods moves it.
+    pub(crate) async fn hold<T>(
+        &self,
+        request: &AccessRequest,
+        since: Instant,
+        wait: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut wait = pin!(wait);
+        let mut deadline = self.hold_deadline(request, since);
+        loop {
+            if let Ok(result) = timeout_at(deadline.into(), &mut wait).await {
+                return Some(result);
+            }
+            deadline = self.hold_deadline(request, since);
+            if deadline <= clock::now() {
+                return None;
+            }
+        }
+    }
+
+    fn hold_deadline(&self, request: &AccessRequest, since: Instant) -> Instant {
+        let least = match self.awaits_apiservers(request) {
+            true => since + STARTING_WAIT,
+            false => since + USUAL_WAIT,
+        };
+        let loading = self.pod_load_deadline(since).unwrap_or(least);
+        loading.clamp(least, since + LOAD_AWAITED_MAX)
+    }
+
+    /// Whether a node reads a volume while all apiservers are down or starting. Forwarding it would
+    /// only delay them, and end in a 429.
+    pub(crate) fn awaits_apiservers(&self, request: &AccessRequest) -> bool {
+        let awaits = |local: &Local| local.awaits_apiservers(request);
+        request.is_of_volume() && self.local.load().as_deref().is_some_and(awaits)
+    }
+
+    /// `None` unless the pods that will save the reviews have been loading at or after `since`.
+    pub(crate) fn pod_load_deadline(&self, since: Instant) -> Option<Instant> {
+        self.local.load().as_ref()?.pod_load_deadline(since)
+    }
+
+    pub(crate) fn is_loading_pods(&self) -> bool {
+        self.pod_load_deadline(clock::now()).is_some()
+    }
+
+    pub(super) async fn wait_for_pods(&self) {
+        while self.is_loading_pods() {
+            sleep(POLL_EVERY).await;
+        }
+    }
+}

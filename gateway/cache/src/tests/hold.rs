@@ -1,0 +1,75 @@
+//! Nodes' watches of their volumes, after a restart in which the pods load slowly.
+
+use super::volumes::{NODE, POD};
+use super::*;
+
+async fn restart(pages: usize, page_seconds: u32) -> Gateway {
+    let apiserver = ApiServer::new(1);
+    apiserver.replace_pod(Some(POD));
+    apiserver.write("a", Some("red"));
+    apiserver.write_other();
+    apiserver.change(|state| {
+        state.slow_pod_pages = (pages, page_seconds * SECOND);
+        state.review_cpu = SECOND / 50;
+    });
+    let gateway = Gateway::cold(&apiserver);
+    gateway.start_node_volumes();
+    sleep(SECOND).await;
+    gateway
+}
+
+/// The result of a resumed watch, and its seconds.
+async fn resume(gateway: &Gateway, user: &str, parameters: &str) -> (&'static str, u64) {
+    let (began, seen) = (Instant::now(), gateway.apiserver.revision());
+    let query = format!("watch=1&resourceVersion={seen}&{NAMED_A}&{parameters}");
+    let result = gateway.result(user, &query).await;
+    (result, began.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_watches_reach_the_apiserver_while_the_pods_take_90_seconds() {
+    let gateway = restart(9, 10).await;
+    let (apiserver, seen) = (&gateway.apiserver, gateway.apiserver.revision() - 1);
+    let resume = async |n: usize| {
+        let selector = format!("{NAMED_A}&labelSelector=%21absent{n}");
+        gateway.watch(0, &selector, seen).await.unwrap()
+    };
+    let (mut watches, ()) = tokio::join!(join_all((0..1000).map(resume)), async {
+        sleep(75 * SECOND).await;
+        apiserver.set(|endpoint| endpoint.history_from = seen + 1);
+    });
+    let forwarded = watches.iter().filter(|it| it.result != "hit").count();
+    let reviewed = apiserver.reviewed.lock().len();
+    assert!(forwarded + reviewed < 100, "{forwarded} and {reviewed}");
+    apiserver.write("a", Some("blue"));
+    for watch in watches.iter_mut().filter(|it| it.result == "hit") {
+        assert!(watch.next().await.unwrap().contains("MODIFIED"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_reads_do_not_wait_for_the_pods() {
+    let gateway = restart(9, 10).await;
+    assert_eq!(resume(&gateway, "ann", "").await, ("hit", 0));
+    let first = format!("watch=1&{ANY_VERSION}&{NAMED_A}");
+    let began = Instant::now();
+    assert_eq!(gateway.result(NODE, &first).await, "hit");
+    assert_eq!(began.elapsed().as_secs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hold_ends_after_three_minutes_or_when_the_pages_stop() {
+    for (page_seconds, held_seconds) in [(10, 179), (1000, 59)] {
+        let gateway = restart(100, page_seconds).await;
+        assert_eq!(resume(&gateway, NODE, "").await, ("rejected", held_seconds));
+        sleep(SECOND).await;
+        assert_eq!(resume(&gateway, NODE, "").await, ("hit", 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_with_a_short_timeout_gets_429_instead_of_being_forwarded() {
+    let gateway = restart(9, 10).await;
+    let result = resume(&gateway, NODE, "timeoutSeconds=60").await;
+    assert_eq!(result, ("rejected", 15));
+}
