@@ -97,6 +97,9 @@ async fn watch(
     expired: Option<u64>,
     on_start: Option<&Notify>,
 ) -> Result<(), Stop> {
+    if !feed.is_ready() {
+        *feed.resumed_at.lock() = Some(clock::now());
+    }
     let source = feed.source(endpoint);
     let mut events = source
         .watch(&contents.codec, contents.resume_revision(), WATCH_SECONDS)

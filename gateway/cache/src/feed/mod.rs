@@ -188,6 +188,8 @@ pub(crate) struct Feed {
     gap: Mutex<Option<Arc<Gap>>>,
     last_check: Mutex<Option<Check>>,
     load_progress: Mutex<Option<LoadProgress>>,
+    /// When it last requested a watch that was no routine renewal.
+    resumed_at: Mutex<Option<Instant>>,
 }
 
 impl Feed {
@@ -218,6 +220,7 @@ impl Feed {
             gap: Mutex::default(),
             last_check: Mutex::default(),
             load_progress: Mutex::default(),
+            resumed_at: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -344,7 +347,7 @@ impl Feed {
         let settings = self.shared.settings.load();
         settings.authorizes_locally
             && settings.authorizes_node_volumes
-            && (&*self.key.group, &*self.key.resource) == ("", "pods")
+            && self.key.is_core("pods")
             && self.key.encoding == Encoding::Protobuf
     }
 
@@ -534,6 +537,11 @@ impl Feed {
     pub(crate) fn was_connected_since(&self, time: Instant) -> bool {
         let link = self.link.borrow();
         link.connection.as_ref().is_some_and(|(_, at)| *at >= time)
+    }
+
+    /// Whether its events may come from another apiserver process than at `time`.
+    pub(crate) fn has_resumed_since(&self, time: Instant) -> bool {
+        *self.resumed_at.lock() > Some(time)
     }
 
     /// Returns when its next watch has begun.

@@ -59,6 +59,11 @@ impl FeedKey {
         qualified(&self.resource, &self.group)
     }
 
+    /// Whether it is this resource of the core group.
+    pub(crate) fn is_core(&self, resource: &str) -> bool {
+        self.group.is_empty() && self.resource == resource
+    }
+
     pub(super) fn api_version(&self) -> String {
         match self.group.as_str() {
             "" => self.version.clone(),

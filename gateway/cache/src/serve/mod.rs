@@ -10,6 +10,7 @@ mod observe;
 mod overlap;
 mod plan;
 mod queue;
+mod reauthorize;
 mod relay;
 mod respond;
 mod wait;
@@ -197,9 +198,11 @@ impl Cache {
         let attempt = attempt.ok().map(|attempt| attempt.for_queue(is_fair));
         self.queue((context, info), attempt.as_ref(), admission, &mut outcome)
             .await;
+        let mut is_caller_known = true;
         if let Outcome::Served(_, is_stale) = outcome
             && !admission.confirm_caller(is_stale).await
         {
+            is_caller_known = false;
             outcome = Outcome::Forward(Forwarding::new(Miss::Unreviewed, info.is_watch()));
             self.queue((context, info), None, admission, &mut outcome)
                 .await;
@@ -207,7 +210,7 @@ impl Cache {
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
             && forwarding.miss != Miss::Parameters
         {
-            forwarding.relay = Relay::new(self, attempt);
+            forwarding.relay = Relay::new(self, attempt, is_caller_known);
         }
         if let Some(meter) = meter {
             meter.attach(&mut outcome);
@@ -247,7 +250,7 @@ impl Cache {
             && self.aggregation.origin(info.group(), info.version()) != Origin::Aggregated
             && let Ok(attempt) = self.attempt(context, info, headers)
         {
-            forwarding.relay = Relay::new(self, &attempt);
+            forwarding.relay = Relay::new(self, &attempt, admission.is_caller_known());
             forwarding.meter = Meter::new(self, &attempt, || false);
         }
         let mut outcome = Outcome::Forward(forwarding);

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::attempt::Attempt;
 use super::watch::WatchBody;
+use crate::access::AccessRequest;
 use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::{Encoding, Form, INITIAL_EVENTS_END};
@@ -51,6 +52,8 @@ pub struct Relay {
     options: WatchOptions,
     is_streaming_list: bool,
     context: RequestContext,
+    /// For a watch of Secrets by a known caller.
+    access_request: Option<Arc<AccessRequest>>,
 }
 
 /// How far the client has got.
@@ -132,14 +135,20 @@ fn read_revision(encoding: Encoding, frame: &Bytes) -> Option<(u64, bool)> {
 
 impl Relay {
     /// `None` unless it is a watch.
-    pub(super) fn new(cache: &Arc<Cache>, attempt: &Attempt<'_>) -> Option<Box<Self>> {
+    pub(super) fn new(
+        cache: &Arc<Cache>,
+        attempt: &Attempt<'_>,
+        is_caller_known: bool,
+    ) -> Option<Box<Self>> {
         let (info, read) = (attempt.info, &attempt.read);
         let Operation::Watch(options) = read.operation else {
             return None;
         };
+        let key = attempt.feed_key();
+        let may_reauthorize = is_caller_known && key.is_core("secrets");
         Some(Box::new(Relay {
             cache: Arc::downgrade(cache),
-            key: attempt.feed_key(),
+            key,
             selection: [read.namespace, info.label_selector(), info.field_selector()]
                 .map(Box::from),
             form: read.form,
@@ -147,6 +156,7 @@ impl Relay {
             options,
             is_streaming_list: info.send_initial_events() == Some(true) && options.sends_bookmarks,
             context: attempt.context.clone(),
+            access_request: may_reauthorize.then(|| Arc::clone(&attempt.access_request)),
         }))
     }
 
@@ -272,7 +282,8 @@ impl Follower {
             (&feed, &contents),
             &selector,
             (relay.options, WatchStart::Above(revision)),
-            (&relay.context, self.began),
+            (&relay.context, relay.access_request.as_ref()),
+            self.began,
         )?;
         if let Progress::At(last) = self.progress {
             body.note_sent(last);

@@ -64,7 +64,7 @@ impl Attempt<'_> {
                         (feed, contents),
                         &selector,
                         (*options, start),
-                        self.context,
+                        (self.context, Some(&self.access_request)),
                         is_compressed,
                     ));
                     Body::boxed(body.await.ok_or(Miss::History)?)

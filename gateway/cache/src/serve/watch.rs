@@ -19,6 +19,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
+use super::reauthorize::Reauthorization;
+use crate::access::AccessRequest;
 use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher, client_id};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
@@ -38,6 +40,9 @@ pub(super) const REBUILT: &str = "the gateway's watch cache was rebuilt; list ag
 pub(super) const EXPIRED: &str = "too old resource version: no apiserver has the events after it";
 const INTERRUPTED: &str = "the gateway's watch cache stopped within a transaction; list again";
 const TOO_SLOW: &str = "the watch was read too slowly; list again";
+
+/// Who watches, and the request for authorizing that again.
+type Caller<'a> = (&'a RequestContext, Option<&'a Arc<AccessRequest>>);
 
 type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
@@ -76,6 +81,7 @@ pub(super) struct WatchBody {
     /// Taken once the gateway has asked the watch to end.
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     cancellation: Option<Arc<Cancellation>>,
+    reauthorization: Option<Box<Reauthorization>>,
 }
 
 impl WatchBody {
@@ -84,11 +90,12 @@ impl WatchBody {
         (feed, contents): (&Arc<Feed>, &Arc<Contents>),
         selector: &Arc<Selector>,
         (options, start): (WatchOptions, WatchStart),
-        context: &RequestContext,
+        caller: Caller<'_>,
         is_compressed: bool,
     ) -> Option<Self> {
-        let began = (context, Instant::now());
-        let (mut body, snapshot) = Self::open((feed, contents), selector, (options, start), began)?;
+        let began = Instant::now();
+        let (mut body, snapshot) =
+            Self::open((feed, contents), selector, (options, start), caller, began)?;
         if let Some(snapshot) = snapshot {
             let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
             let at = (contents, snapshot.position);
@@ -106,12 +113,13 @@ impl WatchBody {
         Some(body)
     }
 
-    /// A watch without its initial events. Its timeout counts from `began`.
+    /// A watch without its initial events. It was authorized at `began`, and its timeout counts from then.
     pub(super) fn open(
         (feed, contents): (&Arc<Feed>, &Arc<Contents>),
         selector: &Arc<Selector>,
         (options, start): (WatchOptions, WatchStart),
-        (context, began): (&RequestContext, Instant),
+        (context, access_request): Caller<'_>,
+        began: Instant,
     ) -> Option<(Self, Option<Snapshot>)> {
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
         watcher.set_client(client_id(&context.user.name));
@@ -137,6 +145,7 @@ impl WatchBody {
             timer: Box::pin(sleep_until(deadline)),
             ending: Some(Box::pin(context.close_token().cancelled_owned())),
             cancellation: context.tether.clone(),
+            reauthorization: Reauthorization::new(feed, access_request, began.into_std()),
         };
         if options.sends_bookmarks {
             body.schedule_bookmark(now);
@@ -235,6 +244,13 @@ impl WatchBody {
         (self.stage, self.initial) = (Stage::Closed, None);
         let event = self.contents.codec.expired_event(message);
         Poll::Ready(Some(Ok(Frame::data(event.into()))))
+    }
+
+    fn poll_allowed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        match &mut self.reauthorization {
+            Some(reauthorization) => reauthorization.poll_allowed(&self.feed, cx),
+            None => Poll::Ready(true),
+        }
     }
 
     fn poll_events(&mut self, cx: &Context<'_>, through: u64) -> Polled {
@@ -349,7 +365,12 @@ impl HttpBody for WatchBody {
             if this.watcher.is_idle() {
                 return Poll::Pending;
             }
-            return this.poll_events(cx, u64::MAX);
+            if ready!(this.poll_allowed(cx)) {
+                return this.poll_events(cx, u64::MAX);
+            }
+            // The client resumes from before the change, and gets an apiserver's decision.
+            this.end_early();
+            ready!(this.timer.as_mut().poll(cx));
         }
         Poll::Ready(Some(Ok(Frame::data(out.into()))))
     }

@@ -162,8 +162,8 @@ impl ApiServer {
         }
         self.requests.lock().push(info.uri().to_string());
         let delay = self.state.borrow().delay;
-        let is_stored =
-            matches!(info.resource(), "configmaps" | "pods") || info.group().starts_with("rbac.");
+        let is_stored = matches!(info.resource(), "configmaps" | "secrets" | "pods")
+            || info.group().starts_with("rbac.");
         let (slow_pages, page_delay) = self.state.borrow().slow_pod_pages;
         let page: usize = info.continue_token().parse().unwrap_or(0);
         Ok(match (info.resource(), info.path()) {
@@ -193,6 +193,7 @@ impl ApiServer {
             ("apiservices", _) if info.is_watch() => self.watch(index, info),
             ("", path) if path.starts_with("/api") => ok(json!({"resources": [
                 {"name": "configmaps", "kind": "ConfigMap", "namespaced": true},
+                {"name": "secrets", "kind": "ConfigMap", "namespaced": true},
                 {"name": "pods", "kind": "Pod", "namespaced": true},
             ]})),
             (_, "/version") => {

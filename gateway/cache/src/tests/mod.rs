@@ -13,6 +13,7 @@ mod reads;
 mod release;
 mod replica;
 mod restart;
+mod secrets;
 mod state;
 mod takeover;
 mod volumes;

@@ -1,6 +1,7 @@
 //! What the scripted apiservers store, and the faults that a test can turn on.
 //!
 //! There are ConfigMaps in one namespace, and a role that lets the groups `staff` and `guests` read.
+//! The same objects are also served as `secrets`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +97,7 @@ impl State {
 
     pub(super) fn items(&self, info: &RequestInfo, revision: u64) -> Value {
         match (info.resource(), info.name()) {
-            ("configmaps", _) => (self.objects_at(revision).into_iter())
+            ("configmaps" | "secrets", _) => (self.objects_at(revision).into_iter())
                 .filter(|(name, (color, _))| selects(info, name, color))
                 .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
                 .collect(),
@@ -120,7 +121,7 @@ impl State {
     /// The revision of a resource's last event.
     pub(super) fn changed_at(&self, resource: &str) -> Option<u64> {
         match resource {
-            "configmaps" => self.writes.last().map(|write| write.revision),
+            "configmaps" | "secrets" => self.writes.last().map(|write| write.revision),
             "pods" => self.pod_events.last().map(|event| event.revision),
             "clusterrolebindings" => self.guests_unbound_at,
             _ => None,
@@ -132,7 +133,7 @@ impl State {
         let last = self
             .changed_at(info.resource())
             .filter(|last| *last > after)?;
-        if info.resource() == "configmaps" {
+        if matches!(info.resource(), "configmaps" | "secrets") {
             return self.events(info, after).next();
         }
         let object = binding("guests", last);

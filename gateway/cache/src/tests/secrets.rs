@@ -1,0 +1,74 @@
+//! Watches of Secrets that outlive their feed's apiserver.
+
+use super::state::ReviewFault::{Fails, NotAllowed};
+use super::volumes::NODE;
+use super::*;
+
+impl Gateway {
+    pub(super) async fn cache_secrets(&self) {
+        self.configure(|settings| settings.resources.push(CachedResource::new("secrets")));
+        self.cache.start_feeds(&[feed_name("secrets")]);
+        self.cache.loaded().await;
+    }
+
+    async fn watch_secret(&self, user: &str) -> Reply {
+        let seen = self.apiserver.revision();
+        let info = request_to(&format!(
+            "/api/v1/namespaces/default/secrets?watch=1&allowWatchBookmarks=true&timeoutSeconds=9000&resourceVersion={seen}&{NAMED_A}"
+        ));
+        self.send(user, info).await.unwrap()
+    }
+}
+
+async fn gets_change(watch: &mut Reply) -> bool {
+    let lines = watch.read_for(SECOND).await;
+    lines.concat().contains("MODIFIED")
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_only_a_watch_that_is_still_allowed_gets_the_next_change() {
+    for must_relist in [false, true] {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        gateway.cache_secrets().await;
+        // This watch is forwarded, and then taken over.
+        gateway.set_review("relayed", Fails);
+        let mut allowed = gateway.watch_secret("ann").await;
+        let mut refused = Vec::new();
+        for (user, fault) in [(NODE, NotAllowed), ("ben", Fails), ("relayed", NotAllowed)] {
+            refused.push(gateway.watch_secret(user).await);
+            gateway.set_review(user, fault);
+        }
+        sleep(10 * SECOND).await;
+        if must_relist {
+            apiserver.write_other();
+        }
+        apiserver.restart();
+        apiserver.reviewed.lock().clear();
+        let all = refused.iter_mut().chain([&mut allowed]);
+        join_all(all.map(|watch| watch.read_for(100 * SECOND))).await;
+        assert!(apiserver.reviewed.lock().is_empty(), "they are idle");
+        assert_eq!(gateway.cache.status()[1].watchers, 4);
+
+        apiserver.write("a", Some("blue"));
+        assert!(gets_change(&mut allowed).await);
+        for watch in &mut refused {
+            assert_eq!(watch.next().await, None, "nor a bookmark past the change");
+        }
+        sleep(20 * SECOND).await;
+        apiserver.write("a", Some("red"));
+        assert!(gets_change(&mut allowed).await);
+        assert_eq!(apiserver.reviewed.lock().len(), 4);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feeds_routine_renewal_causes_no_review() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    gateway.cache_secrets().await;
+    let mut watch = gateway.watch_secret("ann").await;
+    gateway.set_review("ann", NotAllowed);
+    watch.read_for(2000 * SECOND).await;
+    apiserver.write("a", Some("blue"));
+    assert!(gets_change(&mut watch).await);
+    assert_eq!(apiserver.reviewed.lock().len(), 1);
+}
