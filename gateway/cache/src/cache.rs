@@ -21,7 +21,7 @@ use crate::codec::Encoding;
 use crate::comparisons::Comparisons;
 use crate::contents::Responses;
 use crate::demand::Demands;
-use crate::feed::{Feed, FeedKey, Phase, Usage};
+use crate::feed::{Feed, FeedKey, Group, Phase, Usage};
 use crate::leases::Leases;
 use crate::release::release_watches;
 use crate::serve::{OverlappingLists, Sampler};
@@ -52,6 +52,7 @@ pub(crate) struct Shared {
     pub(crate) stop: CancellationToken,
     pub(crate) responses: Responses,
     pub(crate) demands: Demands,
+    pub(crate) group: Mutex<Group>,
     /// Notified while a feed has watches that must move to the apiservers.
     pub(crate) release_wanted: Notify,
     /// Each has half of the memory for pages, in equal parts. They are apart so that a custom
@@ -145,7 +146,7 @@ impl Cache {
         budget.set_limit(settings.memory_limit);
         let cache = Arc::new_cyclic(|cache| Cache {
             aggregation: Aggregation::new(),
-            access: Arc::new(Access::new()),
+            access: Arc::new(Access::new(Weak::clone(cache))),
             leases: Leases::default(),
             comparisons: Mutex::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
@@ -162,6 +163,7 @@ impl Cache {
                 settings: ArcSwap::from_pointee(settings),
                 responses: Responses::new(&budget),
                 demands: Demands::default(),
+                group: Mutex::default(),
                 release_wanted: Notify::new(),
                 built_in_pages: Semaphore::new(PAGES_MAX as usize),
                 custom_pages: Semaphore::new(PAGES_MAX as usize),

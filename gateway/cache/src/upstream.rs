@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use sluice_kube::Transport;
+use http::Request;
+use sluice_kube::{ResponseFuture, SendOptions, Transport};
+use sluice_proxy::forward::PreferredEndpoint;
 use sluice_proxy::upstream::{Cluster, IdentityMode};
 use tokio::time::{sleep, timeout};
 
@@ -27,6 +30,21 @@ pub(crate) trait Upstream: Transport + Send {
     /// Whether the health checks have run, and found no apiserver that is ready.
     fn is_down(&self) -> bool {
         self.is_probed() && !self.is_ready()
+    }
+}
+
+/// A transport to any apiserver, which tries `endpoint` first while that is healthy.
+pub(crate) struct Preferring<'a> {
+    pub(crate) cluster: &'a dyn Upstream,
+    pub(crate) endpoint: Option<PreferredEndpoint>,
+}
+
+impl Transport for Preferring<'_> {
+    fn request(&self, mut request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
+        if let Some(endpoint) = &self.endpoint {
+            request.extensions_mut().insert(endpoint.clone());
+        }
+        self.cluster.request(request, options)
     }
 }
 

@@ -71,6 +71,10 @@ async fn read(
                 Ok(seats) => exchange.seats = seats,
                 Err(refusal) => return Ok(exchange.reject(refusal)),
             }
+            // Overload protection replaces it while an endpoint is at its limit.
+            if let Some(preferred) = forwarding.take_preferred_endpoint() {
+                exchange.request.extensions_mut().insert(preferred);
+            }
             exchange.relay = forwarding.take_relay();
             Ok(forwarding.finish(Box::pin(upstream.oneshot(exchange)).await?))
         }

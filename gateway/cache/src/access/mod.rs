@@ -17,8 +17,8 @@ mod volumes;
 
 use std::future::pending;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -33,12 +33,13 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::{clock, log_limit::may_warn};
 use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
+use sluice_proxy::forward::PreferredEndpoint;
 use sluice_proxy::upstream::IdentityMode;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::cache::Shared;
-use crate::upstream::Upstream;
+use crate::cache::{Cache, Shared};
+use crate::upstream::{Preferring, Upstream};
 use limiter::{Admission, ReviewLimiter, ReviewPermit};
 use local::Local;
 
@@ -189,6 +190,7 @@ impl Entry {
 }
 
 pub(crate) struct Access {
+    cache: Weak<Cache>,
     entries: moka::future::Cache<Arc<AccessRequest>, Arc<Entry>, foldhash::quality::RandomState>,
     /// When the newest review began that an apiserver answered.
     last_response: Mutex<Option<Instant>>,
@@ -203,7 +205,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(cache: Weak<Cache>) -> Self {
         let entries = moka::future::Cache::builder()
             .max_capacity(BYTES_MAX as u64)
             .weigher(|request: &Arc<AccessRequest>, _: &Arc<Entry>| request.weight())
@@ -216,6 +218,7 @@ impl Access {
             .time_to_idle(KEEP_UNUSED_FOR)
             .build_with_hasher(foldhash::quality::RandomState::default());
         Access {
+            cache,
             entries,
             last_response: Mutex::default(),
             local: ArcSwapOption::empty(),
@@ -314,7 +317,12 @@ impl Access {
                 ControlFlow::Break(decision) => return decision,
             };
             let began = clock::now();
-            Box::pin(self.review(cluster, request, &entry)).await;
+            // Another apiserver may not know a new pod yet.
+            let endpoint = match !is_resumed && request.is_of_volume() {
+                true => self.cache.upgrade().and_then(|cache| cache.pods_endpoint()),
+                false => None,
+            };
+            Box::pin(self.review(cluster, endpoint, request, &entry)).await;
             let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
             if decision == Decision::Denied && is_resumed && self.awaits_apiservers(request) {
                 // It keeps its permit, because the next review would be refused too.
@@ -427,15 +435,22 @@ impl Access {
         let renewals = futures_util::stream::iter(due);
         let renewals = renewals.for_each_concurrent(8, |(_, request, entry)| async move {
             if let Ok(_reviewing) = entry.reviewing.try_lock() {
-                self.review(cluster, &request, &entry).await;
+                self.review(cluster, None, &request, &entry).await;
             }
         });
         renewals.await;
     }
 
-    async fn review(&self, cluster: &dyn Upstream, request: &Arc<AccessRequest>, entry: &Entry) {
+    async fn review(
+        &self,
+        cluster: &dyn Upstream,
+        endpoint: Option<PreferredEndpoint>,
+        request: &Arc<AccessRequest>,
+        entry: &Entry,
+    ) {
         let began = clock::now();
-        let client = Client::new(cluster, Limits::SMALL);
+        let transport = Preferring { cluster, endpoint };
+        let client = Client::new(&transport, Limits::SMALL);
         self.reviews.fetch_add(1, Ordering::Relaxed);
         let allowed = match client.review(&request.user, &request.action()).await {
             Ok(verdict) => {

@@ -7,6 +7,7 @@ use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::{interval_at, sleep, timeout};
 
+use super::group::REJOIN_AFTER;
 use super::resume::{EndpointState, ResumeAction};
 use super::source::SourceError;
 use super::{Feed, Stop, WATCH_SECONDS};
@@ -38,14 +39,19 @@ pub(super) async fn follow(
         barrier.skip_unchanged(contents);
         let (mut verdict, mut cause) = (ResumeAction::Outage, None);
         let revision = contents.resume_revision();
-        for endpoint in keep.take().into_iter().chain(feed.ranked_endpoints()) {
+        let (ranked, mut missed) = (feed.ranked_endpoints(), None);
+        let best = ranked.first().cloned();
+        for endpoint in keep.take().into_iter().chain(ranked) {
             // A new list from a healthy apiserver is better than the history of a stuck one.
             if verdict >= ResumeAction::Refused && feed.avoided_since(&endpoint).is_some() {
                 break;
             }
             let began = clock::now();
-            let expired = (verdict == ResumeAction::Relist).then_some(revision);
-            let result = watch(feed, contents, barrier, &endpoint, expired, on_start).await;
+            let earlier = EarlierAttempts {
+                expired: (verdict == ResumeAction::Relist).then_some(revision),
+                missed: missed.clone().filter(|missed| *missed != endpoint),
+            };
+            let result = watch(feed, contents, barrier, &endpoint, earlier, on_start).await;
             on_start = Some(resumed);
             let lasted = clock::since(began);
             let error = match result {
@@ -63,6 +69,9 @@ pub(super) async fn follow(
             if lasted > PAUSE_MAX && feed.was_connected_since(began) {
                 pause = PAUSE_MIN;
                 continue 'rounds;
+            }
+            if best.as_ref() == Some(&endpoint) {
+                missed = Some(Arc::clone(&endpoint));
             }
             let state = EndpointState::of(&*feed.shared.cluster, &endpoint).await;
             let action = ResumeAction::of(error.as_ref(), state);
@@ -88,13 +97,21 @@ pub(super) async fn follow(
     }
 }
 
-/// One watch, until it ends or should move. A better apiserver has just sent a 410 for `expired`.
+/// What better apiservers have just answered.
+struct EarlierAttempts {
+    /// The revision for which one has sent a 410.
+    expired: Option<u64>,
+    /// The best of them, if it has failed.
+    missed: Option<Arc<str>>,
+}
+
+/// One watch, until it ends or should move.
 async fn watch(
     feed: &Feed,
     contents: &Contents,
     barrier: &Barrier,
     endpoint: &Arc<str>,
-    expired: Option<u64>,
+    EarlierAttempts { expired, missed }: EarlierAttempts,
     on_start: Option<&Notify>,
 ) -> Result<(), Stop> {
     if !feed.is_ready() {
@@ -117,11 +134,20 @@ async fn watch(
             .map_err(Stop::Mismatch)?;
         feed.shared.make_room(feed, None).map_err(Stop::from)
     };
-    if let Ok(first) = timeout(ERROR_WINDOW, events.next()).await {
-        let Some(event) = first? else { return Ok(()) };
+    let first = match timeout(ERROR_WINDOW, events.next()).await {
+        Ok(Ok(None)) => return Ok(()),
+        Ok(first) => first?,
+        Err(_elapsed) => None,
+    };
+    if let Some(missed) = &missed {
+        feed.lead_group(missed, endpoint);
+    }
+    feed.wait_for_volumes(endpoint).await;
+    if let Some(event) = first {
         apply(event)?;
     }
     feed.connected(endpoint);
+    let connected = clock::now();
     if let Some(resumed) = on_start {
         resumed.notify_one();
         if contents.codec.is_custom {
@@ -144,7 +170,12 @@ async fn watch(
                 // that the new one knows. The barrier's check either does that or reports a lag.
                 let awaits_proof =
                     expired == Some(contents.resume_revision()) && barrier.lag().is_none();
-                if barrier.take_stall() || (has_better && !awaits_proof) {
+                let must_join = feed.group_endpoint().is_some_and(|group| {
+                    let may_try = missed.as_ref() != Some(&group)
+                        || clock::since(connected) >= REJOIN_AFTER;
+                    group != *endpoint && usable.contains(&group) && may_try
+                });
+                if barrier.take_stall() || ((has_better || must_join) && !awaits_proof) {
                     return Ok(());
                 }
             }

@@ -28,8 +28,12 @@ pub(super) struct Loaded {
     pub(super) definition: Option<Definition>,
 }
 
-pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
-    let endpoints = feed.endpoints();
+pub(super) async fn load(feed: &Feed, has_failed: bool) -> Result<Loaded, Stop> {
+    // Its group's apiserver may be the only one that cannot list it.
+    let endpoints = match has_failed {
+        true => feed.ranked_alone(),
+        false => feed.ranked_endpoints(),
+    };
     let endpoint = endpoints
         .first()
         .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;

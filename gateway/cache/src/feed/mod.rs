@@ -9,6 +9,7 @@ mod checks;
 mod concurrent;
 mod follow;
 mod gap;
+mod group;
 mod load;
 mod progress;
 mod reason;
@@ -44,6 +45,7 @@ use progress::LoadProgress;
 
 pub(crate) use backfill::History;
 pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
+pub(crate) use group::Group;
 pub(crate) use progress::LOAD_AWAITED_MAX;
 pub(crate) use reason::Reason;
 pub(crate) use source::{Definition, FeedKey, Source, SourceError};
@@ -313,15 +315,19 @@ impl Feed {
     }
 
     /// In the balancer's order, but with the avoided ones last among those that work.
-    fn ranked_endpoints(&self) -> Vec<Arc<str>> {
-        let cluster = &*self.shared.cluster;
-        let mut working = cluster.usable_endpoints();
-        if working.is_empty() {
-            working = cluster.serving_endpoints();
-        }
-        let mut endpoints = cluster.endpoints_by_preference();
+    fn ranked_alone(&self) -> Vec<Arc<str>> {
+        let working = self.working_endpoints();
+        let mut endpoints = self.shared.cluster.endpoints_by_preference();
         endpoints.sort_by_cached_key(|it| (!working.contains(it), self.avoided_since(it)));
         endpoints
+    }
+
+    fn working_endpoints(&self) -> Vec<Arc<str>> {
+        let usable = self.shared.cluster.usable_endpoints();
+        match usable.is_empty() {
+            true => self.shared.cluster.serving_endpoints(),
+            false => usable,
+        }
     }
 
     fn avoided_since(&self, endpoint: &str) -> Option<Instant> {
@@ -356,8 +362,11 @@ impl Feed {
         let (cluster, resource) = (self.shared.cluster.name(), self.key.name());
         let encoding = self.key.encoding.name();
         let (mut pause, mut has_loaded, mut logged) = (Duration::ZERO, false, String::new());
+        let mut has_failed = false;
         loop {
-            let stop = match Box::pin(load::load(self)).await {
+            let loaded = Box::pin(load::load(self, has_failed)).await;
+            has_failed = loaded.is_err();
+            let stop = match loaded {
                 Ok(loaded) => {
                     let (objects, began) = (loaded.contents.sizes().objects, clock::now());
                     tracing::info!(cluster, resource, encoding, objects, "cache loaded");

@@ -10,15 +10,18 @@ use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError};
+use sluice_proxy::forward::PreferredEndpoint;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::attempt::Attempt;
 use super::automatic::Meter;
 use super::relay::Relay;
 use super::wait::count_until_sent;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
 use crate::feed::{CountedRead, Feed, FeedKey};
+use crate::read::{Operation, Version};
 use crate::status::Miss;
 
 /// Once its response has started, a list holds its permit no longer than this. Otherwise a few
@@ -37,6 +40,7 @@ pub struct Forwarding {
     pub(super) start: Option<(Arc<Cache>, FeedKey)>,
     pub(super) relay: Option<Box<Relay>>,
     pub(super) meter: Option<Box<Meter>>,
+    pub(super) preferred: Option<PreferredEndpoint>,
 }
 
 impl Forwarding {
@@ -50,12 +54,19 @@ impl Forwarding {
             start: None,
             relay: None,
             meter: None,
+            preferred: None,
         }
     }
 
     /// For a watch, what lets the cache take it over later. Without it, it stays on the apiserver.
     pub fn take_relay(&mut self) -> Option<Box<Relay>> {
         self.relay.take()
+    }
+
+    /// The apiserver that should get the read.
+    #[doc(hidden)]
+    pub fn take_preferred_endpoint(&mut self) -> Option<PreferredEndpoint> {
+        self.preferred.take()
     }
 
     /// Takes note of the apiserver's response and returns it.
@@ -93,6 +104,21 @@ impl Forwarding {
                 is_watch: self.is_watch,
             })
         })
+    }
+}
+
+impl Attempt<'_> {
+    /// A new pod's volumes are read where the pod came from. Watches that would stay there are not.
+    pub(super) fn preferred_endpoint(&self, feed: &Feed) -> Option<PreferredEndpoint> {
+        let is_first = match self.read.operation {
+            Operation::Watch(options) => options.sends_bookmarks && !self.is_resumed(),
+            Operation::List(_) | Operation::Get => self.read.version == Version::Any,
+        };
+        let is_cached = || feed.current().is_some() && !feed.is_displaced();
+        if is_first && self.access_request.is_of_volume() && is_cached() {
+            return self.cache.pods_endpoint();
+        }
+        None
     }
 }
 

@@ -315,6 +315,7 @@ fn account(
     feed.counts.misses.fetch_add(1, Ordering::Relaxed);
     if let Outcome::Forward(forwarding) = &mut outcome {
         forwarding.counted = counted;
+        forwarding.preferred = attempt.preferred_endpoint(&feed);
         // A loaded feed takes watches over, but would forward most consistent lists too.
         let is_missing = matches!(forwarding.miss, Miss::Cold | Miss::TooLarge);
         let would_be_saved = is_watch || (is_missing && attempt.read.version != Version::Latest);

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::request::RequestInfo;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
+use sluice_proxy::forward::PreferredEndpoint;
 use sluice_proxy::upstream::IdentityMode;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -54,6 +55,8 @@ pub(super) struct ApiServer {
     watches: Arc<()>,
     reviews: Arc<()>,
     pub(super) requests: Arc<Mutex<Vec<String>>>,
+    /// Of the gateway's own requests that had one.
+    pub(super) preferences: Arc<Mutex<Vec<PreferredEndpoint>>>,
     /// The user of each review so far.
     pub(super) reviewed: Arc<Mutex<Vec<String>>>,
 }
@@ -73,6 +76,7 @@ impl ApiServer {
             watches: Arc::default(),
             reviews: Arc::default(),
             requests: Arc::default(),
+            preferences: Arc::default(),
             reviewed: Arc::default(),
         }
     }
@@ -169,6 +173,9 @@ impl ApiServer {
         Ok(match (info.resource(), info.path()) {
             // As behind a conversion webhook that never responds.
             _ if is_stored && info.group() == "hung.example.com" => std::future::pending().await,
+            ("secrets", _) if self.state.borrow().endpoints[index].fails_secrets => {
+                respond(StatusCode::INTERNAL_SERVER_ERROR, Body::default())
+            }
             _ if is_stored && info.is_watch() => self.watch(index, info),
             ("pods", _) if info.name().is_empty() && page < slow_pages => {
                 sleep(page_delay).await;
@@ -327,7 +334,7 @@ impl OpenWatch {
                 }
                 let is_stuck = match resource {
                     "configmaps" => endpoint.is_stuck,
-                    "pods" => state.are_pods_stuck,
+                    "pods" => state.are_pods_stuck || endpoint.are_pods_stuck,
                     _ => state.are_roles_stuck,
                 };
                 if !is_stuck
@@ -372,6 +379,8 @@ impl OpenWatch {
 impl Transport for ApiServer {
     fn request(&self, request: Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
         let info = RequestInfo::parse(request.method(), request.uri(), request.headers());
+        let preferred = request.extensions().get::<PreferredEndpoint>();
+        self.preferences.lock().extend(preferred.cloned());
         let is_gzip =
             self.state.borrow().compresses && request.headers().contains_key("accept-encoding");
         Box::pin(async move {
@@ -438,6 +447,7 @@ impl Upstream for ApiServer {
 
     fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
         let (mut all, usable) = (self.all_endpoints(), self.usable_endpoints());
+        all.rotate_left(self.state.borrow().first_choice);
         all.sort_by_key(|name| !usable.contains(name));
         all
     }

@@ -29,6 +29,10 @@ pub(super) struct Endpoint {
     pub(super) is_unready: bool,
     /// Its own cache of ConfigMaps no longer follows etcd.
     pub(super) is_stuck: bool,
+    /// The same for pods.
+    pub(super) are_pods_stuck: bool,
+    /// It answers all reads of Secrets with 500, as without its key service.
+    pub(super) fails_secrets: bool,
     /// A change ends its open watches.
     pub(super) epoch: u64,
 }
@@ -49,6 +53,8 @@ pub(super) struct State {
     /// The oldest revision that etcd has.
     pub(super) compacted: u64,
     pub(super) endpoints: Vec<Endpoint>,
+    /// The endpoint that the balancer offers first.
+    pub(super) first_choice: usize,
     /// Of Kubernetes, as `/version` shows it.
     pub(super) minor: &'static str,
     /// Watches that accept gzip get its header. Their bodies stay plain.

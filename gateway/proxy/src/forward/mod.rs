@@ -73,6 +73,7 @@ use min_watch_duration::MinWatchDuration;
 use prefetch::UpstreamBody;
 use retry_500::Suspect;
 
+pub use crate::upstream::PreferredEndpoint;
 pub use attempts::{Attempt, Attempts, Fault};
 pub use compat::forward_shaped;
 pub use identity::AuthenticateUpstream;
@@ -105,18 +106,6 @@ pub struct Served {
     pub endpoint: Arc<str>,
     /// Endpoints or connections tried, this one included.
     pub attempts: u32,
-}
-
-/// A request extension: the URL of the endpoint to use while it is healthy.
-#[derive(Clone, Debug)]
-pub struct PreferredEndpoint(Arc<str>);
-
-impl PreferredEndpoint {
-    /// Prefers the endpoint at `url`.
-    #[must_use]
-    pub fn new(url: Arc<str>) -> Self {
-        PreferredEndpoint(url)
-    }
 }
 
 /// Forwards `request` to an endpoint of `cluster`, on behalf of `ctx.user`. The response has a

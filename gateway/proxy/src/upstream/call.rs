@@ -17,7 +17,7 @@ use sluice_core::net::via;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
-use super::balance::criteria::PickCriteria;
+use super::balance::criteria::{PickCriteria, PreferredEndpoint};
 use super::balance::pick::Tried;
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
@@ -119,6 +119,7 @@ impl Cluster {
             json,
             headers: accepting(ACCEPT_JSON),
             reading: Reading::UpTo(options.answer_max),
+            preferred: None,
         };
         let opened = self.within(options.timeout, &call).await?;
         // The body is already buffered.
@@ -147,10 +148,11 @@ impl Cluster {
         hedge_after: Duration,
     ) -> Result<Opened, CallError> {
         let view = self.view();
-        let criteria = PickCriteria::any(match call.reading {
+        let mut criteria = PickCriteria::any(match call.reading {
             Reading::UpTo(_) => LoadClass::Short,
             Reading::AsItComes => LoadClass::Long,
         });
+        criteria.preferred = call.preferred.as_ref().map(|it| &*it.0);
         let (mut tried, mut attempts) = (Tried::default(), 0);
         let mut pending = FuturesUnordered::new();
         let mut last = Err(CallError::Unavailable(String::new()));
@@ -202,6 +204,7 @@ pub(super) struct Call {
     /// They override the gateway's own.
     headers: HeaderMap,
     reading: Reading,
+    preferred: Option<PreferredEndpoint>,
 }
 
 impl Call {
@@ -224,6 +227,7 @@ impl Call {
             json: None,
             headers: accepting(accept),
             reading: Reading::AsItComes,
+            preferred: None,
         })
     }
 
@@ -237,6 +241,7 @@ impl Call {
             method: parts.method,
             headers: parts.headers,
             reading,
+            preferred: parts.extensions.get().cloned(),
         }
     }
 }

@@ -24,6 +24,8 @@ mod transport;
 mod unserved;
 mod view;
 
+#[doc(hidden)]
+pub use balance::criteria::PreferredEndpoint;
 pub use balance::drain::EndpointUse;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};

@@ -1,9 +1,22 @@
 //! The criteria by which an endpoint is picked for a request.
 
 use std::hash::BuildHasher as _;
+use std::sync::Arc;
 
 use crate::upstream::endpoint::LoadClass;
 use crate::upstream::health::divert::Access;
+
+/// A request extension: the URL of the endpoint to use while it is healthy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PreferredEndpoint(pub(crate) Arc<str>);
+
+impl PreferredEndpoint {
+    /// Prefers the endpoint at `url`.
+    #[must_use]
+    pub fn new(url: Arc<str>) -> Self {
+        PreferredEndpoint(url)
+    }
+}
 
 /// What the balancer needs to know about a request.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +30,7 @@ pub(crate) struct PickCriteria<'a> {
     pub(crate) client: Option<u64>,
     /// The user name, for avoiding endpoints that have returned 429 to it.
     pub(crate) caller: Option<&'a str>,
-    /// The endpoint at which overload protection has found capacity.
+    /// See [`PreferredEndpoint`].
     pub(crate) preferred: Option<&'a str>,
     /// Its cost, where an ordinary request costs 1.
     pub(crate) cost: u64,
