@@ -140,14 +140,11 @@ async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
 pub(crate) async fn follow(home: &Path) {
     let (mut reader, makefile) = (Reader::new(home), read("Makefile"));
 
-    // These would run this test again.
-    for line in reader.next("make test").lines() {
-        let target = line.split(' ').nth(1).unwrap();
-        assert!(makefile.contains(&format!("\n{target}:")), "{line}");
-    }
-
     let block = reader.next("make run");
-    let run = block.split_once("binary: sluice ").unwrap().1.trim();
+    let (run, test) = block.split_once('\n').unwrap();
+    // It would run this test again.
+    assert!(test.starts_with("make test ") && makefile.contains("\ntest:"));
+    let run = run.split_once("starts: sluice ").unwrap().1;
     assert!(makefile.contains(&format!("--bin sluice -- {run} $(ARGS)")));
     let ports = ["api", "etcd", "admin"].map(|name| format!("--{name}-port {}", ports::free()));
     let run = format!("target/release/sluice {run} {}", ports.join(" "));
@@ -173,6 +170,12 @@ pub(crate) async fn follow(home: &Path) {
     let tripped = reader.output(&trip);
     assert!(!tripped.contains("warning"), "{tripped}");
     until_jane_gets(&traffic, &[429]).await;
+
+    let admin_port = ports[2].strip_prefix("--admin-port ").unwrap();
+    let curl = reader.next("127.0.0.1:9443").replace("9443", admin_port);
+    reader.output(&curl);
+    let listed = reader.output("sluice breaker list");
+    assert!(listed.contains("flood"), "{listed}");
 
     let rule = reader.next("kind: RateRules");
     reader.output(&rule);
