@@ -30,5 +30,7 @@ pub use rules::{
     Ledger, LimitSpec, Operation, Override, Protects, Receipt, Resource, RuleSpec, ScopeSpec,
     Snapshot, SpecError, WindowSpec, text,
 };
+#[doc(hidden)]
+pub use rules::{GuardPlan, RulePlan};
 pub use shared::SharedSpec;
 pub use store::Store;

@@ -1,15 +1,18 @@
 //! The paths and conventions of earlier releases.
 
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 use sluice_core::identity::UserInfo;
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::request::RequestInfo;
+use sluice_core::status::Refusal;
 
 use crate::authn::jwt::{KeyRing, KeySource, LocalResult, LocalTokens};
 use crate::authn::{ClientAuthority, ClientAuthorityError, Reauthorizer, TokenDigest};
+use crate::rules::{Admission, ClientRequest, Entry, FlowTable};
 
 // Re-exports rather than type aliases, through which enum variants cannot be imported.
 pub use crate::authn::jwt::{KeySetError as KeysFault, LocalResult as Local};
@@ -93,4 +96,61 @@ pub mod guard {
         Ledger, LimitSpec, Operation, Override, Protects, Receipt, Resource, RuleSpec, ScopeSpec,
         Snapshot, SpecError, WindowSpec, text,
     };
+}
+
+impl FlowTable {
+    /// Whether a request may go on. The admission is held until its response has ended.
+    ///
+    /// # Errors
+    /// The [`Refusal`] of the breaker or limit that is against it.
+    pub fn admit(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        user_agent: Option<&str>,
+        now: Instant,
+    ) -> Result<Admission, Refusal> {
+        match self.enter(info, user, None, user_agent, now)? {
+            Entry::Admitted(admission) => Ok(admission),
+            Entry::Waiting(waiting) => Err(waiting.give_up(now)),
+        }
+    }
+
+    /// As [`FlowTable::admit`], but the request may be queued. Rules match `user`, and the breaker
+    /// of either user stops it.
+    ///
+    /// # Errors
+    /// As [`FlowTable::admit`].
+    pub fn enter(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+        user_agent: Option<&str>,
+        now: Instant,
+    ) -> Result<Entry, Refusal> {
+        self.enter_from(None, info, user, impersonator, user_agent, now)
+    }
+
+    /// As [`FlowTable::enter`], for a client at `source`.
+    ///
+    /// # Errors
+    /// As [`FlowTable::admit`].
+    pub fn enter_from(
+        &self,
+        source: Option<IpAddr>,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+        user_agent: Option<&str>,
+        now: Instant,
+    ) -> Result<Entry, Refusal> {
+        let request = ClientRequest {
+            impersonator,
+            user_agent,
+            source,
+            ..ClientRequest::new(info, user)
+        };
+        self.enter_request(&request, now)
+    }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::mode::Mode;
-use sluice_guard::{GuardSpec, Guards, Ledger, Protects, RuleSpec, SharedSpec, Store};
+use sluice_guard::{GuardPlan, Guards, Ledger, Protects, RulePlan, RuleSpec, SharedSpec, Store};
 
 use super::AssembleError;
 use super::last_good::DISK;
-use super::lower::{lower_guard, lower_guards, refine_guards};
+use super::lower::{lower_guard, lower_guards};
 use crate::live::admission::Policy;
 
 /// The state of each cluster that has had guards in this process.
@@ -56,16 +56,17 @@ pub(crate) fn compile_guards(
 ) -> Result<Guards, Diagnostics> {
     // Checked one by one first, so that an error points to its place in the file.
     check_guards(rules)?;
-    let guards = Guards::compile(cluster, &lower_guards(rules, cluster), ledger);
-    let guards = guards.expect("each guard has just compiled");
-    Ok(refine_guards(guards, rules, cluster))
+    let guards = Guards::from_plans(cluster, &lower_guards(rules, cluster), ledger);
+    Ok(guards.expect("each guard has just compiled"))
 }
 
 /// Checks the CEL expressions and time zones, which the loader cannot validate.
 pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
     for object in &rules.guards {
         for guard in object.spec.guards.iter() {
-            if let Err(error) = Guards::compile("", &[lower_guard(object, guard)], Arc::default()) {
+            if let Err(error) =
+                Guards::from_plans("", &[lower_guard(object, guard)], Arc::default())
+            {
                 let expression = guard.cel.as_ref().map(|it| it.expression.at);
                 let zone = guard.change_window.as_ref().map(|it| it.time_zone.at);
                 let at = expression.or(zone).unwrap_or(guard.name.at);
@@ -80,8 +81,8 @@ pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
 /// `file` is the configuration file, quoted for a shell.
 pub(super) fn admission_policy(rules: &RuleSet, cluster: &str, file: &str) -> Option<Policy> {
     let label = Protects::Labels(vec![("sluice.io/critical".to_owned(), "true".to_owned())]);
-    let calls_for_it = |guard: &GuardSpec| {
-        matches!(guard.rule, RuleSpec::CascadingDelete)
+    let calls_for_it = |guard: &GuardPlan| {
+        matches!(guard.rule, RulePlan::Basic(RuleSpec::CascadingDelete))
             && guard.mode != Mode::Off
             && (guard.scope.protects == Protects::Critical || guard.scope.protects == label)
     };

@@ -12,7 +12,8 @@ use super::contents::is_finished;
 use super::object::{Labelled as _, controller, is_terminating, items, number, text};
 use super::operation::{Operation, Resource, quote};
 use super::reader::{List, ReadError, Reader};
-use super::table::{Finding, Guard, Guards, Rule};
+use super::scope::Scope;
+use super::table::{Finding, Guard, Guards};
 
 pub(super) const NODES: Resource<'static> = Resource::core("nodes");
 pub(super) const PODS: Resource<'static> = Resource::core("pods");
@@ -22,21 +23,17 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Keeps a denial short enough for a warning header.
 const NAMES_MAX: usize = 10;
 
-impl Guards {
-    /// Turns the `explicitPodDeletion` guard with this ID into a `fenceBeforeDelete` for the same
-    /// pods. Its resources say whose deletions it checks: those of pods, of nodes, or by default both.
-    #[must_use]
-    pub fn fence_before_delete(mut self, id: &str) -> Self {
-        for guard in self.guards.iter_mut().filter(|guard| *guard.id == *id) {
-            let scope = &mut guard.scope;
-            let checks_nodes = !scope.lists_resources || scope.has_resource(NODES);
-            // The labels, names and namespaces select pods, never nodes.
-            scope.resources.retain(|term| term.matches(PODS));
-            guard.rule = Rule::FenceBeforeDelete { checks_nodes };
-        }
-        self
+impl Scope {
+    /// A fence's resources say whose deletions it checks: those of pods, of nodes, or by default
+    /// both. Its labels, names and namespaces select only pods. Returns whether it checks nodes.
+    pub(super) fn narrow_to_pods(&mut self) -> bool {
+        let checks_nodes = !self.lists_resources || self.has_resource(NODES);
+        self.resources.retain(|term| term.matches(PODS));
+        checks_nodes
     }
+}
 
+impl Guards {
     /// Why the deletion of these pods or nodes could start a second instance of a protected pod.
     pub(super) async fn unfenced<'g>(
         &self,

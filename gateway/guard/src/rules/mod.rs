@@ -10,6 +10,7 @@ mod budget;
 mod cascade;
 mod case;
 mod collection;
+mod compat;
 mod condition;
 mod contents;
 mod copies;
@@ -48,6 +49,8 @@ pub use limit::Latch;
 pub use object::{Labelled, text};
 pub use operation::{Action, Operation, Resource};
 pub use overrides::Override;
+#[doc(hidden)]
+pub use spec::{GuardPlan, RulePlan};
 pub use spec::{GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, SpecError, WindowSpec};
 pub use state::{ClusterState, Snapshot};
 pub use table::{Decision, Denial, GuardStatus, Guards};

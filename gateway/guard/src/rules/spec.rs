@@ -86,6 +86,29 @@ pub enum RuleSpec {
     },
 }
 
+/// A guard of any kind, as the gateway compiles it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct GuardPlan {
+    pub id: String,
+    pub mode: Mode,
+    pub scope: ScopeSpec,
+    pub rule: RulePlan,
+}
+
+/// New kinds and options go here, because [`RuleSpec`] is released and exhaustive.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum RulePlan {
+    Basic(RuleSpec),
+    ExplicitReplicas {
+        exempt_autoscalers: bool,
+        allow_increase: bool,
+    },
+    FenceBeforeDelete,
+}
+
 /// The bounds of a deletion limit.
 #[derive(Clone, Copy, Debug)]
 pub struct LimitSpec {

@@ -20,7 +20,7 @@ use super::operation::{Action, Operation, Resource};
 use super::reader::Reader;
 use super::replicas::ReplicasRule;
 use super::scope::{Scope, is_never_guarded};
-use super::spec::{GuardSpec, Invalid, LimitSpec, Protects, RuleSpec, SpecError};
+use super::spec::{GuardPlan, Invalid, LimitSpec, Protects, RulePlan, RuleSpec, SpecError};
 use super::window::Schedule;
 
 /// Core resources whose feeds a limit starts before the first deletion reveals group and version.
@@ -104,6 +104,29 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    fn compile(plan: &GuardPlan) -> Result<Self, Invalid> {
+        let mut scope = Scope::compile(&plan.scope, &plan.rule)?;
+        let rule = match &plan.rule {
+            RulePlan::Basic(spec) => Rule::compile(spec)?,
+            &RulePlan::ExplicitReplicas {
+                exempt_autoscalers,
+                allow_increase,
+            } => Rule::ExplicitReplicas(ReplicasRule {
+                exempt_autoscalers,
+                allow_increase,
+            }),
+            RulePlan::FenceBeforeDelete => Rule::FenceBeforeDelete {
+                checks_nodes: scope.narrow_to_pods(),
+            },
+        };
+        Ok(Guard {
+            id: plan.id.as_str().into(),
+            mode: plan.mode,
+            scope,
+            rule,
+        })
+    }
+
     pub(super) fn is_fence(&self) -> bool {
         matches!(self.rule, Rule::FenceBeforeDelete { .. })
     }
@@ -249,40 +272,24 @@ impl Guards {
     ///
     /// # Errors
     /// A match, time zone or expression is invalid.
-    pub fn compile(
+    #[doc(hidden)]
+    pub fn from_plans(
         cluster: &str,
-        specs: &[GuardSpec],
+        plans: &[GuardPlan],
         ledger: Arc<Ledger>,
     ) -> Result<Self, SpecError> {
-        let compile = |spec: &GuardSpec| {
-            let error = |problem: Invalid| SpecError {
-                guard: spec.id.clone(),
+        let compile = |plan: &GuardPlan| {
+            Guard::compile(plan).map_err(|problem| SpecError {
+                guard: plan.id.clone(),
                 problem: problem.to_string(),
-            };
-            Ok(Guard {
-                id: spec.id.as_str().into(),
-                mode: spec.mode,
-                scope: Scope::compile(&spec.scope, &spec.rule).map_err(error)?,
-                rule: Rule::compile(&spec.rule).map_err(error)?,
             })
         };
         Ok(Guards {
             cluster: cluster.to_owned(),
-            guards: specs.iter().map(compile).collect::<Result<_, _>>()?,
+            guards: plans.iter().map(compile).collect::<Result<_, _>>()?,
             ledger,
             budgets: Mutex::default(),
         })
-    }
-
-    /// Lets increases pass the `explicitReplicas` guard with this ID without a confirmation.
-    #[must_use]
-    pub fn allow_increase(mut self, id: &str) -> Self {
-        for guard in self.guards.iter_mut().filter(|it| *it.id == *id) {
-            if let Rule::ExplicitReplicas(rule) = &mut guard.rule {
-                rule.allow_increase = true;
-            }
-        }
-        self
     }
 
     /// The state behind the guards.

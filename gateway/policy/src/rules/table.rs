@@ -281,62 +281,6 @@ impl FlowTable {
         })
     }
 
-    /// Whether a request may go on. The admission is held until its answer has ended.
-    ///
-    /// # Errors
-    /// The [`Refusal`] of the breaker or limit that is against it.
-    pub fn admit(
-        &self,
-        info: &RequestInfo,
-        user: &UserInfo,
-        user_agent: Option<&str>,
-        now: Instant,
-    ) -> Result<Admission, Refusal> {
-        match self.enter(info, user, None, user_agent, now)? {
-            Entry::Admitted(admission) => Ok(admission),
-            Entry::Waiting(waiting) => Err(waiting.give_up(now)),
-        }
-    }
-
-    /// As [`FlowTable::admit`], but where the rule has a line, it is waited in; of a request made as
-    /// `user` by an impersonator. Rules look at the user, as a kube-apiserver's own limits do; a client's breaker stops either, since whom
-    /// somebody acts as is theirs to choose.
-    ///
-    /// # Errors
-    /// As [`FlowTable::admit`].
-    pub fn enter(
-        &self,
-        info: &RequestInfo,
-        user: &UserInfo,
-        impersonator: Option<&UserInfo>,
-        user_agent: Option<&str>,
-        now: Instant,
-    ) -> Result<Entry, Refusal> {
-        self.enter_from(None, info, user, impersonator, user_agent, now)
-    }
-
-    /// As [`FlowTable::enter`], for a client at `source`.
-    ///
-    /// # Errors
-    /// As [`FlowTable::admit`].
-    pub fn enter_from(
-        &self,
-        source: Option<IpAddr>,
-        info: &RequestInfo,
-        user: &UserInfo,
-        impersonator: Option<&UserInfo>,
-        user_agent: Option<&str>,
-        now: Instant,
-    ) -> Result<Entry, Refusal> {
-        let request = ClientRequest {
-            impersonator,
-            user_agent,
-            source,
-            ..ClientRequest::new(info, user)
-        };
-        self.enter_request(&request, now)
-    }
-
     /// Whether a `refuse` rule or a breaker could reject the request of a caller who is not known
     /// yet. Changes nothing.
     #[must_use]

@@ -12,7 +12,7 @@ use sluice_core::runtime::clock;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
 use sluice_policy::rules::{
-    Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecError,
+    Admission, ClientRequest, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecError,
 };
 
 use crate::cli::audit_files::{self, AuditError, describe, plural, timestamp, warn};
@@ -181,15 +181,10 @@ impl Simulation {
             }
             return;
         }
-        let agent = Some(&*request.agent).filter(|it| !it.is_empty());
-        let entry = self.table.enter_from(
-            request.source,
-            &request.info,
-            &request.user,
-            None,
-            agent,
-            now,
-        );
+        let mut sent = ClientRequest::new(&request.info, &request.user);
+        sent.user_agent = Some(&*request.agent).filter(|it| !it.is_empty());
+        sent.source = request.source;
+        let entry = self.table.enter_request(&sent, now);
         let rejected_by = match entry {
             Ok(Entry::Admitted(admission)) => {
                 self.hold(request, admission, now);

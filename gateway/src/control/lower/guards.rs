@@ -2,7 +2,7 @@
 
 use sluice_config as config;
 use sluice_guard::{
-    Action, GuardSpec, Guards, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec,
+    Action, GuardPlan, LimitSpec, Protects, RulePlan, RuleSpec, ScopeSpec, WindowSpec,
 };
 
 use super::TlsPlan;
@@ -19,34 +19,14 @@ fn cluster_guards<'a>(
     objects.flat_map(|object| object.spec.guards.iter().map(move |it| (&**object, it)))
 }
 
-pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardSpec> {
+pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardPlan> {
     let guards = cluster_guards(rules, cluster);
     guards.map(|(object, it)| lower_guard(object, it)).collect()
 }
 
-/// Adds what `RuleSpec` cannot say, because it is released and exhaustive.
-pub(in crate::control) fn refine_guards(
-    mut guards: Guards,
-    rules: &config::RuleSet,
-    cluster: &str,
-) -> Guards {
-    for (object, guard) in cluster_guards(rules, cluster) {
-        if guard.fence_before_delete.is_some() {
-            guards = guards.fence_before_delete(&id(object, guard));
-        } else if (guard.explicit_replicas.as_ref()).is_some_and(|rule| rule.allow_increase) {
-            guards = guards.allow_increase(&id(object, guard));
-        }
-    }
-    guards
-}
-
-fn id(object: &config::Guards, guard: &config::Guard) -> String {
-    format!("{}/{}", *object.metadata.name, *guard.name)
-}
-
-pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::Guard) -> GuardSpec {
-    GuardSpec {
-        id: id(object, guard),
+pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::Guard) -> GuardPlan {
+    GuardPlan {
+        id: format!("{}/{}", *object.metadata.name, *guard.name),
         mode: lower_mode(guard.mode),
         scope: scope(guard),
         rule: rule(guard),
@@ -78,12 +58,21 @@ fn scope(guard: &config::Guard) -> ScopeSpec {
 }
 
 /// Validation ensures that exactly one guard type is set.
-fn rule(guard: &config::Guard) -> RuleSpec {
+fn rule(guard: &config::Guard) -> RulePlan {
     if let Some(replicas) = &guard.explicit_replicas {
-        RuleSpec::ExplicitReplicas {
+        RulePlan::ExplicitReplicas {
             exempt_autoscalers: replicas.exempt_autoscalers,
+            allow_increase: replicas.allow_increase,
         }
-    } else if let Some(limit) = &guard.deletion_limit {
+    } else if guard.fence_before_delete.is_some() {
+        RulePlan::FenceBeforeDelete
+    } else {
+        RulePlan::Basic(basic_rule(guard))
+    }
+}
+
+fn basic_rule(guard: &config::Guard) -> RuleSpec {
+    if let Some(limit) = &guard.deletion_limit {
         RuleSpec::DeletionLimit(LimitSpec {
             max: limit.max.get().get(),
             per: limit.per.get(),
@@ -109,7 +98,7 @@ fn rule(guard: &config::Guard) -> RuleSpec {
         }
     } else if guard.scale_before_delete.is_some() {
         RuleSpec::ScaleBeforeDelete
-    } else if guard.explicit_pod_deletion.is_some() || guard.fence_before_delete.is_some() {
+    } else if guard.explicit_pod_deletion.is_some() {
         RuleSpec::ExplicitPodDeletion
     } else if guard.disruption_budget.is_some() {
         RuleSpec::DisruptionBudget

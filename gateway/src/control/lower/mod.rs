@@ -19,7 +19,7 @@ pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, Toke
 pub(super) use cluster::{ClusterPlan, file_or_inline, lower_cluster};
 pub(crate) use gateway::lower_replicas;
 pub(super) use gateway::{TlsPlan, lower_admin, lower_api, lower_listen};
-pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards, refine_guards};
+pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
 pub(super) use overload::lower_overload;
 pub(crate) use rate::RateError;
 pub(super) use rate::{lower_extras, lower_rates};

@@ -31,8 +31,14 @@ fn terminating(pod: Value, seconds: i64) -> Value {
 fn rig_with(node: Value, change: impl Fn(&mut GuardSpec)) -> Rig {
     let mut guard = spec(RuleSpec::ExplicitPodDeletion);
     change(&mut guard);
-    let mut rig = Rig::new(&[guard]);
-    rig.guards = rig.guards.fence_before_delete("all/it");
+    let plan = crate::GuardPlan {
+        id: guard.id,
+        mode: guard.mode,
+        scope: guard.scope,
+        rule: crate::RulePlan::FenceBeforeDelete,
+    };
+    let mut rig = Rig::new(&[]);
+    rig.guards = Guards::from_plans("prod", &[plan], Arc::default()).unwrap();
     rig.cluster
         .live
         .insert("/api/v1/nodes/far".to_owned(), node);

@@ -1,4 +1,4 @@
-//! What [`FlowTable::enter`] would do with a request, without taking a token or counting anything.
+//! What [`FlowTable::enter_request`] would do with a request, without taking a token or counting anything.
 //!
 //! A test checks that the two agree.
 
