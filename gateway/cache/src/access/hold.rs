@@ -4,6 +4,7 @@
 //! already, so waiting harms less than sending them all to the apiservers.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sluice_core::runtime::clock;
@@ -66,6 +67,28 @@ impl Access {
 
     pub(crate) fn is_loading_pods(&self) -> bool {
         self.pod_load_deadline(clock::now()).is_some()
+    }
+
+    /// While the pods load, a few watches a second are reviewed at once, like first ones. Relists
+    /// count apart, because a kubelet also sends one when a new pod needs a watch that it had stopped.
+    pub(crate) fn skips_hold(&self, request: &AccessRequest, is_relist: bool) -> bool {
+        let arrivals = match is_relist {
+            true => &self.held_relists,
+            false => &self.held_resumes,
+        };
+        request.is_of_volume()
+            && self.is_loading_pods()
+            && !self.awaits_apiservers(request)
+            && !arrivals.note(clock::now())
+    }
+
+    pub(super) async fn until_allowed_locally(&self, request: &Arc<AccessRequest>) {
+        loop {
+            sleep(POLL_EVERY).await;
+            if self.allows_locally(request) {
+                return;
+            }
+        }
     }
 
     pub(super) async fn wait_for_pods(&self) {

@@ -39,6 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::cache::{Cache, Shared};
+use crate::feed::Arrivals;
 use crate::upstream::{Preferring, Upstream};
 use limiter::{Admission, ReviewLimiter, ReviewPermit};
 use local::Local;
@@ -199,6 +200,9 @@ pub(crate) struct Access {
     burst_reviews: ReviewLimiter,
     /// A node resumes dozens of these, which must not hold up the watch of its pods.
     volume_reviews: ReviewLimiter,
+    /// The watches of volumes that resume, and that list again, while the pods load.
+    held_resumes: Arrivals,
+    held_relists: Arrivals,
     detached: Arc<Semaphore>,
     allowed_locally: AtomicU64,
     reviews: AtomicU64,
@@ -224,6 +228,8 @@ impl Access {
             local: ArcSwapOption::empty(),
             burst_reviews: ReviewLimiter::new(BURST_WAIT_MAX),
             volume_reviews: ReviewLimiter::adaptive(),
+            held_resumes: Arrivals::default(),
+            held_relists: Arrivals::default(),
             detached: Arc::new(Semaphore::new(DETACHED_MAX)),
             allowed_locally: AtomicU64::new(0),
             reviews: AtomicU64::new(0),
@@ -322,7 +328,15 @@ impl Access {
                 true => self.cache.upgrade().and_then(|cache| cache.pods_endpoint()),
                 false => None,
             };
-            Box::pin(self.review(cluster, endpoint, request, &entry)).await;
+            tokio::select! {
+                biased;
+                () = Box::pin(self.review(cluster, endpoint, request, &entry)) => {}
+                // A slow review must not keep its permit from watches that no longer need one.
+                () = self.until_allowed_locally(request), if is_resumed && request.is_of_volume() => {
+                    self.allowed_locally.fetch_add(1, Ordering::Relaxed);
+                    return Decision::Allowed;
+                }
+            }
             let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
             if decision == Decision::Denied && is_resumed && self.awaits_apiservers(request) {
                 // It keeps its permit, because the next review would be refused too.

@@ -142,7 +142,10 @@ async fn watch(
     if let Some(missed) = &missed {
         feed.lead_group(missed, endpoint);
     }
-    feed.wait_for_volumes(endpoint).await;
+    // A feed that has returned to a stopping apiserver for a proof has no time to lose.
+    if expired.is_none() || feed.group_endpoint().as_ref() == Some(endpoint) {
+        feed.wait_for_volumes(endpoint).await;
+    }
     if let Some(event) = first {
         apply(event)?;
     }

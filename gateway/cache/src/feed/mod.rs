@@ -4,6 +4,7 @@
 //! watches then end with a 410: events between the two lists are unknown, or their clients hold the
 //! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
+mod arrivals;
 mod backfill;
 mod checks;
 mod concurrent;
@@ -43,6 +44,7 @@ use gap::Gap;
 use load::Loaded;
 use progress::LoadProgress;
 
+pub(crate) use arrivals::Arrivals;
 pub(crate) use backfill::History;
 pub(crate) use concurrent::{BURST_SIZE, ConcurrentReads, CountedRead};
 pub(crate) use group::Group;

@@ -34,7 +34,7 @@ const NAMED_PROBE_DELAY: Duration = Duration::from_millis(150);
 pub(super) const NAMED_WAIT: Duration = Duration::from_millis(400);
 
 /// How long any other read waits for a feed that is reconnecting or loading.
-const RECONNECT_WAIT: Duration = Duration::from_secs(10);
+pub(super) const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a watch in a burst waits for the events that it has missed. They take a second or two.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);

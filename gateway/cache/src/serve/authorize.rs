@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use tokio::time::timeout;
 
-use super::attempt::{Attempt, NARROW_WAIT};
+use super::attempt::{Attempt, NARROW_WAIT, RECONNECT_WAIT};
 use super::queue::too_many_requests;
 use super::wait::Wait;
 use crate::access::Decision;
@@ -21,7 +22,9 @@ impl Attempt<'_> {
         let decision = if access.decide_at_once(&self.access_request) {
             Some(Decision::Allowed)
         } else if is_resumed || matches!(self.wait, Wait::InBurst | Wait::InFairQueue) {
-            let deciding = access.decide(cluster, &self.access_request, is_resumed);
+            let is_relist = self.resumes_from().is_none();
+            let is_paced = is_resumed && !access.skips_hold(&self.access_request, is_relist);
+            let deciding = access.decide(cluster, &self.access_request, is_paced);
             self.in_time(deciding).await
         } else {
             let deciding = self.decide_unless_slow(contents);
@@ -41,9 +44,15 @@ impl Attempt<'_> {
     }
 
     /// For a watch whose wait for the pods has ended without a decision. So have thousands of others.
-    pub(super) fn refusal_after_hold(&self) -> Option<Refusal> {
+    pub(super) fn refusal_after_hold(&self, miss: Miss) -> Option<Refusal> {
         let (access, received) = (&self.cache.access, self.context.received);
-        let was_held = self.is_resumed_volume() && access.pod_load_deadline(received).is_some();
+        let has_waited = match miss {
+            Miss::Unreviewed => true,
+            Miss::Cold | Miss::Lagging => clock::since(received) > RECONNECT_WAIT,
+            _ => false,
+        };
+        let was_held =
+            has_waited && self.is_resumed_volume() && access.pod_load_deadline(received).is_some();
         let message = "the gateway is loading the pods that authorize this watch; try again later";
         was_held.then(|| too_many_requests(self.context, message))
     }

@@ -292,7 +292,7 @@ impl Cache {
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
     match attempt.serve(feed).await {
         Ok((response, is_stale)) => Outcome::Served(response, is_stale),
-        Err(Miss::Unreviewed) if let Some(refusal) = attempt.refusal_after_hold() => {
+        Err(miss) if let Some(refusal) = attempt.refusal_after_hold(miss) => {
             Outcome::Rejected(refusal)
         }
         Err(miss) => Outcome::Forward(Forwarding::new(miss, attempt.info.is_watch())),

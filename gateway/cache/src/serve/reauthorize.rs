@@ -16,7 +16,7 @@ use crate::cache::Cache;
 use crate::feed::Feed;
 
 pub(super) struct Reauthorization {
-    /// `None` if only an apiserver knows the caller.
+    /// `None` if only an apiserver knows the caller, or it impersonates.
     request: Option<Arc<AccessRequest>>,
     state: State,
 }
@@ -65,7 +65,12 @@ impl Reauthorization {
 /// As for a watch that resumes.
 async fn decide(cache: Weak<Cache>, request: Option<Arc<AccessRequest>>) -> Option<Decision> {
     let (cache, request) = (cache.upgrade()?, request?);
-    let deciding = Box::pin(cache.access.decide(&*cache.shared.cluster, &request, true));
+    let is_paced = !cache.access.skips_hold(&request, false);
+    let deciding = Box::pin(
+        cache
+            .access
+            .decide(&*cache.shared.cluster, &request, is_paced),
+    );
     match request.is_of_volume() {
         true => cache.access.hold(&request, clock::now(), deciding).await,
         false => Some(deciding.await),

@@ -66,7 +66,7 @@ impl Attempt<'_> {
         feed: &Feed,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> (Wait, Option<CountedRead>) {
-        if self.resumes_before_history(feed) && feed.backfill.note_miss(clock::now()) {
+        if self.resumes_before_history(feed) && feed.backfill.misses.note(clock::now()) {
             return (Wait::InBurst, None);
         }
         if self.read.version == Version::Any || !self.could_be_served() {

@@ -161,7 +161,7 @@ async fn denied_reads_are_no_demand() {
     let (gateway, apiserver) = Gateway::automatic(1);
     apiserver.change(|state| _ = state.review_faults.insert("agent", ReviewFault::NotAllowed));
     for query in [ANY_VERSION, "watch=1&resourceVersion=1"] {
-        let (info, mut pending) = (request_to(&format!("/api/v1/secrets?{query}")), Vec::new());
+        let (info, mut pending) = (request_to(&format!("/api/v1/services?{query}")), Vec::new());
         let (context, headers) = (gateway.context("agent"), HeaderMap::new());
         for _ in 0..50 {
             let unsent = Box::pin(gateway.cache.read(&context, &info, &headers)).await;

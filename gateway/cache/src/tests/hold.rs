@@ -1,7 +1,9 @@
 //! Nodes' watches of their volumes, after a restart in which the pods load slowly.
 
+use super::reads::STREAMING;
 use super::volumes::{NODE, POD};
 use super::*;
+use crate::feed::BURST_SIZE;
 
 async fn restart(pages: usize, page_seconds: u32) -> Gateway {
     let apiserver = ApiServer::new(1);
@@ -18,10 +20,14 @@ async fn restart(pages: usize, page_seconds: u32) -> Gateway {
     gateway
 }
 
-/// The result of a resumed watch, and its seconds.
+/// The result of a resumed watch in a burst, and its seconds.
 async fn resume(gateway: &Gateway, user: &str, parameters: &str) -> (&'static str, u64) {
     let (began, seen) = (Instant::now(), gateway.apiserver.revision());
     let query = format!("watch=1&resourceVersion={seen}&{NAMED_A}&{parameters}");
+    for n in 0..BURST_SIZE {
+        let node = format!("system:node:early-{n}");
+        assert_eq!(gateway.result(&node, &query).await, "hit");
+    }
     let result = gateway.result(user, &query).await;
     (result, began.elapsed().as_secs())
 }
@@ -43,7 +49,8 @@ async fn few_watches_reach_the_apiserver_while_the_pods_take_90_seconds() {
     assert!(forwarded + reviewed < 100, "{forwarded} and {reviewed}");
     apiserver.write("a", Some("blue"));
     for watch in watches.iter_mut().filter(|it| it.result == "hit") {
-        assert!(watch.next().await.unwrap().contains("MODIFIED"));
+        let lines = watch.read_for(SECOND / 100).await;
+        assert!(lines.concat().contains("MODIFIED"), "{lines:?}");
     }
 }
 
@@ -54,6 +61,8 @@ async fn other_reads_do_not_wait_for_the_pods() {
     let first = format!("watch=1&{ANY_VERSION}&{NAMED_A}");
     let began = Instant::now();
     assert_eq!(gateway.result(NODE, &first).await, "hit");
+    let restarted = format!("{STREAMING}&resourceVersion=2&{NAMED_A}");
+    assert_eq!(gateway.result("system:node:1", &restarted).await, "hit");
     assert_eq!(began.elapsed().as_secs(), 0);
 }
 

@@ -72,3 +72,19 @@ async fn a_feeds_routine_renewal_causes_no_review() {
     assert!(gets_change(&mut watch).await);
     assert_eq!(apiserver.reviewed.lock().len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_impersonated_watch_ends_instead_of_being_authorized_again() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    gateway.cache_secrets().await;
+    let mut context = gateway.context("ann");
+    context.impersonator = Some(gateway.context("ben").user);
+    let info = request_to("/api/v1/secrets?watch=1&resourceVersion=2");
+    let outcome = Box::pin(gateway.cache.read(&context, &info, &HeaderMap::new())).await;
+    let mut watch = gateway.complete(outcome, info).await.unwrap();
+    apiserver.write("a", Some("blue"));
+    assert!(gets_change(&mut watch).await && watch.result == "hit");
+    apiserver.set(|endpoint| endpoint.epoch += 1);
+    apiserver.write("a", Some("red"));
+    assert_eq!(watch.next().await, None);
+}

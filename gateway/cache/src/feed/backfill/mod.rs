@@ -8,24 +8,18 @@ mod demand;
 mod expiries;
 mod replay;
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::timeout;
 
-use super::{BURST_SIZE, Feed, Phase};
+use super::{Arrivals, Feed, Phase};
 use crate::contents::Contents;
 use demand::{Demand, RETRY_AFTER};
 use expiries::SentExpiries;
-
-/// About as long as a replay takes.
-const BURST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether the cache has the events above some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +46,8 @@ enum Failure {
 pub(crate) struct Backfill {
     demand: Demand,
     pub(crate) sent_expiries: SentExpiries,
-    /// When the last [`BURST_SIZE`] watches arrived that the feed could not continue, newest first.
-    misses: Mutex<VecDeque<Instant>>,
+    /// The watches that the feed could not continue.
+    pub(crate) misses: Arrivals,
     progressed: Arc<Notify>,
 }
 
@@ -67,16 +61,6 @@ impl Backfill {
     /// Only for a watch that has been authorized, or a node's that waits for the pods.
     pub(crate) fn request(&self, revision: u64) {
         self.demand.add(revision);
-    }
-
-    /// Counts a watch that the feed cannot continue now. Returns whether it follows many others.
-    pub(crate) fn note_miss(&self, now: Instant) -> bool {
-        let mut misses = self.misses.lock();
-        misses.retain(|at| now <= *at + BURST_WITHIN);
-        let is_burst = misses.len() == BURST_SIZE;
-        misses.push_front(now);
-        misses.truncate(BURST_SIZE);
-        is_burst
     }
 
     /// Completes when the feed may be able to continue more watches than at this call.
