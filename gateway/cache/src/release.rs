@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sluice_core::mode::Mode;
+use sluice_core::runtime::bounds::{self, Bound};
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Path, Request};
 use tokio::time::sleep;
@@ -83,6 +84,10 @@ pub(crate) async fn release_watches(shared: &Shared) {
         while Weak::upgrade(&shared.cache).is_some_and(|cache| cache.release_batch()) {
             sleep(BATCH_PAUSE).await;
             sleep(slowest_latency(&*shared.cluster).await * LATENCY_FACTOR).await;
+            // Further watches would only get 429.
+            while bounds::reached().contains_key(&Bound::ForwardedWatches) {
+                sleep(FAILED_LATENCY).await;
+            }
         }
     }
 }
