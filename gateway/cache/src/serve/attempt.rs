@@ -60,6 +60,8 @@ pub(super) struct Attempt<'a> {
     pub(super) info: &'a RequestInfo,
     pub(super) read: Read<'a>,
     pub(super) access_request: Arc<AccessRequest>,
+    /// Its token or its impersonation may lose their validity, which only a new request shows.
+    pub(super) is_revocable: bool,
     /// It reads one name or one node.
     pub(super) is_narrow: bool,
     pub(super) wait: Wait,

@@ -19,6 +19,7 @@ mod watch;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, Response};
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
@@ -282,6 +283,7 @@ impl Cache {
             info,
             read: Read::parse(info, headers)?,
             access_request: Arc::new(access_request),
+            is_revocable: headers.contains_key(AUTHORIZATION) || context.impersonator.is_some(),
             is_narrow: info.verb() == Verb::Get || is_narrow(info.field_selector()),
             wait: Wait::Allowed,
             timeout: client_timeout(info),

@@ -16,7 +16,7 @@ use crate::cache::Cache;
 use crate::feed::Feed;
 
 pub(super) struct Reauthorization {
-    /// `None` if only an apiserver knows the caller, or it impersonates.
+    /// `None` if only a new request can show who the caller is.
     request: Option<Arc<AccessRequest>>,
     state: State,
 }

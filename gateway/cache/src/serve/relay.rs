@@ -145,7 +145,7 @@ impl Relay {
             return None;
         };
         let key = attempt.feed_key();
-        let may_reauthorize = is_caller_known && key.is_core("secrets");
+        let may_reauthorize = is_caller_known && !attempt.is_revocable && key.is_core("secrets");
         Some(Box::new(Relay {
             cache: Arc::downgrade(cache),
             key,

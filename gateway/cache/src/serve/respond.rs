@@ -64,7 +64,10 @@ impl Attempt<'_> {
                         (feed, contents),
                         &selector,
                         (*options, start),
-                        (self.context, Some(&self.access_request)),
+                        (
+                            self.context,
+                            (!self.is_revocable).then_some(&self.access_request),
+                        ),
                         is_compressed,
                     ));
                     Body::boxed(body.await.ok_or(Miss::History)?)

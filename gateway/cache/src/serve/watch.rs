@@ -131,8 +131,6 @@ impl WatchBody {
             u64::try_from(context.id.0 % u128::from(DEFAULT_TIMEOUT_MIN_SECONDS)).unwrap_or(0);
         let default_timeout = Duration::from_secs(DEFAULT_TIMEOUT_MIN_SECONDS + spread);
         let deadline = began + options.timeout.unwrap_or(default_timeout);
-        // The right to impersonate is checked only for a new request.
-        let access_request = access_request.filter(|_| context.impersonator.is_none());
         let mut body = WatchBody {
             feed: Arc::clone(feed),
             contents: Arc::clone(contents),

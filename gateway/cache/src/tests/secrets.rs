@@ -74,17 +74,21 @@ async fn a_feeds_routine_renewal_causes_no_review() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_impersonated_watch_ends_instead_of_being_authorized_again() {
-    let (gateway, apiserver) = Gateway::start(1).await;
-    gateway.cache_secrets().await;
-    let mut context = gateway.context("ann");
-    context.impersonator = Some(gateway.context("ben").user);
-    let info = request_to("/api/v1/secrets?watch=1&resourceVersion=2");
-    let outcome = Box::pin(gateway.cache.read(&context, &info, &HeaderMap::new())).await;
-    let mut watch = gateway.complete(outcome, info).await.unwrap();
-    apiserver.write("a", Some("blue"));
-    assert!(gets_change(&mut watch).await && watch.result == "hit");
-    apiserver.set(|endpoint| endpoint.epoch += 1);
-    apiserver.write("a", Some("red"));
-    assert_eq!(watch.next().await, None);
+async fn a_watch_with_a_token_or_impersonation_ends_instead_of_being_authorized_again() {
+    for has_token in [true, false] {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        gateway.cache_secrets().await;
+        let mut context = gateway.context("ann");
+        context.impersonator = (!has_token).then(|| gateway.context("ben").user);
+        let token = (http::header::AUTHORIZATION, "Bearer a".parse().unwrap());
+        let headers = HeaderMap::from_iter(has_token.then_some(token));
+        let info = request_to("/api/v1/secrets?watch=1&resourceVersion=2");
+        let outcome = Box::pin(gateway.cache.read(&context, &info, &headers)).await;
+        let mut watch = gateway.complete(outcome, info).await.unwrap();
+        apiserver.write("a", Some("blue"));
+        assert!(gets_change(&mut watch).await && watch.result == "hit");
+        apiserver.set(|endpoint| endpoint.epoch += 1);
+        apiserver.write("a", Some("red"));
+        assert_eq!(watch.next().await, None);
+    }
 }
