@@ -136,7 +136,7 @@ stateVolume: {}
 stateClaim: {}
 
 # Sluice sheds load before it reaches the memory limit. 2Gi has room for a watch cache of 1Gi and
-# 1,000 nodes; `sluice init` and the chart's notes say what yours needs.
+# 500 nodes; `sluice init` and the chart's notes say what yours needs.
 resources:
   requests: { cpu: 250m, memory: 512Mi }
   limits: { memory: 2Gi }

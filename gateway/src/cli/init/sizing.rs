@@ -30,6 +30,10 @@ const LIMIT_MAX: u64 = 1 << 40;
 
 const LIMIT_STEP: u64 = 512 << 20;
 
+/// A node with 85 watches takes about 700 KiB, and shedding starts at three quarters of the limit.
+/// So a replica needs [`LIMIT_STEP`] for this many. The chart's notes repeat it.
+const NODES_PER_STEP: u64 = 500;
+
 #[derive(Default)]
 pub(super) struct ClusterSize {
     /// Of the measured resources, in protobuf.
@@ -72,11 +76,18 @@ impl ClusterSize {
         quantity(self.cache_bytes())
     }
 
+    /// A replica of the smallest size has room for the first step of nodes.
+    fn replica_bytes(&self) -> u64 {
+        let further_steps = self.nodes.saturating_sub(1) / NODES_PER_STEP;
+        let smallest = replica_bytes(self.cache_bytes(), 0);
+        smallest.saturating_add(further_steps.saturating_mul(LIMIT_STEP))
+    }
+
     /// What a replica needs, and why.
     pub(super) fn note(&self) -> String {
         let mut note = format!(
             "give each replica {} of memory: the watch cache may take {}, for about {}Mi of objects and a node count of {}",
-            quantity(replica_bytes(self.cache_bytes(), self.nodes)),
+            quantity(self.replica_bytes()),
             self.cache_limit(),
             self.bytes.div_ceil(1 << 20),
             self.nodes,
@@ -114,9 +125,10 @@ mod tests {
         for (bytes, nodes, cache, replica) in [
             (0, 0, "1Gi", "2Gi"),
             (150_000_000, 500, "1Gi", "2Gi"),
-            (300_000_000, 1000, "1536Mi", "2816Mi"),
-            (1_500_000_000, 5000, "6Gi", "11776Mi"),
-            (u64::MAX, 2000, "1024Gi", "1537Gi"),
+            (300_000_000, 1000, "1536Mi", "3328Mi"),
+            (1_500_000_000, 5000, "6Gi", "14Gi"),
+            (0, 5000, "1Gi", "6656Mi"),
+            (u64::MAX, 2000, "1024Gi", "1538Gi"),
         ] {
             let size = ClusterSize {
                 bytes,

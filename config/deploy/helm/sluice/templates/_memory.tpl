@@ -9,7 +9,7 @@
 {{- divf $bytes 1048576 | ceil | int64 }}
 {{- end }}
 
-{{/* What a replica needs, by the sums in gateway/src/control/cache_memory.rs. Empty without a cache. */}}
+{{/* What a replica needs, by the sums in gateway/src/cli/init/sizing.rs. Empty without a cache. */}}
 {{- define "sluice.memoryNote" -}}
 {{- $cache := 0 }}
 {{- range (include "sluice.objects" (include "sluice.rules" . | fromYaml) | fromJson).items }}
@@ -23,8 +23,8 @@
 {{- if $cache }}
 {{- $needed := add (div (mul $cache 3) 2) 512 }}
 
-The watch cache may take {{ $cache }}Mi, so give each replica {{ $needed }}Mi of memory for up to 1,000 nodes,
-and 512Mi more for each further 1,000. The check above shows whether your objects fit.
+The watch cache may take {{ $cache }}Mi, so give each replica {{ $needed }}Mi of memory for up to 500 nodes,
+and 512Mi more for each further 500. The check above shows whether your objects fit.
 {{- $limit := (.Values.config).memoryLimit | default ((.Values.resources).limits).memory }}
 {{- if and $limit (lt (include "sluice.mebibytes" $limit | int64) (min $needed (mul $cache 2))) }}
 WARNING: with a limit of {{ $limit }} the cache gets less, and forwards what does not fit. Upgrade with at least:
