@@ -105,6 +105,9 @@ hostNetwork: true
 
 # Merged over the generated GatewayConfig. Changes restart the pods.
 config: {}
+# The text of an audit policy, as from --set-file auditPolicy=site/rules/audit.policy. Changes
+# restart the pods.
+auditPolicy: ""
 
 ports:
   gateway: 8443

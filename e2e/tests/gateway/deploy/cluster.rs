@@ -70,6 +70,7 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
             "hostNetwork": false,
             "cluster": { "name": "prod", "endpoints": endpoints },
             "rules": { "limits": limits },
+            "auditPolicy": super::read(deploy("audit.policy")),
             "admin": { "readOnlyUsers": ["system:serviceaccount:default:prometheus"] },
             "config": {
                 "listen": { "address": format!("127.0.0.1:{front}") },
@@ -77,6 +78,7 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
             },
         }),
     );
+    assert!(super::read(&config).contains("policyFile"));
     kubectl.ok(&["create", "serviceaccount", "prometheus"]);
     let token = kubectl.ok(&["create", "token", "prometheus"]);
     let ca = &stack.pki.authority.ca;

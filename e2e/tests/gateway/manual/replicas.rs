@@ -2,6 +2,7 @@
 //! each host. Only `/etc/kubernetes` is replaced.
 
 pub(super) mod hosts;
+mod large;
 mod push;
 mod walk;
 

@@ -236,6 +236,12 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
     notes.push(survey.size.note());
+    if survey.size.is_large() {
+        notes.push(format!(
+            "in a cluster of this size, the audit log leaves out the heartbeats and reads of nodes and kube-proxy, except reads of Secrets; see {}",
+            path(render::AUDIT_POLICY)
+        ));
+    }
     let (mut objects, policy) = (rbac, path("admission.yaml"));
     match survey.has_admission_policies {
         true => objects += &format!(" -f {policy}"),

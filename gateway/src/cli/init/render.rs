@@ -17,6 +17,9 @@ pub(super) const PROBE_SETTING: &str =
 
 pub(super) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 
+/// Among the rules, so that every way of copying a site takes it along.
+pub(super) const AUDIT_POLICY: &str = "rules/audit.policy";
+
 pub(super) fn files(
     args: &InitArgs,
     name: &str,
@@ -25,14 +28,20 @@ pub(super) fn files(
 ) -> Vec<File> {
     let name = json!(name).to_string();
     let of_cluster = |template: &str| with_modes(template, args).replace("CLUSTER", &name);
-    vec![
-        File::public("sluice.yaml", process(args, &name) + tls_version(survey)),
+    let config = process(args, &name, survey) + tls_version(survey);
+    let mut files = vec![
+        File::public("sluice.yaml", config),
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
         File::public("rules/cache.yaml", cache(args, &name, survey)),
         File::public("rules/bin.yaml", of_cluster(BIN) + &volumes(args)),
         File::public("rules/overload.yaml", of_cluster(OVERLOAD) + &etcd(args)),
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
-    ]
+    ];
+    if survey.size.is_large() {
+        let policy = include_str!("../../../../config/deploy/audit.policy");
+        files.push(File::public(AUDIT_POLICY, policy));
+    }
+    files
 }
 
 /// Fills in the places for `mode`, which is written only with `--observe`.
@@ -56,7 +65,11 @@ fn address(address: ListenAddress) -> String {
     }
 }
 
-fn process(args: &InitArgs, name: &str) -> String {
+fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
+    let policy = match survey.size.is_large() {
+        true => format!(", policyFile: {AUDIT_POLICY}"),
+        false => String::new(),
+    };
     let (listen, admin) = (address(args.listen), address(args.admin_listen));
     let off = if args.publish_service { "" } else { "# " };
     let (proxy, stop, service_delay) = if args.replica.is_empty() {
@@ -98,7 +111,7 @@ rulesDir: rules
 # The gateway writes only below this directory. Replicas must not share it.
 stateDir: state
 lastGoodFile: state/last-good.json    # used if the rules are invalid at a start
-audit: {{path: state/audit.log}}
+audit: {{path: state/audit.log{policy}}}
 
 {stop}
 drainTimeout: 50s    # a replica that stops moves its watches to the others over this time

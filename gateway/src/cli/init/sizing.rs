@@ -34,6 +34,9 @@ const LIMIT_STEP: u64 = 512 << 20;
 /// So a replica needs [`LIMIT_STEP`] for this many. The chart's notes repeat it.
 const NODES_PER_STEP: u64 = 500;
 
+/// This many idle nodes fill the default audit files in about two hours.
+const LARGE_NODES_MIN: u64 = 500;
+
 #[derive(Default)]
 pub(super) struct ClusterSize {
     /// Of the measured resources, in protobuf.
@@ -62,6 +65,11 @@ impl ClusterSize {
             nodes: nodes.unwrap_or(0),
             unreadable: names,
         }
+    }
+
+    /// Whether the nodes' routine must stay out of the audit log.
+    pub(super) fn is_large(&self) -> bool {
+        self.nodes >= LARGE_NODES_MIN
     }
 
     fn cache_bytes(&self) -> u64 {

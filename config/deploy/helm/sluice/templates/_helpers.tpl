@@ -63,7 +63,7 @@ sharedGuardState: { namespace: {{ empty (include "sluice.inCluster" .) | ternary
 rulesDir: ../rules
 stateDir: ../state
 lastGoodFile: ../state/last-good.json
-audit: { path: ../state/audit.log }
+audit: { path: ../state/audit.log{{ if .Values.auditPolicy }}, policyFile: ../rules/audit.policy{{ end }} }
 {{- $layout := include "sluice.layout" . | fromJson }}
 {{- /* Without another replica or an overlapping pod, nobody could take the clients. */}}
 {{- $isAlone := and (eq (int $layout.replicas) 1) (or $layout.hostNetwork .Values.stateClaim) }}
@@ -166,6 +166,9 @@ spec:
 {{- end }}
 {{- range $name, $text := .Values.rules }}
 {{- $_ := set $files (printf "%s.yaml" $name) $text }}
+{{- end }}
+{{- with .Values.auditPolicy }}
+{{- $_ := set $files "audit.policy" . }}
 {{- end }}
 {{- toYaml $files }}
 {{- end }}

@@ -54,7 +54,7 @@ spec:
       labels: {{- merge (deepCopy (.Values.podLabels | default dict)) (include "sluice.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # Not the rules, which reload.
-        checksum/config: {{ include "sluice.config" . | sha256sum | quote }}
+        checksum/config: {{ print (include "sluice.config" .) (.Values.auditPolicy | default "") | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
