@@ -296,3 +296,19 @@ fn a_log_shows_stored_bytes_pods_and_failed_authentications() {
     let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
     assert_eq!(rejected(&result), []);
 }
+
+#[test]
+fn nodes_whose_reads_are_not_in_the_log_get_no_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let secrets = ("list", "/api/v1/namespaces/a/secrets");
+    let log = requests("system:node:a", secrets, MINUTE, 0..10, 2);
+    let log = write(dir.path(), "audit.log", &log);
+    let rules = sluice(&["rules", "suggest", "--cluster", "*", "--audit", &log]);
+    write(dir.path(), "rules/suggested.yaml", &rules);
+    let users = ["system:node:a", "system:kube-proxy", "jane"];
+    let full = users.map(|user| requests(user, LIST, MINUTE, 30..31, 200));
+    let full = write(dir.path(), "full.log", &full.concat());
+    let rules = dir.path().join("rules").display().to_string();
+    let result = sluice_json(&["rules", "simulate", &rules, "--audit", &full]);
+    assert!(matches!(rejected(&result)[..], [("jane", _)]), "{result}");
+}

@@ -30,6 +30,13 @@ const NAMED_MAX: usize = 30;
 
 const NODES: &str = "system:node:";
 
+/// The users whose reads an audit policy often leaves out, as that of `init` does.
+const NODE_AGENTS: [&str; 3] = [
+    "system:node:*",
+    "system:kube-proxy",
+    "system:serviceaccount:kube-system:kube-proxy",
+];
+
 /// Other control-plane accounts are added once they are seen.
 const CONTROL_PLANE: [&str; 9] = [
     "system:apiserver",
@@ -121,6 +128,8 @@ struct Observed {
     /// The peaks of all periods, by client.
     all_peaks: HashMap<String, Peaks>,
     clusters: BTreeSet<String>,
+    /// The [`NODE_AGENTS`] whose peaks are unknown.
+    unlogged: BTreeSet<&'static str>,
     /// In words.
     source: String,
 }
@@ -149,6 +158,7 @@ async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dy
         clients: unflagged.items,
         all_peaks: peaks_by_client(all),
         clusters: clusters::of_gateway(&admin).await?,
+        unlogged: BTreeSet::new(),
         source: format!(
             "{} since {}",
             match admin.single() {
@@ -162,13 +172,21 @@ async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dy
 
 fn observe_log(paths: &[PathBuf]) -> Result<Observed, Box<dyn Error>> {
     let profiles = profile::for_log(DETAIL_FACTOR);
-    let log = audit_files::replay(paths, |request| profiles.record(&request.sample()))?;
+    let mut unlogged = BTreeSet::from(NODE_AGENTS);
+    let log = audit_files::replay(paths, |request| {
+        let info = &request.info;
+        if matches!(info.verb_name(), "list" | "watch") && info.resource() != "secrets" {
+            unlogged.remove(pattern_of(&request.user.name));
+        }
+        profiles.record(&request.sample());
+    })?;
     let end = profile::close(&profiles, log.to);
     Ok(Observed {
         clients: profiles.clients_without_floods(end, CLIENTS_MAX).items,
         all_peaks: peaks_by_client(profiles.clients(end, CLIENTS_MAX)),
         source: describe(&log),
         clusters: log.clusters,
+        unlogged,
     })
 }
 
@@ -189,7 +207,10 @@ pub(super) async fn run(args: &SuggestArgs) -> Result<String, Box<dyn Error>> {
 
 fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
     let Observed {
-        clients, source, ..
+        clients,
+        source,
+        unlogged,
+        ..
     } = observed;
     let is_control = |it: &&ClientSummary| {
         is_control_plane(&UserInfo {
@@ -197,8 +218,10 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
             ..UserInfo::default()
         })
     };
-    let (control_plane, clients): (Vec<_>, Vec<_>) = clients.iter().partition(is_control);
+    let (control_plane, mut clients): (Vec<_>, Vec<_>) = clients.iter().partition(is_control);
     let mut unlimited = BTreeSet::from(CONTROL_PLANE);
+    unlimited.extend(unlogged);
+    clients.retain(|client| !unlogged.contains(pattern_of(&client.client)));
     let names = control_plane.iter().map(|it| it.client.as_str());
     unlimited.extend(names.filter(|name| !name.ends_with("-controller") && is_literal(name)));
     let seconds = Peaks::SECONDS;
@@ -216,6 +239,12 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
         slug(&format!("suggested-{cluster}")),
         quote(cluster),
     );
+    for user in unlogged {
+        let _ = writeln!(
+            out,
+            "  # {user} is not limited, because the log lacks its routine reads."
+        );
+    }
     let mut taken = BTreeSet::new();
     // The log of a kube-apiserver has no sizes.
     let has_sizes = observed
@@ -271,11 +300,7 @@ impl Class {
                 client.client.as_str(),
                 u64::from((self.peak)(&client.peaks)),
             );
-            let pattern = if name.starts_with(NODES) {
-                format!("{NODES}*")
-            } else {
-                name.to_owned()
-            };
+            let pattern = pattern_of(name).to_owned();
             if peak * headroom <= self.burst_min {
                 continue;
             }
@@ -365,6 +390,15 @@ impl Class {
             name = format!("{base}-{number}");
         }
         name
+    }
+}
+
+/// All nodes share their rules.
+fn pattern_of(user: &str) -> &str {
+    if user.starts_with(NODES) {
+        "system:node:*"
+    } else {
+        user
     }
 }
 
