@@ -42,6 +42,7 @@ mod selector;
 mod shared_guard_state;
 mod suggest;
 mod texts;
+mod total_bans;
 mod units;
 mod validate;
 mod value;
@@ -95,5 +96,7 @@ pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 pub use shared_guard_state::SharedGuardState;
 pub use texts::RuleTexts;
+#[doc(hidden)]
+pub use total_bans::{TotalBan, total_bans};
 pub use units::{ByteSize, Count, TimeSpan};
 pub use validate::{LOCAL_CLUSTER, unmatchable_term};

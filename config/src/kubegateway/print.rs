@@ -200,6 +200,8 @@ impl Printer<'_> {
             for field in fields {
                 self.line(&format!("      {field}"));
             }
+        } else if refuse.is_some() {
+            self.line("    match: {}");
         }
         if **exempt {
             self.line("    exempt: true");

@@ -88,6 +88,9 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
     let mut found = crate::builtin::warnings(&rules.rates);
     found.extend(cache::warnings(&rules.caches));
     found.extend(bans::warnings(&rules.rates));
+    for source in &rules.sources {
+        found.extend(crate::total_bans::warnings(source));
+    }
     found.extend(unmatchable::warnings(rules));
     found
 }

@@ -101,3 +101,21 @@ fn only_limits_and_routes_continue() {
         assert!(errors.unwrap_or_default().contains(error), "{first}");
     }
 }
+
+#[test]
+fn a_ban_without_match_loads_with_a_warning() {
+    for (more, warns) in [
+        ("", true),
+        (", mode: observe", true),
+        (", mode: off", false),
+        (", match: {}", false),
+        (", match: {users: [a]}", false),
+    ] {
+        let warnings = lint(&[&format!("{{name: ban, refuse: busy{more}}}")]).unwrap();
+        assert_eq!(
+            warnings.concat().contains("refuses everybody"),
+            warns,
+            "{more}"
+        );
+    }
+}
