@@ -19,6 +19,8 @@ mod compat;
 mod decode;
 mod diagnostic;
 mod discovery;
+#[doc(hidden)]
+pub mod for_host;
 mod global;
 mod guard_webhook;
 mod guards;

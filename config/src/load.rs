@@ -162,7 +162,7 @@ pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagno
     load_rules_with_nulls(process).and_then(refuse_nulls)
 }
 
-fn refuse_nulls(rules: RuleSet) -> Result<RuleSet, Diagnostics> {
+pub(crate) fn refuse_nulls(rules: RuleSet) -> Result<RuleSet, Diagnostics> {
     rules.check_nulls().map(|()| rules)
 }
 
@@ -171,10 +171,18 @@ fn refuse_nulls(rules: RuleSet) -> Result<RuleSet, Diagnostics> {
 /// # Errors
 /// All other errors in the rule files, and conflicts with the configuration file.
 pub fn load_rules_with_nulls(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
-    let mut rules = match &process.rules_dir {
+    let rules = match &process.rules_dir {
         Some(dir) => read_rules(dir.as_path(), Clusters::Here)?,
         None => RuleSet::default(),
     };
+    join(process, rules)
+}
+
+/// Validates rules against the configuration file.
+pub(crate) fn join(
+    process: &Sourced<GatewayConfig>,
+    mut rules: RuleSet,
+) -> Result<RuleSet, Diagnostics> {
     rules.fit(process);
     // Only a warning here, because the chart writes a null for a setting that its values remove.
     rules.warnings.extend(nulls::find(&process.source));
@@ -207,12 +215,25 @@ pub fn load_process(path: &Path) -> Result<GatewayConfig, Diagnostics> {
 
 pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagnostics> {
     let mut errors = Vec::new();
+    let source = read(path, &mut errors);
+    process_of(path, source, errors, true)
+}
+
+/// Decodes and validates a configuration file, adding to the errors from reading it.
+pub(crate) fn process_of(
+    path: &Path,
+    source: Option<Arc<Source>>,
+    mut errors: Vec<Diagnostic>,
+    needs_files: bool,
+) -> Result<Sourced<GatewayConfig>, Diagnostics> {
     let mut found = Vec::new();
-    if let Some(source) = read(path, &mut errors) {
+    if let Some(source) = source {
         for object in decode::objects(&source, FileType::Process, &mut errors) {
             if let Object::Process(mut process) = object {
                 let mut paths = Paths::new(&source);
-                process.each_path(&mut |key, path, must| paths.resolve(key, path, must));
+                process.each_path(&mut |key, path, must| {
+                    paths.resolve(key, path, must && needs_files)
+                });
                 errors.append(&mut paths.errors);
                 validate::process(&process, &source, &mut errors);
                 found.push(Sourced::new(*process, &source));
@@ -260,10 +281,12 @@ pub fn lint_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Clusters {
     Here,
+    /// The files that objects name may exist only on the gateway's host.
+    HereWithoutFiles,
     MaybeElsewhere,
 }
 
-fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
+pub(crate) fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
     let mut errors = Vec::new();
     let files = match rule_files(dir) {
         Ok(files) => files,
@@ -317,12 +340,15 @@ pub(crate) fn rules_of(
 ) -> Result<RuleSet, Diagnostics> {
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
+    let needs_files = clusters != Clusters::HereWithoutFiles;
     for source in &sources {
         for object in decode_file(source, &mut errors, &mut rules.nulls) {
             match object {
                 Object::Cluster(mut cluster) => {
                     let mut paths = Paths::new(source);
-                    cluster.each_path(&mut |key, path, must| paths.resolve(key, path, must));
+                    cluster.each_path(&mut |key, path, must| {
+                        paths.resolve(key, path, must && needs_files)
+                    });
                     errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
                     rules.clusters.push(Sourced::new(*cluster, source));
@@ -333,7 +359,7 @@ pub(crate) fn rules_of(
                 Object::Bin(mut bin) => {
                     let mut paths = Paths::new(source);
                     if let Some(key) = &mut bin.spec.secrets_key_file {
-                        paths.resolve("secretsKeyFile", key, true);
+                        paths.resolve("secretsKeyFile", key, needs_files);
                     }
                     errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
@@ -361,7 +387,8 @@ pub(crate) fn rules_of(
     rules.sources = sources;
     rules.warnings = validate::warnings(&rules);
     // If a file failed to decode, references to its objects would be reported as unknown too.
-    let is_whole = errors.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
+    let is_whole =
+        errors.is_empty() && (clusters != Clusters::MaybeElsewhere || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut errors);
     if !errors.is_empty() {
         // A null can be their cause, since its rule shadows the later ones.

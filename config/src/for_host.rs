@@ -1,0 +1,79 @@
+//! Loads a configuration that will run on another machine, so the files that it names need not exist.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::decode::Source;
+use crate::diagnostic::Diagnostics;
+use crate::load::{self, Clusters, Loaded, RuleSet, Sourced};
+use crate::path::FilePath;
+use crate::process::GatewayConfig;
+
+/// A path in a configuration.
+#[derive(PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamedPath {
+    pub key: String,
+    pub path: PathBuf,
+    /// Whether a start fails without it.
+    pub is_required: bool,
+}
+
+/// Loads the `sluice.yaml` and `rules` of a site.
+pub fn site(dir: &Path) -> Result<Loaded, Diagnostics> {
+    let (file, mut errors) = (dir.join("sluice.yaml"), Vec::new());
+    let source = load::read(&file, &mut errors);
+    let process = load::process_of(&file, source, errors, false)?;
+    let rules = load::join(&process, rules(&dir.join("rules"))?)?;
+    Ok(Loaded { process, rules })
+}
+
+/// Loads only a rules directory.
+pub fn rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
+    load::read_rules(dir, Clusters::HereWithoutFiles).and_then(load::refuse_nulls)
+}
+
+/// Decodes the text of the configuration file that a host has at `file`.
+pub fn process(file: &Path, text: &str) -> Result<Sourced<GatewayConfig>, Diagnostics> {
+    let source = Source {
+        file: file.to_owned(),
+        text: text.to_owned(),
+    };
+    load::process_of(file, Some(Arc::new(source)), Vec::new(), false)
+}
+
+/// The paths in a configuration file.
+#[must_use]
+pub fn process_paths(process: &GatewayConfig) -> Vec<NamedPath> {
+    let mut paths = Vec::new();
+    process
+        .clone()
+        .each_path(&mut |key, path, must| paths.extend(named(key, path, must)));
+    paths
+}
+
+/// The paths in rules.
+#[must_use]
+pub fn rule_paths(rules: &RuleSet) -> Vec<NamedPath> {
+    let mut paths = Vec::new();
+    for cluster in &rules.clusters {
+        let mut cluster = cluster.value.clone();
+        cluster.each_path(&mut |key, path, must| paths.extend(named(key, path, must)));
+    }
+    for key in rules
+        .bins
+        .iter()
+        .filter_map(|bin| bin.spec.secrets_key_file.as_ref())
+    {
+        paths.extend(named("secretsKeyFile", key, true));
+    }
+    paths
+}
+
+fn named(key: &str, path: &FilePath, is_required: bool) -> Option<NamedPath> {
+    path.as_inline().is_none().then(|| NamedPath {
+        key: key.to_owned(),
+        path: path.as_path().to_owned(),
+        is_required,
+    })
+}
