@@ -106,6 +106,37 @@ impl ConnectionArgs {
         }))
     }
 
+    /// The options for a push, in which a site comes before a context that nobody named. Such a
+    /// context may belong to another copy of the site, and has only one of its replicas.
+    pub fn preferring_site(&self) -> Result<Self, AdminClientError> {
+        let is_named = self.kubeconfig.is_some() || self.context.is_some();
+        let is_beside_dev_server = Path::new(DEV_PKI).is_dir() && !has_dev_server_stopped();
+        let mut options = self.clone();
+        if is_named || self.has_credential_flags() || is_beside_dev_server {
+            return Ok(options);
+        }
+        if Path::new("site/sluice.yaml").exists() {
+            options.kubeconfig = Some(SITE_KUBECONFIG.into());
+        } else if let Some(site) = self.site()?.filter(|site| !site.lists_replicas) {
+            let own = site.dir.join("admin.kubeconfig");
+            if self.server.is_empty() && own.is_file() {
+                let context = Self::of_kubeconfig(&own).kubeconfig_context()?;
+                options.server = context.unwrap_or_default().replicas;
+            }
+        }
+        Ok(options)
+    }
+
+    fn has_credential_flags(&self) -> bool {
+        let files = [
+            &self.certificate_authority,
+            &self.client_certificate,
+            &self.client_key,
+            &self.token_file,
+        ];
+        files.iter().any(|file| file.is_some())
+    }
+
     /// All replicas that the options name. Nothing is contacted yet.
     pub fn open_all(&self) -> Result<Fleet, AdminClientError> {
         let invalid = |message: &str| AdminClientError::Refused {
@@ -204,13 +235,7 @@ impl ConnectionArgs {
             let files = kubeconfig::Files::read(&kubectl_files())?;
             return files.context(name).map(Some);
         }
-        let flags = [
-            &self.certificate_authority,
-            &self.client_certificate,
-            &self.client_key,
-            &self.token_file,
-        ];
-        if flags.iter().any(|it| it.is_some()) {
+        if self.has_credential_flags() {
             return Ok(None);
         }
         // Beside a development server, no command may reach a production gateway by accident.

@@ -46,26 +46,52 @@ enum PreflightError {
 
 /// One message for each problem that would make a start fail.
 pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
+    [content_errors(config), path_errors(config)].concat()
+}
+
+/// The problems in what the gateway reads, which are the same on every machine.
+pub(crate) fn content_errors(config: &GatewayConfig) -> Vec<String> {
     let mut results = vec![("tracing", check_tracing(config))];
+    if let Some(replica) = super::store::replica_options(config) {
+        results.push((
+            "metastore.engine",
+            replica.validate().map_err(PreflightError::from),
+        ));
+    }
+    let etcd = config
+        .metastore
+        .as_ref()
+        .and_then(|store| store.etcd.as_ref());
+    if let Some(tls) = etcd.and_then(|etcd| super::lower_etcd(etcd).tls) {
+        results.push((
+            "metastore.etcd.tls",
+            tls.validate().map_err(PreflightError::from),
+        ));
+    }
+    let mut errors = messages(results);
+    let policy = config
+        .audit
+        .as_ref()
+        .and_then(|audit| audit.policy_file.as_ref());
+    errors.extend(policy.and_then(|file| audit_policy_error(file.as_path())));
+    errors
+}
+
+pub(crate) fn audit_policy_error(file: &Path) -> Option<String> {
+    let error = super::audit::read_policy(file).err()?;
+    Some(format!("audit.policyFile: {error}"))
+}
+
+/// The problems with the places where the gateway would write on this machine.
+fn path_errors(config: &GatewayConfig) -> Vec<String> {
+    let mut results = Vec::new();
     if let Some(metastore) = &config.metastore {
         let dir = metastore.data_dir.as_path();
-        match super::store::replica_options(config) {
-            None => results.push(("metastore.dataDir", check_data_directory(config, dir))),
-            Some(replica) => results.extend([
-                ("metastore.dataDir", check_directory(dir)),
-                (
-                    "metastore.engine",
-                    replica.validate().map_err(PreflightError::from),
-                ),
-            ]),
-        }
-        let etcd = metastore.etcd.as_ref().map(|etcd| super::lower_etcd(etcd));
-        if let Some(tls) = etcd.and_then(|options| options.tls) {
-            results.push((
-                "metastore.etcd.tls",
-                tls.validate().map_err(PreflightError::from),
-            ));
-        }
+        let checked = match super::store::replica_options(config) {
+            None => check_data_directory(config, dir),
+            Some(_) => check_directory(dir),
+        };
+        results.push(("metastore.dataDir", checked));
     }
     if let Some(path) = &config.state_dir {
         results.push(("stateDir", check_directory(path.as_path())));
@@ -73,16 +99,13 @@ pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
     if let Some(audit) = config.audit.as_ref().filter(|it| !it.is_stdout()) {
         results.push(("audit.path", check_appendable(audit.path.as_path())));
     }
-    if let Some(path) = config.audit.as_ref().and_then(|it| it.policy_file.as_ref()) {
-        let policy = super::audit::read_policy(path.as_path());
-        results.push((
-            "audit.policyFile",
-            policy.map(drop).map_err(PreflightError::from),
-        ));
-    }
     if let Some(path) = &config.upgrade_socket {
         results.push(("upgradeSocket", check_socket_path(path.as_path())));
     }
+    messages(results)
+}
+
+fn messages(results: Vec<(&str, Result<(), PreflightError>)>) -> Vec<String> {
     let message = |(key, result): (&str, Result<(), PreflightError>)| {
         Some(format!("{key}: {}", result.err()?))
     };

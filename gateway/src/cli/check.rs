@@ -33,20 +33,9 @@ pub struct CheckArgs {
     print_admission: Option<String>,
 }
 
-impl CheckArgs {
-    pub(super) fn of(config: PathBuf) -> Self {
-        CheckArgs {
-            config,
-            live: false,
-            print_rbac: None,
-            print_admission: None,
-        }
-    }
-}
-
 /// Why a check failed. It displays as the whole text for standard error.
 #[derive(Debug, thiserror::Error)]
-enum CheckError {
+pub(super) enum CheckError {
     #[error("{}", format_diagnostics(.0))]
     Invalid(#[from] Diagnostics),
     /// The configuration is valid, but a start would fail on what it names.

@@ -37,6 +37,8 @@ use super::kubeconfig::KubeconfigTarget;
 use crate::control;
 use crate::live::token::Lifetime;
 
+pub(super) use self::pki::names_in;
+
 const EXISTING: &str = "Existing credentials, instead of issued ones";
 
 #[derive(Debug, clap::Args)]

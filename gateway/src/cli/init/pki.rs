@@ -131,7 +131,7 @@ pub(super) fn has_signed(ca: &CertificateDer<'_>, certificate: &X509Certificate<
 }
 
 /// The host names and addresses in a certificate.
-pub(super) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
+pub(in crate::cli) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
     let names = extension.iter().flat_map(|it| &it.value.general_names);
     let names = names.filter_map(|name| match *name {

@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::cli::push::record::{Record, RecordError};
+
 /// A file, by its path below the output directory.
 pub(super) struct File {
     pub(super) name: String,
@@ -49,6 +51,8 @@ pub(super) enum WriteError {
         exist(*others)
     )]
     Exists { first: PathBuf, others: usize },
+    #[error(transparent)]
+    Record(#[from] RecordError),
 }
 
 fn exist(others: usize) -> String {
@@ -117,9 +121,21 @@ impl Staged {
             };
             checked.map_err(|error| cannot_write(&target, error))?;
         }
+        let record = match self.out.join("sluice.yaml").exists() {
+            true => Record::open(&self.out)?,
+            // Only a new site is known to have no other copy.
+            false => self
+                .names
+                .iter()
+                .any(|name| name == "sluice.yaml")
+                .then(|| Record::new(&self.out)),
+        };
         for (name, target) in self.names.iter().zip(targets()) {
             let moved = fs::rename(self.dir.join(name), &target);
             moved.map_err(|error| cannot_write(&target, error))?;
+        }
+        if let Some(mut record) = record {
+            record.add_written(&self.names)?;
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ use crate::control::active_rules;
 
 pub(super) const CONFIG_ROUTE: &str = "/admin/v1/config";
 
-pub(super) fn digest(site: &Site) -> Result<String, Diagnostics> {
-    let rules = sluice_config::load_rules(&site.dir.join("rules"))?;
+fn digest(site: &Site) -> Result<String, Diagnostics> {
+    let rules = sluice_config::for_host::rules(&site.dir.join("rules"))?;
     Ok(active_rules::of(&rules).digest.clone())
 }
 
@@ -37,7 +37,9 @@ pub(in crate::cli) async fn unpushed(connection: &ConnectionArgs, fleet: &Fleet)
         (active_digest(&config)? != local).then(|| replica.name.clone())
     }));
     let names = Vec::from_iter(names.await.into_iter().flatten()).join(", ");
-    let text = format!("the rules on {names} differ from {rules}; run `sluice push`");
+    let text = format!(
+        "the rules on {names} differ from {rules}; `sluice push --dry-run` lists the files, which may hold a colleague's changes"
+    );
     (!names.is_empty()).then(|| Line::new(site.lists_replicas, text))
 }
 

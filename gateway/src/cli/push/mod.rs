@@ -2,36 +2,50 @@
 //!
 //! Files travel only through the operator's ssh. The admin API just reloads, and confirms the result.
 
+mod apply;
+mod certificates;
 pub(super) mod compare;
+pub(super) mod files;
+mod local;
+mod objections;
+mod plan;
+mod probe;
+pub(super) mod record;
 mod transfer;
 
+use std::cmp::Reverse;
 use std::error::Error;
 use std::io;
-use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use sluice_ctl::connection::Site;
-use tokio::net::TcpStream;
-
-use self::transfer::{Transfer, TransferError};
-use super::audit_files::warn;
+use self::apply::ReplicaError;
+use self::local::LocalSite;
+use self::plan::{Plan, PlanError};
+use self::record::Record;
+use self::transfer::Transfer;
 use super::fleet::Replica;
-use super::output::{print, printable};
-use super::{AdminClientError, ConnectionArgs, call_admin, check, fail};
+use super::output::{note, print, printable};
+use super::{ConnectionArgs, call_admin, fail, rules};
 
 const CONFIG: &str = "sluice.yaml";
 
-/// As long as a read waits for a replica.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Half the default pause between a replica's health checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PushArgs {
     /// Only show which files differ
     #[arg(long)]
     dry_run: bool,
+    /// Copy only rules/, which needs none of the gateway's keys
+    #[arg(long, conflicts_with = "replace_config")]
+    rules_only: bool,
+    /// Also overwrite what others have changed on the hosts, or another site in --dir
+    #[arg(long)]
+    force: bool,
     /// Also replace each host's sluice.yaml, which takes effect at the next restart
     #[arg(long)]
     replace_config: bool,
@@ -54,137 +68,126 @@ enum PushError {
         "no site to push; run this beside the `site` of `sluice init`, or give its admin.kubeconfig as --kubeconfig. With --service, pass the rules to `helm upgrade` instead"
     )]
     NoSite,
+    #[error("nothing was pushed")]
+    Invalid,
+    #[error("nothing was pushed:\n  {}", .0.join("\n  "))]
+    Refused(Vec<String>),
     #[error("the push is incomplete on {} of {} replicas:\n  {}", .0.len(), .1, .0.join("\n  "))]
     Incomplete(Vec<String>, usize),
 }
 
-/// Why one replica is not known to run the site.
-#[derive(Debug, thiserror::Error)]
-enum ReplicaError {
-    #[error("skipped: {0}")]
-    Skipped(TransferError),
-    #[error("the copy failed: {0}")]
-    Copy(TransferError),
-    #[error("has the files, but no gateway runs; start it")]
-    Stopped,
-    #[error("has the files, but did not confirm them: {0}")]
-    Unconfirmed(AdminClientError),
-    #[error("the reload failed; correct the site and push again before it restarts: {0}")]
-    Rejected(AdminClientError),
-    #[error("runs other rules even after a reload; name the directory of its {CONFIG} with --dir")]
-    OtherRules,
-    #[error("not changed, because the push stopped")]
-    NotTried,
-}
-
-/// What to do for one replica.
-struct Step<'a> {
-    replica: &'a Replica,
-    was_responding: bool,
-    /// `None` for a gateway that reads the site itself.
-    transfer: Option<Transfer>,
-}
-
 pub(super) fn run(args: &PushArgs) -> ExitCode {
-    let site = match args.connection.site() {
-        Ok(Some(site)) => site,
-        Ok(None) => return fail(PushError::NoSite),
-        Err(error) => return fail(error),
-    };
-    if check::run(&check::CheckArgs::of(site.dir.join(CONFIG))) != ExitCode::SUCCESS {
-        return fail("nothing was pushed");
-    }
-    call_admin(Box::pin(push(args, &site)))
+    check_and_push(args).unwrap_or_else(fail)
 }
 
-async fn push(args: &PushArgs, site: &Site) -> Result<(), Box<dyn Error>> {
-    let digest = compare::digest(site)?;
-    let replicas = args.connection.open_all()?.replicas().await;
-    let is_single = !site.lists_replicas && replicas.len() == 1;
-    let mut steps = Vec::new();
-    let mut failures = Vec::new();
-    for replica in &replicas {
-        let was_responding = replica.get(compare::CONFIG_ROUTE).await.is_ok();
-        let (host, _port) = replica.name.rsplit_once(':').unwrap_or_default();
-        let is_local = is_single && UdpSocket::bind(format!("{host}:0")).is_ok();
-        let host = (!is_local).then_some(host);
-        let plan = || Transfer::plan(args, &site.dir, host, was_responding);
-        match (!is_local || args.dir.is_some()).then(plan).transpose() {
-            Ok(transfer) => {
-                let differences = transfer.as_ref().map(|plan| plan.differences.as_str());
-                let local = "on this machine, so nothing is copied without --dir";
-                report(replica, differences.unwrap_or(local))?;
-                steps.push(Step {
-                    replica,
-                    was_responding,
-                    transfer,
-                });
+/// The check starts a runtime of its own, so it comes before that of the push.
+fn check_and_push(args: &PushArgs) -> Result<ExitCode, Box<dyn Error>> {
+    let connection = args.connection.preferring_site()?;
+    let found = connection.site()?.ok_or(PushError::NoSite)?;
+    // The path is empty inside the site.
+    let dir = found.dir.join(".").canonicalize()?;
+    print(&format!(
+        "Site: {}\n",
+        printable(&dir.display().to_string())
+    ))?;
+    let site = local::check(dir, args.rules_only).map_err(|errors| {
+        note(errors.to_string().trim_end());
+        PushError::Invalid
+    })?;
+    print(&rules::summary(&site.rules))?;
+    Ok(call_admin(Box::pin(async {
+        let replicas = connection.open_all()?.replicas().await;
+        let is_single = !found.lists_replicas && replicas.len() == 1;
+        let local = replicas
+            .first()
+            .filter(|only| plan::host_of(only, is_single).is_none());
+        let failures = match local.filter(|_| args.dir.is_none() && !plan::is_installed(&site)) {
+            Some(gateway) => reload_local(args, &site, gateway).await?,
+            None => Box::pin(push(args, &site, &replicas, is_single)).await?,
+        };
+        match failures.is_empty() {
+            true => Ok::<_, Box<dyn Error>>(()),
+            false => Err(PushError::Incomplete(failures, replicas.len()).into()),
+        }
+    })))
+}
+
+async fn reload_local(
+    args: &PushArgs,
+    site: &LocalSite,
+    gateway: &Replica,
+) -> io::Result<Vec<String>> {
+    report(
+        gateway,
+        "on this machine, so nothing is copied without --dir",
+    )?;
+    if args.dry_run {
+        return Ok(Vec::new());
+    }
+    let result = apply::reload_only(gateway, site, args.rules_only).await;
+    conclude(args, site, gateway, &result).map(Vec::from_iter)
+}
+
+/// Returns a line for each replica that is not known to run the site.
+async fn push(
+    args: &PushArgs,
+    site: &LocalSite,
+    replicas: &[Arc<Replica>],
+    is_single: bool,
+) -> Result<Vec<String>, Box<dyn Error>> {
+    let mut record = Record::open(&site.dir)?;
+    let files = Transfer::local(args, site.dir.clone()).read()?;
+    let (mut plans, mut failures, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
+    for replica in replicas {
+        let planned = Plan::new(args, &files, replica, plan::host_of(replica, is_single)).await;
+        let checked = planned.and_then(|plan| {
+            let objections = objections::of_host(&plan, site, record.as_ref())?;
+            Ok::<_, PlanError>((plan, objections))
+        });
+        match checked {
+            Ok((plan, mut objections)) => {
+                report(replica, &plan.describe(&files))?;
+                objections.retain(|objection| !(args.force && objection.yields_to_force()));
+                refusals.extend(objections.iter().map(|objection| named(replica, objection)));
+                plans.push(plan);
             }
             Err(error) => failures.push(named(replica, &ReplicaError::Skipped(error))),
         }
     }
-    // Only a running gateway can reject the files, so those go first.
-    steps.sort_by_key(|step| !step.was_responding);
-    let mut steps = steps.iter().filter(|_| !args.dry_run);
-    for step in steps.by_ref() {
-        match apply(step, &digest).await {
-            Ok(()) => report(step.replica, &format!("runs rules {digest}"))?,
-            Err(error @ ReplicaError::Stopped) if args.allow_stopped => {
-                report(step.replica, &error.to_string())?;
-            }
-            Err(error) => {
-                failures.push(named(step.replica, &error));
-                // The same files could harm the next replica too.
-                if matches!(error, ReplicaError::Rejected(_) | ReplicaError::OtherRules) {
-                    break;
-                }
-            }
+    let bans = objections::new_bans(&plans, site).await;
+    refusals.extend(bans.iter().map(ToString::to_string));
+    if !refusals.is_empty() {
+        return Err(PushError::Refused([refusals, failures].concat()).into());
+    }
+    // Only a gateway that runs and serves can show that the files are bad, so those go first.
+    plans.sort_by_key(|plan| Reverse((plan.was_responding, plan.served)));
+    let mut plans = plans.iter().filter(|_| !args.dry_run);
+    for plan in plans.by_ref() {
+        let result = Box::pin(apply::apply(plan, site, record.as_mut())).await;
+        failures.extend(conclude(args, site, plan.replica, &result)?);
+        if result.is_err_and(|error| error.stops_the_push()) {
+            break;
         }
     }
-    failures.extend(steps.map(|step| named(step.replica, &ReplicaError::NotTried)));
-    if failures.is_empty() {
-        return Ok(());
-    }
-    Err(PushError::Incomplete(failures, replicas.len()).into())
+    failures.extend(plans.map(|plan| named(plan.replica, &ReplicaError::NotTried)));
+    Ok(failures)
 }
 
-async fn apply(step: &Step<'_>, digest: &str) -> Result<(), ReplicaError> {
-    if let Some(transfer) = &step.transfer {
-        transfer.copy().map_err(ReplicaError::Copy)?;
-    }
-    let name = &step.replica.name;
-    let client = step.replica.client().map_err(ReplicaError::Unconfirmed)?;
-    let active = match client.post("/admin/v1/reload", &json!({})).await {
-        Ok(active) => active,
-        Err(error @ AdminClientError::Reach { .. }) if !step.was_responding => {
-            if refuses_connections(name).await {
-                return Err(ReplicaError::Stopped);
-            }
-            return Err(ReplicaError::Unconfirmed(error));
+/// Prints a success, or returns the line for a failure.
+fn conclude(
+    args: &PushArgs,
+    site: &LocalSite,
+    replica: &Replica,
+    result: &Result<(), ReplicaError>,
+) -> io::Result<Option<String>> {
+    match result {
+        Ok(()) => report(replica, &format!("runs rules {}", site.digest))?,
+        Err(error @ ReplicaError::Stopped) if args.allow_stopped => {
+            report(replica, &error.to_string())?
         }
-        Err(error) => return Err(ReplicaError::Rejected(error)),
-    };
-    // New certificates apply to the next connection, and may lock the operator out.
-    let reconnected = client.get(compare::CONFIG_ROUTE).await;
-    reconnected.map_err(ReplicaError::Rejected)?;
-    // They depend on the configuration that the replica runs, which the local check has not seen.
-    let warnings = active.get("warnings").and_then(Value::as_array);
-    for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
-        warn(&format!("{name}: {warning}"));
+        Err(error) => return Ok(Some(named(replica, error))),
     }
-    if active.get("restartNeeded") == Some(&Value::Bool(true)) {
-        warn(&format!("{name} must restart to apply its {CONFIG}"));
-    }
-    if compare::active_digest(&active) != Some(digest) {
-        return Err(ReplicaError::OtherRules);
-    }
-    Ok(())
-}
-
-/// A timeout or a TLS error does not show that a gateway is stopped.
-async fn refuses_connections(address: &str) -> bool {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    Ok(None)
 }
 
 fn report(replica: &Replica, text: &str) -> io::Result<()> {

@@ -1,13 +1,12 @@
-//! Finds the site on one host, and compares and copies its files with the operator's ssh and rsync.
+//! Finds the site on one host, and reads and writes its files with the operator's ssh and rsync.
 //!
 //! The calls block. They run one at a time, because ssh may ask for a passphrase.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, io};
 
-use serde_json::Value;
-
+use super::files::{Files, private_dir};
 use super::{CONFIG, PushArgs};
 use crate::control::live::shell_word;
 
@@ -15,7 +14,7 @@ use crate::control::live::shell_word;
 const SSH_OPTIONS: [&str; 2] = ["-oConnectTimeout=10", "-oServerAliveInterval=5"];
 
 /// Prints a line with the site's directory, a line with the owner that root must give to new files,
-/// and then `sluice.yaml`. Whoever owns the serving key is able to run the gateway.
+/// and a third if the directory exists. Whoever owns the serving key is able to run the gateway.
 const INSPECT: &str = r#"dir=$1
 if [ -z "$dir" ]; then dir=site; if [ -d /etc/sluice ]; then dir=/etc/sluice; fi; fi
 case $dir in /*) ;; *) dir=$PWD/$dir ;; esac
@@ -27,12 +26,20 @@ for path in "$(dirname "$dir")" "$dir" "$dir/tls/server.key"; do
   if [ "$(id -u)" = 0 ] && [ -e "$path" ]; then owner=$(stat -Lc %u:%g "$path"); fi
 done
 printf "%s\n" "$dir" "$owner"
-if [ -e "$dir/sluice.yaml" ]; then cat "$dir/sluice.yaml"; fi"#;
+if [ -e "$dir" ]; then echo exists; fi"#;
+
+/// Takes pairs of a mode and a file.
+const CHMOD: &str = r#"while [ $# != 0 ]; do chmod "$1" "$2"; shift 2; done"#;
+
+const RSYNC_OPTIONS: &str = "--recursive --copy-links --protect-args --timeout=60 --exclude=.* \
+    --exclude=ca.key* --exclude=*-ca.key* --exclude=/tls/operator.* --exclude=/tls/**/operator.*";
+
+/// The admin CA shows whose site a directory holds.
+const READ_OPTIONS: &str = "--perms --chmod=Du+rwx --include=/sluice.yaml --include=/rules/*** \
+    --include=/tls/ --include=/tls/admin-ca.crt";
 
 /// A gateway reloads by itself, so updates and deletions are delayed, and happen together.
-const RSYNC_OPTIONS: &str = "--recursive --checksum --copy-links --keep-dirlinks --protect-args \
-    --timeout=60 --delay-updates --delete-delay --exclude=.* --exclude=ca.key* \
-    --exclude=*-ca.key* --exclude=/tls/operator.* --exclude=/tls/**/operator.*";
+const WRITE_OPTIONS: &str = "--checksum --keep-dirlinks --delay-updates --delete-delay";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TransferError {
@@ -40,97 +47,140 @@ pub(super) enum TransferError {
     Spawn(String, io::Error),
     #[error("{0} failed: {1}")]
     Failed(String, String),
-    #[error("cannot read the local {CONFIG}: {0}")]
-    Read(io::Error),
-    #[error("its gateway does not run from {0}; name the directory of its {CONFIG} with --dir")]
-    RunsElsewhere(String),
-    #[error("{0} has another site's admin CA; to replace that site, name it with --dir")]
-    OtherSite(String),
-    #[error("a {CONFIG} with metastore.replica differs by host; leave out --replace-config")]
-    PerHostConfig,
+    #[error("cannot use a temporary directory: {0}; set TMPDIR")]
+    Temporary(#[from] io::Error),
 }
 
-/// The copy to one host.
+/// The way to one site directory.
 pub(super) struct Transfer {
-    site: PathBuf,
-    arguments: Vec<String>,
-    /// The directory on the host, and a line for each file that differs.
-    pub(super) differences: String,
+    /// `None` for this machine.
+    pub(super) host: Option<String>,
+    pub(super) dir: PathBuf,
+    owner: String,
+    exists: bool,
+    uses_sudo: bool,
+    pub(super) is_rules_only: bool,
 }
 
 impl Transfer {
-    /// Changes nothing. Without a host, the directory is on this machine.
-    pub(super) fn plan(
-        args: &PushArgs,
-        site: &Path,
-        host: Option<&str>,
-        is_running: bool,
-    ) -> Result<Self, TransferError> {
-        let inspected = inspect(args, host)?;
-        let mut parts = inspected.splitn(3, '\n');
-        let [dir, owner, config] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        if is_running && config.is_empty() && args.dir.is_none() {
-            return Err(TransferError::RunsElsewhere(dir.to_owned()));
+    /// `dir` must be absolute, or rsync could take a part of it for a host.
+    pub(super) fn local(args: &PushArgs, dir: PathBuf) -> Self {
+        Transfer {
+            host: None,
+            dir,
+            owner: String::new(),
+            exists: true,
+            uses_sudo: false,
+            is_rules_only: args.rules_only,
         }
-        let local = fs::read_to_string(site.join(CONFIG)).map_err(TransferError::Read)?;
-        let is_per_host = has_store_replica(config) || has_store_replica(&local);
-        if args.replace_config && is_per_host && !config.is_empty() {
-            return Err(TransferError::PerHostConfig);
+    }
+
+    /// Changes nothing.
+    pub(super) fn find(args: &PushArgs, host: Option<&str>) -> Result<Self, TransferError> {
+        let mut transfer = Transfer::local(args, PathBuf::new());
+        transfer.host = host.map(str::to_owned);
+        transfer.uses_sudo = args.sudo && host.is_some();
+        let inspected = transfer.shell(INSPECT, &[args.dir.clone().unwrap_or_default()])?;
+        let mut lines = inspected.lines();
+        // Without a slash at its end, so that the record has one name for it.
+        transfer.dir = Path::new(lines.next().unwrap_or_default())
+            .components()
+            .collect();
+        if !transfer.dir.is_absolute() {
+            let problem = format!("unexpected output {inspected:?}; the login must print nothing");
+            return Err(TransferError::Failed("ssh".to_owned(), problem));
         }
-        let copies_config = args.replace_config || config.is_empty();
-        let mut arguments = vec![format!("--rsh=ssh {}", SSH_OPTIONS.join(" "))];
-        arguments.extend(args.sudo.then(|| "--rsync-path=sudo -n rsync".to_owned()));
-        if !owner.is_empty() {
-            arguments.extend(["-og".to_owned(), format!("--chown={owner}")]);
-        }
-        arguments.extend(["--", "rules", "tls"].map(str::to_owned));
-        arguments.extend(copies_config.then(|| CONFIG.to_owned()));
-        arguments.push(host.map_or_else(|| format!("{dir}/"), |host| format!("{host}:{dir}/")));
-        let mut transfer = Transfer {
-            // The path is empty inside the site.
-            site: site.join("."),
-            arguments,
-            differences: dir.to_owned(),
-        };
-        let listed = transfer.rsync(&["--dry-run", "--itemize-changes"])?;
-        let changes = Vec::from_iter(listed.lines().filter_map(parse_change));
-        // A host may also run the gateway of another cluster.
-        if args.dir.is_none() && changes.contains(&("update", "tls/admin-ca.crt")) {
-            return Err(TransferError::OtherSite(dir.to_owned()));
-        }
-        if changes.is_empty() {
-            transfer.differences += " has the same rules and certificates";
-        }
-        for (verb, name) in changes {
-            transfer.differences += &format!("\n{verb} {name}");
-        }
-        if !copies_config && !is_per_host && config != local {
-            transfer.differences += "\nkeep sluice.yaml, which differs; see --replace-config";
-        }
+        transfer.owner = lines.next().unwrap_or_default().to_owned();
+        transfer.exists = lines.next().is_some();
         Ok(transfer)
     }
 
-    pub(super) fn copy(&self) -> Result<(), TransferError> {
-        self.rsync(&[]).map(drop)
+    /// The directory, as rsync names it.
+    pub(super) fn place(&self) -> String {
+        match &self.host {
+            Some(host) => format!("{host}:{}", self.dir.display()),
+            None => self.dir.display().to_string(),
+        }
     }
 
-    fn rsync(&self, options: &[&str]) -> Result<String, TransferError> {
+    /// A command with which the operator gets a file into the current directory.
+    pub(super) fn fetch_command(&self, name: &str) -> String {
+        let sudo = if self.uses_sudo {
+            " --rsync-path='sudo -n rsync'"
+        } else {
+            ""
+        };
+        let file = shell_word(&Path::new(&self.place()).join(name));
+        format!("rsync -s{sudo} {file} .")
+    }
+
+    pub(super) fn read(&self) -> Result<Files, TransferError> {
+        if !self.exists {
+            return Ok(Files::default());
+        }
+        let private = private_dir()?;
+        // rsync gives this directory the mode of the site.
+        let copy = private.path().join("site");
+        let mut rsync = self.rsync(READ_OPTIONS);
+        rsync.args((!self.is_rules_only).then_some("--include=/tls/**"));
+        output(
+            rsync
+                .args(["--exclude=*", "--"])
+                .arg(self.place() + "/")
+                .arg(&copy),
+        )?;
+        Ok(Files::read(&copy)?)
+    }
+
+    /// Turns a directory that has `old` into one that has `new`.
+    pub(super) fn write(&self, old: &Files, new: &Files) -> Result<(), TransferError> {
+        // First, because rsync keeps the mode of a file that it replaces.
+        let mut modes = Vec::new();
+        for (name, mode) in old.new_modes(new) {
+            modes.extend([format!("{mode:o}").into(), self.dir.join(name)]);
+        }
+        if !modes.is_empty() {
+            self.shell(CHMOD, &modes)?;
+        }
+        let staged = new.stage()?;
+        let mut rsync = self.rsync(WRITE_OPTIONS);
+        if !self.owner.is_empty() {
+            rsync.arg("-og").arg(format!("--chown={}", self.owner));
+        }
+        rsync.current_dir(staged.path()).args(["--", "rules"]);
+        rsync.args((!self.is_rules_only).then_some("tls"));
+        if new.bytes(CONFIG).is_some() && new.bytes(CONFIG) != old.bytes(CONFIG) {
+            rsync.arg(CONFIG);
+        }
+        output(rsync.arg(self.place() + "/")).map(drop)
+    }
+
+    fn rsync(&self, options: &str) -> Command {
         let mut rsync = Command::new("rsync");
-        rsync.current_dir(&self.site).args(RSYNC_OPTIONS.split(' '));
-        output(rsync.args(options).args(&self.arguments))
+        rsync
+            .args(RSYNC_OPTIONS.split(' '))
+            .args(options.split(' '));
+        rsync.arg(format!("--rsh=ssh {}", SSH_OPTIONS.join(" ")));
+        rsync.args(self.uses_sudo.then_some("--rsync-path=sudo -n rsync"));
+        rsync
     }
-}
 
-fn inspect(args: &PushArgs, host: Option<&str>) -> Result<String, TransferError> {
-    let dir = args.dir.clone().unwrap_or_default();
-    let Some(host) = host else {
-        return output(Command::new("sh").args(["-ec", INSPECT, "sh"]).arg(dir));
-    };
-    let mut ssh = Command::new("ssh");
-    ssh.args(SSH_OPTIONS);
-    ssh.args(["--", host.trim_matches(['[', ']'])]);
-    ssh.args(args.sudo.then_some("sudo -n"));
-    output(ssh.arg(format!("sh -ec '{INSPECT}' sh {}", shell_word(&dir))))
+    /// Runs a script without single quotes on the host, and returns what it prints.
+    pub(super) fn shell(
+        &self,
+        script: &'static str,
+        words: &[PathBuf],
+    ) -> Result<String, TransferError> {
+        let Some(host) = &self.host else {
+            return output(Command::new("sh").args(["-ec", script, "sh"]).args(words));
+        };
+        let mut ssh = Command::new("ssh");
+        ssh.args(SSH_OPTIONS);
+        ssh.args(["--", host.trim_matches(['[', ']'])]);
+        ssh.args(self.uses_sudo.then_some("sudo -n"));
+        ssh.arg(format!("sh -ec '{script}' sh"));
+        output(ssh.args(words.iter().map(|word| shell_word(word))))
+    }
 }
 
 fn output(command: &mut Command) -> Result<String, TransferError> {
@@ -142,25 +192,4 @@ fn output(command: &mut Command) -> Result<String, TransferError> {
     }
     let errors = String::from_utf8_lossy(&output.stderr);
     Err(TransferError::Failed(program, errors.trim().to_owned()))
-}
-
-/// A line of `--itemize-changes`, if it is about a file.
-fn parse_change(line: &str) -> Option<(&str, &str)> {
-    let (flags, name) = line.split_once(' ')?;
-    let change = match flags.as_bytes() {
-        b"*deleting" => "delete",
-        [b'<' | b'>', b'f', b'+', ..] => "add",
-        [b'<' | b'>', b'f', ..] => "update",
-        [b'.', b'f', ..] => "chown",
-        _ => return None,
-    };
-    Some((change, name.trim_start()))
-}
-
-/// A host's file names paths that exist only there, so it cannot be loaded here.
-fn has_store_replica(config: &str) -> bool {
-    match serde_saphyr::from_str::<Value>(config) {
-        Ok(parsed) => parsed.pointer("/metastore/replica").is_some(),
-        Err(_) => config.contains("metastore"),
-    }
 }

@@ -1,0 +1,272 @@
+//! The reasons not to begin a push. They cover the harm that a running replica would not show.
+
+use std::net::IpAddr;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use sluice_config::{GatewayConfig, Mode, TotalBan, for_host, total_bans};
+
+use super::CONFIG;
+use super::certificates::{has_expired, lost_name, replaces_all_cas};
+use super::files::name_in;
+use super::local::LocalSite;
+use super::plan::Plan;
+use super::record::{Record, is_expected};
+use super::transfer::TransferError;
+use crate::control::live::distrust;
+use crate::direct_api::{items, text};
+
+/// These print nothing if a start could use the path.
+const TEST_READ: &str = r#"[ -r "$1" ] || echo no"#;
+const TEST_WRITE: &str = r#"path=$1
+until [ -e "$path" ]; do path=$(dirname "$path"); done
+[ -w "$path" ] && { [ "$path" = "$1" ] || [ -d "$path" ]; } || echo no"#;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "{0} has expired in this copy, but is valid there; get the renewed files, or run `sluice init --renew`"
+    )]
+    Expired(String),
+    #[error(
+        "rule {0}/{1} has `refuse` without `match`; write `match: {{}}` if it is for everybody"
+    )]
+    BansEverybody(String, String),
+    #[error("it could not restart without {}, which is its {}; put that file on the host, or keep it in the site's tls/", .1.display(), .0)]
+    MissingFile(String, PathBuf),
+    #[error(
+        "{0} is not as this copy left it; fetch it with `{1}`, merge it into the site, and push again, with --force if it still differs"
+    )]
+    Changed(String, String),
+    #[error(
+        "{0} was deleted there since this copy's last push; delete it here too, or pass --force"
+    )]
+    Deleted(String),
+    #[error("{0} has another site's admin CA; to replace that site and its keys, pass --force")]
+    OtherSite(String),
+    #[error(
+        "{0} keeps none of the CAs that clients use now; rotate a CA in stages, or pass --force"
+    )]
+    OtherCas(String),
+    #[error(
+        "{0} has another key, and lacks the name {1}; add it with `sluice init --renew --san`, or pass --force"
+    )]
+    LostName(String, String),
+    #[error("{0}; correct that, or pass --force")]
+    Distrusted(String),
+    #[error("it may not serve after a restart with {0} {1}; correct {CONFIG}, or pass --force")]
+    UnusableSetting(String, String),
+}
+
+impl Objection {
+    pub(super) fn yields_to_force(&self) -> bool {
+        !matches!(
+            self,
+            Self::Expired(_) | Self::BansEverybody(..) | Self::MissingFile(..)
+        )
+    }
+}
+
+pub(super) fn of_host(
+    plan: &Plan<'_>,
+    site: &LocalSite,
+    record: Option<&Record>,
+) -> Result<Vec<Objection>, TransferError> {
+    let mut found = Vec::new();
+    // An empty host has nothing to lose, and may get its own files later.
+    if plan.before.0.is_empty() {
+        return Ok(found);
+    }
+    for name in plan.changes() {
+        if has_expired(&plan.after, name) == Some(true)
+            && has_expired(&plan.before, name) == Some(false)
+        {
+            found.push(Objection::Expired(name.to_owned()));
+        }
+    }
+    if let Some(record) = record {
+        found.extend(conflicts(plan, record));
+    }
+    if plan.served > 0 {
+        found.extend(lost_clients(plan, site));
+    }
+    if let Some(config) = plan.config(&plan.after) {
+        found.extend(deleted_files(plan, &config));
+        if plan.before.bytes(CONFIG).is_some() && plan.changes().contains(CONFIG) {
+            found.extend(unusable_paths(plan, &config)?);
+            found.extend(foreign_addresses(plan, &config));
+        }
+    }
+    Ok(found)
+}
+
+fn conflicts(plan: &Plan<'_>, record: &Record) -> Vec<Objection> {
+    if plan.is_other_site {
+        return vec![Objection::OtherSite(
+            plan.transfer.dir.display().to_string(),
+        )];
+    }
+    let expected = record.expected(&plan.transfer.place());
+    let conflict = |name: &str| match plan.before.bytes(name) {
+        bytes if is_expected(&expected, name, bytes) => None,
+        Some(_) => Some(Objection::Changed(
+            name.to_owned(),
+            plan.transfer.fetch_command(name),
+        )),
+        None => Some(Objection::Deleted(name.to_owned())),
+    };
+    plan.changes().into_iter().filter_map(conflict).collect()
+}
+
+/// The probe covers only the way from a replica to its apiservers.
+fn lost_clients(plan: &Plan<'_>, site: &LocalSite) -> Vec<Objection> {
+    let changed = |path: &Path| {
+        let name = name_in(&site.dir, path)?;
+        let (old, new) = plan.before.bytes(&name).zip(plan.after.bytes(&name))?;
+        (old != new).then_some((name, old, new))
+    };
+    let mut found = Vec::new();
+    let mut certificates = vec![&site.config.listen.tls.cert_file];
+    for spec in site.rules.clusters.iter().map(|cluster| &cluster.spec) {
+        certificates.extend(spec.serving.as_ref().map(|serving| &serving.cert_file));
+        let cas = spec
+            .clients
+            .client_ca_file
+            .iter()
+            .chain(&spec.clients.serving_ca_file);
+        for (name, old, new) in cas.filter_map(|file| changed(file.as_path())) {
+            found.extend(replaces_all_cas(old, new).then_some(Objection::OtherCas(name)));
+        }
+    }
+    let replaced = Vec::from_iter(
+        certificates
+            .iter()
+            .filter_map(|file| changed(file.as_path())),
+    );
+    if !replaced.is_empty() {
+        let errors = distrust(&site.config, &site.rules)
+            .into_iter()
+            .filter(|finding| finding.is_error);
+        found.extend(errors.map(|finding| Objection::Distrusted(finding.problem)));
+    }
+    for (name, old, new) in replaced {
+        found.extend(lost_name(old, new).map(|lost| Objection::LostName(name, lost)));
+    }
+    found
+}
+
+/// The host's configuration may name files that the site's does not, and read them only at a start.
+fn deleted_files(plan: &Plan<'_>, config: &GatewayConfig) -> Vec<Objection> {
+    let is_deleted =
+        |name: String| plan.before.bytes(&name).is_some() && plan.after.bytes(&name).is_none();
+    let mut paths = for_host::process_paths(config);
+    paths.retain(|named| {
+        named.is_required && name_in(&plan.transfer.dir, &named.path).is_some_and(is_deleted)
+    });
+    paths
+        .into_iter()
+        .map(|named| Objection::MissingFile(named.key, named.path))
+        .collect()
+}
+
+/// Tests on the host those paths of a new configuration that the push does not provide.
+fn unusable_paths(
+    plan: &Plan<'_>,
+    config: &GatewayConfig,
+) -> Result<Vec<Objection>, TransferError> {
+    let old = plan
+        .config(&plan.before)
+        .map(|old| for_host::process_paths(&old))
+        .unwrap_or_default();
+    let mut found = Vec::new();
+    for named in for_host::process_paths(config) {
+        let name = name_in(&plan.transfer.dir, &named.path);
+        if old.contains(&named) || name.is_some_and(|name| plan.after.bytes(&name).is_some()) {
+            continue;
+        }
+        // A start does without `rulesDir` only by falling back on old rules.
+        let is_read = named.is_required || named.key == "rulesDir";
+        let test = if is_read { TEST_READ } else { TEST_WRITE };
+        let fails = !plan
+            .transfer
+            .shell(test, std::slice::from_ref(&named.path))?
+            .is_empty();
+        let is_too_long =
+            named.key == "upgradeSocket" && SocketAddr::from_pathname(&named.path).is_err();
+        if fails && is_read {
+            found.push(Objection::MissingFile(named.key, named.path));
+        } else if fails || is_too_long {
+            found.push(Objection::UnusableSetting(
+                named.key,
+                named.path.display().to_string(),
+            ));
+        }
+    }
+    Ok(found)
+}
+
+/// New listen addresses that a remote host is not known to have.
+fn foreign_addresses(plan: &Plan<'_>, config: &GatewayConfig) -> Vec<Objection> {
+    let addresses = |config: &GatewayConfig| {
+        let admin = config.admin.as_ref().map(|admin| admin.address);
+        Vec::from_iter(
+            admin
+                .into_iter()
+                .chain([config.listen.address])
+                .map(|address| address.get().ip()),
+        )
+    };
+    let Some(host) = &plan.transfer.host else {
+        return Vec::new();
+    };
+    let mut known = plan
+        .config(&plan.before)
+        .as_ref()
+        .map(addresses)
+        .unwrap_or_default();
+    known.extend(host.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+    let foreign = addresses(config)
+        .into_iter()
+        .filter(|ip| !ip.is_unspecified() && !known.contains(ip));
+    foreign
+        .map(|ip| Objection::UnusableSetting("the address".to_owned(), ip.to_string()))
+        .collect()
+}
+
+/// The bans without `match` that the replicas do not run yet.
+pub(super) async fn new_bans(plans: &[Plan<'_>], site: &LocalSite) -> Vec<Objection> {
+    let mut bans = Vec::from_iter(site.rules.texts().raw().flat_map(total_bans));
+    bans.retain(|ban| !ban.has_match);
+    if bans.is_empty() || plans.is_empty() {
+        return Vec::new();
+    }
+    // A new host, or one that is stopped, follows those that run.
+    let mut active = Vec::new();
+    for plan in plans.iter().filter(|plan| plan.was_responding) {
+        let rules = plan
+            .replica
+            .get("/admin/v1/rules")
+            .await
+            .unwrap_or_default();
+        let texts = items(&rules, "/items")
+            .iter()
+            .map(|file| text(file, "/text"));
+        active.push(Vec::from_iter(texts.flat_map(total_bans)));
+    }
+    if active.is_empty() {
+        for plan in plans.iter().filter(|plan| !plan.before.0.is_empty()) {
+            active.push(plan.old_rules.texts().raw().flat_map(total_bans).collect());
+        }
+    }
+    bans.retain(|ban| active.is_empty() || !active.iter().all(|running| covers(running, ban)));
+    bans.into_iter()
+        .map(|ban| Objection::BansEverybody(ban.object, ban.rule.value))
+        .collect()
+}
+
+fn covers(running: &[TotalBan], ban: &TotalBan) -> bool {
+    running.iter().any(|old| {
+        (&old.cluster, &old.object, &old.rule) == (&ban.cluster, &ban.object, &ban.rule)
+            && (old.mode == ban.mode || old.mode == Mode::Enforce)
+    })
+}
