@@ -336,3 +336,40 @@ fn a_site_that_cannot_run_on_every_host_is_refused() {
     }
     assert_eq!(home.read("site/tls/server.crt"), certificate);
 }
+
+#[test]
+fn a_renewal_accepts_repeated_options_and_refuses_changed_ones() {
+    let home = Home::new();
+    let cluster = "apiVersion: sluice.io/v1alpha1\nkind: UpstreamCluster\nmetadata: {name: a}\n\
+        spec: {default: true, endpoints: [{url: 'http://127.0.0.1:1'}], \
+        identity: {mode: passThrough}, clients: {anonymous: true}}\n";
+    home.write("site/rules/cluster.yaml", cluster);
+    let certificate = home.read("site/tls/server.crt");
+    for option in [
+        "--listen=:1",
+        "--admin-listen=127.0.0.1:9443",
+        "--apiserver=http://127.0.0.1:2",
+        "--name=b",
+        "--publish-service",
+    ] {
+        let error = format!("{} differs", option.split('=').next().unwrap());
+        contains(&home.init(&format!("--renew {option}"), 1), &[&error]);
+    }
+    assert_eq!(home.read("site/tls/server.crt"), certificate);
+    home.init(
+        "--renew --listen=:8443 --admin-listen=:7443 --apiserver=http://127.0.0.1:1 --name=a",
+        0,
+    );
+    assert!(!home.0.path().join("site/.pushed").exists());
+}
+
+#[test]
+fn a_renewal_names_the_certificates_of_a_further_cluster() {
+    let home = Home::new();
+    let dir = home.0.path().join("site/tls/staging");
+    fs::create_dir(&dir).unwrap();
+    let _ = Authority::new(&dir, "cluster-ca").issue("gateway", &[], &[]);
+    let printed = home.init("--renew", 0);
+    contains(&printed, &["site/tls/staging/gateway.crt was not renewed"]);
+    assert_eq!(printed.matches("not renewed").count(), 1, "{printed}");
+}

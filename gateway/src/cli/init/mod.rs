@@ -19,11 +19,11 @@ mod site;
 mod sizing;
 mod survey;
 mod tls_version;
+mod unrenewed;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::builder::ArgPredicate;
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
 use sluice_core::net::file_or_inline::FileOrInline;
 
@@ -67,13 +67,12 @@ pub(super) struct InitArgs {
     /// IP address of a host that runs HAProxy, not a virtual IP; repeatable. Turns on the PROXY protocol. With --renew, adds it
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = balancers::parse)]
     balancer: Vec<std::net::IpAddr>,
-    /// Where the gateway listens for Kubernetes clients
-    #[arg(long, value_name = "IP:PORT", default_value = ":8443")]
-    listen: ListenAddress,
-    /// Where the admin API listens; with --replica, the default is :9443
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9443")]
-    #[arg(default_value_if("replica", ArgPredicate::IsPresent, ":9443"))]
-    admin_listen: ListenAddress,
+    /// Where the gateway listens for Kubernetes clients. Default: :8443
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<ListenAddress>,
+    /// Where the admin API listens. Default: 127.0.0.1:9443, or :9443 with --replica
+    #[arg(long, value_name = "IP:PORT")]
+    admin_listen: Option<ListenAddress>,
     /// Directory to write
     #[arg(long, value_name = "DIR", default_value = "site")]
     out: PathBuf,
@@ -133,6 +132,24 @@ pub(super) struct InitArgs {
     token_file: Option<PathBuf>,
 }
 
+// Not clap's defaults, because a renewal must know whether the options were given.
+impl InitArgs {
+    fn listen(&self) -> ListenAddress {
+        self.listen
+            .unwrap_or_else(|| ":8443".parse().expect("a valid address"))
+    }
+
+    fn admin_listen(&self) -> ListenAddress {
+        let default = if self.replica.is_empty() {
+            "127.0.0.1:9443"
+        } else {
+            ":9443"
+        };
+        self.admin_listen
+            .unwrap_or_else(|| default.parse().expect("a valid address"))
+    }
+}
+
 pub(super) fn run(args: &InitArgs) -> ExitCode {
     let done = block_on(Box::pin(init(args)));
     let done = done.unwrap_or_else(|error| Err(InitError::Runtime(error)));
@@ -143,6 +160,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     pki::check_names(args)?;
     Box::pin(balancers::refuse_nodes(args)).await?;
     if args.renew {
+        unrenewed::refuse_changed_options(args)?;
         return renew::renew(args);
     }
     let ports = replicas::check_options(args)?;

@@ -328,7 +328,7 @@ fn names(args: &InitArgs, survey: &Survey, listen: IpAddr) -> Vec<String> {
 fn admin_files(args: &InitArgs, survey: &Survey) -> Result<Vec<File>, rcgen::Error> {
     let (authority, own) = Authority::generate("admin-ca", args.days)?;
     let mut files = Vec::from(own);
-    let names = names(args, survey, args.admin_listen.get().ip());
+    let names = names(args, survey, args.admin_listen().get().ip());
     let server = leaf("sluice-admin", ServerAuth, args.days, names)?;
     files.extend(authority.issue(&server)?.files("admin-server"));
     let mut operator = leaf("operator", ClientAuth, args.days, Vec::new())?;
@@ -352,7 +352,7 @@ fn server_files(
         Some(authority) => (authority, Vec::new()),
         None => Authority::generate("server-ca", args.days).map(|(it, own)| (it, own.into()))?,
     };
-    let names = names(args, survey, args.listen.get().ip());
+    let names = names(args, survey, args.listen().get().ip());
     let server = leaf(SERVER, ServerAuth, args.days, names)?;
     files.extend(authority.issue(&server)?.files("server"));
     Ok(files)

@@ -70,7 +70,7 @@ fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => format!(", policyFile: {AUDIT_POLICY}"),
         false => String::new(),
     };
-    let (listen, admin) = (address(args.listen), address(args.admin_listen));
+    let (listen, admin) = (address(args.listen()), address(args.admin_listen()));
     let off = if args.publish_service { "" } else { "# " };
     let (proxy, stop, service_delay) = if args.replica.is_empty() {
         let is_single = !args.publish_service;
@@ -223,7 +223,7 @@ fn request_headers(mode: Mode, survey: &Survey) -> String {
 }
 
 pub(super) fn admin_kubeconfig(args: &InitArgs) -> String {
-    let mut address = args.admin_listen.get();
+    let mut address = args.admin_listen().get();
     if address.ip().is_unspecified() {
         address = SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));
     }

@@ -17,7 +17,7 @@ use super::pki::{self, Authority, GATEWAY, PkiError, SERVER};
 use super::render::PROBE_SETTING;
 use super::replicas::{self, ReplicaError};
 use super::site::{File, Staged};
-use super::{InitArgs, haproxy, identity};
+use super::{InitArgs, haproxy, identity, unrenewed};
 use crate::live::certificates;
 
 const CERTIFICATES: [(&str, ExtendedKeyUsagePurpose); 4] = [
@@ -40,6 +40,13 @@ pub(super) enum RenewError {
     NoIssuer(PathBuf),
     #[error("--client-ca-cert {} contains none of the site's client CAs; during a rotation, give a file with the old and the new CA", .0.display())]
     UnrelatedClientCas(PathBuf),
+    #[error(
+        "{option} differs from the site, and --renew does not change that; leave it out, or first edit {setting}"
+    )]
+    ChangedOption {
+        option: &'static str,
+        setting: &'static str,
+    },
     #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
 }
@@ -77,6 +84,8 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         };
         files.extend(renewed.map(|pem| File::public(&format!("tls/{stem}.crt"), pem)));
     }
+    let handled = CERTIFICATES.map(|(stem, _)| tls.join(format!("{stem}.crt")));
+    report += &unrenewed::skipped_certificates(&args.out, &handled);
     if !args.replica.is_empty() {
         files.extend(replicas::add(args, &mut report)?);
     }
@@ -120,7 +129,7 @@ fn next_steps(args: &InitArgs) -> String {
     let copy = replicas::push_command(&args.out);
     if args.replica.is_empty() {
         return format!(
-            "A running gateway loads the new files by itself. Copy them to each replica on another host:\n  {copy}\n"
+            "A gateway that runs from this directory loads the new files by itself. Copy them to each replica that is installed, or on another host:\n  {copy}\n"
         );
     }
     format!(

@@ -132,8 +132,8 @@ fn check(
 /// `None` for a single gateway.
 pub(super) fn check_options(args: &InitArgs) -> Result<Option<Ports>, ReplicaError> {
     let listeners = [
-        ("--listen", args.listen),
-        ("--admin-listen", args.admin_listen),
+        ("--listen", args.listen()),
+        ("--admin-listen", args.admin_listen()),
     ];
     let checked = (!args.replica.is_empty()).then(|| check(&args.replica, listeners));
     checked.transpose()
