@@ -4,6 +4,10 @@
 pub(super) mod hosts;
 mod large;
 mod push;
+mod rotation;
+mod running;
+mod spoiled;
+mod team;
 mod walk;
 
 use std::fs;

@@ -147,7 +147,7 @@ impl Hosts {
         printed
     }
 
-    fn enter(&self, n: usize) -> String {
+    pub(super) fn enter(&self, n: usize) -> String {
         let sshd = self.sshds.get(&n).unwrap();
         format!("nsenter --net --mount --wd=. --target={}", sshd.id())
     }

@@ -47,7 +47,8 @@ async fn push_changes_only_what_it_should_and_names_every_failure() {
 fn only_rules_and_certificates_are_mirrored(reader: &Reader) {
     reader.output(
         "mv site/rules/overload.yaml linked.yaml; ln -s ../../linked.yaml site/rules/operator.yaml
-         cp site/tls/admin-ca.key{,.bak}; cp -p site/tls/{server,new}.key; touch $ETC/notes",
+         cp site/tls/admin-ca.key{,.bak}; install -m 644 site/tls/{server,new}.key
+         chmod 644 $OPS/tls/bin.key; touch $ETC/notes",
     );
     let changes = ["add rules/operator.yaml", "delete rules/overload.yaml"];
     reader.expect("sluice push --dry-run", 0, &changes);
@@ -65,6 +66,7 @@ fn only_rules_and_certificates_are_mirrored(reader: &Reader) {
     assert_eq!(reader.output(secrets), "");
     let owners = reader.output("stat -c %u:%a {$ROOT,$OPS,$ETC}/tls/new.key");
     assert_eq!(owners, "0:600\n1000:600\n65532:600\n");
+    assert_eq!(reader.output("find hosts -name '*.key' -perm /077"), "");
 }
 
 fn a_rejection_stops_the_push(reader: &Reader) {
@@ -73,10 +75,11 @@ fn a_rejection_stops_the_push(reader: &Reader) {
         .output("cp site/tls/bin.key site/; sed -i.bak s,tls/bin.key,bin.key, site/rules/bin.yaml");
     let expected = [
         "10.0.0.1:9443: the reload failed",
+        "its previous files are back",
         "10.0.0.3:9443: not changed",
     ];
     reader.expect("sluice push", 1, &expected);
-    reader.output("mv site/rules/bin.yaml{.bak,}; diff -r site/rules $OPS/rules; sluice push");
+    reader.output("mv site/rules/bin.yaml{.bak,}; diff -r site/rules $ROOT/rules; sluice push");
 }
 
 fn a_wrong_directory_is_no_success(reader: &Reader) {
@@ -90,10 +93,10 @@ fn a_wrong_directory_is_no_success(reader: &Reader) {
     reader.output("cat site/tls/cluster-ca.crt >>$ETC/tls/admin-ca.crt");
     let expected = ["does not run from /etc/sluice", "--sudo", "another site's"];
     reader.expect("sluice push", 1, &expected);
-    reader.output(
-        "rmdir hosts/10.0.0.{1,2}/etc/sluice
-         sluice push --server https://10.0.0.3:9443 --dir /etc/sluice",
-    );
+    reader.output("rmdir hosts/10.0.0.{1,2}/etc/sluice");
+    let replace = "sluice push --server https://10.0.0.3:9443 --dir /etc/sluice";
+    reader.expect(replace, 1, &["another site's", "--force"]);
+    reader.output(&format!("{replace} --force"));
 }
 
 fn the_configuration_is_replaced_only_on_request(reader: &Reader) {

@@ -1,0 +1,139 @@
+//! `sluice push` from several copies of one site.
+
+use std::fs;
+
+use sluice_e2e::namespace::in_namespace;
+
+use super::running::Running;
+use crate::manual::blocks;
+
+const BAN: &str = "apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: {name: bans}
+spec:
+  cluster: '*'
+  rules:
+  - name: agent
+    match: {users: [agent]}
+    refuse: forbidden
+";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, rsync, openssl and OpenSSH; `make test` runs it where it has them"]
+async fn copies_of_a_site_do_not_undo_each_other() {
+    if !in_namespace() {
+        return;
+    }
+    let mut site = Running::start(3).await;
+    fs::write(site.hosts.reader.dir.join("ban.yaml"), BAN).unwrap();
+    a_stale_copy_changes_nothing(&site);
+    a_ban_of_everybody_must_be_explicit(&site);
+    a_context_does_not_redirect_the_push(&site);
+    a_checkout_without_keys_pushes_rules(&site);
+    paths_are_checked_on_the_hosts(&site);
+    site.restart().await;
+
+    site.hosts.apiserver.kill();
+    let reader = &site.hosts.reader;
+    reader.output("{ echo ---; cat ban.yaml; } >>site/rules/cluster.yaml");
+    let pushed = reader.output("sluice push");
+    assert!(!pushed.contains("probed"), "{pushed}");
+    let expected = [
+        "10.0.0.1:9443: has the files, but did not",
+        "10.0.0.2:9443: not changed",
+    ];
+    reader.expect("expire site/tls/operator.crt; sluice push", 1, &expected);
+}
+
+fn a_stale_copy_changes_nothing(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader
+        .output("mkdir second; cp -a site second; cp ban.yaml site/rules; rm site/rules/bin.yaml");
+    // A retry after a partial push is no conflict, even with a further edit.
+    reader.output(
+        "sluice push --server https://10.0.0.2:9443; echo >>site/rules/ban.yaml; sluice push",
+    );
+    let expected = [
+        "rules/ban.yaml is not as this copy",
+        "rules/bin.yaml was deleted",
+    ];
+    let refusal = site.is_refused("cd second; sluice push", &expected);
+    let fetch = refusal.split('`').find(|part| part.starts_with("rsync"));
+    reader.output(&format!(
+        "cd second; {}; mv ban.yaml site/rules; rm site/rules/bin.yaml; sluice push",
+        fetch.unwrap()
+    ));
+    reader.output("cd second; echo >>site/rules/ban.yaml; sluice push");
+    site.is_refused("sluice push", &["--force"]);
+    reader.output("sluice push --force; diff -r {.,hosts/10.0.0.3}/site/rules");
+}
+
+fn a_ban_of_everybody_must_be_explicit(site: &Running) {
+    let implicit = "sed 's/match:/# &/' ban.yaml >site/rules/ban.yaml; sluice push --force";
+    site.is_refused(implicit, &["bans/agent has `refuse` without `match`"]);
+    let reader = &site.hosts.reader;
+    reader.output("sed 's/{users.*/{}/' ban.yaml >site/rules/ban.yaml; sluice push");
+    reader.output(implicit);
+    reader.expect("sluice reload", 0, &["match: {}"]);
+    reader.output("rm site/rules/ban.yaml; sluice push");
+}
+
+fn a_context_does_not_redirect_the_push(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader.output(&blocks("cli.md").remove(0).replace("127.0.0.1", "10.0.0.1"));
+    reader.expect(
+        "cd second; sluice push --dry-run --force",
+        0,
+        &["second/site\n", "10.0.0.3:9443"],
+    );
+    reader.expect("cd hosts; sluice push", 0, &["10.0.0.3:9443: runs rules"]);
+}
+
+fn a_checkout_without_keys_pushes_rules(site: &Running) {
+    let reader = &site.hosts.reader;
+    let commit = blocks("replicas.md")
+        .into_iter()
+        .find(|block| block.contains("git add"));
+    reader.output(&format!(
+        "git init -q\n{}git checkout-index -a --prefix=ci/",
+        commit.unwrap()
+    ));
+    assert_eq!(reader.output("find ci -name '*.key' -o -name .pushed"), "");
+    reader.output("cp site/tls/operator.* ci/site/tls; cp ban.yaml ci/site/rules");
+    let before = site.digests();
+    site.is_refused("cd ci; sluice push", &["server.key"]);
+    reader.expect(
+        "cd ci; sluice push --rules-only",
+        0,
+        &["add rules/ban.yaml"],
+    );
+    reader.output("cd ci; sluice reload; rm site/rules/ban.yaml; sluice push --rules-only");
+    assert_eq!(site.digests(), before);
+}
+
+fn paths_are_checked_on_the_hosts(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader.output(
+        "cp site/sluice.yaml .; cp audit.yaml site; touch site/run hosts/10.0.0.3/site/file",
+    );
+    let push = |edit: &str| {
+        format!("sed '{edit}' sluice.yaml >site/sluice.yaml; sluice push --replace-config")
+    };
+    for (edit, expected) in [
+        ("s/audit.log/&, policyFile: audit.yaml/", "audit.policyFile"),
+        ("$a upgradeSocket: file/socket", "10.0.0.3:9443: it may not"),
+        ("s/:8443/10.0.0.20&/", "the address 10.0.0.20"),
+    ] {
+        site.is_refused(&push(edit), &[expected]);
+    }
+    // `run` is in the way only on this machine.
+    reader.output("cp audit.yaml site/rules/audit.policy");
+    let valid = "s|audit.log|&, policyFile: rules/audit.policy|; $a upgradeSocket: run/socket";
+    reader.expect(&push(valid), 0, &["must restart"]);
+    let emptied = ": >site/rules/audit.policy; sluice push --rules-only";
+    let deleted = "cp sluice.yaml site; rm site/rules/audit.policy; sluice push";
+    for script in [emptied, deleted] {
+        site.is_refused(script, &["audit.policyFile"]);
+    }
+    reader.output("cp audit.yaml site/rules/audit.policy");
+}
