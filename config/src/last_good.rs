@@ -107,7 +107,8 @@ pub fn load_last_good(path: &Path) -> Result<Loaded, LastGoodError> {
 }
 
 /// Loads the last known good rules, and validates them like a rules directory, except for
-/// [`RuleSet::check_nulls`].
+/// [`RuleSet::check_nulls`]. A cluster whose files are missing is left out, unless nothing else
+/// could be served.
 ///
 /// # Errors
 /// The saved rules are unavailable or invalid.
@@ -136,10 +137,17 @@ pub fn load_last_good_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet,
         .files
         .into_iter()
         .map(|SavedFile { path, text }| Arc::new(Source { file: path, text }));
-    let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
+    let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Saved)?;
     rules.fit(process);
     let mut errors = Vec::new();
     validate::together(process, &rules, &mut errors);
+    let missing = std::mem::take(&mut rules.missing_files);
+    for (cluster, error) in &missing {
+        rules.set_unavailable(cluster, &error.to_string());
+    }
+    if rules.clusters.is_empty() && process.api.is_none() {
+        errors.extend(missing.into_iter().map(|(_, error)| error));
+    }
     Diagnostics::into_result(errors)?;
     Ok(rules)
 }

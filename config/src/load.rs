@@ -89,6 +89,12 @@ pub struct RuleSet {
     pub warnings: Vec<Diagnostic>,
     /// The rule files, and then every file that an object names.
     pub files: Vec<PathBuf>,
+    /// The clusters of the last known good rules that cannot be served, each with the reason. They
+    /// are not in `clusters`.
+    #[doc(hidden)]
+    pub unavailable: Vec<(Sourced<UpstreamCluster>, String)>,
+    /// With [`Clusters::Saved`], each missing file and the cluster that needs it.
+    pub(crate) missing_files: Vec<(String, Diagnostic)>,
     /// The rule files as they were read.
     pub(crate) sources: Vec<Arc<Source>>,
     nulls: Vec<Diagnostic>,
@@ -103,6 +109,16 @@ impl RuleSet {
     /// Each selecting key that has no value, and was read as absent.
     pub fn check_nulls(&self) -> Result<(), Diagnostics> {
         Diagnostics::into_result(self.nulls.clone())
+    }
+
+    /// Moves a cluster from `clusters` to `unavailable`.
+    #[doc(hidden)]
+    pub fn set_unavailable(&mut self, name: &str, reason: &str) {
+        let named = self
+            .clusters
+            .extract_if(.., |cluster| *cluster.metadata.name == name);
+        self.unavailable
+            .extend(named.map(|cluster| (cluster, reason.to_owned())));
     }
 
     /// Makes KubeGateway's global schemas global, if the gateway can share rates.
@@ -284,6 +300,8 @@ pub(crate) enum Clusters {
     /// The files that objects name may exist only on the gateway's host.
     HereWithoutFiles,
     MaybeElsewhere,
+    /// Here, in rules that were valid once. A cluster may have lost its files since.
+    Saved,
 }
 
 pub(crate) fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
@@ -341,6 +359,18 @@ pub(crate) fn rules_of(
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
     let needs_files = clusters != Clusters::HereWithoutFiles;
+    let mut collect = |mut paths: Paths<'_>, cluster: &str, errors: &mut Vec<Diagnostic>| {
+        named.append(&mut paths.seen);
+        if clusters == Clusters::Saved && cluster != "*" {
+            let missing = paths
+                .errors
+                .into_iter()
+                .map(|error| (cluster.to_owned(), error));
+            rules.missing_files.extend(missing);
+        } else {
+            errors.append(&mut paths.errors);
+        }
+    };
     for source in &sources {
         for object in decode_file(source, &mut errors, &mut rules.nulls) {
             match object {
@@ -349,8 +379,7 @@ pub(crate) fn rules_of(
                     cluster.each_path(&mut |key, path, must| {
                         paths.resolve(key, path, must && needs_files)
                     });
-                    errors.append(&mut paths.errors);
-                    named.append(&mut paths.seen);
+                    collect(paths, &cluster.metadata.name, &mut errors);
                     rules.clusters.push(Sourced::new(*cluster, source));
                 }
                 Object::Rates(rates) => rules.rates.push(Sourced::new(*rates, source)),
@@ -361,8 +390,7 @@ pub(crate) fn rules_of(
                     if let Some(key) = &mut bin.spec.secrets_key_file {
                         paths.resolve("secretsKeyFile", key, needs_files);
                     }
-                    errors.append(&mut paths.errors);
-                    named.append(&mut paths.seen);
+                    collect(paths, &bin.spec.cluster, &mut errors);
                     rules.bins.push(Sourced::new(*bin, source));
                 }
                 Object::Guards(guards) => rules.guards.push(Sourced::new(*guards, source)),
@@ -385,6 +413,14 @@ pub(crate) fn rules_of(
     rules.files = files;
     rules.files.append(&mut named);
     rules.sources = sources;
+    validated(rules, errors, clusters)
+}
+
+fn validated(
+    mut rules: RuleSet,
+    mut errors: Vec<Diagnostic>,
+    clusters: Clusters,
+) -> Result<RuleSet, Diagnostics> {
     rules.warnings = validate::warnings(&rules);
     // If a file failed to decode, references to its objects would be reported as unknown too.
     let is_whole =

@@ -5,6 +5,7 @@
 //! builds a new snapshot and swaps the pointer; requests in flight finish with the old one.
 
 mod certificate;
+mod destination;
 mod rules;
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,6 +21,7 @@ use sluice_policy::rules::FlowTable;
 use sluice_proxy::upstream::Cluster;
 
 pub(crate) use certificate::Certificate;
+pub(crate) use destination::{Destination, UnavailableCluster};
 pub(crate) use rules::ActiveRules;
 
 /// What serves a cluster's requests.
@@ -49,11 +51,11 @@ pub struct RoutingSnapshot {
     /// Increases with each applied reload.
     pub generation: u64,
     rules: ActiveRules,
-    routes: Vec<Arc<Route>>,
-    by_host: HashMap<Box<str>, Arc<Route>, foldhash::quality::RandomState>,
+    destinations: Vec<Destination>,
+    by_host: HashMap<Box<str>, Destination, foldhash::quality::RandomState>,
     /// Whether any host is a wildcard.
     has_patterns: bool,
-    default: Option<Arc<Route>>,
+    default: Option<Destination>,
     certificates: Vec<Certificate>,
     /// The cache of each upstream cluster, by name.
     caches: BTreeMap<String, Arc<Cache>>,
@@ -84,17 +86,29 @@ impl RoutingSnapshot {
             ..RoutingSnapshot::default()
         };
         for (route, hosts, is_default) in routes {
-            let route = Arc::new(route);
-            for host in hosts {
-                snapshot.has_patterns |= host.starts_with("*.");
-                snapshot.by_host.insert(host.into(), Arc::clone(&route));
-            }
-            if is_default {
-                snapshot.default = Some(Arc::clone(&route));
-            }
-            snapshot.routes.push(route);
+            snapshot.add(Destination::Served(Arc::new(route)), &hosts, is_default);
         }
         snapshot
+    }
+
+    fn add(&mut self, destination: Destination, hosts: &[String], is_default: bool) {
+        for host in hosts {
+            self.has_patterns |= host.starts_with("*.");
+            self.by_host
+                .insert(host.as_str().into(), destination.clone());
+        }
+        if is_default {
+            self.default = Some(destination.clone());
+        }
+        self.destinations.push(destination);
+    }
+
+    pub(crate) fn with_unavailable(mut self, clusters: Vec<UnavailableCluster>) -> Self {
+        for cluster in clusters.into_iter().map(Arc::new) {
+            let destination = Destination::Unavailable(Arc::clone(&cluster));
+            self.add(destination, &cluster.hosts, cluster.is_default);
+        }
+        self
     }
 
     pub(crate) fn with_certificates(mut self, certificates: Vec<Certificate>) -> Self {
@@ -138,7 +152,7 @@ impl RoutingSnapshot {
     }
 
     pub(crate) fn overloads(&self) -> impl Iterator<Item = (&Cluster, &Overload)> {
-        self.routes.iter().filter_map(|route| match &route.target {
+        self.routes().filter_map(|route| match &route.target {
             Target::Upstream(cluster) => Some((&**cluster, &**self.overload(&route.name)?)),
             Target::Api(_) => None,
         })
@@ -171,16 +185,28 @@ impl RoutingSnapshot {
     ///
     /// # Errors
     /// [`Misrouted::Mismatch`] when the two name different clusters: a connection that was
-    /// authenticated for one must not reach another.
+    /// authenticated for one must not reach another. [`Misrouted::Unknown`] also for a cluster
+    /// whose files are unusable.
     pub fn route(
         &self,
         server_name: Option<&str>,
         host: Option<&str>,
     ) -> Result<&Arc<Route>, Misrouted> {
+        self.destination(server_name, host)?
+            .route()
+            .ok_or(Misrouted::Unknown)
+    }
+
+    /// As [`RoutingSnapshot::route`], but also finds an unavailable cluster.
+    pub(crate) fn destination(
+        &self,
+        server_name: Option<&str>,
+        host: Option<&str>,
+    ) -> Result<&Destination, Misrouted> {
         let by_name = server_name.and_then(|name| self.find(name));
         let by_host = host.and_then(|host| self.find(without_port(host)));
         match (by_name, by_host) {
-            (Some(a), Some(b)) if !Arc::ptr_eq(a, b) => Err(Misrouted::Mismatch),
+            (Some(a), Some(b)) if a.name() != b.name() => Err(Misrouted::Mismatch),
             (Some(route), _) | (None, Some(route)) => Ok(route),
             (None, None) => self.default.as_ref().ok_or(Misrouted::Unknown),
         }
@@ -188,11 +214,16 @@ impl RoutingSnapshot {
 
     /// Every route once, in the order in which they were given.
     pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.routes.iter()
+        self.destinations().filter_map(Destination::route)
+    }
+
+    /// Every cluster, whether it is served or not.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = &Destination> {
+        self.destinations.iter()
     }
 
     /// Finds the exact host, or else a wildcard that matches its first label.
-    fn find(&self, host: &str) -> Option<&Arc<Route>> {
+    fn find(&self, host: &str) -> Option<&Destination> {
         if self.by_host.is_empty() {
             return None;
         }

@@ -57,6 +57,12 @@ pub trait Control: Send + Sync {
         None
     }
 
+    /// The clusters whose files are unusable, each with the reason.
+    #[doc(hidden)]
+    fn unavailable_clusters(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
     /// Begins to drain, and returns at once.
     fn drain(&self);
 

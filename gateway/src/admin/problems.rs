@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use axum::extract::State;
 use axum::routing::get;
 use axum::{Extension, Router};
 use schemars::JsonSchema;
@@ -62,10 +63,12 @@ impl Problems {
 /// `find` may block. It is told whether the caller may see the names of objects.
 pub(crate) fn routes(find: Arc<dyn Fn(bool) -> Problems + Send + Sync>) -> Router<AdminHandles> {
     let disk = Arc::new(sluice_core::runtime::disk::DiskThread::default());
-    let handler = async move |Extension(caller): Extension<Caller>| {
-        let check = move || disk.run(move || Ok(find(caller.is_operator)));
+    let handler = async move |State(handles): State<AdminHandles>,
+                              Extension(caller): Extension<Caller>| {
+        let is_operator = caller.is_operator;
+        let check = move || disk.run(move || Ok(find(is_operator)));
         let found = async { tokio::task::spawn_blocking(check).await? }.await;
-        json(&found.unwrap_or_else(|error| {
+        let mut problems = found.unwrap_or_else(|error| {
             let mut problems = Problems::default();
             problems.add(
                 SectionName::Host,
@@ -73,7 +76,18 @@ pub(crate) fn routes(find: Arc<dyn Fn(bool) -> Problems + Send + Sync>) -> Route
                 "check the disk of stateDir",
             );
             problems
-        }))
+        });
+        for (cluster, reason) in handles.control.unavailable_clusters() {
+            let why = if is_operator {
+                &reason
+            } else {
+                "one of its files is unusable"
+            };
+            let text = format!("{cluster} is not served, so its requests get 503: {why}");
+            let fix = "put that file back, or remove the cluster from the rules";
+            problems.add(SectionName::Apiservers, text, fix);
+        }
+        json(&problems)
     };
     Router::new().route("/admin/v1/problems", get(handler))
 }

@@ -21,7 +21,7 @@ use super::breakers::Breakers;
 use super::gauges;
 use crate::admin::{Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe};
 use crate::control::{ControlHandle, Reloaded};
-use crate::snapshot::RoutingSnapshot;
+use crate::snapshot::{Destination, RoutingSnapshot};
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
@@ -336,8 +336,22 @@ impl crate::admin::Control for ProcessControl {
     fn clusters(&self) -> Vec<String> {
         self.snapshot
             .load()
-            .routes()
-            .map(|route| route.name.to_string())
+            .destinations()
+            .map(|cluster| cluster.name().to_string())
+            .collect()
+    }
+
+    fn unavailable_clusters(&self) -> Vec<(String, String)> {
+        let describe = |destination: &Destination| match destination {
+            Destination::Unavailable(cluster) => {
+                Some((cluster.name.to_string(), cluster.reason.clone()))
+            }
+            Destination::Served(_) => None,
+        };
+        self.snapshot
+            .load()
+            .destinations()
+            .filter_map(describe)
             .collect()
     }
 }

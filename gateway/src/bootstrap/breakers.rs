@@ -158,12 +158,17 @@ struct ActiveTargets(Snapshot);
 
 impl Targets for ActiveTargets {
     fn has_cluster(&self, name: &str) -> bool {
-        self.0.load().routes().any(|it| &*it.name == name)
+        self.0
+            .load()
+            .destinations()
+            .any(|cluster| &**cluster.name() == name)
     }
 
     fn rules(&self) -> BTreeSet<Arc<str>> {
         let snapshot = self.0.load();
-        let flows = snapshot.routes().flat_map(|it| it.flows.flows());
+        let flows = snapshot
+            .destinations()
+            .flat_map(|cluster| cluster.flows().flows());
         flows.map(|it| it.counts.rule).collect()
     }
 

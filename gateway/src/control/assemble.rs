@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use sluice_bin::Bin;
 use sluice_cache::{Cache, Metastore};
-use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
+use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet, UpstreamCluster};
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::Pem;
 use sluice_guard::ClusterGuards;
@@ -30,7 +30,7 @@ use super::lower::{
     lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
-use crate::snapshot::{Route, RoutingSnapshot, Target};
+use crate::snapshot::{Route, RoutingSnapshot, Target, UnavailableCluster};
 
 /// Why a configuration could not be applied. The active configuration is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -165,6 +165,7 @@ impl Assembler {
             prepared.push(self.prepare(plan, Arc::new(flows))?);
         }
         let api = self.prepare_api(config, &flows, &extras)?;
+        let unavailable = self.prepare_unavailable(rules, &flows, &extras)?;
         let tls_spec = listen_spec(config, rules)?;
 
         // From here on, running components change. Each step was checked above, so it can fail only
@@ -218,6 +219,7 @@ impl Assembler {
         let snapshot = snapshot.with_certificates(super::certificates::list(config, rules));
         let snapshot = snapshot.with_overloads(self.overloads.clone());
         let snapshot = snapshot.with_bins(self.bins.clone());
+        let snapshot = snapshot.with_unavailable(unavailable);
         Ok(snapshot.with_guards(guards.collect()))
     }
 
@@ -307,6 +309,25 @@ impl Assembler {
             authn,
             flows,
         })
+    }
+
+    fn prepare_unavailable(
+        &self,
+        rules: &RuleSet,
+        flows: &sluice_policy::rules::FlowSpec,
+        extras: &sluice_policy::rules::Extras,
+    ) -> Result<Vec<UnavailableCluster>, AssembleError> {
+        let clusters = rules.unavailable.iter().map(|(cluster, reason)| {
+            let plan = lower_cluster(cluster, None);
+            Ok(UnavailableCluster {
+                flows: FlowTable::compile_with(flows, extras, &plan.name, &self.live)?,
+                name: plan.name.into(),
+                hosts: plan.hosts,
+                is_default: plan.is_default,
+                reason: reason.clone(),
+            })
+        });
+        clusters.collect()
     }
 
     /// The embedded API server's route, its hosts, whether it is the default, and its
@@ -449,6 +470,21 @@ pub fn unusable(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
+/// Checks the certificates, keys and tokens of one cluster. Blocking.
+pub(super) fn check_files(
+    config: &GatewayConfig,
+    rules: &RuleSet,
+    cluster: &UpstreamCluster,
+) -> Result<(), AssembleError> {
+    let plan = lower_cluster(cluster, zone(config));
+    Cluster::check(plan.upstream.clone()).map_err(|source| cluster_error(&plan, source))?;
+    serving_identity(&plan)?;
+    lower_bin(rules, &plan.name)?;
+    authenticator::build(&plan.authn, None)
+        .map_err(|source| authenticator_error(&plan.name, source))?;
+    Ok(())
+}
+
 /// The zone that this gateway runs in.
 fn zone(config: &GatewayConfig) -> Option<&str> {
     config.zone.as_ref().map(|zone| zone.as_str())
@@ -488,6 +524,11 @@ pub(super) fn listen_spec(
     for cluster in &rules.clusters {
         spec.identities
             .extend(serving_identity(&lower_cluster(cluster, None))?);
+    }
+    // Without their certificate, clients would fail to connect, and never see the 503.
+    for (cluster, _) in &rules.unavailable {
+        let identity = serving_identity(&lower_cluster(cluster, None));
+        spec.identities.extend(identity.ok().flatten());
     }
     // The cluster is known only once a request arrives, so its authenticator verifies the
     // certificate.

@@ -7,16 +7,36 @@
 use std::fs;
 use std::sync::LazyLock;
 
-use sluice_config::{GatewayConfig, RuleSet, Sourced};
+use sluice_config::{GatewayConfig, LastGoodError, RuleSet, Sourced};
 use sluice_core::runtime::disk::DiskThread;
+
+use super::assemble::check_files;
 
 /// For what reloads read and write in `stateDir`.
 pub(super) static DISK: LazyLock<DiskThread> = LazyLock::new(DiskThread::default);
 
+/// The saved rules, without the clusters whose files are missing or damaged. Blocking.
+pub(super) fn load(config: &Sourced<GatewayConfig>) -> Result<RuleSet, LastGoodError> {
+    let mut rules = sluice_config::load_last_good_rules(config)?;
+    let damaged = Vec::from_iter(rules.clusters.iter().filter_map(|cluster| {
+        let error = check_files(config, &rules, cluster).err()?;
+        Some((cluster.metadata.name.value.clone(), error.to_string()))
+    }));
+    // With nothing left to serve, the start must fail.
+    if damaged.len() < rules.clusters.len() || config.api.is_some() {
+        for (name, reason) in damaged {
+            rules.set_unavailable(&name, &reason);
+        }
+    }
+    Ok(rules)
+}
+
 /// Whether the saved rules could serve, and have no selecting key without a value. Blocking.
 pub(super) fn is_usable_without_nulls(config: &Sourced<GatewayConfig>) -> bool {
     sluice_config::load_last_good_rules(config).is_ok_and(|rules| {
-        rules.check_nulls().is_ok() && super::unusable(config, &rules).is_empty()
+        rules.check_nulls().is_ok()
+            && rules.unavailable.is_empty()
+            && super::unusable(config, &rules).is_empty()
     })
 }
 

@@ -177,7 +177,7 @@ impl Control {
             Ok(control) => return Ok(control),
             Err(error) => error,
         };
-        let last_good_rules = match sluice_config::load_last_good_rules(&config) {
+        let last_good_rules = match last_good::load(&config) {
             Ok(last_good_rules) => last_good_rules,
             Err(LastGoodError::NotKept) => return Err(error),
             Err(fallback_error) => {
@@ -499,6 +499,10 @@ fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
     let messages = messages.chain(unguarded_api(config, rules));
     for message in messages.chain(volatile_latches(config, rules)) {
         tracing::warn!("{message}");
+    }
+    for (cluster, reason) in &rules.unavailable {
+        let cluster = cluster.metadata.name.as_str();
+        tracing::error!(cluster, "the cluster is not served: {reason}");
     }
     for warning in &rules.warnings {
         tracing::warn!("{warning}; {}", warning.help.as_deref().unwrap_or_default());

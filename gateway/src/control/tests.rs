@@ -656,3 +656,49 @@ async fn rules_that_started_with_a_null_selector_get_new_tokens_but_no_edits() {
     assert_eq!(control.reload(), Reloaded::Applied(3));
     assert!(control.state().is_good());
 }
+
+#[tokio::test]
+async fn a_lost_or_damaged_file_stops_only_its_cluster_until_it_is_back() {
+    let rules = format!(
+        "{}  default: true\n---\n{}",
+        cluster("prod"),
+        with_credentials("staging")
+    );
+    for is_lost in [true, false] {
+        let dir = with_last_good_rules(&rules);
+        let token = dir.path().join("token");
+        let mut control = if is_lost {
+            fs::remove_file(&token).unwrap();
+            start_with_last_good(&dir).unwrap()
+        } else {
+            fs::write(&token, "").unwrap();
+            open(&dir, NO_POLLING)
+        };
+        let published = control.snapshot();
+        let served = |name, host| Some(published.load().route(name, host).ok()?.name.to_string());
+        let (prod, staging) = (Some("prod.example.com"), Some("staging.example.com"));
+        assert_eq!(served(None, None).unwrap(), "prod");
+        for (name, host) in [
+            (staging, None),
+            (None, staging),
+            (prod, staging),
+            (staging, prod),
+        ] {
+            assert_eq!(served(name, host), None);
+        }
+        assert!(matches!(control.reload(), Reloaded::Refused(_)));
+        fs::write(&token, "t").unwrap();
+        assert_eq!(control.reload(), Reloaded::Applied(2));
+        assert_eq!(served(staging, None).unwrap(), "staging");
+    }
+}
+
+#[tokio::test]
+async fn a_start_fails_if_no_cluster_has_its_files() {
+    let dir = with_last_good_rules(&with_credentials("a"));
+    fs::write(dir.path().join("rules/a.yaml"), "{").unwrap();
+    fs::write(dir.path().join("token"), "").unwrap();
+    assert!(start_with_last_good(&dir).is_err());
+    fs::remove_file(dir.path().join("token")).unwrap();
+    assert!(start_with_last_good(&dir).is_err());
+}

@@ -31,10 +31,14 @@ impl RequestStage for Route {
         let host = request.uri().authority().map(Authority::as_str);
         let host = host.or_else(|| request.headers().get(HOST)?.to_str().ok());
         let snapshot = self.snapshot.load();
-        let route = snapshot
-            .route(exchange.connection.server_name.as_deref(), host)
+        let destination = snapshot
+            .destination(exchange.connection.server_name.as_deref(), host)
             .map_err(|misrouted| misdirected(misrouted, host.unwrap_or_default()))?;
-        exchange.trace.set_cluster(&route.name);
+        exchange.trace.set_cluster(destination.name());
+        let route = destination.route().ok_or_else(|| {
+            let message = "the gateway cannot use this cluster's certificates or keys; `sluice status` names the file";
+            Refusal::unavailable(Stage::Route, message)
+        })?;
         if matches!(route.target, Target::Upstream(_)) {
             // Before authentication, whose TokenReview would loop as well.
             via::refuse_loop(request.headers())?;
