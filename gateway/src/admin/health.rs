@@ -27,7 +27,8 @@ pub enum Probe {
     LiveAndReady,
 }
 
-type CheckFn = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+/// Its argument is the cluster that the request names.
+type CheckFn = Box<dyn Fn(Option<&str>) -> Result<(), String> + Send + Sync>;
 
 struct Check {
     name: &'static str,
@@ -43,7 +44,7 @@ pub struct HealthChecks(RwLock<Vec<Check>>);
 
 impl HealthChecks {
     /// The optional check that only `/readyz?strict` lists, and requires.
-    pub(crate) const STRICT: &str = "apiserver";
+    const STRICT: &str = "apiserver";
 
     /// Without checks: alive and ready.
     #[must_use]
@@ -58,12 +59,11 @@ impl HealthChecks {
         probe: Probe,
         run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        let run = Box::new(run);
         self.0.write().push(Check {
             name,
             probe,
             is_required: true,
-            run,
+            run: Box::new(move |_| run()),
         });
     }
 
@@ -77,6 +77,19 @@ impl HealthChecks {
             name,
             probe: Probe::Ready,
             is_required: false,
+            run: Box::new(move |_| run()),
+        });
+    }
+
+    /// Adds the check of `/readyz?strict`, which gets the value of `&cluster=`.
+    pub(crate) fn register_strict(
+        &self,
+        run: impl Fn(Option<&str>) -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        self.0.write().push(Check {
+            name: Self::STRICT,
+            probe: Probe::Ready,
+            is_required: false,
             run: Box::new(run),
         });
     }
@@ -85,7 +98,7 @@ impl HealthChecks {
     #[must_use]
     pub fn failures(&self) -> Vec<(&'static str, String)> {
         let checks = self.0.read();
-        let fail = |it: &Check| (it.run)().err().map(|reason| (it.name, reason));
+        let fail = |it: &Check| (it.run)(None).err().map(|reason| (it.name, reason));
         let required = checks.iter().filter(|check| check.is_required);
         required.filter_map(fail).collect()
     }
@@ -138,7 +151,13 @@ pub(super) async fn one_check(
     caller: Option<Extension<Caller>>,
 ) -> Response {
     let health_path = HealthPath::of(&uri);
-    one(&handles.health, health_path, &check, caller.is_some())
+    one(
+        &handles.health,
+        health_path,
+        &check,
+        uri.query(),
+        caller.is_some(),
+    )
 }
 
 /// The response of a process whose metastore replica has not started yet. `None` unless `uri` is
@@ -148,7 +167,7 @@ pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
     let health = HealthChecks::new();
     match (segments.next()?, segments.next()) {
         ("livez", None) => Some(all(&health, HealthPath::Live, uri.query(), false)),
-        ("livez", Some(name)) => Some(one(&health, HealthPath::Live, name, false)),
+        ("livez", Some(name)) => Some(one(&health, HealthPath::Live, name, None, false)),
         // Nothing is served yet, so neither an exclusion nor a single check can pass.
         ("readyz", _) => {
             let reason = "the replica is waiting for its engine, or loading from it";
@@ -157,6 +176,12 @@ pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
         }
         _ => None,
     }
+}
+
+fn named_cluster(query: Option<&str>) -> Option<&str> {
+    query?
+        .split('&')
+        .find_map(|pair| pair.strip_prefix("cluster="))
 }
 
 fn all(
@@ -168,16 +193,18 @@ fn all(
     let pairs = || query.unwrap_or_default().split('&');
     let has = |flag| pairs().any(|pair| pair.split('=').next() == Some(flag));
     let is_excluded = |name| pairs().any(|pair| pair.strip_prefix("exclude=") == Some(name));
+    let cluster = named_cluster(query);
+    let wants_strict = has("strict") || cluster.is_some();
     let mut lines = String::from("[+]ping ok\n");
     let mut is_ok = true;
     for check in health.0.read().iter() {
         let is_strict = check.name == HealthChecks::STRICT;
-        if !health_path.includes(check.probe) || (is_strict && !has("strict")) {
+        if !health_path.includes(check.probe) || (is_strict && !wants_strict) {
             continue;
         }
         let name = check.name;
         // Writing into a String cannot fail.
-        let _ = match (check.run)() {
+        let _ = match (check.run)(cluster) {
             _ if is_excluded(name) => writeln!(lines, "[+]{name} excluded: ok"),
             Ok(()) => writeln!(lines, "[+]{name} ok"),
             Err(reason) => {
@@ -204,6 +231,7 @@ fn one(
     health: &HealthChecks,
     health_path: HealthPath,
     name: &str,
+    query: Option<&str>,
     shows_reasons: bool,
 ) -> Response {
     if name == "ping" {
@@ -213,7 +241,7 @@ fn one(
     let found = checks
         .iter()
         .find(|it| it.name == name && health_path.includes(it.probe));
-    match found.map(|check| (check.run)()) {
+    match found.map(|check| (check.run)(named_cluster(query))) {
         None => text(StatusCode::NOT_FOUND, format!("no check named {name}\n")),
         Some(Ok(())) => text(StatusCode::OK, "ok".to_owned()),
         Some(Err(reason)) => {

@@ -26,7 +26,11 @@ paths:
     get:
       summary: Readiness
       security: []
-      parameters: [*verbose, *exclude, { name: strict, in: query, schema: { type: string }, description: Also require a ready apiserver. }]
+      parameters:
+      - *verbose
+      - *exclude
+      - { name: strict, in: query, schema: { type: string }, description: "Also require a ready apiserver of the default cluster, or without one, of each." }
+      - { name: cluster, in: query, schema: { type: string }, description: Require one of this cluster instead. }
       responses: *healthy
   /readyz/{check}:
     get: { summary: One readiness check, security: [], parameters: *check, responses: *healthy }

@@ -21,7 +21,7 @@ use super::breakers::Breakers;
 use super::gauges;
 use crate::admin::{Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe};
 use crate::control::{ControlHandle, Reloaded};
-use crate::snapshot::{Destination, RoutingSnapshot};
+use crate::snapshot::{Destination, RoutingSnapshot, Target};
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
@@ -128,7 +128,7 @@ fn health(sources: &Sources<'_>) -> HealthChecks {
         }
     });
     let routes = Arc::clone(&sources.snapshot);
-    checks.register_optional(HealthChecks::STRICT, move || check_apiservers(&routes));
+    checks.register_strict(move |cluster| check_apiservers(&routes.load(), cluster));
     let access = crate::live::readiness(Arc::clone(&sources.snapshot));
     let snapshot = Arc::clone(&sources.snapshot);
     let is_cut_off = Arc::clone(&sources.is_cut_off);
@@ -153,12 +153,22 @@ fn health(sources: &Sources<'_>) -> HealthChecks {
     checks
 }
 
-/// Fails unless each cluster has a ready apiserver. Another replica may reach one.
-fn check_apiservers(snapshot: &Snapshot) -> Result<(), String> {
-    let clusters = gauges::clusters(&snapshot.load());
-    match clusters.iter().find(|cluster| !cluster.is_ready()) {
-        Some(cluster) => Err(ClustersNotReady::Down(cluster.name()).to_string()),
-        None => Ok(()),
+/// Fails unless a cluster has a ready apiserver, since another replica may reach one. That is the
+/// named cluster, else the default one, else each.
+fn check_apiservers(snapshot: &RoutingSnapshot, named: Option<&str>) -> Result<(), String> {
+    let check = |destination: &Destination| match destination.route().map(|route| &route.target) {
+        Some(Target::Api(_)) => Ok(()),
+        Some(Target::Upstream(cluster)) if cluster.is_ready() => Ok(()),
+        _ => Err(ClustersNotReady::Down(destination.name().to_string()).to_string()),
+    };
+    let mut clusters = snapshot.destinations();
+    match (named, snapshot.destination(None, None)) {
+        (Some(name), _) => {
+            let found = clusters.find(|cluster| &**cluster.name() == name);
+            check(found.ok_or_else(|| format!("there is no cluster {name:?}"))?)
+        }
+        (None, Ok(default)) => check(default),
+        (None, Err(_)) => clusters.try_for_each(check),
     }
 }
 
