@@ -100,5 +100,5 @@ pub use shared_guard_state::SharedGuardState;
 pub use texts::RuleTexts;
 #[doc(hidden)]
 pub use total_bans::{TotalBan, total_bans};
-pub use units::{ByteSize, Count, TimeSpan};
+pub use units::{ByteSize, Count, TimeSpan, parse_duration};
 pub use validate::{LOCAL_CLUSTER, unmatchable_term};

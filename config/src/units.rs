@@ -5,11 +5,12 @@ use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
 use serde::de::{Deserializer, Error, Visitor};
 
 use crate::value::{Parse, ValueError};
 
-/// A length of time, written as `200ms`, `1s`, `2m`, `1h` or a sum such as `1m30s`.
+/// A length of time, written as `200ms`, `1s`, `2m`, `1h`, `3d` or a sum such as `1m30s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeSpan(Duration);
 
@@ -29,32 +30,39 @@ impl TimeSpan {
 
 impl Parse for TimeSpan {
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let error = || ValueError::Duration(text.to_owned());
-        let mut total = Duration::ZERO;
-        let mut rest = text;
-        while !rest.is_empty() {
-            let (number, unit, after) = split_quantity(rest).ok_or_else(error)?;
-            let millis = match unit {
-                "ms" => Some(number),
-                "s" => number.checked_mul(1000),
-                "m" => number.checked_mul(60_000),
-                "h" => number.checked_mul(3_600_000),
-                _ => None,
-            };
-            total = millis
-                .and_then(|millis| total.checked_add(Duration::from_millis(millis)))
-                .ok_or_else(error)?;
-            rest = after;
-        }
-        if text.is_empty() {
-            return Err(error());
-        }
+        let total = parse_duration(text).ok_or_else(|| ValueError::Duration(text.to_owned()))?;
         // The `moka` caches panic on a lifetime of a thousand years.
         if total > Duration::from_hours(87_600) {
             return Err(ValueError::DurationTooLong(text.to_owned()));
         }
-        Ok(TimeSpan(total))
+        // Some settings are used in whole milliseconds, and must not become zero there.
+        let nanos = total.subsec_nanos().next_multiple_of(1_000_000);
+        Ok(TimeSpan(Duration::new(total.as_secs(), nanos)))
     }
+}
+
+/// Reads a duration of a file, a flag or the admin API, such as `1h30m`, `1.5h`, `2d` or `PT5M`.
+#[doc(hidden)]
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    let parse = |text: &str| {
+        let span: Span = text.parse().ok()?;
+        let signed = span.to_duration(SpanRelativeTo::days_are_24_hours());
+        Duration::try_from(signed.ok()?).ok()
+    };
+    // jiff wants each unit once and the largest first, but `30s1m` is valid too.
+    let sum_of_terms = || {
+        let (mut total, mut rest) = (Duration::ZERO, text);
+        loop {
+            let (number, unit, after) = split_quantity(rest)?;
+            total = total.checked_add(parse(&format!("{number}{unit}"))?)?;
+            if after.is_empty() {
+                return Some(total);
+            }
+            rest = after;
+        }
+    };
+    parse(text).or_else(sum_of_terms)
 }
 
 impl fmt::Display for TimeSpan {
@@ -241,6 +249,13 @@ mod tests {
             ("1h", 3_600_000),
             ("1m30s", 90_000),
             ("0s", 0),
+            ("30s1m1m", 150_000),
+            ("1.5s", 1500),
+            ("1m 30s", 90_000),
+            ("PT2M", 120_000),
+            ("2d", 172_800_000),
+            ("1w", 604_800_000),
+            ("1us", 1),
         ] {
             let span: TimeSpan = text.parse().unwrap();
             assert_eq!(span.get(), Duration::from_millis(millis), "{text}");
@@ -249,11 +264,11 @@ mod tests {
             "",
             "1",
             "s",
-            "1d",
+            "1mo",
             "-1s",
-            "1.5s",
-            "1 s",
-            "1s ",
+            "1h30",
+            "1h-1m",
+            "1h ago",
             "99999999999999999999s",
             "18446744073709551615h",
         ] {

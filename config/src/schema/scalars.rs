@@ -26,7 +26,7 @@ macro_rules! scalars {
 }
 
 scalars! {
-    TimeSpan => { "type": "string", "pattern": "^([0-9]+(ms|s|m|h))+$" }
+    TimeSpan => { "type": "string", "pattern": "^([0-9]+(\\.[0-9]+)?(ms|s|m|h|d|w))+$" }
     ByteSize => {
         "type": ["string", "number"],
         "pattern": "^[0-9.]+([eE]\\+?[0-9]+|(k|[KMGTPE]i?)?B?)$",

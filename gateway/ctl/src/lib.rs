@@ -40,3 +40,7 @@ use connection::ConnectionArgs;
 
 pub use admin_client::{AdminClient, AdminClientError, AdminConnection};
 pub use output::OutputFormat;
+
+// The admin API reads the durations that commands pass on to it.
+#[doc(hidden)]
+pub use sluice_config::parse_duration;

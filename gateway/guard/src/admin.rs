@@ -94,9 +94,19 @@ pub struct OverrideBody {
     local: bool,
     #[serde(skip)]
     key: Option<String>,
+    #[serde(skip)]
+    parsed_ttl: Option<Duration>,
 }
 
 impl OverrideBody {
+    /// Reads `ttl` with the parser of the admin API's other durations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parse_ttl(self, parse: fn(&str) -> Option<Duration>) -> Self {
+        let parsed_ttl = self.ttl.as_deref().and_then(parse);
+        OverrideBody { parsed_ttl, ..self }
+    }
+
     /// Takes the request's `Idempotency-Key`.
     ///
     /// # Errors
@@ -232,7 +242,7 @@ fn validate(
     operator: &str,
 ) -> Result<(Override, Duration), Refusal> {
     let parsed = ttl.parse::<jiff::SignedDuration>().ok();
-    let Some(ttl) = parsed.and_then(|it| Duration::try_from(it).ok()) else {
+    let Some(ttl) = body.parsed_ttl.or_else(|| parsed?.try_into().ok()) else {
         let message = format!("ttl: {ttl:?} is not a duration; write 90s, 10m or 1h30m");
         return Err(Refusal::bad_request(Stage::Admin, message));
     };

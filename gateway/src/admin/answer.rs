@@ -73,10 +73,9 @@ pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> 
     serde_json::from_slice(&bytes).map_err(|fault| bad_request(format!("request body: {fault}")))
 }
 
-/// Reads a duration such as `90s`, `10m` or `1h30m`.
+/// Reads a duration such as `90s`, `1h30m` or `2d`.
 pub(super) fn duration(field: &str, text: &str) -> Result<Duration, Refusal> {
-    let parsed = text.parse::<jiff::SignedDuration>().ok();
-    let parsed = parsed.and_then(|it| Duration::try_from(it).ok());
+    let parsed = sluice_ctl::parse_duration(text);
     parsed.filter(|it| *it <= DURATION_MAX).ok_or_else(|| {
         bad_request(format!(
             "{field}: \"{text}\" is not a duration of at most a year; write 90s, 10m or 1h30m"

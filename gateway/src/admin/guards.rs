@@ -49,6 +49,7 @@ async fn grant(
 ) -> Response {
     let change = async {
         let body = OverrideBody::with_key(read(body).await?, &headers)?;
+        let body = body.parse_ttl(sluice_ctl::parse_duration);
         let resources = std::slice::from_ref(&body.resource);
         if let Some(problem) = handles.control.unmatchable_term(&[], resources) {
             return Err(bad_request(problem));

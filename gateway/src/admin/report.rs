@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use axum::routing::get;
-use jiff::{Span, SpanRelativeTo};
 use sluice_core::status::{Refusal, Stage};
 use sluice_observe::report::{KEPT_DAYS, Report};
 
@@ -55,9 +54,7 @@ pub(crate) struct InvalidPeriod(String);
 
 /// Reads a period such as `24h` or `7d`.
 pub(crate) fn parse_period(text: &str) -> Result<Duration, InvalidPeriod> {
-    let span = text.parse::<Span>();
-    let period = span.and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
-    let period = period.ok().and_then(|it| Duration::try_from(it).ok());
+    let period = sluice_ctl::parse_duration(text);
     let is_kept = |it: &Duration| !it.is_zero() && it.as_secs() <= KEPT_DAYS * DAY.as_secs();
     period
         .filter(is_kept)
