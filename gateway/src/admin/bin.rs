@@ -139,11 +139,12 @@ async fn purge(
     };
     let mut change = caller.change("bin.purge", &format!("batch/{id}"), &reason);
     change.outcome = outcome;
-    handles.audit.record(&change);
-    match change.outcome {
+    let response = match &change.outcome {
         Ok(()) => done(StatusCode::OK, &format!("batch {id} is purged")),
-        Err(message) => refusal(internal_error(message), &headers),
-    }
+        Err(message) => refusal(internal_error(message.clone()), &headers),
+    };
+    handles.audit.record_with_code(&change, response.status());
+    response
 }
 
 fn no_batch(id: &str) -> Refusal {

@@ -19,7 +19,7 @@ use sluice_policy::breakers::{
 use sluice_ratelimit::{Percent, Ramp};
 
 use super::access::Caller;
-use super::answer::{bad_request, duration, items, json, read, refusal, refuse};
+use super::answer::{bad_request, code_of, duration, items, json, read, refusal, refuse};
 use super::handles::AdminChange;
 use super::hints::Hint;
 use super::{AdminHandles, hints};
@@ -355,8 +355,11 @@ impl Context {
     ) -> Result<Response, Refusal> {
         let message = format!("{} {} {}", change.action, change.target, change.how);
         change.outcome = changed.as_ref().copied().map_err(ToString::to_string);
-        self.handles.audit.record(&change);
-        changed.map_err(|it| answer_fault(&it))?;
+        let changed = changed.map_err(|error| answer_fault(&error));
+        self.handles
+            .audit
+            .record_with_code(&change, code_of(&changed));
+        changed?;
         let kept = match self.is_kept {
             true => self.manual.keep().await,
             false => PersistStatus::default(),

@@ -14,7 +14,7 @@ use sluice_guard::admin::{self, Change, OverrideBody, ResetBody};
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{bad_request, done, json, read, refusal};
+use super::answer::{bad_request, code_of, done, json, read, refusal};
 use super::handles::{AuditSink, Control};
 
 #[derive(Clone)]
@@ -86,7 +86,8 @@ impl Handles {
             if let Err(error) = &change.outcome {
                 record.outcome = Err(error.message.clone());
             }
-            self.audit.record(&record);
+            self.audit
+                .record_with_code(&record, code_of(&change.outcome));
             change.outcome
         });
         match outcome {

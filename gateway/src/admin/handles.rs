@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
 
@@ -93,4 +94,10 @@ pub struct AdminChange {
 pub trait AuditSink: Send + Sync {
     /// Called once for each attempt, before it is answered. Must not wait.
     fn record(&self, change: &AdminChange);
+
+    /// As [`AuditSink::record`], with the status code of the response.
+    #[doc(hidden)]
+    fn record_with_code(&self, change: &AdminChange, _code: StatusCode) {
+        self.record(change);
+    }
 }

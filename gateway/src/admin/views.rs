@@ -78,22 +78,26 @@ pub(super) async fn reload(
     let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload was interrupted: {fault}")));
     let mut change = caller.change("reload", "", "");
     change.outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
-    handles.audit.record(&change);
-    match reloaded {
+    let response = match reloaded {
         Ok((config, warnings)) => with_digest(&handles, config, &warnings),
         Err(fault) => {
             let code = StatusCode::UNPROCESSABLE_ENTITY;
             let message = format!("the active configuration is unchanged: {fault}");
             refusal(refuse(code, "Invalid", message), &headers)
         }
-    }
+    };
+    handles.audit.record_with_code(&change, response.status());
+    response
 }
 
 pub(super) async fn drain(
     State(handles): State<AdminHandles>,
     Extension(caller): Extension<Caller>,
 ) -> Response {
-    handles.audit.record(&caller.change("drain", "", ""));
+    let change = caller.change("drain", "", "");
+    handles
+        .audit
+        .record_with_code(&change, StatusCode::ACCEPTED);
     handles.control.drain();
     done(StatusCode::ACCEPTED, "draining")
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use http::StatusCode;
 use serde_json::{Value, json};
 use sluice_config::GatewayConfig;
 use sluice_core::runtime::clock;
@@ -371,6 +372,15 @@ struct AdminAudit(Recorder);
 
 impl AuditSink for AdminAudit {
     fn record(&self, change: &crate::admin::AdminChange) {
+        // An automatic breaker has no response, and fails only by a conflict.
+        let code = match change.outcome {
+            Ok(()) => StatusCode::OK,
+            Err(_) => StatusCode::CONFLICT,
+        };
+        self.record_with_code(change, code);
+    }
+
+    fn record_with_code(&self, change: &crate::admin::AdminChange, code: StatusCode) {
         let crate::admin::AdminChange {
             who,
             from,
@@ -397,7 +407,7 @@ impl AuditSink for AdminAudit {
                 Ok(()) => reason.clone(),
                 Err(error) => format!("{reason} (refused: {error})"),
             },
-            code: if outcome.is_ok() { 200 } else { 409 },
+            code: code.as_u16(),
         });
     }
 }
