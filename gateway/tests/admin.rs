@@ -374,6 +374,25 @@ async fn a_filter_is_audited_listed_and_checked() {
 }
 
 #[tokio::test]
+async fn an_impossible_namespace_replaces_no_trip() {
+    let fixture = Fixture::start().await;
+    let client = fixture.client("oncall");
+    let trip = async |namespace: &str| {
+        let mut body = json!({"scope": "client", "name": "alice", "reason": "x"});
+        body["namespaces"] = json!([namespace]);
+        client.post("/admin/v1/breakers/trip", &body).await
+    };
+    for valid in ["", "*", "team-*", "*-dev", "-kube-system", "!a", "demo"] {
+        trip(valid).await.unwrap();
+    }
+    for invalid in ["Demo", "a b", "a,b", "a.b", "a-", "-A*", &"a".repeat(64)] {
+        assert_eq!(refused(trip(invalid).await).0, 400, "{invalid}");
+    }
+    let shown = fixture.breaker(&["list"]).await.unwrap();
+    assert!(shown.contains("namespace=demo "), "{shown}");
+}
+
+#[tokio::test]
 async fn a_ramp_takes_an_automatic_breaker_over() {
     let fixture = Fixture::start().await;
     fixture.pki.issue("sluice", &["system:masters"]);

@@ -12,6 +12,7 @@ use axum::response::Response;
 use serde::{Deserialize, Deserializer, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
+use sluice_core::terms::excluding;
 use sluice_policy::breakers::{
     Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Manual,
     PersistStatus, Target,
@@ -190,6 +191,17 @@ impl TripBody {
         filter.sources.clone_from(&self.sources);
         filter.close_watches = self.close_watches;
         filter.check().map_err(bad_request)?;
+        // Not part of that check, which stored trips must pass too.
+        if let Some(term) = self
+            .namespaces
+            .iter()
+            .find(|term| !can_match_namespace(term))
+        {
+            return Err(bad_request(format!(
+                "namespaces: {term:?} can match no namespace; write one name or pattern for each entry, \
+                 with up to 63 lower-case letters, digits and inner hyphens"
+            )));
+        }
         if self.scope == Target::Cluster && !self.clusters.is_empty() {
             return Err(bad_request(
                 "clusters: this breaker is for one cluster already; remove the filter",
@@ -217,6 +229,18 @@ impl TripBody {
         }
         Ok(lasting)
     }
+}
+
+/// The empty term matches the requests that name no namespace.
+fn can_match_namespace(term: &str) -> bool {
+    let pattern = excluding(term).unwrap_or(term);
+    let literal = pattern.replace('*', "");
+    literal.len() <= 63
+        && literal
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        && !pattern.starts_with('-')
+        && !pattern.ends_with('-')
 }
 
 impl Context {
