@@ -304,7 +304,7 @@ async fn one_client_is_stopped_now_and_let_go_again() {
     );
     let trip = ["trip", "client", "ci-bot", "--reason", "runaway loop"];
     let done = fixture.breaker(&trip).await.unwrap();
-    assert_eq!(done, "breaker.trip client/ci-bot until reset\n");
+    assert_eq!(done, "tripped client/ci-bot until reset\n");
     assert!(!fixture.passes("ci-bot") && fixture.passes("alice"));
     let change = fixture.last_change();
     assert_eq!(
@@ -419,7 +419,7 @@ async fn clusters_rules_and_endpoints_are_moved_by_name() {
     let typo = ["ramp", "rule", "lists", "--over", "1m"];
     assert_eq!(
         fixture.breaker(&typo).await.unwrap_err(),
-        "NotFound: there is no rule \"lists\"; there are 1: default/lists"
+        "NotFound: there is no rule \"lists\"; the only one is default/lists"
     );
     let ramp = [
         "ramp",

@@ -294,7 +294,8 @@ impl Context {
             "" => until,
             filter => format!("{until} ({filter})"),
         };
-        self.finish(change, changed, hint, warnings).await
+        self.finish("tripped", change, changed, hint, warnings)
+            .await
     }
 
     async fn reset(&self, body: ResetBody) -> Result<Response, Refusal> {
@@ -308,7 +309,8 @@ impl Context {
             reset.map_err(BreakerError::from)
         };
         let change = self.change("breaker.reset", scope, name, &body.reason);
-        self.finish(change, changed, None, Vec::new()).await
+        self.finish("reset", change, changed, None, Vec::new())
+            .await
     }
 
     async fn ramp(&self, body: RampBody) -> Result<Response, Refusal> {
@@ -330,7 +332,8 @@ impl Context {
         };
         let mut change = self.change("breaker.ramp", scope, name, &body.reason);
         change.how = format!("from {}% over {}", body.from, body.over);
-        self.finish(change, changed, hint, Vec::new()).await
+        self.finish("ramping", change, changed, hint, Vec::new())
+            .await
     }
 
     /// A typing error in the name of a cluster or rule must not look like a tripped breaker.
@@ -372,12 +375,13 @@ impl Context {
     /// Audits the change, waits until it is saved and shared, and responds.
     async fn finish(
         &self,
+        verb: &str,
         mut change: AdminChange,
         changed: Result<(), BreakerError>,
         hint: Option<Hint>,
         mut warnings: Vec<String>,
     ) -> Result<Response, Refusal> {
-        let message = format!("{} {} {}", change.action, change.target, change.how);
+        let message = format!("{verb} {} {}", change.target, change.how);
         change.outcome = changed.as_ref().copied().map_err(ToString::to_string);
         let changed = changed.map_err(|error| answer_fault(&error));
         self.handles

@@ -72,10 +72,13 @@ impl BreakerError {
         known.dedup();
         let count = known.len();
         known.truncate(HINTS_MAX);
-        let known = known.join(", ");
-        BreakerError::NotFound(format!(
-            "there is no {scope} \"{name}\"; there are {count}: {known}"
-        ))
+        let names = known.join(", ");
+        let known = match count {
+            0 => "there are none".to_owned(),
+            1 => format!("the only one is {names}"),
+            _ => format!("there are {count}: {names}"),
+        };
+        BreakerError::NotFound(format!("there is no {scope} \"{name}\"; {known}"))
     }
 }
 
