@@ -173,11 +173,16 @@ impl Targets for ActiveTargets {
     }
 
     fn endpoints(&self) -> BTreeMap<String, Vec<EndpointState>> {
+        let now = sluice_core::runtime::clock::now();
         let mut all = BTreeMap::<_, Vec<_>>::new();
         for cluster in gauges::clusters(&self.0.load()) {
             for (view, it) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
+                let of_all = match cluster.is_ejected_for_stalls(&it.id, now) {
+                    true => Ejection::Stalled,
+                    false => Ejection::All,
+                };
                 let gates = [
-                    (Ejection::All, view.gate),
+                    (of_all, view.gate),
                     (Ejection::Reads, it.reads),
                     (Ejection::Writes, it.writes),
                 ];
@@ -186,6 +191,7 @@ impl Targets for ActiveTargets {
                     .find(|it| it.1 != EjectionState::Admitting);
                 let mut state = EndpointState::new(&it.id, it.admitting_percent);
                 state.ejection = open.map(|(what, gate)| (what, breaker_state(gate)));
+                state.ejection_times = cluster.ejection_times(&it.id, now);
                 all.entry(cluster.name()).or_default().push(state);
             }
         }

@@ -225,7 +225,7 @@ async fn list(
         return Ok(out.write_all(b"all breakers are closed\n")?);
     }
     let head = [
-        "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS IN", "REFUSED", "FILTER", "BY", "REASON",
+        "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS", "REFUSED", "FILTER", "BY", "REASON",
     ];
     let rows: Vec<_> = rows.into_iter().map(cells).collect();
     let text = table_with_replicas(head, &rows, &fleet::origins(&answer, "items"));
@@ -235,13 +235,19 @@ async fn list(
 fn cells(item: BreakerItem) -> [String; 10] {
     let filter = Some(item.filter_text()).filter(|it| !it.is_empty());
     let row = item.row;
+    let end = match row.remaining_seconds {
+        Some(seconds) => format!("in {}", span(seconds)),
+        // An ejection has no operator, and cannot be reset.
+        None if row.by.is_empty() => "on recovery".to_owned(),
+        None => "at reset".to_owned(),
+    };
     [
         row.scope,
         row.name,
         row.phase,
         format!("{}%", row.admitting_percent),
         span(row.since_seconds),
-        row.remaining_seconds.map_or("reset".to_owned(), span),
+        end,
         row.refused.to_string(),
         filter.unwrap_or_else(|| "-".to_owned()),
         row.by,
@@ -262,5 +268,25 @@ fn target_body(target: &ScopeArgs, reason: &str) -> Value {
 fn put(body: &mut Value, field: &str, value: Option<Value>) {
     if let (Some(object), Some(value)) = (body.as_object_mut(), value) {
         object.insert(field.to_owned(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_operators_trip_ends_at_a_reset() {
+        for (by, remaining, end) in [
+            ("jane", None, "at reset"),
+            ("", Some(120), "in 2m"),
+            ("", None, "on recovery"),
+        ] {
+            let item = json!({
+                "scope": "endpoint", "name": "a", "phase": "open", "admittingPercent": 0,
+                "sinceSeconds": 0, "refused": 0, "by": by, "remainingSeconds": remaining,
+            });
+            assert_eq!(cells(serde_json::from_value(item).unwrap())[5], end);
+        }
     }
 }

@@ -36,6 +36,9 @@ pub struct EndpointState {
     admitting_percent: u8,
     /// What outlier detection keeps away from it, and the phase to show.
     pub ejection: Option<(Ejection, &'static str)>,
+    /// How long it has been ejected, and the time until its trial.
+    #[doc(hidden)]
+    pub ejection_times: Option<(Duration, Option<Duration>)>,
 }
 
 impl EndpointState {
@@ -46,6 +49,7 @@ impl EndpointState {
             url: url.to_owned(),
             admitting_percent,
             ejection: None,
+            ejection_times: None,
         }
     }
 }
@@ -60,12 +64,15 @@ pub enum Ejection {
     Reads,
     /// Writes only.
     Writes,
+    /// All requests, because its connections stall.
+    Stalled,
 }
 
 impl Ejection {
     fn reason(self) -> &'static str {
         match self {
             Ejection::All => "requests to it failed",
+            Ejection::Stalled => "its connections stall; check the link's MTU",
             Ejection::Reads => "it fails reads that others serve",
             Ejection::Writes => "it fails writes that others serve",
         }
@@ -117,6 +124,7 @@ impl Endpoints {
     fn ejected(&self) -> Vec<BreakerRow> {
         let row = |it: EndpointState| {
             let (ejection, phase) = it.ejection?;
+            let (since, remaining) = it.ejection_times.unwrap_or_default();
             Some(BreakerRow {
                 scope: "endpoint".to_owned(),
                 name: it.url,
@@ -124,8 +132,8 @@ impl Endpoints {
                 admitting_percent: 0,
                 reason: ejection.reason().to_owned(),
                 by: String::new(),
-                since_seconds: 0,
-                remaining_seconds: None,
+                since_seconds: since.as_secs(),
+                remaining_seconds: remaining.map(|time| time.as_secs()),
                 refused: 0,
             })
         };
@@ -184,7 +192,7 @@ impl EndpointBreakers for Endpoints {
         }
         Err(match self.ejected().iter().any(|it| it.name == url) {
             true => BreakerError::Conflict(format!(
-                "endpoint {url} was ejected because requests failed; it returns when a trial request succeeds"
+                "endpoint {url} was ejected automatically, and cannot be reset; it returns when its time in `sluice breaker list` is over and a trial request succeeds"
             )),
             false => BreakerError::NotFound(format!("no breaker of endpoint {url} is open")),
         })

@@ -1,6 +1,7 @@
 //! Endpoint health: active probes, and outlier detection from the outcomes of real requests.
 
 pub(super) mod divert;
+mod ejection;
 pub(super) mod failure;
 mod latency;
 pub(super) mod outlier;

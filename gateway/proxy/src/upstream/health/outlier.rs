@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use sluice_ratelimit::{Admission, Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Percent};
+use sluice_ratelimit::{
+    Admission, Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Percent, PhaseView,
+};
 
 use crate::upstream::spec::{BreakerSpec, EjectionSpec};
 
@@ -87,6 +89,16 @@ impl OutlierDetector {
             _ if self.breaker.is_closed() => State::Admitting,
             Some(_) => State::Trial,
             None => State::Ejected,
+        }
+    }
+
+    /// How long the ejection or trial has lasted, and the time until a trial may start.
+    pub(super) fn times(&self, now: Instant) -> Option<(Duration, Option<Duration>)> {
+        let view = self.breaker.view(&TRIALS, self.epoch.moment(now));
+        match view.phase {
+            PhaseView::Closed => None,
+            PhaseView::Open { remaining, .. } => Some((view.since, remaining)),
+            _ => Some((view.since, None)),
         }
     }
 

@@ -28,6 +28,10 @@ impl StallHistory {
         self.responses = has_responded.then_some((first, now));
     }
 
+    pub(super) fn is_ejected(&self, now: Instant) -> bool {
+        self.ejection.is_some_and(|(end, _)| now < end)
+    }
+
     /// How long to eject for a ping that has waited for `timeout`, if the probes went on meanwhile.
     fn start_ejection(&mut self, timeout: Duration, now: Instant) -> Option<Duration> {
         self.responses
@@ -100,6 +104,12 @@ mod tests {
             }
         }
         view.eject_stalled(start + 20 * SECOND);
+        let later = start + 50 * SECOND;
+        for endpoint in view.endpoints() {
+            let is_ejected = endpoint.probe_status.stalls.lock().is_ejected(later);
+            let times = is_ejected.then_some((30 * SECOND, Some(90 * SECOND)));
+            assert_eq!(endpoint.outlier.times(later), times);
+        }
         view.endpoints()
             .filter(|endpoint| !endpoint.is_good(start + EJECTION_MIN))
             .count()
