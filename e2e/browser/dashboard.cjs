@@ -205,6 +205,7 @@ async function findWriters(page) {
   await card('Space in etcd').getByRole('link', { name: 'scaler-a' }).click();
   await card('Most written objects').getByText('default/contested').waitFor();
   await card('Heaviest pods').getByText(MARKUP).waitFor();
+  await card('Clusters').getByText('prod', { exact: true }).waitFor();
   await screenshot(page, 'writer');
   await page.unrouteAll({ behavior: 'ignoreErrors' });
   console.log('ok: two writers of one object are found');

@@ -68,6 +68,13 @@ export interface WrittenObject {
   writers: { client: string; writes: number }[];
 }
 
+export interface ClusterCount {
+  cluster: string;
+  ratePerSecond: number;
+  requests: number;
+  openWatches: number;
+}
+
 export interface Pod {
   pod: string;
   node: string;
@@ -77,6 +84,7 @@ export interface Pod {
 
 export interface ClientDetail extends Client {
   rows: RequestRow[];
+  clusters?: ClusterCount[];
   pods?: Pod[];
   objects?: WrittenObject[];
   userAgents: { userAgent: string; requests: number }[];

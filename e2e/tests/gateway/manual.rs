@@ -66,6 +66,7 @@ impl Reader {
                 ("CLIENT_KUBECONFIG", "client.conf".to_owned()),
                 ("GATEWAY_HOST", "127.0.0.1".to_owned()),
                 ("CLUSTER_NAME", "it".to_owned()),
+                ("CLUSTER=kubernetes", "CLUSTER=it".to_owned()),
                 ("-admission kubernetes", "-admission it".to_owned()),
             ],
             settings: String::new(),
@@ -127,7 +128,11 @@ impl Reader {
                 "{script}\ndid not print {part}:\n{text}"
             );
         }
-        let is_setting = |line: &&str| line.starts_with("export ") || line.starts_with("CLIENT=");
+        let is_setting = |line: &&str| {
+            ["export ", "CLIENT=", "CLUSTER="]
+                .iter()
+                .any(|start| line.starts_with(start))
+        };
         for line in script.lines().filter(is_setting) {
             self.settings += &format!("{line}\n");
         }

@@ -3,8 +3,8 @@
 use indicatif::BinaryBytes;
 use sluice_observe::audit_log::LogSummary;
 use sluice_observe::profile::{
-    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, PodCount, RowDetail, SourceCount,
-    SourceCounts, Traffic, WrittenObject,
+    Basis, ClientDetail, ClientList, ClientSummary, ClusterCount, HourPoint, PodCount, RowDetail,
+    SourceCount, SourceCounts, Traffic, WrittenObject,
 };
 
 use crate::audit_files::{describe, plural, timestamp};
@@ -95,9 +95,27 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
             more(detail.rows.len() as u64, rows.len())
         );
     }
-    text + &objects(&detail.objects, OBJECTS_SHOWN)
+    text + &clusters(&detail.clusters, limit)
+        + &objects(&detail.objects, OBJECTS_SHOWN)
         + &history(&detail.history)
         + &pods(&detail.pods)
+}
+
+fn clusters(clusters: &[ClusterCount], limit: usize) -> String {
+    if clusters.is_empty() {
+        return String::new();
+    }
+    let cells = |row: &ClusterCount| {
+        [
+            row.cluster.clone(),
+            row.requests.to_string(),
+            number(row.rate_per_second),
+            row.open_watches.to_string(),
+        ]
+    };
+    let rows = Vec::from_iter(clusters.iter().take(limit).map(cells));
+    let table = table(["CLUSTER", "REQUESTS", "REQ/S", "WATCHES"], &rows);
+    format!("\n{table}{}", more(clusters.len() as u64, rows.len()))
 }
 
 fn bytes(count: u64) -> String {

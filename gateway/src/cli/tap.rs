@@ -79,16 +79,22 @@ impl TapArgs {
 
 pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
     let admin = args.connection.open_all()?;
-    let mut lines = admin.tap(&args.path()).await?;
+    let path = args.path();
+    // Together, so that a replica that is down delays the start only once.
+    let (lines, known) = tokio::join!(
+        Box::pin(admin.tap(&path)),
+        Box::pin(clusters::of_gateway(&admin))
+    );
+    let mut lines = lines?;
     if let Some(problem) = unmatchable_term(&args.verb, &args.resource) {
         warn(&problem);
     }
-    if !args.cluster.is_empty() {
-        let known = clusters::of_gateway(&admin).await?;
-        for name in &args.cluster {
-            clusters::warn_if_unknown(name, &known);
-        }
+    // The tap works without this list, and then names the cluster of every request.
+    let known = known.unwrap_or_default();
+    for name in &args.cluster {
+        clusters::warn_if_unknown(name, &known);
     }
+    let only_cluster = known.first().filter(|_| known.len() == 1);
     note("waiting for requests; Ctrl-C stops");
     let mut header = (args.output == OutputFormat::Table)
         .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));
@@ -100,7 +106,7 @@ pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
             warn(notice);
             continue;
         }
-        let entry = match TapLine::deserialize(&line)? {
+        let mut entry = match TapLine::deserialize(&line)? {
             TapLine::Request(entry) => entry,
             TapLine::Dropped { dropped } => {
                 let of = text("replica").map(|it| format!(" of {it}"));
@@ -111,6 +117,9 @@ pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
                 continue;
             }
         };
+        if args.output == OutputFormat::Table && entry.cluster.as_ref() == only_cluster {
+            entry.cluster = None;
+        }
         let row = render(args.output, &entry, text("replica"))?;
         let row = header.take().unwrap_or_default() + &row;
         match std::io::stdout().write_all(row.as_bytes()) {
@@ -146,6 +155,7 @@ fn table_row(entry: &TapEntry, replica: Option<&str>) -> String {
         seconds => format!("{seconds:.1}s"),
     };
     let notes = [
+        ("cluster", &entry.cluster),
         ("rejected-by", &entry.rejected_by),
         ("rule", &entry.rule),
         ("cache", &entry.cache),

@@ -11,7 +11,7 @@ import { againstBaseline } from './clients.js';
 import { objectsCard } from './storage.js';
 
 /** @import { Polled } from '../api.js' */
-/** @import { Pod, RequestRow, Routes } from '../types.js' */
+/** @import { ClusterCount, Pod, RequestRow, Routes } from '../types.js' */
 
 /** @param {{ name: string, breakers: Polled<Routes['breakers']> }} props */
 export function ClientDetail({ name, breakers }) {
@@ -39,6 +39,7 @@ export function ClientDetail({ name, breakers }) {
         ${requestChart(data.recent.points, data.baseline?.ratePerSecond)}
       <//>
       <${Card} title="Requests">${requests(data.rows)}<//>
+      ${clustersCard(data.clusters)}
       ${objectsCard(data.objects)}
       ${podsCard(data.pods)}
       <div class="columns">
@@ -76,6 +77,19 @@ function requests(rows) {
     { title: 'Latency, p50', numeric: true, cell: (it) => duration(it.latencySeconds?.[0]), sort: (it) => it.latencySeconds?.[0] },
     { title: 'Latency, p99', numeric: true, cell: (it) => duration(it.latencySeconds?.[2]), sort: (it) => it.latencySeconds?.[2] },
   ]);
+}
+
+/** @param {ClusterCount[] | undefined} clusters */
+function clustersCard(clusters) {
+  if (!clusters?.length) return null;
+  return html`<${Card} title="Clusters" note="a trip applies to all, unless it names some">
+    ${table(clusters, (row) => row.cluster, [
+      { title: 'Cluster', cell: (row) => row.cluster, sort: (row) => row.cluster },
+      { title: 'Per second', numeric: true, cell: (row) => count(row.ratePerSecond), sort: (row) => row.ratePerSecond },
+      { title: 'Total', numeric: true, cell: (row) => count(row.requests), sort: (row) => row.requests },
+      { title: 'Open watches', numeric: true, cell: (row) => count(row.openWatches), sort: (row) => row.openWatches },
+    ])}
+  <//>`;
 }
 
 /** @param {Pod[] | undefined} pods */

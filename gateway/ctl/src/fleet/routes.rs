@@ -66,6 +66,11 @@ const REQUESTS: Rows = rows(
 );
 const AGENTS: Rows = rows("userAgent", &[(TOTALS, Sum)], Order::Descending("requests"));
 const PODS: Rows = rows("pod node", &[(TOTALS, Sum)], Order::Descending("requests"));
+const CLUSTERS: Rows = rows(
+    "cluster",
+    &[(RATES, Sum), (TOTALS, Sum)],
+    Order::Descending("ratePerSecond requests"),
+);
 const WRITES: &str = "storedBytes writes";
 const WRITERS: Rows = rows("client", &[(WRITES, Sum)], Order::Descending(WRITES));
 const OBJECTS: Rows = rows(
@@ -84,6 +89,7 @@ const CLIENT: Fields = &[
     ("anomaly", Custom(anomaly)),
     ("rows", Rule::Rows(&REQUESTS)),
     ("userAgents", Rule::Rows(&AGENTS)),
+    ("clusters", Rule::Rows(&CLUSTERS)),
     ("pods", Rule::Rows(&PODS)),
     ("objects", Rule::Rows(&OBJECTS)),
     ("recent", RECENT),

@@ -21,6 +21,9 @@ use super::timeline::Timeline;
 const ROWS_MAX: usize = 1024;
 const AGENTS_MAX: usize = 8;
 
+/// More than a gateway serves. A log can name any number.
+const CLUSTERS_MAX: usize = 512;
+
 /// How long a client must have been seen before its mean is a baseline.
 const OBSERVED_MIN: f32 = 60.0;
 
@@ -109,6 +112,7 @@ pub(super) struct Detail {
     pub(super) agents: Vec<(Box<str>, u64)>,
     pub(super) sources: Sources,
     pub(super) pods: Pods,
+    pub(super) clusters: HashMap<Box<str>, Box<Meter>, RandomState>,
     stored: Period,
     pub(super) timeline: Timeline,
 }
@@ -278,6 +282,7 @@ impl Detail {
             agents: Vec::new(),
             sources: Sources::new(),
             pods: Pods::default(),
+            clusters: HashMap::default(),
             stored: Period::default(),
             timeline: Timeline::new(history),
         })
@@ -301,10 +306,24 @@ impl Detail {
             }
             self.timeline.history.add_peaks(second, counts, is_flagged);
         }
+        if let Some(meter) = self.cluster_meter(cut(sample.cluster)) {
+            meter.add(second, totals, step);
+            sample.track_watch(&mut meter.open_watches);
+        }
         if sample.phase != Phase::End {
             self.count_agent(cut(sample.agent));
             self.pods.count(sample);
         }
+    }
+
+    fn cluster_meter(&mut self, name: &str) -> Option<&mut Meter> {
+        if !name.is_empty()
+            && self.clusters.len() < CLUSTERS_MAX
+            && !self.clusters.contains_key(name)
+        {
+            self.clusters.insert(name.into(), Box::default());
+        }
+        self.clusters.get_mut(name).map(Box::as_mut)
     }
 
     fn count_agent(&mut self, agent: &str) {

@@ -25,8 +25,8 @@ mod view;
 pub use engine::{Counters, Settings};
 pub use report::{
     AgentCount, Anomaly, Baseline, Basis, ClientAnomaly, ClientDetail, ClientList, ClientSummary,
-    Forecast, HourPoint, ListCounts, ObjectWriter, Peaks, PodCount, Point, RowDetail, Series,
-    Traffic, WrittenObject,
+    ClusterCount, Forecast, HourPoint, ListCounts, ObjectWriter, Peaks, PodCount, Point, RowDetail,
+    Series, Traffic, WrittenObject,
 };
 pub use row::TEXT_MAX;
 pub(crate) use row::cut;

@@ -9,7 +9,8 @@ use super::counts::{Meter, Step, rounded};
 use super::engine::{Counters, Engine, PAST_MAX};
 use super::history::Periods;
 use super::report::{
-    AgentCount, Baseline, ClientAnomaly, ClientDetail, ClientList, ClientSummary, Series, Traffic,
+    AgentCount, Baseline, ClientAnomaly, ClientDetail, ClientList, ClientSummary, ClusterCount,
+    Series, Traffic,
 };
 use super::row::{Row, cut};
 use super::timeline::STEP_SECONDS;
@@ -43,6 +44,18 @@ impl<'a> Query<'a> {
         let mut rows: Vec<&'a Row> = rows.map(|row| &**row).collect();
         rows.sort_by_cached_key(|&row| (self.order(&row.meter), row.name()));
         rows
+    }
+
+    fn clusters(&self, client: &Client) -> Vec<ClusterCount> {
+        let mut meters = Vec::from_iter(client.detail.iter().flat_map(|detail| &detail.clusters));
+        meters.sort_by_cached_key(|&(name, meter)| (self.order(meter), name));
+        let counts = meters.into_iter().map(|(name, meter)| ClusterCount {
+            cluster: name.to_string(),
+            rate_per_second: rounded(self.rates(meter).requests),
+            requests: meter.totals.requests,
+            open_watches: meter.open_watches,
+        });
+        counts.collect()
     }
 
     fn heaviest(&self, clients: impl Iterator<Item = &'a Client>, limit: usize) -> Vec<&'a Client> {
@@ -156,6 +169,7 @@ impl<'a> Query<'a> {
         Some(ClientDetail {
             summary: self.summary(client, Periods::All),
             rows: rows.map(|row| row.detail(self.rates(&row.meter))).collect(),
+            clusters: self.clusters(client),
             user_agents,
             pods: client
                 .detail

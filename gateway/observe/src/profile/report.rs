@@ -160,6 +160,9 @@ pub struct ClientDetail {
     pub summary: ClientSummary,
     /// By verb and resource, heaviest first.
     pub rows: Vec<RowDetail>,
+    /// The clusters that it uses, the busiest first.
+    #[serde(default)]
+    pub clusters: Vec<ClusterCount>,
     /// Its most frequent user agents.
     pub user_agents: Vec<AgentCount>,
     /// The pods that made most of its requests, where their tokens name them.
@@ -244,6 +247,21 @@ pub struct AgentCount {
     pub user_agent: String,
     /// Requests that had it.
     pub requests: u64,
+}
+
+/// A client's requests to one cluster, since the gateway started.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ClusterCount {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Requests per second, including rejected ones.
+    pub rate_per_second: f64,
+    /// All requests.
+    pub requests: u64,
+    /// Watches that are open now.
+    pub open_watches: u64,
 }
 
 /// One pod of a client.

@@ -551,3 +551,20 @@ fn the_busiest_pod_of_a_daemon_set_is_named() {
         ("pod-1000", "node-1000", 100, 16)
     );
 }
+
+#[test]
+fn the_cluster_that_a_client_floods_now_comes_first() {
+    let profiles = Profiles::new();
+    let mut sink = profiles.sink();
+    for (cluster, at, requests) in [("prod", 1000, 90), ("prod", 1100, 1), ("staging", 1100, 20)] {
+        let mut event = event("agent", "/api/v1/pods", at, 1, 200);
+        event.facts.cluster = Some(cluster.into());
+        (0..requests).for_each(|_| sink.event(&event));
+    }
+    let client = profiles.client(Duration::from_secs(1100), "agent").unwrap();
+    let counts = client
+        .clusters
+        .iter()
+        .map(|row| (&*row.cluster, row.requests));
+    assert_eq!(Vec::from_iter(counts), [("staging", 20), ("prod", 91)]);
+}
