@@ -191,6 +191,12 @@ pub(crate) async fn follow(home: &Path) {
     let block = reader.next("--audit");
     let (profile, suggest) = block.split_once('\n').unwrap();
     let report = reader.until_shown(profile, "jane lists configmaps").await;
+    let sections = ["Anomalies", "TOP REQUEST", "Would have served"];
+    assert!(
+        sections
+            .map(|title| report.find(title).unwrap())
+            .is_sorted()
+    );
     for client in ["jane", "reader", "writer", "watcher"] {
         assert!(report.contains(&format!("\n{client} ")), "{report}");
     }

@@ -47,8 +47,15 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
         Some(Basis::HourOfWeek) => format!("baseline {}/s for this hour of the week", baseline(it)),
         Some(_) => format!("baseline {}/s over the last hour", baseline(it)),
     };
-    let mut head = vec![
-        format!("Client:    {}", it.client),
+    let mut head = vec![format!("Client:    {}", it.client)];
+    if let Some(anomaly) = &it.anomaly {
+        head.push(format!(
+            "Anomaly:   {}, since {}",
+            anomaly.reason,
+            timestamp(anomaly.since)
+        ));
+    }
+    head.extend([
         format!(
             "Seen:      {} to {}, from {}",
             timestamp(it.first_seen),
@@ -64,11 +71,7 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
             "Requests:  {} (errors: {}, rejected: {}, would be rejected: {}, open watches: {})",
             it.requests, it.errors, it.rejected, it.would_reject, it.open_watches
         ),
-    ];
-    let anomaly = it.anomaly.iter();
-    head.extend(
-        anomaly.map(|it| format!("Anomaly:   {}, since {}", it.reason, timestamp(it.since))),
-    );
+    ]);
     let agents = detail
         .user_agents
         .iter()
@@ -304,14 +307,14 @@ pub fn report(
             it.anomaly.reason
         )
     }));
-    notes.extend([String::new(), traffic.forecast.summary.clone()]);
     format!(
-        "{}, by {}\n{offload}\n{}{}{}{sources}{}",
+        "{}, by {}\n{}\n{}{}{}{sources}{offload}\n{}\n",
         describe(log),
         plural(clients.total, "client"),
+        lines(&notes),
         table(columns, &rows),
         more(clients.total, rows.len()),
         objects(&clients.objects, OBJECTS_SHOWN),
-        lines(&notes)
+        printable(&traffic.forecast.summary)
     )
 }

@@ -88,7 +88,7 @@ pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
     page.0
 }
 
-/// The first section, for a log that covers so many seconds.
+/// What a cache would serve, for a log that covers so many seconds.
 pub(in crate::cli) fn log(log: &LogOffload, seconds: u64) -> String {
     let mut page = Page::default();
     page.heading("Taken off the apiservers, if every resource were cached");
