@@ -1,9 +1,9 @@
 //! Reads the owner references that lead from data to some owners.
 //!
 //! The API has no index by owner, so this lists the metadata of the kinds that hold data, then of the
-//! kinds that own those, and so on, and last the rest of the owners' API group. Only for the objects of
-//! a CRD does it list every resource. It reads from the apiserver's cache, since the garbage collector's
-//! view is no newer.
+//! kinds that own those, and so on. For a person, it then lists the rest of the owners' API group. Only
+//! for the objects of a CRD does it list every resource. It reads from the apiserver's cache, since the
+//! garbage collector's view is no newer.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -161,12 +161,14 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// The resources that are not listed yet, and own what is; after those, the rest of the target's
-    /// group. For a CRD, all that are not listed.
+    /// group if a person deletes. For a CRD, all that are not listed.
     async fn next_resources(&self, found: &mut Found) -> Vec<Resource> {
         let wants_all = self.owners.target_kind.is_none();
         let own_group = &self.job.deletion.target.resource.group;
         let mut groups: HashSet<Key> = found.owner_kinds.iter().map(|(group, _)| *group).collect();
-        groups.insert(Key::of(own_group.as_str()));
+        // A pruner deletes all day, and would list all that it keeps each time.
+        let wants_siblings = self.job.deletion.class() == Class::Person;
+        groups.extend(wants_siblings.then(|| Key::of(own_group.as_str())));
         let mut resources = Vec::new();
         let mut siblings = Vec::new();
         let wants_group = |group: &str| wants_all || groups.contains(&Key::of(group));
@@ -197,7 +199,7 @@ impl Search<'_> {
             let is_open = can_depend && !is_too_large && !found.lists.iter().any(is_listed);
             if is_open && is_wanted {
                 resources.push(resource);
-            } else if is_open && resource.group == *own_group {
+            } else if is_open && wants_siblings && resource.group == *own_group {
                 siblings.push(resource);
             }
         }

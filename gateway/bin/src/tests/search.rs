@@ -75,8 +75,24 @@ async fn dependents_in_the_own_group_are_saved_although_they_hold_no_data() {
     rig.create("Disk", "child", Some(("Machine", "vm")), json!({}));
     rig.create("Route", "grandchild", Some(("Disk", "child")), json!({}));
     rig.create("Route", "other", Some(("Tenant", "acme")), json!({}));
-    delete(&rig, CONTROLLER, "Machine", "vm").await;
+    delete(&rig, "jane", "Machine", "vm").await;
     assert_eq!(rig.saved_and_missing(), (3, 0));
     delete(&rig, "jane", "Tenant", "acme").await;
     assert_eq!(rig.saved_and_missing(), (5, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_account_follows_the_owners_of_data_but_lists_no_other_kind() {
+    let rig = Rig::new();
+    let lists = delete(&rig, CONTROLLER, "Machine", "empty").await;
+    assert_eq!(lists.join(" "), "configmaps persistentvolumeclaims secrets");
+    rig.create(CLAIM, "data", Some(("Disk", "root")), json!({}));
+    rig.create("Disk", "root", Some(("Machine", "vm")), json!({}));
+    rig.create("Route", "web", Some(("Machine", "vm")), json!({}));
+    let lists = delete(&rig, CONTROLLER, "Machine", "vm").await;
+    assert_eq!(
+        lists.join(" "),
+        "configmaps disks machines persistentvolumeclaims secrets"
+    );
+    assert_eq!(rig.saved_and_missing(), (4, 0));
 }

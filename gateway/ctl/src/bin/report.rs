@@ -100,6 +100,11 @@ pub(super) enum Note {
          creates them again"
     )]
     DependentsUnknown,
+    #[error(
+        "a service account deleted it, so the rest of {0} was not searched for its dependents; \
+         check that its controller or your manifests create them again"
+    )]
+    GroupNotSearched(String),
     #[error("is still being deleted, and the restore waits for that: {0}")]
     Terminating(String),
     #[error(

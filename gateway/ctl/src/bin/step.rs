@@ -5,6 +5,7 @@
 
 use http::StatusCode;
 use serde_json::{Value, json};
+use sluice_core::identity::service_account;
 use sluice_kube::Error;
 use sluice_kube::fields::{items, text};
 
@@ -209,7 +210,10 @@ impl Run<'_> {
         let mut needs = step.needs.iter().map(|it| it.group_kind());
         let is_content = needs.any(|it| matches!(it, NAMESPACE | CRD));
         if is_custom(&key.group) && !is_content && step.owners.is_empty() {
-            notes.push(Note::DependentsUnknown);
+            notes.push(match service_account(&step.entry.record.user) {
+                Some(_) => Note::GroupNotSearched(key.group.clone()),
+                None => Note::DependentsUnknown,
+            });
         }
         if step.has_status && step.choice.is_none() {
             notes.push(Note::MayRepeat);
