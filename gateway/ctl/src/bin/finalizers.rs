@@ -1,7 +1,8 @@
 //! Stops a restore while custom resources wait for their finalizers.
 //!
 //! What such an object manages survives for as long as its operator is gone. Nothing says which
-//! Deployment, role or Secret brings that operator back, so no write is safe.
+//! Deployment, role or Secret brings that operator back, so no write is safe, except those of
+//! `draining`.
 
 use std::collections::BTreeMap;
 
@@ -77,10 +78,14 @@ pub(super) fn starts_workload(plan: &Plan, report: &Report) -> bool {
             matches!(item.outcome, RestoreOutcome::Skipped(_))
                 || (item.is_written() && !report.is_dry_run)
         });
-        let saved = step.entry.object().unwrap_or_default();
-        let mut specs = POD_SPECS.iter().filter_map(|path| saved.pointer(path));
-        step.skip.is_none() && !is_settled && specs.any(|spec| spec.get("containers").is_some())
+        step.skip.is_none() && !is_settled && has_pod_spec(&step.entry)
     })
+}
+
+pub(super) fn has_pod_spec(entry: &Entry) -> bool {
+    let saved = entry.object().unwrap_or_default();
+    let mut specs = POD_SPECS.iter().filter_map(|path| saved.pointer(path));
+    specs.any(|spec| spec.get("containers").is_some())
 }
 
 /// Returns whether the restore must stop, and then leaves only failures in its `preview`.

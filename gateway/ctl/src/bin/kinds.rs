@@ -121,7 +121,10 @@ fn with_status(plan: &Plan) -> BTreeMap<String, Count> {
         .steps()
         .filter(|step| step.has_status && !step.is_named)
     {
-        if !matches!(step.skip, Some(Skip::Derived | Skip::OwnerDeclined)) {
+        if !matches!(
+            step.skip,
+            Some(Skip::Derived | Skip::OwnerDeclined | Skip::Draining)
+        ) {
             let count = kinds.entry(qualified(&step.entry.key)).or_default();
             count.objects += 1;
             count.finished += usize::from(step.skip == Some(Skip::LooksFinished));

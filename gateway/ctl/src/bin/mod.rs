@@ -7,6 +7,7 @@ mod batch;
 mod compare;
 mod controllers;
 mod diff;
+mod draining;
 mod dry_run;
 mod existing;
 mod finalizers;

@@ -29,6 +29,11 @@ pub(super) enum Skip {
         "it is gone, and its reclaim policy was Delete; name it with --only if the disk still exists"
     )]
     Reclaimed,
+    #[error(
+        "it is not restored, because it is still being deleted; let its operator finish, and repeat \
+         the command only if that does not replace it"
+    )]
+    Draining,
 }
 
 pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {

@@ -10,7 +10,7 @@ use super::prepare::Skip;
 use crate::output::printable;
 
 /// For each reason; `-o json` names all objects.
-const NAMES_SHOWN: usize = 10;
+pub(super) const NAMES_SHOWN: usize = 10;
 
 const LOSSES: &str = "\
 Restored objects have new UIDs, so tokens of a restored service account are no longer valid.
@@ -247,8 +247,10 @@ impl Item {
     }
 
     pub(super) fn needs_attention(&self) -> bool {
-        matches!(self.outcome, RestoreOutcome::Skipped(Skip::Reclaimed))
-            || self.notes.iter().any(Note::needs_attention)
+        matches!(
+            self.outcome,
+            RestoreOutcome::Skipped(Skip::Reclaimed | Skip::Draining)
+        ) || self.notes.iter().any(Note::needs_attention)
     }
 
     fn result(&self) -> (&'static str, Option<String>) {
@@ -308,7 +310,7 @@ impl Report {
         for (key, item) in &self.items {
             let (groups, title) = match &item.outcome {
                 RestoreOutcome::Restored => (&mut all.restored, String::new()),
-                RestoreOutcome::Skipped(why @ Skip::Reclaimed) => {
+                RestoreOutcome::Skipped(why @ (Skip::Reclaimed | Skip::Draining)) => {
                     (&mut all.attention, why.to_string())
                 }
                 RestoreOutcome::Skipped(

@@ -11,6 +11,7 @@ use sluice_core::runtime::clock;
 use sluice_migrate::Report as _;
 
 use super::batch::{Entry, Key};
+use super::draining::Draining;
 use super::dry_run::Permissions;
 use super::kinds::Choices;
 use super::owners::Lookups;
@@ -39,13 +40,17 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     }
     let mut pending = Box::pin(finalizers::find_pending(&session, &entries)).await;
     let search = FinalizerSearch::new(&entries, args.ignore_unrelated_finalizers);
+    let mut draining = Draining::new(&entries);
     let mut plan = Plan::new(entries, only, &choices);
     let mut preview = Box::pin(preview(&session, &plan)).await;
     pending.extend(Box::pin(search.run(&session, &plan, &preview)).await?);
-    if finalizers::stop_restore(&session, &plan, pending, &mut preview) {
+    if !draining.accept(&pending, &mut plan, &mut preview)
+        && finalizers::stop_restore(&session, &plan, pending, &mut preview)
+    {
         preview.is_dry_run = args.dry_run;
         return Ok(preview);
     }
+    draining.announce(&session);
     choices.announce(&session, &plan);
     if args.dry_run {
         return Ok(preview);
@@ -59,6 +64,12 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         while choices.ask(&plan).await? {
             plan = Plan::new(Box::pin(batch::read(fleet, ids)).await?, only, &choices);
         }
+        // An answer or a late deletion may have changed the plan.
+        if !draining.allows(&plan, &preview) {
+            report.warning = Some("the plan has changed, and could now run finalizers".to_owned());
+            break;
+        }
+        draining.skip_in(&mut plan);
         Box::pin(execute(&session, &plan, &mut report)).await;
         if !only.is_empty() {
             break;
@@ -86,13 +97,18 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         let title = "The garbage collector has deleted more:";
         announce(&session, &plan, &report, title);
     }
-    Box::pin(controllers::check_repeats(&session, &plan, &mut report)).await;
-    Box::pin(startup::note_missing(&session, &plan, &mut report)).await;
+    Box::pin(verify(&session, &plan, &mut report)).await;
+    Ok(report)
+}
+
+/// Checks that what was restored has stayed, and can run.
+async fn verify(session: &Session<'_>, plan: &Plan, report: &mut Report) {
+    Box::pin(controllers::check_repeats(session, plan, report)).await;
+    Box::pin(startup::note_missing(session, plan, report)).await;
     // After a failure, pods may be waiting for what has failed, and the timeout has passed once.
     if report.failures() == 0 {
-        Box::pin(startup::wait_for_pods(&session, &plan, &mut report)).await;
+        Box::pin(startup::wait_for_pods(session, plan, report)).await;
     }
-    Ok(report)
 }
 
 async fn read_if_grown(

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::batch::{Entry, Key, Lines, parse_id};
 use super::compare::changes;
+use super::draining::Draining;
 use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
@@ -516,4 +517,52 @@ fn only_a_workload_that_is_still_to_be_created_needs_the_search() {
             .insert(Key::new("a.io", "Rollout", "n", "web"), item);
         assert_eq!(finalizers::starts_workload(&whole, &report), expected);
     }
+}
+
+/// The report of a restore that goes on while `waiting` have finalizers; `None` if it stops.
+fn while_draining(more: &[Value], waiting: &[&str], only: &[&str]) -> Option<Report> {
+    let pool = line("a.io/Pool//pool", &[], json!({}));
+    let claim = line("a.io/Claim//claim", &["a.io/v1 Pool pool"], json!({}));
+    let lines = [&[pool, claim], more].concat();
+    let (saved, mut preview) = (entries(&lines), Report::default());
+    let pending = saved
+        .iter()
+        .filter(|entry| waiting.contains(&&*entry.key.name));
+    let pending = pending.map(|entry| (entry.key.clone(), Failure::Finalizing(String::new())));
+    Draining::new(&saved)
+        .accept(&pending.collect(), &mut plan(&lines, only), &mut preview)
+        .then_some(preview)
+}
+
+#[test]
+fn an_owner_is_restored_while_its_dependents_drain() {
+    let more = [
+        line("a.io/Pool//empty", &[], json!({})),
+        line("a.io/Claim//drained", &["a.io/v1 Pool pool"], json!({})),
+        line("a.io/Disk//disk", &["a.io/v1 Claim claim"], json!({})),
+    ];
+    let report = while_draining(&more, &["claim", "disk"], &[]).unwrap();
+    assert!(report.needs_attention());
+    let text = report.text();
+    assert!(text.contains("Claim/claim: it is not restored") && !text.contains("finalizer"));
+}
+
+#[test]
+fn draining_dependents_stop_every_other_restore() {
+    let owner = &["a.io/v1 Pool pool"];
+    let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
+    for other in [
+        line("/Secret/n/other", owner, json!({})),
+        line("b.io/Release//other", owner, json!({})),
+        line("a.io/Installation//other", &[], json!({})),
+        line("a.io/Pool//other", &[], template),
+    ] {
+        let more = [other];
+        assert!(while_draining(&more, &["claim"], &[]).is_none());
+        assert!(while_draining(&more, &["claim", "other"], &[]).is_none());
+    }
+    assert!(while_draining(&[], &["pool", "claim"], &[]).is_none());
+    let more = [line("a.io/Installation//other", &[], json!({}))];
+    assert!(while_draining(&more, &["claim"], &["Installation/other"]).is_none());
+    assert!(while_draining(&more, &["claim"], &["Pool/pool"]).is_some());
 }

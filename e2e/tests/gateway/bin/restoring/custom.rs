@@ -237,6 +237,33 @@ pub(super) async fn nothing_is_written_while_finalizers_are_pending(cluster: &Cl
     survivors.assert_none_was_removed(cluster).await;
 }
 
+pub(super) async fn an_owner_comes_back_while_its_dependent_drains(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "pool-user");
+    let mut disk = owned("draining", &create(cluster, "Machine", named("pool")).await);
+    disk["metadata"]["finalizers"] = json!(["example.com/drain"]);
+    create(cluster, "Disk", disk).await;
+    operator
+        .kubectl(&format!("delete --raw {}/pool", collection("Machine")))
+        .await;
+    let disks = collection("Disk");
+    let is_draining = |disk: &Value| disk["metadata"]["deletionTimestamp"].is_string();
+    cluster
+        .until("the cascade", &format!("{disks}/draining"), is_draining)
+        .await;
+    for restored in ["Restored: 1\n", "Restored: 0\n"] {
+        let (steps, report) = operator.fail_to_restore(&[]).await;
+        assert_has(
+            &report,
+            &[restored, "Disk/default/draining: it is not restored"],
+        );
+        assert!(!(steps + &report).contains("finalizers"));
+    }
+    operator.restore(&["--skip-kind=Disk"]).await;
+    assert!(is_draining(&read(cluster, "Disk", "draining").await));
+    let release = json!({"metadata": {"finalizers": null}});
+    cluster.patch(&disks, "draining", &release).await;
+}
+
 /// The API stays down, so this runs near the end.
 pub(super) async fn an_incomplete_search_is_a_failure(cluster: &Cluster) {
     let operator = Operator::new(cluster, "unlucky-user");
