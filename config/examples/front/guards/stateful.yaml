@@ -3,18 +3,10 @@ apiVersion: sluice.io/v1alpha1
 kind: Guards
 metadata: { name: stateful }
 spec:
-  cluster: prod
+  cluster: "*"
   guards:
   - name: budgets
     disruptionBudget: {}
-
-  # Many nodes that go silent at once are more likely cut off than dead. Their pods may still be
-  # running, so replacing them risks split brain.
-  - name: silent-nodes
-    match:
-      users: ["system:serviceaccount:kube-system:node-controller", "system:kube-controller-manager"]
-      labels: [sluice.io/critical=true]
-    deletionLimit: { resources: [pods], max: 3, per: 30m }
 
   # A pod on a silent node may still write, so its name stays taken until the machine is off.
   - name: fence-pods
@@ -54,12 +46,15 @@ spec:
         object.spec.updateStrategy.?rollingUpdate.?partition.orValue(0) >=
         oldObject.spec.updateStrategy.?rollingUpdate.?partition.orValue(0) - 1
 
+  # A leader that is not Ready cannot hand over, and must be replaceable.
   - name: keep-the-leader
     match: { resources: [pods] }
     cel:
       operations: [delete]
       message: move the leadership before you delete this pod
-      expression: oldObject.metadata.labels[?'role'].orValue('') != 'leader'
+      expression: >
+        oldObject.metadata.labels[?'role'].orValue('') != 'leader' ||
+        !oldObject.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')
 
   - name: office-hours
     changeWindow:

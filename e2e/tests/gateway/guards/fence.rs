@@ -31,7 +31,7 @@ async fn no_second_pod_starts_on_a_silent_node_by_webhook() {
 
 async fn replay(entrance: Entrance) {
     let examples = include_str!("../../../../config/examples/front/guards/stateful.yaml");
-    let guards = examples.replace("cluster: prod", "cluster: main") + OPTIONS;
+    let guards = examples.to_owned() + OPTIONS;
     let rig = Rig::start(entrance, &["kube-controller-manager"], &guards).await;
     for name in ["off", "back"] {
         let mut database = workload("StatefulSet", name, true);

@@ -16,6 +16,11 @@ spec:
   cluster: main
   guards:
   - {name: budgets, match: {names: ["quorum-*"]}, disruptionBudget: {}}
+  - name: silent-nodes
+    match:
+      users: ["system:serviceaccount:kube-system:node-controller"]
+      labels: [sluice.io/critical=true]
+    deletionLimit: {resources: [pods], max: 3, per: 30m}
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,8 +34,7 @@ async fn incidents_stay_within_their_bounds_by_webhook() {
 }
 
 async fn replay(entrance: Entrance) {
-    let guards = format!("{}---{MORE_GUARDS}", documented("name: silent-nodes"));
-    let rig = Rig::start(entrance, &["kube-controller-manager", "kwok"], &guards).await;
+    let rig = Rig::start(entrance, &["kube-controller-manager", "kwok"], MORE_GUARDS).await;
     // Before the controller manager starts, which looks for new resources only every 30 s.
     create_pools(&rig, &["main"]);
     let uid = rig.ok("kubectl get pool main -o jsonpath={.metadata.uid}");
@@ -244,14 +248,14 @@ async fn allowed_deletions_cascade(rig: &Rig) {
 
 async fn many_nodes_are_silent(rig: &Rig) {
     // The taint controller tries each of the other three pods five times.
-    rig.until_denied("stateful/silent-nodes", 15).await;
+    rig.until_denied("more/silent-nodes", 15).await;
     rig.until_count(&pods_of("shard"), 3, is_alive).await;
     assert!(
         rig.ok("sluice guard list")
             .contains("by system:serviceaccount:kube-system:node-controller")
     );
-    let reset = rig
-        .ok("sluice guard reset main stateful/silent-nodes --reason 'the nodes are powered off'");
+    let reset =
+        rig.ok("sluice guard reset main more/silent-nodes --reason 'the nodes are powered off'");
     let pods = reset
         .trim()
         .rsplit_once(": ")

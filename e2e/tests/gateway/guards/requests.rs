@@ -36,7 +36,6 @@ async fn guards_check_every_form_of_request() {
     // A window that is closed now: it opens for a minute, twelve hours from now.
     let hour = (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 + 12) % 24;
     let examples = examples
-        .replace("cluster: prod", "cluster: main")
         // Of Deployments, guards then check only labels and replicas, as with the defaults.
         .replace(
             "changeWindow:",
@@ -245,6 +244,16 @@ async fn the_stateful_examples_hold(rig: &Rig) {
             .await
             .unwrap()
     };
+    let set_ready = |status: &str| {
+        let patch = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+        rig.ok(&format!(
+            "kubectl patch pod db-0 --subresource=status -p '{patch}'"
+        ));
+    };
+    rig.ok("kubectl delete pod db-0 --dry-run=server");
+    set_ready("False");
+    rig.ok("kubectl delete pod db-0 --dry-run=server");
+    set_ready("True");
     assert_denied(&evict("db-0").await, "move the leadership");
     assert_eq!(evict("db-1").await.status, 201);
     let unlabel = r#"{"metadata": {"labels": null}}"#;
