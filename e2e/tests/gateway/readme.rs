@@ -1,4 +1,5 @@
 //! The README's commands, in order and as they are written, with what each is said to show.
+//! The examples of the admin API's page start from the same `make run`.
 //!
 //! Only `make run` is replaced: by the command that its comment names, on free ports.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
@@ -72,11 +73,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(dir: &Path) -> Self {
+    fn new(dir: &Path, page: &str) -> Self {
         let release = dir.join("target/release");
         fs::create_dir_all(&release).unwrap();
         std::os::unix::fs::symlink(sluice_e2e::sluice::binary(), release.join("sluice")).unwrap();
-        let text = read("README.md");
+        let text = read(page);
         let blocks = text.split("```").skip(1).step_by(2);
         let blocks = blocks.filter_map(|block| block.split_once('\n'));
         let blocks = blocks.filter(|(language, _)| *language != "text");
@@ -138,7 +139,7 @@ async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
 
 /// Leaves `.sluice` behind, and no process.
 pub(crate) async fn follow(home: &Path) {
-    let (mut reader, makefile) = (Reader::new(home), read("Makefile"));
+    let (mut reader, makefile) = (Reader::new(home, "README.md"), read("Makefile"));
 
     let block = reader.next("make run");
     let (run, test) = block.split_once('\n').unwrap();
@@ -219,4 +220,40 @@ pub(crate) async fn follow(home: &Path) {
     let checked = reader.output("sluice check --config .sluice/sluice.yaml");
     assert!(checked.contains("4 rules (0 only observing"), "{checked}");
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+}
+
+#[tokio::test]
+#[ignore = "needs curl"]
+async fn the_admin_api_page_trips_lists_ramps_and_resets() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut reader = Reader::new(dir.path(), "docs/admin-api.md");
+    let [api, etcd, admin] = [(); 3].map(|()| ports::free().to_string());
+    let sluice = "target/release/sluice";
+    let run =
+        format!("{sluice} run --dev --api-port {api} --etcd-port {etcd} --admin-port {admin}");
+    let _gateway = reader.start("gateway", &run);
+    reader
+        .until_shown("cat gateway.log", "the data stays")
+        .await;
+    let traffic = reader.start("traffic", &format!("{sluice} traffic"));
+    reader.until_shown(&format!("{sluice} top"), "jane").await;
+
+    let function = reader.next("admin()").replace("9443", &admin);
+    assert!(reader.output(&function).contains("generation"));
+    reader.exports = format!("{} >/dev/null\n", function.trim_end());
+    let blocks = ["/trip", "Success", "/breakers", "/ramp", "/reset"];
+    let [trip, response, list, ramp, reset] = blocks.map(|words| reader.next(words));
+    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+    let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    assert_eq!(json(&reader.output(&trip)), json(&response));
+    until_jane_gets(&traffic, &[429]).await;
+    assert!(reader.output(&list).contains(r#""phase":"open""#));
+    reader.output(&ramp);
+    assert!(reader.output(&list).contains(r#""phase":"ramp""#));
+    reader.output(&reset);
+    until_jane_gets(&traffic, &[200]).await;
+
+    assert!(reader.output(&format!("! {reset}")).contains("NotFound"));
+    let audited = "sed -n /breaker.reset/p .sluice/audit.log";
+    reader.until_shown(audited, r#""code":404"#).await;
 }
