@@ -4,6 +4,7 @@
 //! pages make.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod clusters;
 mod high_availability;
 mod incident;
 mod replicas;
