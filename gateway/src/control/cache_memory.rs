@@ -14,8 +14,9 @@ use super::lower::lower_cache;
 /// For the process itself, and the connections and watches of [`NODES_PER_RESERVE`] nodes.
 const RESERVE_BYTES: u64 = 512 << 20;
 
-/// A node with three connections and 85 watches takes about 400 KiB.
-const NODES_PER_RESERVE: u64 = 1000;
+/// A node with three connections and 85 watches takes about 700 KiB, and shedding starts at three
+/// quarters of the limit.
+const NODES_PER_RESERVE: u64 = 500;
 
 /// Read once, as for load shedding.
 static CGROUP_LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| Some(Source::cgroup()?.limit()));
@@ -89,7 +90,7 @@ mod tests {
     #[test]
     fn a_replica_of_the_advised_size_keeps_its_whole_cache() {
         assert_eq!(replica_bytes(GIB, 0), 2 * GIB);
-        assert_eq!(replica_bytes(7 * GIB, 5000), 13 * GIB);
+        assert_eq!(replica_bytes(7 * GIB, 5000), 31 * GIB / 2);
         for cache in [GIB, 3 * GIB / 2, 40 * GIB] {
             assert_eq!(room_within(replica_bytes(cache, 1)), cache);
         }

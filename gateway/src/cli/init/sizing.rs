@@ -30,10 +30,6 @@ const LIMIT_MAX: u64 = 1 << 40;
 
 const LIMIT_STEP: u64 = 512 << 20;
 
-/// A node with 85 watches takes about 700 KiB, and shedding starts at three quarters of the limit.
-/// So a replica needs [`LIMIT_STEP`] for this many. The chart's notes repeat it.
-const NODES_PER_STEP: u64 = 500;
-
 /// This many idle nodes fill the default audit files in about two hours.
 const LARGE_NODES_MIN: u64 = 500;
 
@@ -84,18 +80,11 @@ impl ClusterSize {
         quantity(self.cache_bytes())
     }
 
-    /// A replica of the smallest size has room for the first step of nodes.
-    fn replica_bytes(&self) -> u64 {
-        let further_steps = self.nodes.saturating_sub(1) / NODES_PER_STEP;
-        let smallest = replica_bytes(self.cache_bytes(), 0);
-        smallest.saturating_add(further_steps.saturating_mul(LIMIT_STEP))
-    }
-
     /// What a replica needs, and why.
     pub(super) fn note(&self) -> String {
         let mut note = format!(
             "give each replica {} of memory: the watch cache may take {}, for about {}Mi of objects and a node count of {}",
-            quantity(self.replica_bytes()),
+            quantity(replica_bytes(self.cache_bytes(), self.nodes)),
             self.cache_limit(),
             self.bytes.div_ceil(1 << 20),
             self.nodes,

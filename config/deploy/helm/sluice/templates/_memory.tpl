@@ -9,7 +9,7 @@
 {{- divf $bytes 1048576 | ceil | int64 }}
 {{- end }}
 
-{{/* What a replica needs, by the sums in gateway/src/cli/init/sizing.rs. Empty without a cache. */}}
+{{/* What a replica needs, by the sums in gateway/src/control/cache_memory.rs. Empty without a cache. */}}
 {{- define "sluice.memoryNote" -}}
 {{- $cache := 0 }}
 {{- range (include "sluice.objects" (include "sluice.rules" . | fromYaml) | fromJson).items }}
