@@ -56,10 +56,10 @@ verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny-all-features.toml bans sources
 
 verify-lint:
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace $(CHECK_FLAGS) --all-targets -- -D warnings
 
 verify-docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace $(CHECK_FLAGS) --no-deps --document-private-items --keep-going
 
 verify-tidy:
 	$(CARGO) test $(TEST_BUILD) --test tidy
