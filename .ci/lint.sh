@@ -27,7 +27,7 @@ echo "linting ${#go_files[@]} Go, ${#python_files[@]} Python, ${#shell_files[@]}
 # e2e/parts/build.sh, it reuses the packages that were compiled there.
 vet() {
     local output findings exempt
-    output=$(cd "$1" && CGO_ENABLED=0 go vet -trimpath . 2>&1) && return
+    output=$(cd "$1" && CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false . 2>&1) && return
     exempt=$(sed -n "s|^$1/\([^/]*\.go\)$|\1|p" .ci/lint-exempt.txt | paste -sd '|')
     findings=$(grep -vE "^#|^(\./)?($exempt):" <<<"$output") || return 0
     printf 'go vet in %s:\n%s\n' "$1" "$findings" >&2

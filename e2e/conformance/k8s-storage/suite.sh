@@ -35,7 +35,7 @@ for version in ${VERSIONS:-0.36.2 0.37.2}; do
         short=$name/${package##*/}
         binary=$kept/bin/${package##*/}.test
         # With the settings of the parts, Go reuses the packages that it compiled for kube-apiserver.
-        if ! CGO_ENABLED=0 test_binary "$kept/src" "$package" "$binary" -trimpath >&2; then
+        if ! CGO_ENABLED=0 test_binary "$kept/src" "$package" "$binary" -trimpath -gcflags=all=-dwarf=false >&2; then
             skip "$short" "its tests cannot be built"
             worst=2
             continue
