@@ -368,6 +368,16 @@ impl Cluster {
     pub(super) async fn set_policy(&self, resources: &str, more: &str) {
         write_policy(&self.stack, resources, more);
         self.reload().await;
+        // With `automatic`, a feed that has lost its entry keeps its watches.
+        if more.contains("automatic") {
+            return;
+        }
+        eventually("the removed feeds to stop", LIMIT, || async {
+            let feeds = self.feeds().await;
+            let draining = feeds.iter().find(|feed| feed["reason"] == "draining");
+            draining.map_or(Ok(()), |feed| Err(feed.to_string()))
+        })
+        .await;
     }
 
     pub(super) async fn set_rules(&self, file: &str, text: &str) {

@@ -265,7 +265,7 @@ pub(super) async fn reload(cluster: &Cluster) {
     assert_eq!(rejected.status, 422, "{rejected:?}");
     assert!(gateway.get(&secrets).await.is_cached());
 
-    // A watch of a resource that leaves the policy must end, because nothing feeds it any more.
+    // A watch of a resource that leaves the policy must end, and then its feed stops.
     let mut dropped = gateway.cached_watch(&format!("{secrets}&watch=1")).await;
     cluster.set_policy(RESOURCES, "").await;
     let reply = gateway.get(&secrets).await;
