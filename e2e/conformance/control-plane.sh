@@ -62,12 +62,12 @@ issue() {
     openssl req -newkey rsa:2048 -nodes -subj "$3" -keyout "$DIR/$2.key" -out "$DIR/$2.csr" 2>/dev/null &&
         printf 'subjectAltName=IP:127.0.0.1,DNS:localhost\nextendedKeyUsage=serverAuth,clientAuth\n' >"$DIR/$2.ext" &&
         openssl x509 -req -in "$DIR/$2.csr" -CA "$1.crt" -CAkey "$1.key" -set_serial "0x$(openssl rand -hex 8)" \
-            -days 2 -extfile "$DIR/$2.ext" -out "$DIR/$2.crt" 2>/dev/null
+            -days 30 -extfile "$DIR/$2.ext" -out "$DIR/$2.crt" 2>/dev/null
 }
 
 # authority NAME: a CA of our own in DIR/NAME.{crt,key}.
 authority() {
-    openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj "/CN=$1" -addext basicConstraints=critical,CA:TRUE \
+    openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj "/CN=$1" -addext basicConstraints=critical,CA:TRUE \
         -addext keyUsage=critical,keyCertSign,cRLSign -keyout "$DIR/$1.key" -out "$DIR/$1.crt" 2>/dev/null
 }
 
