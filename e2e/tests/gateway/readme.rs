@@ -133,6 +133,7 @@ fn the_readme_has_at_most_7500_bytes() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
     follow(tempfile::tempdir().unwrap().path()).await;
 }
