@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [headline|production|fleet|capacity|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity and failover; the store takes about ten minutes
+# usage: run.sh [headline|production|fleet|capacity|large|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -224,6 +224,14 @@ bench_capacity() {
     SLUICE=$SLUICE $HERE/fleet/capacity.py --rounds "$ROUNDS" "${arguments[@]}"
 }
 
+# LARGE holds the setups and further arguments; see light-nodes/README.md.
+bench_large() {
+    need go python3 openssl || return 0
+    local arguments
+    read -ra arguments <<<"${LARGE:-}"
+    SLUICE=$SLUICE $HERE/fleet/large.py --rounds "$ROUNDS" "${arguments[@]}"
+}
+
 # AUTOMATIC holds further arguments; see fleet/README.md.
 bench_automatic() {
     need go python3 openssl || return 0
@@ -271,7 +279,7 @@ bench_kubemark() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -60,54 +60,17 @@ def retry_page(what: str, fetch: Callable[[], str]) -> str:
     return page
 
 
-class BalancedPlane:
-    """Starts the servers on a copy of etcd's `data`, or on none. Clients connect to `port`."""
+class Servers:
+    """Restarts the apiservers and gateways that a subclass has started, and reads their metrics."""
 
-    def __init__(self, plane: Plane, data: Path | None, has_gateways: bool) -> None:
+    def __init__(self, plane: Plane, gateways: list[str]) -> None:
         self.plane = plane
-        self.gateways = GATEWAYS if has_gateways else []
+        self.gateways = gateways
         # The last metrics of each gateway process, by PID, because a restart resets its counters.
         self.gateway_pages: dict[int, str] = {}
         self.stopping: str | None = None
-        if data:
-            shutil.copytree(data, plane.dir / "store.data")
-        self.store = plane.start_store(is_metastore=False)
-        self.ports = {name: plane.start_apiserver(name, self.store, f"--shutdown-delay-duration={SHUTDOWN_DELAY}") for name in APISERVERS}
         # Where each server has /readyz and /metrics.
-        self.admin_ports = dict(self.ports)
-        if has_gateways:
-            self.start_gateways()
-        self.port = self.start_balancer(self.gateways or APISERVERS)
-
-    def start_gateways(self) -> None:
-        plane, site_port, site_admin_port = self.plane, free_port(), free_port()
-        plane.init_site([self.ports[name] for name in APISERVERS], site_port, site_admin_port)
-        plane.tune_site()
-        lines = (plane.dir / "site/sluice.yaml").read_text().splitlines()
-        lines = [line for line in lines if not line.startswith(("singleGateway:", "shutdownDelay:"))]
-        template = "\n".join([*lines, f"shutdownDelay: {SHUTDOWN_DELAY}\n"])
-        for name in self.gateways:
-            self.ports[name], self.admin_ports[name] = free_port(), free_port()
-            config = shutil.copytree(plane.dir / "site", plane.dir / name) / "sluice.yaml"
-            config.write_text(template.replace(f":{site_port}", f":{self.ports[name]}").replace(f":{site_admin_port}", f":{self.admin_ports[name]}"))
-            self.start_gateway(name, config)
-        for name in self.gateways:
-            until(f"{name} becomes ready", partial(self.is_ready, name), 180)
-
-    def start_gateway(self, name: str, config: Path) -> None:
-        self.plane.start(name, self.plane.sluice, "run", f"--config={config}")
-
-    def start_balancer(self, servers: list[str]) -> int:
-        port = free_port()
-        # HAProxy refuses to start without two descriptors for each connection, and some to spare.
-        _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
-        config = BALANCER_CONFIG.format(port=port, connections=min(CONNECTIONS_MAX, (descriptors - 200) // 2))
-        for name in servers:
-            config += f"    server {name} 127.0.0.1:{self.ports[name]} port {self.admin_ports[name]}\n"
-        (self.plane.dir / "haproxy.cfg").write_text(config)
-        self.plane.start("balancer", "haproxy", "-f", "haproxy.cfg")
-        self.plane.wait_ready("balancer", port)
-        return port
+        self.admin_ports: dict[str, int] = {}
 
     def get(self, name: str, path: str) -> str:
         if name in APISERVERS:
@@ -161,7 +124,8 @@ class BalancedPlane:
         return sum_by(pages, "sluice_cache_requests_total", "result"), sum_by(pages, "sluice_cache_reviews_total", "cluster").total()
 
     def apiserver_watches(self) -> list[int]:
-        return [0 if name == self.stopping else sum_by(self.metrics(name), "apiserver_longrunning_requests", "verb")["WATCH"] for name in APISERVERS]
+        return [0 if name == self.stopping else sum_by(self.metrics(name), "apiserver_longrunning_requests", "verb")["WATCH"]
+                for name in APISERVERS if name in self.admin_ports]
 
     def by_program(self, read: Callable[[str], float]) -> Counter[str]:
         """Sums a figure of each process over the replicas of its program."""
@@ -169,3 +133,48 @@ class BalancedPlane:
         for name in self.plane.processes:
             sums[name.partition("-")[0]] += round(read(name))
         return sums
+
+
+class BalancedPlane(Servers):
+    """Starts the servers on a copy of etcd's `data`, or on none. Clients connect to `port`."""
+
+    def __init__(self, plane: Plane, data: Path | None, has_gateways: bool) -> None:
+        super().__init__(plane, GATEWAYS if has_gateways else [])
+        if data:
+            shutil.copytree(data, plane.dir / "store.data")
+        self.store = plane.start_store(is_metastore=False)
+        self.ports = {name: plane.start_apiserver(name, self.store, f"--shutdown-delay-duration={SHUTDOWN_DELAY}") for name in APISERVERS}
+        self.admin_ports = dict(self.ports)
+        if has_gateways:
+            self.start_gateways()
+        self.port = self.start_balancer(self.gateways or APISERVERS)
+
+    def start_gateways(self) -> None:
+        plane, site_port, site_admin_port = self.plane, free_port(), free_port()
+        plane.init_site([self.ports[name] for name in APISERVERS], site_port, site_admin_port)
+        plane.tune_site()
+        lines = (plane.dir / "site/sluice.yaml").read_text().splitlines()
+        lines = [line for line in lines if not line.startswith(("singleGateway:", "shutdownDelay:"))]
+        template = "\n".join([*lines, f"shutdownDelay: {SHUTDOWN_DELAY}\n"])
+        for name in self.gateways:
+            self.ports[name], self.admin_ports[name] = free_port(), free_port()
+            config = shutil.copytree(plane.dir / "site", plane.dir / name) / "sluice.yaml"
+            config.write_text(template.replace(f":{site_port}", f":{self.ports[name]}").replace(f":{site_admin_port}", f":{self.admin_ports[name]}"))
+            self.start_gateway(name, config)
+        for name in self.gateways:
+            until(f"{name} becomes ready", partial(self.is_ready, name), 180)
+
+    def start_gateway(self, name: str, config: Path) -> None:
+        self.plane.start(name, self.plane.sluice, "run", f"--config={config}")
+
+    def start_balancer(self, servers: list[str]) -> int:
+        port = free_port()
+        # HAProxy refuses to start without two descriptors for each connection, and some to spare.
+        _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+        config = BALANCER_CONFIG.format(port=port, connections=min(CONNECTIONS_MAX, (descriptors - 200) // 2))
+        for name in servers:
+            config += f"    server {name} 127.0.0.1:{self.ports[name]} port {self.admin_ports[name]}\n"
+        (self.plane.dir / "haproxy.cfg").write_text(config)
+        self.plane.start("balancer", "haproxy", "-f", "haproxy.cfg")
+        self.plane.wait_ready("balancer", port)
+        return port

@@ -23,17 +23,10 @@ CURRENT_SHARE = 0.998
 Row = dict[str, Any]
 
 
-class Nodes:
-    """One process of simulated nodes; see main.go."""
+class Driver:
+    """A process of simulated nodes, which takes a command on each line and responds in JSON."""
 
-    def __init__(self, plane: Plane, name: str, ports: list[int], numbers: range, spread: float, direct: int | None = None) -> None:
-        self.count = len(numbers)
-        self.watches_min = WATCHES_PER_NODE * self.count
-        others = ",".join(f"127.0.0.1:{it}" for it in ports[1:])
-        command = [part("fleet"), f"--server=https://127.0.0.1:{ports[0]}", f"--others={others}",
-                   f"--first={numbers.start}", f"--nodes={self.count}", f"--spread={spread:f}s"]
-        if direct:
-            command.append(f"--direct=https://127.0.0.1:{direct}")
+    def __init__(self, plane: Plane, name: str, command: list[str]) -> None:
         self.process = subprocess.Popen(command, cwd=plane.dir, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=1)
         plane.processes[name] = self.process
 
@@ -52,6 +45,20 @@ class Nodes:
     def report(self) -> Row:
         """What the nodes have seen since the previous report."""
         return self.ask("")
+
+
+class Nodes(Driver):
+    """Nodes that run client-go; see main.go."""
+
+    def __init__(self, plane: Plane, name: str, ports: list[int], numbers: range, spread: float, direct: int | None = None) -> None:
+        self.count = len(numbers)
+        self.watches_min = WATCHES_PER_NODE * self.count
+        others = ",".join(f"127.0.0.1:{it}" for it in ports[1:])
+        command = [part("fleet"), f"--server=https://127.0.0.1:{ports[0]}", f"--others={others}",
+                   f"--first={numbers.start}", f"--nodes={self.count}", f"--spread={spread:f}s"]
+        if direct:
+            command.append(f"--direct=https://127.0.0.1:{direct}")
+        super().__init__(plane, name, command)
 
     def are_current(self, share: float = CURRENT_SHARE, report: Row | None = None) -> bool:
         report = report or self.report()

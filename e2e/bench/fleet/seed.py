@@ -1,11 +1,13 @@
 """The etcd data of a cluster whose pods are already running. Storing them is slow, so each size is cached."""
 
+import fcntl
 import hashlib
 import json
 import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
@@ -53,22 +55,32 @@ def populate(plane: Plane, port: int, nodes: int, pods_per_node: int) -> None:
 
 
 def seeded_data(nodes: int, pods_per_node: int) -> Path:
-    """The cached data directory. Copy it before use."""
-    cache = bench_cache()
+    return cached_data(f"{nodes}x{pods_per_node}", [Path(__file__).read_text(), pod_spec("")],
+                       lambda plane, port: populate(plane, port, nodes, pods_per_node))
+
+
+def cached_data(name: str, inputs: object, fill: Callable[[Plane, int], None]) -> Path:
+    """The data directory that `fill` makes from these inputs. Copy it before use."""
     # The parts' paths contain their versions.
-    inputs = json.dumps([Path(__file__).read_text(), pod_spec(""), part("etcd"), part("kube-apiserver")])
-    data = cache / f"etcd-{nodes}x{pods_per_node}-{hashlib.sha256(inputs.encode()).hexdigest()[:12]}"
-    if data.exists():
-        return data
-    print(f"storing {nodes * pods_per_node} pods (once; cached in {data})", file=sys.stderr)
-    cache.mkdir(parents=True, exist_ok=True)
-    with Plane(sluice="") as plane, tempfile.TemporaryDirectory(dir=cache) as staging:
+    key = json.dumps([inputs, part("etcd"), part("kube-apiserver")])
+    data = bench_cache() / f"etcd-{name}-{hashlib.sha256(key.encode()).hexdigest()[:12]}"
+    data.parent.mkdir(parents=True, exist_ok=True)
+    # Several runs may ask at once.
+    with data.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not data.exists():
+            store_data(data, fill)
+    return data
+
+
+def store_data(data: Path, fill: Callable[[Plane, int], None]) -> None:
+    print(f"storing the cluster's objects (once; cached in {data})", file=sys.stderr)
+    with Plane(sluice="") as plane, tempfile.TemporaryDirectory(dir=data.parent) as staging:
         port = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))
-        populate(plane, port, nodes, pods_per_node)
+        fill(plane, port)
         # It lists this plane's CAs, and every run has its own.
         plane.call(port, "DELETE", "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication")
         plane.stop("apiserver", signal.SIGKILL)
         plane.stop("etcd", signal.SIGTERM)
         # An interrupted copy must not look complete.
         shutil.copytree(plane.dir / "store.data", Path(staging) / "data").rename(data)
-    return data
