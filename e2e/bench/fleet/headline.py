@@ -64,22 +64,23 @@ GROUPS = {
         lambda row: row["lists"] and (row["label"] == "flowschema" or row["renewal_errors"] == 0)),
     "production": Group(
         "production", {"ONE_DIAL": "1", "PRODUCTION": "--nodes 160 --pods 36 --only power-cut"}, "direct", "direct",
-        [Figure("power-cut", "Recovery of 160 full nodes after a power cut", "s", "synced_after", is_lower_bound=lambda row: not row["settled"]),
-         Figure("join", "Slowest Lease renewal while 160 full nodes join", "ms", "join_slowest_lease_ms")],
+        [Figure("power-cut", "Recovery of 160 full nodes after a power cut", "s", "synced_after", is_lower_bound=lambda row: not row["settled"])],
+        lambda row: row["watches"]),
+    "join": Group(
+        "production", {"ONE_DIAL": "1", "PRODUCTION": "--nodes 160 --pods 36 --timed-nodes 20 --only join"}, "direct", "direct",
+        [Figure("join", "Slowest Lease renewal while 160 full nodes join", "ms", "slowest_timed_lease_ms")],
         lambda row: row["watches"]),
 }
 
 
-def production_runs(rows: list[Row]) -> list[Row]:
-    """One row for each run that has finished both of its phases."""
-    joins = {row["run"]: row for row in rows if row["phase"] == "join"}
-    return [{**row, "label": "sluice" if row["setup"] == "front" else "direct", "join_slowest_lease_ms": joins[row["run"]]["slowest_lease_ms"]}
-            for row in rows if row["phase"] == "power-cut"]
+def production_runs(rows: list[Row], figure: Figure) -> list[Row]:
+    """The rows of the phase after which the figure is named."""
+    return [{**row, "label": "sluice" if row["setup"] == "front" else "direct"} for row in rows if row["phase"] == figure.name]
 
 
 def read_runs(group: Group, kept: KeptRuns, label: str) -> tuple[list[Row], int]:
     """One side's first valid runs, and the number of its invalid ones."""
-    outputs = [production_runs(rows) if group.part == "production" else rows for rows in kept.outputs()]
+    outputs = [production_runs(rows, group.figures[0]) if group.part == "production" else rows for rows in kept.outputs()]
     runs = [row for rows in outputs for row in rows if row["label"] == label]
     valid = [row for row in runs if all(row.get(figure.field) for figure in group.figures) and group.is_valid(row)]
     return valid[:RUNS], len(runs) - len(valid)

@@ -30,7 +30,21 @@ RESTARTS: dict[str, Callable[[BalancedPlane], Steps]] = {
 }
 
 
-def sample(servers: BalancedPlane, nodes: Nodes, steps: Steps, at_least: float) -> Row:
+def joint_report(nodes: Nodes, timed: Nodes | None) -> Row:
+    report = nodes.report()
+    report["is_current"] = nodes.are_current(report=report)
+    if timed:
+        theirs = timed.report()
+        report["is_current"] &= timed.are_current(report=theirs)
+        for field in ("watches", "synced", "lists"):
+            report[field] += theirs[field]
+        report["errors"] = Counter(report["errors"]) + Counter(theirs["errors"])
+        report["timed_lease_max_ms"] = theirs.get("lease_max_ms", 0)
+        report["lease_max_ms"] = max(report.get("lease_max_ms", 0), report["timed_lease_max_ms"])
+    return report
+
+
+def sample(servers: BalancedPlane, nodes: Nodes, timed: Nodes | None, steps: Steps, at_least: float) -> Row:
     """Takes a step and a sample each second, until no step is left and the watches are current."""
     plane = servers.plane
     cpu_before = {name: plane.cpu_seconds(name) for name in plane.processes}
@@ -43,16 +57,17 @@ def sample(servers: BalancedPlane, nodes: Nodes, steps: Steps, at_least: float) 
         is_settled = next(steps, None) is None
         time.sleep(1)
         servers.require_running()
-        reports.append(report := nodes.report())
+        reports.append(report := joint_report(nodes, timed))
         previous, elapsed = elapsed, time.monotonic() - began
         blind += (elapsed - previous) * (report["watches"] - report["synced"]) / max(report["watches"], 1)
         peak_mib |= servers.by_program(plane.resident_mib)
-        if not nodes.are_current(report=report):
+        if not report["is_current"]:
             synced_after, is_settled = elapsed, False
     return {
         "synced_after": round(synced_after), "blind": round(blind, 1),
         "lists": sum(report["lists"] for report in reports),
         "slowest_lease_ms": round(max(report.get("lease_max_ms", 0) for report in reports)),
+        "slowest_timed_lease_ms": round(max(report["timed_lease_max_ms"] for report in reports)) if timed else None,
         "errors": sum((Counter(report["errors"]) for report in reports), Counter[str]()),
         "seconds": round(elapsed), "settled": is_settled, "watches": reports[-1]["watches"],
         "cpu": servers.by_program(lambda name: plane.cpu_seconds(name) - cpu_before[name]), "peak_mib": peak_mib,
@@ -66,9 +81,12 @@ def measure_phases(servers: BalancedPlane, args: argparse.Namespace) -> Iterator
         if phase in (args.only or RESTARTS) and (servers.gateways or "gateway" not in phase):
             phases.append((phase, restart(servers), PHASE_SECONDS_MIN * args.time_scale))
     results_before, reviews_before = servers.cache_totals()
-    nodes = Nodes(servers.plane, "driver", [servers.port], range(args.nodes), spread)
+    first_timed = args.nodes - args.timed_nodes
+    nodes = Nodes(servers.plane, "driver", [servers.port], range(first_timed), spread)
+    # The large process delays its own requests.
+    timed = Nodes(servers.plane, "timed", [servers.port], range(first_timed, args.nodes), spread) if args.timed_nodes else None
     for phase, steps, at_least in phases:
-        row = {"phase": phase, **sample(servers, nodes, steps, at_least), "apiserver_watches": servers.apiserver_watches()}
+        row = {"phase": phase, **sample(servers, nodes, timed, steps, at_least), "apiserver_watches": servers.apiserver_watches()}
         if servers.gateways:
             results, reviews = servers.cache_totals()
             row.update(cache=dict((results - results_before).most_common()), reviews=reviews - reviews_before)
@@ -76,7 +94,7 @@ def measure_phases(servers: BalancedPlane, args: argparse.Namespace) -> Iterator
         yield row
         finish(steps)
         # The next phase is not to blame for what the nodes have seen meanwhile.
-        nodes.report()
+        joint_report(nodes, timed)
 
 
 def finish(steps: Steps) -> None:
@@ -90,6 +108,7 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--rounds", type=int, default=3, help="without setups, the runs of front that follow one of direct")
     flags.add_argument("--nodes", type=int, default=200)
     flags.add_argument("--pods", type=int, default=30, help="per node")
+    flags.add_argument("--timed-nodes", type=int, default=0, help="how many of the nodes run in a process of their own")
     flags.add_argument("--only", action="append", choices=["join", *RESTARTS], help="can be repeated; join always runs")
     flags.add_argument("--seed-only", action="store_true", help="cache the pods of this size, and exit")
     flags.add_argument("--time-scale", type=float, default=1, help="shortens the phases, to try the benchmark itself")
@@ -98,6 +117,8 @@ def parse_arguments() -> argparse.Namespace:
         flags.error(f"unknown setup {unknown.pop()}: use direct or front")
     if min(args.nodes, args.pods, args.rounds) < 1:
         flags.error("--nodes, --pods and --rounds must be at least 1")
+    if not 0 <= args.timed_nodes < args.nodes:
+        flags.error("--timed-nodes must be at least 0, and less than --nodes")
     args.setups = [] if args.seed_only else args.setups or ["direct", *["front"] * args.rounds]
     return args
 
