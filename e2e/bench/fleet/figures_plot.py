@@ -5,14 +5,16 @@ from cluster import Row
 from matplotlib import pyplot  # type: ignore[import-not-found]
 
 WINS, LOSES, INK, MUTED, GRID = "#0969da", "#bc4c00", "#1f2328", "#59636e", "#d1d9e0"
-WIDTH_INCHES, ROW_INCHES, AXIS_INCHES = 9, 0.5, 0.65
+WIDTH_INCHES, ROW_INCHES, AXIS_INCHES, TITLE_INCHES = 9, 0.5, 0.65, 0.55
+TITLE = "Sluice compared with direct access and its peers"
 # Text stays text, which keeps the file small. The salt makes its identifiers repeatable.
 STYLE = {"svg.fonttype": "none", "svg.hashsalt": "sluice", "font.size": 10, "font.sans-serif": ["DejaVu Sans", "Arial"], "text.color": INK}
 
 
 def plot(rows: list[Row]) -> None:
-    height = ROW_INCHES * len(rows) + AXIS_INCHES + 0.1
+    height = ROW_INCHES * len(rows) + AXIS_INCHES + TITLE_INCHES
     page = pyplot.figure(figsize=(WIDTH_INCHES, height))
+    page.suptitle(TITLE, x=0.02, y=1 - 0.15 / height, ha="left", size=13, weight="bold")
     axes = page.add_axes((0.53, AXIS_INCHES / height, 0.44, ROW_INCHES * len(rows) / height))
     gains = [1 if figures.is_undecided(row) else figures.advantage(row) for row in rows]
     low, high = min(0.5, *gains) / 1.2, max(2, *gains) * 1.2
@@ -33,7 +35,7 @@ def plot(rows: list[Row]) -> None:
     for text, offset, align, color in ("Sluice is worse", -8, "right", LOSES), ("Sluice is better", 8, "left", WINS):
         axes.annotate(text, (1, 0), (offset, -32), xycoords=("data", "axes fraction"), textcoords="offset points", ha=align, color=color)
     # No text color has enough contrast on both a light and a dark page, so the picture has its own background.
-    page.savefig(figures.RESULTS.with_suffix(".svg"), facecolor="white", metadata={"Date": None, "Creator": None})
+    page.savefig(figures.RESULTS.with_suffix(".svg"), facecolor="white", metadata={"Title": TITLE, "Date": None, "Creator": None})
 
 
 if __name__ == "__main__":
