@@ -22,7 +22,8 @@ export GOTOOLCHAIN=local
 # The compiler spends less CPU on garbage collection, and more memory.
 export GOGC=${GOGC:-400}
 
-K8S_VERSION=${SLUICE_K8S_VERSION:-1.36.2}
+K8S_DEFAULT=1.36.2
+K8S_VERSION=${SLUICE_K8S_VERSION:-$K8S_DEFAULT}
 ETCD_VERSION=${SLUICE_ETCD_VERSION:-3.7.3}
 BENCHMARK_VERSION=${SLUICE_BENCHMARK_VERSION:-3.6.8}
 KWOK_VERSION=${SLUICE_KWOK_VERSION:-0.8.0}
@@ -75,7 +76,8 @@ build_part() {
 }
 
 # k8s.io/kubernetes asks for its staging modules at v0.0.0 with replacements by
-# folder; a consumer redoes them with the published versions.
+# folder; a consumer redoes them with the published versions. It requires those too, because
+# Go's cache knows a package by its required version, and the clients then reuse what is compiled.
 kubernetes_module() {
     local src=$1 version=$2
     local staging=v0.${version#1.}
@@ -93,7 +95,10 @@ kubernetes_module() {
             sed -n '/^godebug (/,/^)/p' "$upstream"
             echo "require k8s.io/kubernetes v$version"
             grep -oE 'k8s\.io/[a-z0-9-]+ v0\.0\.0$' "$upstream" | sort -u |
-                while read -r module _; do echo "replace $module => $module $staging"; done
+                while read -r module _; do
+                    echo "require $module $staging"
+                    echo "replace $module => $module $staging"
+                done
         } >go.mod
         echo 1 >ready
     )
@@ -117,9 +122,23 @@ benchmark_module() {
     printf 'module parts\ngo 1.26\nrequire go.etcd.io/etcd/v3 v%s\n' "$version" >"$src/go.mod"
 }
 
+# With Kubernetes' versions of the libraries that both use, so that client-go compiles once.
 kwok_module() {
     local src=$1 version=$2
-    printf 'module parts\ngo 1.26\nrequire sigs.k8s.io/kwok v%s\n' "$version" >"$src/go.mod"
+    rm -f "$src/ready"
+    kubernetes_module "$src" "$K8S_DEFAULT" || return
+    (
+        cd "$src" && cp go.mod kubernetes.mod || exit 1
+        local require="require sigs.k8s.io/kwok v$version"
+        echo "$require" >>go.mod
+        go list -mod=mod -deps sigs.k8s.io/kwok/cmd/kwok >/dev/null && go mod graph >graph || exit 1
+        {
+            cat kubernetes.mod
+            echo "$require"
+            awk -F'[ @]' 'NR == FNR { if ($1 == "k8s.io/kubernetes" && $4 ~ /^v/ && $4 != "v0.0.0") pinned[$3] = $4; next }
+                $3 in pinned && $4 != pinned[$3] { print "exclude", $3, $4 }' graph graph | sort -u
+        } >go.mod
+    )
 }
 
 # Our own clients: the checkout is the source, and their digest the version.
