@@ -68,11 +68,12 @@ fix-fmt: ## format the tree
 	$(CARGO) fmt --all
 
 parts: ## build or find the real parts the suites run against
-	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet robustness
+	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl loop protobuf informer herd nodelet robustness
 
 ##@ Longer suites
 
 test-long: ## the tests of `make test` at full size, ARGS= to filter
+	e2e/parts/build.sh benchmark
 	SLUICE_LONG=1 e2e/test.sh all $(ARGS)
 
 test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)

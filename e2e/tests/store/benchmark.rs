@@ -177,6 +177,7 @@ async fn run_benchmarks(parts: &Parts, dir: &Path, tls: Option<&Tls>) {
 }
 
 #[tokio::test]
+#[ignore = "builds a second etcd; run by make test-long"]
 async fn etcd_benchmark_tool_succeeds_without_tls() {
     let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
@@ -184,6 +185,7 @@ async fn etcd_benchmark_tool_succeeds_without_tls() {
 }
 
 #[tokio::test]
+#[ignore = "builds a second etcd; run by make test-long"]
 async fn etcd_benchmark_tool_succeeds_with_tls() {
     let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
