@@ -10,7 +10,22 @@ fn rig() -> Rig {
 
 fn with_increases() -> Rig {
     let mut rig = rig();
-    rig.guards = rig.guards.allow_increase("all/it");
+    let GuardSpec {
+        id, mode, scope, ..
+    } = spec(RuleSpec::ExplicitReplicas {
+        exempt_autoscalers: false,
+    });
+    let rule = RulePlan::ExplicitReplicas {
+        exempt_autoscalers: false,
+        allow_increase: true,
+    };
+    let plans = [GuardPlan {
+        id,
+        mode,
+        scope,
+        rule,
+    }];
+    rig.guards = Guards::from_plans("prod", &plans, Arc::default()).unwrap();
     rig
 }
 
@@ -27,6 +42,13 @@ fn increases_pass_only_on_request() {
         with_increases().update(&workload(3), &workload(2)),
         "from 3 to 2",
     );
+}
+
+#[test]
+fn the_released_method_also_allows_increases() {
+    let mut rig = rig();
+    rig.guards = rig.guards.allow_increase("all/it");
+    allowed(rig.update(&workload(0), &workload(3)));
 }
 
 #[test]
