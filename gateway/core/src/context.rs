@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU128;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -148,7 +148,7 @@ impl RequestContext {
     /// Cancelled when a request that is still running must be aborted.
     #[must_use]
     pub fn abort_token(&self) -> CancellationToken {
-        let own = self.tether.as_ref().map(|it| &it.closing);
+        let own = self.tether.as_deref().map(Cancellation::closing);
         own.unwrap_or(&self.connection.drain.closing).clone()
     }
 }
@@ -158,7 +158,9 @@ impl RequestContext {
 #[derive(Debug)]
 pub struct Cancellation {
     ending: CancellationToken,
-    closing: CancellationToken,
+    /// A child of `all_closing`, made on demand, because no watch needs it.
+    closing: OnceLock<CancellationToken>,
+    all_closing: CancellationToken,
     is_revoked: AtomicBool,
 }
 
@@ -168,7 +170,8 @@ impl Cancellation {
     pub fn new(drain: &ConnectionDrain) -> Arc<Self> {
         Arc::new(Cancellation {
             ending: drain.ending.child_token(),
-            closing: drain.closing.child_token(),
+            closing: OnceLock::new(),
+            all_closing: drain.closing.clone(),
             is_revoked: AtomicBool::new(false),
         })
     }
@@ -179,7 +182,8 @@ impl Cancellation {
     pub fn for_watch(drain: &ConnectionDrain) -> Arc<Self> {
         Arc::new(Cancellation {
             ending: drain.closing.child_token(),
-            closing: drain.closing.child_token(),
+            closing: OnceLock::new(),
+            all_closing: drain.closing.clone(),
             is_revoked: AtomicBool::new(false),
         })
     }
@@ -195,7 +199,11 @@ impl Cancellation {
     pub fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
         self.ending.cancel();
-        self.closing.cancel();
+        self.closing().cancel();
+    }
+
+    fn closing(&self) -> &CancellationToken {
+        self.closing.get_or_init(|| self.all_closing.child_token())
     }
 
     /// Whether [`Cancellation::revoke`] was called.

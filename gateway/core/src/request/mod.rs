@@ -2,7 +2,7 @@
 //!
 //! Rules, authorization, audit and routing share this one parse, and the URI goes upstream
 //! unchanged. A URI that the gateway and the apiserver could interpret differently is rejected.
-//! Attributes are offsets into the URI, so a typical request needs no allocation. Resource names
+//! Attributes are offsets into the URI, so a typical request needs one allocation. Resource names
 //! are not validated: `/api/v1/anything` is a resource request.
 
 mod error;
@@ -18,6 +18,7 @@ mod tests;
 
 use std::borrow::Cow;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::PathAndQuery;
@@ -37,9 +38,14 @@ const METHOD_BYTES_MAX: usize = 34;
 /// The longest DNS name, with a port.
 const HOST_BYTES_MAX: usize = 260;
 
-/// The attributes of one request. An absent attribute is an empty string.
+/// The attributes of one request. An absent attribute is an empty string. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RequestInfo {
+    parsed: Arc<Parsed>,
+}
+
+#[derive(Debug)]
+struct Parsed {
     uri: PathAndQuery,
     /// The percent-decoded path, if it differs. `parts` then refers to this instead of `uri`.
     decoded: Option<Box<str>>,
@@ -82,7 +88,8 @@ impl RequestInfo {
             }
             _ => Query::default(),
         };
-        let mut info = RequestInfo {
+        let is_collection = parts.is_resource && parts.name.of(text).is_empty();
+        let mut parsed = Parsed {
             decoded: decoded.path,
             verb: parts.verb,
             other_verb: (parts.verb == Verb::Other)
@@ -93,12 +100,223 @@ impl RequestInfo {
             parts,
             query,
         };
-        if info.parts.is_resource && info.name().is_empty() {
-            info.resolve_collection();
+        if is_collection {
+            parsed.resolve_collection();
         }
-        Ok(info)
+        let parsed = Arc::new(parsed);
+        Ok(RequestInfo { parsed })
     }
 
+    /// The Kubernetes verb.
+    #[must_use]
+    pub fn verb(&self) -> Verb {
+        self.parsed.verb
+    }
+
+    /// The verb as a string, including that of a nonstandard method.
+    #[must_use]
+    pub fn verb_name(&self) -> &str {
+        self.parsed
+            .other_verb
+            .as_deref()
+            .unwrap_or_else(|| self.parsed.verb.as_str())
+    }
+
+    /// The API group. Empty for the core group and for non-resource requests.
+    #[must_use]
+    pub fn group(&self) -> &str {
+        self.parsed.parts.group.of(self.path())
+    }
+
+    /// The API version.
+    #[must_use]
+    pub fn version(&self) -> &str {
+        self.parsed.parts.version.of(self.path())
+    }
+
+    /// The plural resource name, as in the path.
+    #[must_use]
+    pub fn resource(&self) -> &str {
+        self.parsed.parts.resource.of(self.path())
+    }
+
+    /// The subresource.
+    #[must_use]
+    pub fn subresource(&self) -> &str {
+        self.parsed.parts.subresource.of(self.path())
+    }
+
+    /// The namespace. For a Namespace object, its own name.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.parsed.parts.namespace.of(self.path())
+    }
+
+    /// The object's name: from the path, or for list and watch the one that the field selector
+    /// requires.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.parsed
+            .selected_name
+            .as_deref()
+            .unwrap_or_else(|| self.parsed.parts.name.of(self.path()))
+    }
+
+    /// The percent-decoded path, without query.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        self.parsed
+            .decoded
+            .as_deref()
+            .unwrap_or_else(|| self.parsed.uri.path())
+    }
+
+    /// The original path and query.
+    #[must_use]
+    pub fn uri(&self) -> &PathAndQuery {
+        &self.parsed.uri
+    }
+
+    /// Whether this is a resource request.
+    #[must_use]
+    pub fn is_resource(&self) -> bool {
+        self.parsed.parts.is_resource
+    }
+
+    /// Whether this is a watch.
+    #[must_use]
+    pub fn is_watch(&self) -> bool {
+        self.parsed.verb == Verb::Watch
+    }
+
+    /// Whether this is a list.
+    #[must_use]
+    pub fn is_list(&self) -> bool {
+        self.parsed.verb == Verb::List
+    }
+
+    /// Whether this is a protocol upgrade: `Connection: upgrade` with an `Upgrade` header, or
+    /// CONNECT.
+    #[must_use]
+    pub fn is_upgrade(&self) -> bool {
+        self.parsed.is_upgrade
+    }
+
+    /// Whether the apiserver exempts it from its request timeout: watches, logs, tunnels and pprof.
+    #[must_use]
+    pub fn is_long_running(&self) -> bool {
+        if !self.parsed.parts.is_resource {
+            return self.path().starts_with("/debug/pprof/");
+        }
+        matches!(self.parsed.verb, Verb::Watch | Verb::Proxy)
+            || matches!(
+                self.subresource(),
+                "attach" | "exec" | "proxy" | "log" | "portforward"
+            )
+    }
+
+    /// Whether this uses a `proxy` subresource. The rest of the path and the query are then for the
+    /// proxied server, and are not parsed.
+    #[must_use]
+    pub fn is_proxied(&self) -> bool {
+        self.parsed.parts.proxied_from.is_some()
+    }
+
+    /// The unparsed label selector. Set only for list, watch and deletecollection, and not if the
+    /// verb is a path segment.
+    #[must_use]
+    pub fn label_selector(&self) -> &str {
+        self.selector(&self.parsed.query.label_selector)
+    }
+
+    /// The unparsed field selector, set in the same cases as [`Self::label_selector`].
+    #[must_use]
+    pub fn field_selector(&self) -> &str {
+        self.selector(&self.parsed.query.field_selector)
+    }
+
+    /// The `limit` parameter, or `None` if it is absent or not positive.
+    #[must_use]
+    pub fn limit(&self) -> Option<NonZeroU64> {
+        self.parsed.query.limit
+    }
+
+    /// The `continue` parameter.
+    #[must_use]
+    pub fn continue_token(&self) -> &str {
+        self.parsed.query.continue_token.of(self.raw_query())
+    }
+
+    /// The `resourceVersion` parameter.
+    #[must_use]
+    pub fn resource_version(&self) -> &str {
+        self.parsed.query.resource_version.of(self.raw_query())
+    }
+
+    /// The `resourceVersionMatch` parameter.
+    #[must_use]
+    pub fn resource_version_match(&self) -> &str {
+        self.parsed
+            .query
+            .resource_version_match
+            .of(self.raw_query())
+    }
+
+    /// Whether the `timeout` parameter is present.
+    #[must_use]
+    pub fn has_timeout(&self) -> bool {
+        self.parsed.query.has_timeout
+    }
+
+    /// The `timeoutSeconds` parameter.
+    #[must_use]
+    pub fn timeout_seconds(&self) -> Option<u64> {
+        self.parsed.query.timeout_seconds
+    }
+
+    /// The `allowWatchBookmarks` parameter.
+    #[must_use]
+    pub fn allow_watch_bookmarks(&self) -> bool {
+        self.parsed.query.allow_watch_bookmarks == Some(true)
+    }
+
+    /// The `sendInitialEvents` parameter, if present.
+    #[must_use]
+    pub fn send_initial_events(&self) -> Option<bool> {
+        self.parsed.query.send_initial_events
+    }
+
+    /// Why kube-apiserver will fail to decode the list options, if it will. The request is still
+    /// forwarded, so that the client gets the apiserver's own error.
+    #[must_use]
+    pub fn query_error(&self) -> Option<&'static str> {
+        self.parsed.query.error
+    }
+
+    /// The decoded first value of a query parameter. Each call scans the query.
+    #[must_use]
+    pub fn query_value(&self, key: &str) -> Option<Cow<'_, str>> {
+        query::value(self.raw_query(), key)
+    }
+
+    fn selector<'a>(&'a self, text: &'a text::Text) -> &'a str {
+        let is_collection = matches!(
+            self.parsed.verb,
+            Verb::List | Verb::Watch | Verb::DeleteCollection
+        );
+        if is_collection && !self.parsed.parts.verb_in_path {
+            text.of(self.raw_query())
+        } else {
+            ""
+        }
+    }
+
+    fn raw_query(&self) -> &str {
+        self.parsed.uri.query().unwrap_or_default()
+    }
+}
+
+impl Parsed {
     /// Adjusts the verb and name of a request whose path has no object name.
     fn resolve_collection(&mut self) {
         match self.verb {
@@ -110,7 +328,8 @@ impl RequestInfo {
                 };
                 // kube-apiserver takes no name from list options that it cannot decode.
                 if self.query.error.is_none() {
-                    let selector = self.query.field_selector.of(self.raw_query());
+                    let query = self.uri.query().unwrap_or_default();
+                    let selector = self.query.field_selector.of(query);
                     self.selected_name =
                         selector::required_name(selector).map(String::into_boxed_str);
                 }
@@ -118,203 +337,6 @@ impl RequestInfo {
             Verb::Delete => self.verb = Verb::DeleteCollection,
             _ => {}
         }
-    }
-
-    /// The Kubernetes verb.
-    #[must_use]
-    pub fn verb(&self) -> Verb {
-        self.verb
-    }
-
-    /// The verb as a string, including that of a nonstandard method.
-    #[must_use]
-    pub fn verb_name(&self) -> &str {
-        self.other_verb
-            .as_deref()
-            .unwrap_or_else(|| self.verb.as_str())
-    }
-
-    /// The API group. Empty for the core group and for non-resource requests.
-    #[must_use]
-    pub fn group(&self) -> &str {
-        self.parts.group.of(self.path())
-    }
-
-    /// The API version.
-    #[must_use]
-    pub fn version(&self) -> &str {
-        self.parts.version.of(self.path())
-    }
-
-    /// The plural resource name, as in the path.
-    #[must_use]
-    pub fn resource(&self) -> &str {
-        self.parts.resource.of(self.path())
-    }
-
-    /// The subresource.
-    #[must_use]
-    pub fn subresource(&self) -> &str {
-        self.parts.subresource.of(self.path())
-    }
-
-    /// The namespace. For a Namespace object, its own name.
-    #[must_use]
-    pub fn namespace(&self) -> &str {
-        self.parts.namespace.of(self.path())
-    }
-
-    /// The object's name: from the path, or for list and watch the one that the field selector
-    /// requires.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        self.selected_name
-            .as_deref()
-            .unwrap_or_else(|| self.parts.name.of(self.path()))
-    }
-
-    /// The percent-decoded path, without query.
-    #[must_use]
-    pub fn path(&self) -> &str {
-        self.decoded.as_deref().unwrap_or_else(|| self.uri.path())
-    }
-
-    /// The original path and query.
-    #[must_use]
-    pub fn uri(&self) -> &PathAndQuery {
-        &self.uri
-    }
-
-    /// Whether this is a resource request.
-    #[must_use]
-    pub fn is_resource(&self) -> bool {
-        self.parts.is_resource
-    }
-
-    /// Whether this is a watch.
-    #[must_use]
-    pub fn is_watch(&self) -> bool {
-        self.verb == Verb::Watch
-    }
-
-    /// Whether this is a list.
-    #[must_use]
-    pub fn is_list(&self) -> bool {
-        self.verb == Verb::List
-    }
-
-    /// Whether this is a protocol upgrade: `Connection: upgrade` with an `Upgrade` header, or
-    /// CONNECT.
-    #[must_use]
-    pub fn is_upgrade(&self) -> bool {
-        self.is_upgrade
-    }
-
-    /// Whether the apiserver exempts it from its request timeout: watches, logs, tunnels and pprof.
-    #[must_use]
-    pub fn is_long_running(&self) -> bool {
-        if !self.parts.is_resource {
-            return self.path().starts_with("/debug/pprof/");
-        }
-        matches!(self.verb, Verb::Watch | Verb::Proxy)
-            || matches!(
-                self.subresource(),
-                "attach" | "exec" | "proxy" | "log" | "portforward"
-            )
-    }
-
-    /// Whether this uses a `proxy` subresource. The rest of the path and the query are then for the
-    /// proxied server, and are not parsed.
-    #[must_use]
-    pub fn is_proxied(&self) -> bool {
-        self.parts.proxied_from.is_some()
-    }
-
-    /// The unparsed label selector. Set only for list, watch and deletecollection, and not if the
-    /// verb is a path segment.
-    #[must_use]
-    pub fn label_selector(&self) -> &str {
-        self.selector(&self.query.label_selector)
-    }
-
-    /// The unparsed field selector, set in the same cases as [`Self::label_selector`].
-    #[must_use]
-    pub fn field_selector(&self) -> &str {
-        self.selector(&self.query.field_selector)
-    }
-
-    /// The `limit` parameter, or `None` if it is absent or not positive.
-    #[must_use]
-    pub fn limit(&self) -> Option<NonZeroU64> {
-        self.query.limit
-    }
-
-    /// The `continue` parameter.
-    #[must_use]
-    pub fn continue_token(&self) -> &str {
-        self.query.continue_token.of(self.raw_query())
-    }
-
-    /// The `resourceVersion` parameter.
-    #[must_use]
-    pub fn resource_version(&self) -> &str {
-        self.query.resource_version.of(self.raw_query())
-    }
-
-    /// The `resourceVersionMatch` parameter.
-    #[must_use]
-    pub fn resource_version_match(&self) -> &str {
-        self.query.resource_version_match.of(self.raw_query())
-    }
-
-    /// Whether the `timeout` parameter is present.
-    #[must_use]
-    pub fn has_timeout(&self) -> bool {
-        self.query.has_timeout
-    }
-
-    /// The `timeoutSeconds` parameter.
-    #[must_use]
-    pub fn timeout_seconds(&self) -> Option<u64> {
-        self.query.timeout_seconds
-    }
-
-    /// The `allowWatchBookmarks` parameter.
-    #[must_use]
-    pub fn allow_watch_bookmarks(&self) -> bool {
-        self.query.allow_watch_bookmarks == Some(true)
-    }
-
-    /// The `sendInitialEvents` parameter, if present.
-    #[must_use]
-    pub fn send_initial_events(&self) -> Option<bool> {
-        self.query.send_initial_events
-    }
-
-    /// Why kube-apiserver will fail to decode the list options, if it will. The request is still
-    /// forwarded, so that the client gets the apiserver's own error.
-    #[must_use]
-    pub fn query_error(&self) -> Option<&'static str> {
-        self.query.error
-    }
-
-    /// The decoded first value of a query parameter. Each call scans the query.
-    #[must_use]
-    pub fn query_value(&self, key: &str) -> Option<Cow<'_, str>> {
-        query::value(self.raw_query(), key)
-    }
-
-    fn selector<'a>(&'a self, text: &'a text::Text) -> &'a str {
-        let is_collection = matches!(self.verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
-        if is_collection && !self.parts.verb_in_path {
-            text.of(self.raw_query())
-        } else {
-            ""
-        }
-    }
-
-    fn raw_query(&self) -> &str {
-        self.uri.query().unwrap_or_default()
     }
 }
 

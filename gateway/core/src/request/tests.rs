@@ -92,8 +92,11 @@ fn ordinary_requests_share_the_uri() {
     let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
     let shared = uri.path().as_bytes().as_ptr_range();
     assert!(shared.contains(&info.resource().as_ptr()));
-    assert!(info.decoded.is_none() && info.selected_name.is_none() && info.other_verb.is_none());
-    assert!(matches!(info.query.resource_version, text::Text::Raw(_)));
+    let parsed = &info.parsed;
+    assert!(
+        parsed.decoded.is_none() && parsed.selected_name.is_none() && parsed.other_verb.is_none()
+    );
+    assert!(matches!(parsed.query.resource_version, text::Text::Raw(_)));
 }
 
 #[test]
