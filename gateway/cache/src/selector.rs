@@ -75,7 +75,7 @@ pub(crate) struct Selector {
     node: Option<Term>,
     form: Form,
     labels: LabelSelector,
-    fields: Vec<FieldTest>,
+    fields: Box<[FieldTest]>,
 }
 
 impl Selector {
@@ -229,7 +229,7 @@ impl KeyRange {
     }
 }
 
-fn field_tests(codec: &Codec, text: &str) -> Option<Vec<FieldTest>> {
+fn field_tests(codec: &Codec, text: &str) -> Option<Box<[FieldTest]>> {
     if text.contains(['\0', '\u{1}']) {
         return None;
     }

@@ -112,7 +112,15 @@ impl Attempt<'_> {
     }
 
     /// Gives up after a quarter of the client's timeout, which leaves the rest for forwarding.
-    pub(super) async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+    pub(super) fn in_time<T>(
+        &self,
+        wait: impl Future<Output = T>,
+    ) -> impl Future<Output = Option<T>> {
+        // Each async function on its way would keep a copy of an unboxed future.
+        self.boxed_in_time(Box::pin(wait))
+    }
+
+    async fn boxed_in_time<T>(&self, wait: impl Future<Output = T> + Unpin) -> Option<T> {
         let duration = match self.read.operation {
             Operation::Watch(options) => options.timeout,
             Operation::List(_) | Operation::Get => None,
@@ -121,7 +129,7 @@ impl Attempt<'_> {
         let (access, received) = (&self.cache.access, self.context.received);
         let deadline = timeout.map(|timeout| received + timeout / 4);
         if !self.is_resumed_volume() {
-            return Box::pin(until(deadline, wait)).await;
+            return until(deadline, wait).await;
         }
         let held = Box::pin(access.hold(&self.access_request, received, wait));
         // This wait is long enough to hold up a shutdown.
@@ -155,7 +163,7 @@ impl Attempt<'_> {
             is_current.then_some(())?;
             self.respond(feed, &contents, selector).await.ok()
         };
-        let response = Box::pin(self.in_time(timeout(NARROW_WAIT, serving))).await;
+        let response = self.in_time(timeout(NARROW_WAIT, serving)).await;
         Some((response?.ok()??, false))
     }
 
@@ -190,7 +198,8 @@ impl Attempt<'_> {
             match plan {
                 Plan::Forward(miss) => return Err(miss.into()),
                 Plan::WaitForFeed => {
-                    Box::pin(self.in_time(self.wait_for_feed(feed, link.reconnecting_since))).await;
+                    self.in_time(self.wait_for_feed(feed, link.reconnecting_since))
+                        .await;
                     may_wait_for_feed = false;
                 }
                 Plan::ServeIfQuiet => {
