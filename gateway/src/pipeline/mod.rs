@@ -19,6 +19,7 @@ mod guard;
 mod held_write;
 mod layer;
 mod leases;
+mod open_streams;
 mod overload;
 mod reauthentication;
 mod span;

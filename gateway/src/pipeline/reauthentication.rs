@@ -7,10 +7,6 @@
 //!
 //! Authorization is rechecked by the embedded API server, and by an upstream if that is configured.
 //! Those reviews are queued, and the credential check does not wait for them.
-//!
-//! The same task closes a watch when a breaker trips with `closeWatches`.
-//!
-//! Bound: one sleeping task and one copy of the headers per long-running request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,12 +15,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
 use sluice_core::context::{Cancellation, Connection, Names};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_policy::rules::ClientRequest;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::snapshot::{Route, RoutingSnapshot, Target};
@@ -32,103 +28,82 @@ use crate::snapshot::{Route, RoutingSnapshot, Target};
 /// Half the time within which a stream must close, because a cached result may be slightly stale.
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What is needed to authenticate a caller again.
-pub(super) struct Caller {
+/// A long-running request, with what is needed to check its caller again.
+pub(super) struct Stream {
     pub(super) connection: Arc<Connection>,
     pub(super) source: IpAddr,
-    pub(super) headers: HeaderMap,
+    pub(super) headers: Arc<HeaderMap>,
     pub(super) info: RequestInfo,
     /// The latest result: a token keeps its user name, but may lose a group.
-    pub(super) user: ArcSwap<UserInfo>,
+    pub(super) user: Mutex<Arc<UserInfo>>,
     /// False while `user` is a placeholder, because the request could not be reviewed.
     pub(super) is_verified: AtomicBool,
     pub(super) route: Arc<str>,
     pub(super) names: Names,
     /// Both users of a request with `--as`, since the breaker of either closes a watch.
     pub(super) impersonation: Option<sluice_policy::authn::Caller>,
+    pub(super) cancellation: Arc<Cancellation>,
 }
 
-/// Re-authenticates a caller until dropped.
-pub(super) struct Reauthentication(AbortHandle);
-
-impl Drop for Reauthentication {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+/// Whether the streams of a route are checked periodically.
+pub(super) fn is_enabled(route: &Route) -> bool {
+    route.authenticator.reauthenticates() || route.authenticator.rights().is_some()
 }
 
-impl Reauthentication {
-    pub(super) fn of(
-        caller: Caller,
-        snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-        interval: Duration,
-        cancellation: Arc<Cancellation>,
-    ) -> Self {
-        let task = tokio::spawn(async move {
-            let drained = async {
-                if caller.info.is_watch() {
-                    cancellation
-                        .end_watch_on_drain(&caller.connection.drain)
-                        .await;
-                }
-                std::future::pending::<()>().await;
-            };
-            tokio::select! {
-                () = drained => {}
-                () = caller.until_tripped(&snapshot) => {}
-                () = caller.until_unauthenticated(&snapshot, interval) => {}
-                () = caller.until_forbidden(&snapshot, interval) => {}
-            }
-            let (request, trace_id) = (caller.names.id, caller.names.trace_id());
-            let user = &caller.user.load().name;
-            tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
-            cancellation.revoke();
-        });
-        Reauthentication(task.abort_handle())
-    }
+/// `None` if the cluster was removed. The forwarder then ends its requests.
+pub(super) fn current_route(snapshot: &ArcSwap<RoutingSnapshot>, name: &str) -> Option<Arc<Route>> {
+    let snapshot = snapshot.load();
+    snapshot.routes().find(|it| *it.name == *name).cloned()
 }
 
 /// Ends up to a little early, together with the pauses of other requests.
-fn pause(interval: Duration) -> Sleep {
+pub(super) fn pause(interval: Duration) -> Sleep {
     let due = Instant::now().into_std() + interval;
     sleep_until(clock::round_down(due, clock::step_for(interval)).into())
 }
 
-impl Caller {
-    /// The current route. If the cluster was removed, the forwarder ends the request.
-    fn route(&self, snapshot: &ArcSwap<RoutingSnapshot>) -> Option<Arc<Route>> {
-        let snapshot = snapshot.load();
-        snapshot.routes().find(|it| it.name == self.route).cloned()
+impl Stream {
+    /// Checks the caller now and after each interval, and closes the stream when a check fails.
+    pub(super) async fn recheck(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
+        tokio::select! {
+            () = self.until_unauthenticated(snapshot, interval) => {}
+            () = self.until_forbidden(snapshot, interval) => {}
+        }
+        self.revoke();
+    }
+
+    pub(super) fn close_if_tripped(&self, route: &Route) {
+        if self.is_tripped(route) {
+            self.revoke();
+        }
+    }
+
+    fn revoke(&self) {
+        let (request, trace_id) = (self.names.id, self.names.trace_id());
+        let user = &self.user().name;
+        tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
+        self.cancellation.revoke();
+    }
+
+    fn user(&self) -> Arc<UserInfo> {
+        Arc::clone(&self.user.lock())
     }
 
     async fn until_unauthenticated(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            pause(interval).await;
             // Boxed, here and below, to keep the mostly sleeping task small.
-            if let Some(route) = self.route(snapshot)
+            if let Some(route) = current_route(snapshot, &self.route)
                 && route.authenticator.reauthenticates()
                 && !Box::pin(self.is_still_valid(&route)).await
             {
                 return;
             }
-        }
-    }
-
-    async fn until_tripped(&self, snapshot: &ArcSwap<RoutingSnapshot>) {
-        let subscribe = |route: Arc<Route>| route.flows.closing_trips();
-        let Some(mut trips) = self.route(snapshot).map(subscribe) else {
-            return std::future::pending().await;
-        };
-        // The first check finds a trip that came after the request was admitted.
-        while !(self.route(snapshot)).is_some_and(|route| self.is_tripped(&route)) {
-            if trips.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            pause(interval).await;
         }
     }
 
     fn is_tripped(&self, route: &Route) -> bool {
-        let user = self.user.load();
+        let user = self.user();
         let mut watch = ClientRequest::new(&self.info, &user);
         if let Some(both) = &self.impersonation {
             (watch.user, watch.impersonator) = (&*both.user, both.impersonator.as_deref());
@@ -145,24 +120,20 @@ impl Caller {
 
     async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            pause(interval).await;
-            let route = self.route(snapshot);
-            let rights = route
-                .as_ref()
-                .and_then(|route| route.authenticator.rights());
-            let Some((route, rights)) = route.zip(rights) else {
-                continue;
-            };
-            if !self.is_verified.load(Ordering::Relaxed) {
-                // Only to learn who the caller is, also where re-authentication is off.
-                Box::pin(self.is_still_valid(&route)).await;
-            }
-            if self.is_verified.load(Ordering::Relaxed)
-                && Box::pin(rights.is_denied(&self.user.load_full(), &self.headers, &self.info))
-                    .await
+            if let Some(route) = current_route(snapshot, &self.route)
+                && let Some(rights) = route.authenticator.rights()
             {
-                return;
+                if !self.is_verified.load(Ordering::Relaxed) {
+                    // Only to learn who the caller is, also where re-authentication is off.
+                    Box::pin(self.is_still_valid(&route)).await;
+                }
+                if self.is_verified.load(Ordering::Relaxed)
+                    && Box::pin(rights.is_denied(&self.user(), &self.headers, &self.info)).await
+                {
+                    return;
+                }
             }
+            pause(interval).await;
         }
     }
 
@@ -182,13 +153,11 @@ impl Caller {
                 );
             }
         };
-        let was_verified = self.is_verified.swap(true, Ordering::Relaxed);
-        if was_verified && verdict.user.name != self.user.load().name {
+        if self.is_verified.load(Ordering::Relaxed) && verdict.user.name != self.user().name {
             return false;
         }
-        if !Arc::ptr_eq(&self.user.load(), &verdict.user) {
-            self.user.store(Arc::clone(&verdict.user));
-        }
+        *self.user.lock() = Arc::clone(&verdict.user);
+        self.is_verified.store(true, Ordering::Relaxed);
         let Target::Api(api) = &route.target else {
             return true;
         };

@@ -27,7 +27,7 @@ use sluice_policy::overload::{EtcdWrite, Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
-use super::reauthentication::Reauthentication;
+use super::open_streams::Registration;
 use super::span;
 
 /// A response of this size is handed to the connection at once, which ends its request.
@@ -65,8 +65,7 @@ pub(super) struct Trace {
     recorder: Recorder,
     metrics: RequestMetrics,
     serving: Option<Serving>,
-    cluster: Option<Arc<str>>,
-    reauthentication: Option<Reauthentication>,
+    registration: Option<Registration>,
     reservation: Option<Reservation>,
     span: Option<Box<RequestSpan>>,
     /// Filled by the forwarder if the request is traced.
@@ -78,7 +77,7 @@ pub(super) struct Trace {
     would_queue: Option<Box<(String, WouldQueue)>>,
     /// The beginning of a response body that the audit event summarizes.
     prefix: Option<ResponsePrefix>,
-    etcd_write: Option<EtcdWrite>,
+    etcd_write: Option<Box<EtcdWrite>>,
 }
 
 impl Trace {
@@ -115,8 +114,7 @@ impl Trace {
             recorder,
             metrics,
             serving: None,
-            cluster: None,
-            reauthentication: None,
+            registration: None,
             reservation: None,
             span: None,
             attempts: None,
@@ -159,7 +157,7 @@ impl Trace {
 
     /// Tells the overload policy what the request has stored, when its response ends.
     pub(super) fn set_etcd_write(&mut self, write: EtcdWrite) {
-        self.etcd_write = Some(write);
+        self.etcd_write = Some(Box::new(write));
     }
 
     pub(super) fn set_renewed_locally(&mut self) {
@@ -284,7 +282,6 @@ impl Trace {
     }
 
     pub(super) fn set_cluster(&mut self, cluster: &Arc<str>) {
-        self.cluster = Some(Arc::clone(cluster));
         self.event_mut().facts.cluster = Some(Arc::clone(cluster));
     }
 
@@ -329,9 +326,9 @@ impl Trace {
         }
     }
 
-    /// Keeps the re-authentication task running until the request ends.
-    pub(super) fn set_reauthentication(&mut self, reauthentication: Reauthentication) {
-        self.reauthentication = Some(reauthentication);
+    /// Keeps a long-running request registered until the request ends.
+    pub(super) fn set_registration(&mut self, registration: Registration) {
+        self.registration = Some(registration);
     }
 
     /// Counts the request for memory load shedding until it ends.
@@ -439,7 +436,7 @@ impl Trace {
         let event = self.event_mut();
         event.head_took = head_took;
         event.code = code;
-        if let (Some(cluster), Some(info)) = (&self.cluster, &self.event().info) {
+        if let (Some(cluster), Some(info)) = (&self.event().facts.cluster, &self.event().info) {
             self.metrics.responded(cluster, info, code, head_took);
         }
     }
@@ -471,7 +468,7 @@ impl Trace {
             }
             return response;
         }
-        if self.reauthentication.is_some() {
+        if self.registration.is_some() {
             response.extensions_mut().insert(NoWriteTimeout);
         }
         let is_long_running = self.event().info.as_ref().map(RequestInfo::is_long_running);
@@ -486,7 +483,7 @@ impl Trace {
         let info = self.event().info.as_ref();
         let witness = ResponseWitness {
             stream,
-            stored: info.and_then(|info| StoredMeter::of(info, &response)),
+            stored: info.and_then(|info| StoredMeter::of(info, &response).map(Box::new)),
             trace: self,
             admission,
             is_finished: false,
@@ -538,7 +535,7 @@ impl BodyObserver for Trace {
                 .detailed_event(event, std::mem::take(&mut self.details));
         }
         self.serving = None;
-        self.reauthentication = None;
+        self.registration = None;
         self.reservation = None;
     }
 }
@@ -560,7 +557,7 @@ struct ResponseWitness {
     trace: Trace,
     admission: Admission,
     stream: Option<StreamMeter>,
-    stored: Option<StoredMeter>,
+    stored: Option<Box<StoredMeter>>,
     is_finished: bool,
 }
 
@@ -569,7 +566,7 @@ impl ResponseWitness {
         let (Some(meter), trace) = (self.stored.take(), &mut self.trace) else {
             return;
         };
-        let bytes = trace.recorder.stored_bytes(meter, trace.event(), is_whole);
+        let bytes = trace.recorder.stored_bytes(*meter, trace.event(), is_whole);
         trace.details.stored_bytes = Some(bytes);
         self.admission.charge_stored(bytes, clock::now());
         if let Some(write) = trace.etcd_write.take() {

@@ -17,7 +17,7 @@ use sluice_core::status::{Refusal, Stage};
 use super::identity;
 use crate::upstream::{IdentityMode, View};
 
-pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 const IMPERSONATE_PREFIX: &str = "impersonate-";
 
@@ -193,7 +193,10 @@ fn add_gateway_headers(
     }
     // A client may choose the id, as it may at the apiserver.
     if headers.get(AUDIT_ID).is_none_or(HeaderValue::is_empty) {
-        headers.insert(AUDIT_ID, audit_id(ctx)?);
+        let mut id = audit_id(ctx)?;
+        // It never repeats, and would push the headers that do out of the HPACK table.
+        id.set_sensitive(true);
+        headers.insert(AUDIT_ID, id);
     }
     Ok(())
 }

@@ -76,6 +76,7 @@ use retry_500::Suspect;
 pub use crate::upstream::PreferredEndpoint;
 pub use attempts::{Attempt, Attempts, Fault};
 pub use compat::forward_shaped;
+pub(crate) use headers::AUDIT_ID;
 pub use identity::AuthenticateUpstream;
 pub use shape::Shape;
 pub use sluice_core::tenure::Tenure;

@@ -1,4 +1,4 @@
-//! Starts the periodic check of a long-running request's credential.
+//! Registers a long-running request, so that a drain, a breaker or a failed check can close it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use sluice_core::status::Refusal;
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
-use crate::pipeline::reauthentication::{Caller, Reauthentication};
+use crate::pipeline::open_streams::OpenStreams;
+use crate::pipeline::reauthentication::Stream;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 pub(in crate::pipeline) struct Reauthenticate {
-    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-    interval: Duration,
+    streams: Arc<OpenStreams>,
 }
 
 impl Reauthenticate {
@@ -22,7 +22,8 @@ impl Reauthenticate {
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
         interval: Duration,
     ) -> Self {
-        Reauthenticate { snapshot, interval }
+        let streams = OpenStreams::new(snapshot, interval);
+        Reauthenticate { streams }
     }
 }
 
@@ -39,27 +40,26 @@ impl RequestStage for Reauthenticate {
             (Target::Api(_), Some(impersonator)) => impersonator,
             _ => &verdict.user,
         };
-        let caller = Caller {
-            connection: Arc::clone(&exchange.connection),
-            source: exchange.client.ip(),
-            headers: exchange.request.headers().clone(),
-            info: info.clone(),
-            user: ArcSwap::new(Arc::clone(user)),
-            is_verified: (!exchange.is_unverified).into(),
-            route: Arc::clone(&route.name),
-            names: exchange.trace.names(),
-            impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
-        };
         let drain = &exchange.connection.drain;
         let cancellation = if info.is_watch() {
             Cancellation::for_watch(drain)
         } else {
             Cancellation::new(drain)
         };
-        let snapshot = Arc::clone(&self.snapshot);
-        let check =
-            Reauthentication::of(caller, snapshot, self.interval, Arc::clone(&cancellation));
-        exchange.trace.set_reauthentication(check);
+        let stream = Stream {
+            connection: Arc::clone(&exchange.connection),
+            source: exchange.client.ip(),
+            headers: Arc::new(exchange.request.headers().clone()),
+            info: info.clone(),
+            user: Arc::clone(user).into(),
+            is_verified: (!exchange.is_unverified).into(),
+            route: Arc::clone(&route.name),
+            names: exchange.trace.names(),
+            impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
+            cancellation: Arc::clone(&cancellation),
+        };
+        let registration = self.streams.register(stream, route);
+        exchange.trace.set_registration(registration);
         exchange.cancellation = Some(cancellation);
         Ok(())
     }

@@ -3,20 +3,22 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
-use http::header::EXPECT;
-use http::{Request, Response, StatusCode, Version};
+use http::header::{DATE, EXPECT};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use sluice_core::body::{Body, Overdue};
 use sluice_core::context::{CertificateEnd, Connection};
+use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use tower::ServiceExt as _;
 
 use super::stream::ResponseBody;
 use crate::backpressure::{Backpressure, SpaceWaiter};
+use crate::forward::AUDIT_ID;
 use crate::header_size;
 use crate::listener::Handler;
 use crate::listener::connection::Serving;
@@ -146,10 +148,24 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
             } else {
                 Box::pin(with_body(request)).await
             };
-            let response = handler.oneshot(request).await?;
+            let mut response = handler.oneshot(request).await?;
+            skip_header_table(response.headers_mut());
             Ok(ResponseBody::wrap(response, space, charge))
         })
     }
+}
+
+/// Keeps the values that rarely repeat out of the connection's HPACK table, which they would grow to
+/// over 10 KiB. That includes the date that hyper would add.
+fn skip_header_table(headers: &mut HeaderMap) {
+    if let Some(id) = headers.get_mut(AUDIT_ID) {
+        id.set_sensitive(true);
+    }
+    let date = headers.entry(DATE).or_insert_with(|| {
+        let now = httpdate::fmt_http_date(UNIX_EPOCH + clock::wall());
+        HeaderValue::try_from(now).expect("a date is plain text")
+    });
+    date.set_sensitive(true);
 }
 
 async fn with_body(request: Request<Incoming>) -> Request<Body> {

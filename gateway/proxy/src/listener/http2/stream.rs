@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -48,17 +48,15 @@ impl StreamExecutor {
     }
 }
 
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
-    fn execute(&self, stream: F) {
-        let timeout = self.unread_timeout;
-        tokio::spawn(PROGRESS.scope(Cell::default(), async move {
-            let (mut stream, mut timer) = (pin!(stream), None);
-            poll_fn(|cx| match stream.as_mut().poll(cx) {
-                Poll::Ready(()) => Poll::Ready(()),
-                Poll::Pending => poll_unread(&mut timer, timeout, cx),
-            })
-            .await;
-        }));
+impl<F: Future<Output = ()> + Send + Unpin + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, mut stream: F) {
+        let (timeout, mut timer) = (self.unread_timeout, None);
+        // An async block would hold the stream twice: as it was captured, and pinned.
+        let serving = poll_fn(move |cx| match Pin::new(&mut stream).poll(cx) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => poll_unread(&mut timer, timeout, cx),
+        });
+        tokio::spawn(PROGRESS.scope(Cell::default(), serving));
     }
 }
 
