@@ -121,8 +121,9 @@ rollout: test-build ## move the kubernetes Service to the gateways and back, wit
 
 ##@ Releases
 
-compat: ## type-check the released commits' examples and tests against today's libraries
+compat: ## check today's libraries against the released commits' examples, tests and public items
 	CARGO=$(CARGO) e2e/compat.sh $(RELEASED)
+	CARGO=$(CARGO) e2e/semver/check.sh $(RELEASED)
 
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit

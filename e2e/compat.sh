@@ -37,7 +37,7 @@ check() (
             -e "s|^injected-faults = .*|injected-faults = [\"$name/injected-faults\"]|" "$manifest"
     done < <(find . -mindepth 2 -name Cargo.toml)
 
-    "${CARGO:-cargo}" check --workspace --all-targets --all-features --keep-going
+    "${CARGO:-cargo}" check --config "$root/.ci/unoptimized.toml" --workspace --all-targets --all-features --keep-going
     echo "the examples and integration tests of $commit compile"
 )
 
