@@ -103,6 +103,8 @@ impl Stream {
     }
 
     fn is_tripped(&self, route: &Route) -> bool {
+        // Read before the user, whom a check on another task may replace meanwhile.
+        let is_unknown = self.info.is_watch() && !self.is_verified.load(Ordering::Acquire);
         let user = self.user();
         let mut watch = ClientRequest::new(&self.info, &user);
         if let Some(both) = &self.impersonation {
@@ -112,8 +114,7 @@ impl Stream {
         watch.user_agent = agent.and_then(|agent| agent.to_str().ok());
         watch.source = Some(self.source);
         let (flows, now) = (&route.flows, clock::now());
-        // The trip may be for this caller. When it resumes the watch, it has to wait for its review.
-        let is_unknown = self.info.is_watch() && !self.is_verified.load(Ordering::Relaxed);
+        // The trip may be for an unknown caller. When it resumes the watch, it has to wait for its review.
         flows.closes_watch(&watch, now)
             || (is_unknown && flows.could_refuse(watch.source, &self.info, watch.user_agent, now))
     }
@@ -157,7 +158,7 @@ impl Stream {
             return false;
         }
         *self.user.lock() = Arc::clone(&verdict.user);
-        self.is_verified.store(true, Ordering::Relaxed);
+        self.is_verified.store(true, Ordering::Release);
         let Target::Api(api) = &route.target else {
             return true;
         };
