@@ -71,7 +71,8 @@ import_missing() {
     local externs
     mapfile -t externs < <("${CARGO:-cargo}" check --quiet --config .ci/unoptimized.toml --workspace --lib --message-format json |
         jq -r 'select(.reason == "compiler-artifact" and (.target.name | startswith("sluice_"))) | "--extern=\(.target.name)=\(.filenames[0])"')
-    sed -nE "s/$MISSING/use \2 as _;/p" "$1" |
+    wait $! || return
+    sed -nE "s/$MISSING/\2/p" "$1" | cat - e2e/semver/moved-constants.txt | sed 's/.*/use & as _;/' |
         rustc - --edition 2024 --crate-type lib --emit metadata --out-dir "$apis" -A warnings \
             -L "dependency=$CARGO_TARGET_DIR/debug/deps" "${externs[@]}"
 }
@@ -94,7 +95,7 @@ for released; do
     status=0
     grep -vE -e "$MISSING" -f <(grep '^[^#]' e2e/semver/accepted.txt) "$apis/$commit.txt" || status=$?
     if import_missing "$apis/$commit.txt" && [ $status = 1 ]; then
-        echo "the public items of $released are intact"
+        echo "cargo-semver-checks finds no new break of $released"
     else
         echo "the findings above break programs of $released: repair them, or explain in e2e/semver/accepted.txt why they need no repair" >&2
         result=1
