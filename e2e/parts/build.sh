@@ -81,7 +81,7 @@ build_part() {
 kubernetes_module() {
     local src=$1 version=$2
     local staging=v0.${version#1.}
-    [ -s "$src/go.mod" ] && [ -s "$src/ready" ] && return 0
+    [ -s "$src/go.mod" ] && grep -qsx 2 "$src/ready" && return 0
     (
         cd "$src" || exit 1
         local upstream
@@ -100,7 +100,8 @@ kubernetes_module() {
                     echo "replace $module => $module $staging"
                 done
         } >go.mod
-        echo 1 >ready
+        # The version of this recipe.
+        echo 2 >ready
     )
 }
 
