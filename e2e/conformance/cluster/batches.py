@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 HERE = Path(__file__).resolve().parent
 STEP = HERE.parents[1] / "node/step.sh"
-BATCH_SIZE = 12
+JOBS = int(os.environ.get("JOBS") or 3)
+BATCH_SIZE = int(os.environ.get("BATCH") or 12)
 # The files whose tests depend most on the gateway come first, in this order.
 FIRST = [
     "storage/configmap_volume", "storage/secrets_volume", "storage/projected_(configmap|secret|combined)", "auth/service_accounts",
@@ -22,17 +23,24 @@ FIRST = [
     "common/node/(configmap|secrets|downwardapi)", "storage/(projected_downwardapi|downwardapi_volume)", "network/(apiserver|dns)",
     "kubectl/", "common/", "apps/", "",
 ]
+WAYS = ["gateways", "direct"]
 
 Spec = dict[str, Any]
 
 
 class Result(NamedTuple):
+    way: str
     verdict: str
-    test: str
+    # The one that the gateways' binary reports.
+    commit: str
     seconds: str
     # "pods" if the node started a pod in one of its namespaces, and "restarts" if the gateways restarted during its batch.
     marks: str
-    failure: str
+    test: str
+    failure: str = ""
+
+
+HEADER = "# Version 1: " + ", ".join(Result._fields)
 
 
 def results_dir() -> Path:
@@ -40,12 +48,36 @@ def results_dir() -> Path:
 
 
 def read_rows(path: Path) -> list[list[str]]:
-    lines = path.read_text().splitlines() if path.exists() else []
-    return [line.split("\t") for line in lines if not line.startswith("#")]
+    lines = path.read_text("utf-8-sig").splitlines() if path.exists() else []
+    return [line.split("\t") for line in lines if line.strip() and not line.startswith("#")]
+
+
+def outcomes_file() -> Path:
+    return Path(os.environ["OUTCOMES"])
+
+
+def parse_result(row: list[str]) -> Result:
+    if len(row) not in (6, 7) or row[0] not in WAYS or row[1] not in ("PASS", "FAIL", "SKIP"):
+        sys.exit(f"{outcomes_file()}: {row} is not an outcome: delete that line, and its test runs again")
+    return Result(*row)
 
 
 def results(way: str) -> dict[str, Result]:
-    return {row[1]: Result(*row) for row in read_rows(results_dir() / f"{way}.tsv")}
+    return {result.test: result for result in map(parse_result, read_rows(outcomes_file())) if result.way == way}
+
+
+def save(new: list[Result]) -> None:
+    path = outcomes_file()
+    lines = ["\t".join(row).rstrip() for row in [*read_rows(path), *new]]
+    unfinished = path.with_name(path.name + ".new")
+    unfinished.write_text("\n".join([HEADER, *lines, ""]))
+    unfinished.replace(path)
+
+
+def gateway_commit() -> str:
+    version = subprocess.check_output(["bin/sluice", "version"], text=True)
+    found = re.search(r"\(commit (.+)\)", version)
+    return found[1] if found else "unknown"
 
 
 def all_tests() -> list[str]:
@@ -99,12 +131,13 @@ def namespaces_with_pods() -> set[str]:
     return set(subprocess.check_output([STEP, "namespaces-with-pods"], text=True).split())
 
 
-def result_of(spec: Spec, namespaces: set[str], had_restarts: bool) -> Result:
+def result_of(spec: Spec, way: str, namespaces: set[str], had_restarts: bool) -> Result:
     steps = " ".join(event.get("Message", "") for event in spec.get("SpecEvents", []))
     had_pods = not namespaces.isdisjoint(re.findall(r'Destroying namespace "([^"]+)"', steps))
     marks = [mark for mark, applies in (("pods", had_pods), ("restarts", had_restarts)) if applies]
-    failure = " ".join(spec.get("Failure", {}).get("Message", "").split())[:400]
-    return Result({"passed": "PASS", "skipped": "SKIP"}.get(spec["State"], "FAIL"), name_of(spec), str(round(spec["RunTime"] / 1e9)), ",".join(marks), failure)
+    failure = " ".join(spec.get("Failure", {}).get("Message", "").split())[:200]
+    verdict = {"passed": "PASS", "skipped": "SKIP"}.get(spec["State"], "FAIL")
+    return Result(way, verdict, gateway_commit(), str(round(spec["RunTime"] / 1e9)), ",".join(marks), name_of(spec), failure)
 
 
 def run_batch(way: str, tests: list[str]) -> None:
@@ -113,7 +146,7 @@ def run_batch(way: str, tests: list[str]) -> None:
     restarts = subprocess.Popen([STEP, "restart-replicas"]) if needs_restarts else None
     # Go's expressions reject some of the escapes that re.escape writes.
     focus = ["--focus=" + re.sub(r"([][\\.+*?()|{}^$])", r"\\\1", test) + "$" for test in tests]
-    specs = ginkgo(log, f"--procs={os.environ.get('JOBS', '3')}", *focus)
+    specs = ginkgo(log, f"--procs={JOBS}", *focus)
     had_restarts = restarts is not None and restarts.poll() is not None
     if restarts and restarts.wait():
         sys.exit("the gateways did not restart")
@@ -121,11 +154,10 @@ def run_batch(way: str, tests: list[str]) -> None:
         sys.exit(f"no test of the batch ran; see {log}")
     subprocess.run([STEP, "check-cluster", way], check=True)
     namespaces = namespaces_with_pods()
-    with open(results_dir() / f"{way}.tsv", "a") as file:
-        for spec in specs:
-            result = result_of(spec, namespaces, had_restarts)
-            print(*result, sep="\t", file=file)
-            print(result.verdict, f"{result.seconds:>4} s", result.test, flush=True)
+    new = [result_of(spec, way, namespaces, had_restarts) for spec in specs]
+    save(new)
+    for result in new:
+        print(result.verdict, f"{result.seconds:>4} s", result.test, flush=True)
 
 
 def run(way: str) -> None:
@@ -153,6 +185,7 @@ def report() -> None:
         counts[outcome] += 1
     for outcome, count in sorted(counts.items(), reverse=True):
         print(f"{count:>5}  {outcome}")
+    print("commits:", *sorted({result.commit for result in through.values()}))
     passed, worse = counts["passed, with real pods"] + counts["passed, without pods"], counts["failed only through the gateways"]
     known = counts["failed either way"]
     with open(os.environ["SUMMARY"], "a") as summary:
@@ -163,10 +196,10 @@ def report() -> None:
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__)
     flags.add_argument("action", choices=["has-pending", "run", "report"])
-    flags.add_argument("way", nargs="?", choices=["gateways", "direct"], default="gateways")
+    flags.add_argument("way", nargs="?", choices=WAYS, default="gateways")
     args = flags.parse_args()
     if args.action == "has-pending":
-        sys.exit(bool(all_tests()) and not pending(args.way))
+        sys.exit(not pending(args.way) and bool(all_tests()))
     if args.action == "run":
         run(args.way)
     else:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts a cluster with an emulated node, and runs the tests that have no result yet for this way.
 #
-# usage: cluster.sh gateways|direct      with SLUICE and RESULTS, as suite.sh sets them
+# usage: cluster.sh gateways|direct      with SLUICE, RESULTS and OUTCOMES, as suite.sh sets them
 set -euo pipefail
 suite=$(realpath "$(dirname "$0")")
 here=$(realpath "$suite/../../node")

@@ -8,6 +8,8 @@ set -uo pipefail
 
 export RESULTS=$OUT/cluster
 mkdir -p "$RESULTS"
+OUTCOMES=$(realpath "${OUTCOMES:-$RESULTS/outcomes.tsv}") || exit 2
+export OUTCOMES
 for way in gateways direct; do
     "$HERE/cluster/batches.py" has-pending $way || continue
     "$HERE/cluster/cluster.sh" $way || { skip cluster "the cluster did not start, or ended" && exit 2; }
