@@ -13,6 +13,7 @@ mod queue;
 mod reauthorize;
 mod relay;
 mod respond;
+mod schedule;
 mod wait;
 mod watch;
 

@@ -20,15 +20,14 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
 use super::reauthorize::Reauthorization;
+use super::schedule;
 use crate::access::AccessRequest;
 use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher, client_id};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
 use crate::selector::Selector;
 
-/// The apiserver's values.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
+/// The apiserver's value.
 const DEFAULT_TIMEOUT_MIN_SECONDS: u64 = 1800;
 
 /// client-go lists again if a watch ends within its first second, or its first after a list.
@@ -72,6 +71,8 @@ pub(super) struct WatchBody {
     after: u64,
     /// No bookmark may be older than this.
     newest_sent: u64,
+    /// When its connection was accepted.
+    connected: Instant,
     deadline: Instant,
     /// `None` if no more are due.
     next_bookmark: Option<Instant>,
@@ -130,7 +131,7 @@ impl WatchBody {
         let spread =
             u64::try_from(context.id.0 % u128::from(DEFAULT_TIMEOUT_MIN_SECONDS)).unwrap_or(0);
         let default_timeout = Duration::from_secs(DEFAULT_TIMEOUT_MIN_SECONDS + spread);
-        let deadline = began + options.timeout.unwrap_or(default_timeout);
+        let deadline = schedule::deadline(began, options.timeout.unwrap_or(default_timeout));
         let mut body = WatchBody {
             feed: Arc::clone(feed),
             contents: Arc::clone(contents),
@@ -139,6 +140,7 @@ impl WatchBody {
             stage: Stage::Open,
             after,
             newest_sent: after,
+            connected: context.connection.accepted.into(),
             deadline,
             next_bookmark: None,
             end_allowed: now + DURATION_MIN,
@@ -182,13 +184,7 @@ impl WatchBody {
     }
 
     fn schedule_bookmark(&mut self, now: Instant) {
-        let last = self
-            .deadline
-            .checked_sub(BOOKMARK_BEFORE_END)
-            .filter(|it| *it > now);
-        let step = clock::step_for(BOOKMARK_EVERY);
-        let next = clock::round_down(now.into_std() + BOOKMARK_EVERY, step);
-        self.next_bookmark = last.map(|last| last.min(next.into()));
+        self.next_bookmark = schedule::next_bookmark(self.connected, self.deadline, now);
     }
 
     fn reset_timer(&mut self) {
