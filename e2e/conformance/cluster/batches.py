@@ -23,6 +23,8 @@ FIRST = [
     "common/node/(configmap|secrets|downwardapi)", "storage/(projected_downwardapi|downwardapi_volume)", "network/(apiserver|dns)",
     "kubectl/", "common/", "apps/", "",
 ]
+# These fill the node with pods, which then delay every other test for a quarter of an hour.
+LAST = "apimachinery/(garbage_collector|mutatingadmissionpolicy)"
 WAYS = ["gateways", "direct"]
 
 Spec = dict[str, Any]
@@ -118,7 +120,8 @@ def ginkgo(log: Path, *flags: str) -> list[Spec]:
 def list_tests() -> None:
     def rank(spec: Spec) -> tuple[int, str, str]:
         file = spec["LeafNodeLocation"]["FileName"]
-        return next(index for index, pattern in enumerate(FIRST) if re.search(pattern, file)), file, name_of(spec)
+        place = next(index for index, pattern in enumerate(FIRST) if re.search(pattern, file))
+        return len(FIRST) if re.search(LAST, file) else place, file, name_of(spec)
 
     specs = sorted(ginkgo(Path("dry-run.log"), "--dry-run"), key=rank)
     if not specs:
