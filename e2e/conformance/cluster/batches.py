@@ -65,7 +65,11 @@ def parse_result(row: list[str]) -> Result:
 
 
 def results(way: str) -> dict[str, Result]:
-    return {result.test: result for result in map(parse_result, read_rows(outcomes_file())) if result.way == way}
+    by_test: dict[str, Result] = {}
+    for result in map(parse_result, read_rows(outcomes_file())):
+        if result.way == way and by_test.setdefault(result.test, result) != result:
+            sys.exit(f"{outcomes_file()}: {result.test!r} has two outcomes: delete both, and it runs again")
+    return by_test
 
 
 def save(new: list[Result]) -> None:
@@ -172,6 +176,8 @@ def run(way: str) -> None:
 
 
 def report() -> None:
+    if untried := pending("direct"):
+        sys.exit(f"{len(untried)} failed tests have not run without gateways: run the suite again")
     through, direct = results("gateways"), results("direct")
     counts: Counter[str] = Counter()
     for test in all_tests():
@@ -202,8 +208,8 @@ def main() -> None:
     flags.add_argument("way", nargs="?", choices=WAYS, default="gateways")
     args = flags.parse_args()
     if args.action == "has-pending":
-        sys.exit(not pending(args.way) and bool(all_tests()))
-    if args.action == "run":
+        print("yes" if pending(args.way) or not all_tests() else "no")
+    elif args.action == "run":
         run(args.way)
     else:
         report()

@@ -11,7 +11,8 @@ mkdir -p "$RESULTS"
 OUTCOMES=$(realpath "${OUTCOMES:-$RESULTS/outcomes.tsv}") || exit 2
 export OUTCOMES
 for way in gateways direct; do
-    "$HERE/cluster/batches.py" has-pending $way || continue
+    has_pending=$("$HERE/cluster/batches.py" has-pending $way) || exit 2
+    [ "$has_pending" = yes ] || continue
     "$HERE/cluster/cluster.sh" $way || { skip cluster "the cluster did not start, or ended" && exit 2; }
 done
 "$HERE/cluster/batches.py" report
