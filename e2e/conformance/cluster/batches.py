@@ -23,7 +23,7 @@ FIRST = [
     "common/node/(configmap|secrets|downwardapi)", "storage/(projected_downwardapi|downwardapi_volume)", "network/(apiserver|dns)",
     "kubectl/", "common/", "apps/", "",
 ]
-# These fill the node with pods, which then delay every other test for a quarter of an hour.
+# These fill the node with pods, which then delay every other test.
 LAST = "apimachinery/(garbage_collector|mutatingadmissionpolicy)"
 WAYS = ["gateways", "direct"]
 
