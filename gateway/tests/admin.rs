@@ -15,7 +15,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use clap::Parser as _;
@@ -240,13 +240,17 @@ impl Fixture {
     }
 
     fn passes(&self, user: &str) -> bool {
+        self.passes_at(user, clock::now())
+    }
+
+    fn passes_at(&self, user: &str, now: Instant) -> bool {
         let uri = "/api/v1/pods".parse().unwrap();
         let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
         let user = UserInfo {
             name: user.to_owned(),
             ..UserInfo::default()
         };
-        self.table.admit(&info, &user, None, clock::now()).is_ok()
+        self.table.admit(&info, &user, None, now).is_ok()
     }
 
     fn last_change(&self) -> AdminChange {
@@ -430,8 +434,10 @@ async fn clusters_rules_and_endpoints_are_moved_by_name() {
         "--over",
         "1h",
     ];
+    // The admitted share grows with time. An earlier instant counts as the start, at 0%.
+    let before = clock::now();
     fixture.breaker(&ramp).await.unwrap();
-    assert!(!fixture.passes("alice"));
+    assert!(!fixture.passes_at("alice", before));
     assert_eq!(fixture.last_change().how, "from 0% over 1h");
     let lasting = ["--reason", "x", "--duration", "1h30m"];
     let trip = [&["trip", "cluster", "prod"][..], &lasting].concat();
@@ -554,7 +560,8 @@ async fn health_is_for_everybody_and_reasons_are_not() {
 async fn the_process_is_shown_and_moved() {
     let fixture = Fixture::start().await;
     let client = fixture.client("oncall");
-    assert!(fixture.passes("alice") && !fixture.passes("alice"));
+    let now = clock::now();
+    assert!(fixture.passes_at("alice", now) && !fixture.passes_at("alice", now));
     let flows = client.get("/admin/v1/flows").await.unwrap();
     let flow = &flows["items"][0];
     assert_eq!(

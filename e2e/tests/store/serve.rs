@@ -23,6 +23,8 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::store::Store;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// The TTL of the lease that [`SCRIPT`] grants.
+const LEASE_TTL: Duration = Duration::from_secs(600);
 
 /// etcdctl's exit code and output.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +40,8 @@ struct Etcdctl<'a> {
     url: String,
     /// The newest lease granted.
     lease: String,
+    /// When the command that granted it started.
+    lease_requested: Instant,
 }
 
 impl Etcdctl<'_> {
@@ -67,6 +71,7 @@ impl Etcdctl<'_> {
             }
             plain => plain.to_owned(),
         };
+        let started = Instant::now();
         let mut child = self.command(args).spawn().unwrap();
         child
             .stdin
@@ -81,6 +86,7 @@ impl Etcdctl<'_> {
             .filter(|_| args[0] == "lease" && args[1] == "grant")
         {
             self.lease = id.split(' ').next().unwrap().to_owned();
+            self.lease_requested = started;
         }
         let err = String::from_utf8_lossy(&output.stderr).into_owned();
         // Skip the client's retry logs, and keep the final error.
@@ -109,6 +115,7 @@ impl Etcdctl<'_> {
             ] {
                 text = text.replace(&own, placeholder);
             }
+            text = without_remaining_ttl(text, self.lease_requested.elapsed());
         }
         for name in [
             "cluster_id",
@@ -125,6 +132,16 @@ impl Etcdctl<'_> {
         }
         without_member(&text)
     }
+}
+
+/// Replaces the remaining TTL, if it is right for a lease of at most this age. The two servers are
+/// asked at different times, and each rounds down to whole seconds.
+fn without_remaining_ttl(mut text: String, max_age: Duration) -> String {
+    let least = LEASE_TTL.saturating_sub(max_age);
+    for seconds in least.as_secs()..LEASE_TTL.as_secs() {
+        text = text.replace(&format!("\"TTL\" : {seconds}\n"), "\"TTL\" : REMAINING\n");
+    }
+    text
 }
 
 /// Replaces the ID and the peer URL in each line of a member list.
@@ -347,6 +364,7 @@ async fn etcdctl_prints_the_same_for_the_store_and_for_etcd() {
         dir: dir.path().to_str().unwrap(),
         url,
         lease: String::new(),
+        lease_requested: Instant::now(),
     };
     let (mut theirs, mut ours) = (to(etcd.url.clone()), to(store.url()));
     eventually("etcd to respond", LIMIT, || async {
@@ -462,6 +480,7 @@ async fn store_enforces_its_quota_locks_its_directory_and_shuts_down() {
         dir: "",
         url: store.url(),
         lease: String::new(),
+        lease_requested: Instant::now(),
     };
     full_store_returns_etcds_error(&mut etcdctl).await;
     second_store_reports_the_lock_holder(&store, dir.path());

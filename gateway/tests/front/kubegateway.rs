@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use base64::Engine as _;
@@ -104,11 +104,21 @@ impl InForce {
     }
 
     /// The rule that decides about a request, or the code it is refused with.
-    fn decides(&self, (method, path): (Method, &str), user: &UserInfo) -> Result<String, u16> {
+    fn decides(&self, request: (Method, &str), user: &UserInfo) -> Result<String, u16> {
+        self.decides_at(request, user, clock::now())
+    }
+
+    /// No bucket refills between calls with the same `now`.
+    fn decides_at(
+        &self,
+        (method, path): (Method, &str),
+        user: &UserInfo,
+        now: Instant,
+    ) -> Result<String, u16> {
         let snapshot = self.published.load_full();
         let route = snapshot.route(None, Some("c1.example:6443")).unwrap();
         let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new()).unwrap();
-        let admitted = route.flows.admit(&info, user, None, clock::now());
+        let admitted = route.flows.admit(&info, user, None, now);
         let admission = admitted.map_err(|refusal| refusal.code.as_u16())?;
         let rule = admission.rule().map(ToString::to_string);
         Ok(rule.unwrap_or_else(|| "none".to_owned()))
@@ -185,8 +195,9 @@ async fn first_matching_policy_applies_and_unmatched_requests_get_403() {
     let secrets = (Method::GET, "/api/v1/secrets");
     let one = (Method::GET, "/api/v1/namespaces/n/secrets/s");
     let by = |number| Ok(format!("c1.example/policy-{number}-rule-1"));
-    assert_eq!(rules.decides(secrets.clone(), &alice), by(1));
-    assert_eq!(rules.decides(secrets, &alice), Err(429));
+    let now = clock::now();
+    assert_eq!(rules.decides_at(secrets.clone(), &alice, now), by(1));
+    assert_eq!(rules.decides_at(secrets, &alice, now), Err(429));
     assert_eq!(rules.decides(one, &alice), by(2));
     assert_eq!(rules.decides((Method::DELETE, PODS.1), &alice), Err(403));
     assert_eq!(rules.decides(HEALTHZ, &alice), Err(403));
@@ -203,17 +214,18 @@ async fn policies_with_the_same_schema_share_one_limit() {
     )
     .await;
     let (alice, bob) = (user("alice", &[]), user("bob", &[]));
-    assert!(rules.decides(PODS, &alice).is_ok());
-    assert!(rules.decides(DEPLOYMENTS, &bob).is_ok());
-    assert_eq!(rules.decides(SERVICES, &alice), Err(429));
+    let now = clock::now();
+    assert!(rules.decides_at(PODS, &alice, now).is_ok());
+    assert!(rules.decides_at(DEPLOYMENTS, &bob, now).is_ok());
+    assert_eq!(rules.decides_at(SERVICES, &alice, now), Err(429));
     // Another size of it is no new bucket.
     let policies = "{ flowControlSchemaName: s, rules: [{ verbs: ['*'], apiGroups: [''], resources: ['*'] }] }";
     let schemas = "{ name: s, tokenBucket: { qps: 3, burst: 3 } }";
     rules.apply("", schemas, policies).await.unwrap();
     let passed = (0..3)
-        .filter(|_| rules.decides(PODS, &alice).is_ok())
+        .filter(|_| rules.decides_at(PODS, &alice, now).is_ok())
         .count();
-    assert!(passed <= 1, "{passed} of 3 after a resize");
+    assert_eq!(passed, 0, "after a resize");
 }
 
 /// The number of reloads in the consistency test: enough for two readers to meet every step of one.

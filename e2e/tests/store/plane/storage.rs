@@ -46,10 +46,17 @@ pub(crate) async fn events_expire_with_their_lease(plane: &ControlPlane) {
     let event = json!({"metadata": {"name": "seen"}, "reason": "Tested", "type": "Normal",
         "involvedObject": {"kind": "ConfigMap", "namespace": "default", "name": "old"}});
     let path = "/api/v1/namespaces/default/events";
-    // Start the clock first, because the lease is granted before the response.
-    let started = Instant::now();
-    make(direct, path, &event).await;
-    let stored = key(plane, "/registry/events/default/seen").expect("the event is stored");
+    let (started, stored) = eventually("the event to be stored", LIMIT, || async {
+        // Start the clock first, because the lease is granted before the response.
+        let started = Instant::now();
+        make(direct, path, &event).await;
+        let Some(stored) = key(plane, "/registry/events/default/seen") else {
+            assert!(started.elapsed() >= EVENT_TTL, "the event is not stored");
+            return Err("it expired before etcdctl read it".to_owned());
+        };
+        Ok((started, stored))
+    })
+    .await;
     let lease = stored["lease"].as_i64().unwrap_or_default();
     assert_ne!(lease, 0, "{stored}");
     let path = format!("{path}/seen");

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
+use crate::store::common::Clock;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -71,6 +72,15 @@ impl Member {
             ..StoreOptions::default()
         };
         Member::over(Memory::new(), plain(), store).await
+    }
+
+    /// Its leases age only when `clock` advances.
+    pub(crate) async fn with_clock(clock: &Clock) -> Member {
+        let options = EtcdOptions {
+            progress_interval: Duration::from_secs(3600),
+            ..plain()
+        };
+        Member::over(Memory::new(), options, clock.options()).await
     }
 
     pub(crate) async fn with_engine(engine: Arc<Memory>) -> Member {

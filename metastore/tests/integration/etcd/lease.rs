@@ -1,8 +1,11 @@
 //! Leases: expiry is one revision, a put moves a key from lease to lease, unknown ones are answers.
 
+use std::time::Duration;
+
 use tonic::Code;
 
 use super::fixture::*;
+use crate::store::common::Clock;
 use pb::lease_client::LeaseClient;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore::etcd::client::mvccpb::event::EventType;
@@ -27,7 +30,8 @@ fn put(key: &str, lease: i64) -> pb::PutRequest {
 
 #[tokio::test]
 async fn an_expired_lease_takes_its_keys_in_one_revision() {
-    let member = Member::start().await;
+    let clock = Clock::new();
+    let member = Member::with_clock(&clock).await;
     let lease = grant(member.lease(), 1, 0).await;
     assert_eq!(lease.ttl, 2, "the least time to live is two seconds");
     assert!(
@@ -39,6 +43,7 @@ async fn an_expired_lease_takes_its_keys_in_one_revision() {
     }
     let mut watching = member.watching().await;
     watching.create(watch_prefix("/l/", 5)).await;
+    clock.advance(Duration::from_secs(2));
     let expired = watching.next().await;
     assert_eq!(expired.events.len(), 3);
     for (event, key) in expired.events.iter().zip(["/l/a", "/l/b", "/l/c"]) {
@@ -51,7 +56,8 @@ async fn an_expired_lease_takes_its_keys_in_one_revision() {
 
 #[tokio::test]
 async fn a_put_moves_its_key_to_the_new_lease() {
-    let member = Member::start().await;
+    let clock = Clock::new();
+    let member = Member::with_clock(&clock).await;
     let (short, long) = (
         grant(member.lease(), 2, 0).await.id,
         grant(member.lease(), 60, 0).await.id,
@@ -61,6 +67,7 @@ async fn a_put_moves_its_key_to_the_new_lease() {
     member.kv().put(put("/l/moved", long)).await.unwrap();
     let mut watching = member.watching().await;
     watching.create(watch_prefix("/l/", 5)).await;
+    clock.advance(Duration::from_secs(2));
     let expired = watching.events(1).await;
     assert_eq!(expired[0].kv.as_ref().unwrap().key, text("/l/stays"));
     let kept = member.range(get("/l/moved")).await.kvs.remove(0);
@@ -121,7 +128,8 @@ async fn unknown_leases() {
 
 #[tokio::test]
 async fn a_lease_is_seen_renewed_listed_and_revoked() {
-    let member = Member::start().await;
+    let clock = Clock::new();
+    let member = Member::with_clock(&clock).await;
     assert_eq!(grant(member.lease(), 100, 77).await.id, 77);
     let again = member
         .lease()
@@ -134,6 +142,7 @@ async fn a_lease_is_seen_renewed_listed_and_revoked() {
     );
     member.kv().put(put("/l/a", 77)).await.unwrap();
     member.kv().put(put("/l/b", 77)).await.unwrap();
+    clock.advance(Duration::from_millis(1500));
     let about = pb::LeaseTimeToLiveRequest { id: 77, keys: true };
     let view = member
         .lease()
@@ -142,7 +151,7 @@ async fn a_lease_is_seen_renewed_listed_and_revoked() {
         .unwrap()
         .into_inner();
     assert_eq!(view.granted_ttl, 100);
-    assert!((95..=100).contains(&view.ttl));
+    assert_eq!(view.ttl, 98, "rounded down, as in etcd");
     assert_eq!(view.keys, [text("/l/a"), text("/l/b")]);
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 77 }]);
     let mut renewals = member

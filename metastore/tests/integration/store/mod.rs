@@ -7,7 +7,7 @@
 )]
 
 mod acceptance;
-mod common;
+pub(crate) mod common;
 mod late;
 mod model;
 mod outcomes;
