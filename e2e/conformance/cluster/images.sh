@@ -14,6 +14,7 @@ done
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 layout=$scratch/layout
+source=$(go env GOMODCACHE)/k8s.io/kubernetes@$(kubectl version --client -o json | jq -r .clientVersion.gitVersion)/test/images
 
 fill_busybox() {
     local applet
@@ -26,7 +27,7 @@ fill_busybox() {
 }
 
 fill_agnhost() {
-    local program library source animal
+    local program library
     install -D bin/agnhost "$1/agnhost"
     ln -s agnhost "$1/agnhost-2"
     for program in "${programs[@]}"; do install -D "$(command -v "$program")" "$1/usr/bin/${program%.openbsd}"; done
@@ -35,10 +36,12 @@ fill_agnhost() {
     ln -s ../usr/bin/bash "$1/bin/bash"
     # busybox's shell would prefer its own nc and other applets to the programs on PATH.
     ln -s ../usr/bin/bash "$1/bin/sh"
-    source=$(go env GOMODCACHE)/k8s.io/kubernetes@$(kubectl version --client -o json | jq -r .clientVersion.gitVersion)/test/images
     install -m644 "$source"/agnhost/porter/localhost.{crt,key} "$1/"
-    for animal in nautilus kitten; do install -Dm644 -t "$1/$animal" "$source/$animal"/html/*; done
 }
+
+# agnhost's web server serves the root directory.
+fill_nautilus() { install -m644 "$source"/nautilus/html/* "$1/"; }
+fill_kitten() { install -m644 "$source"/kitten/html/* "$1/"; }
 
 add_layer() {
     mkdir "$scratch/$1"
@@ -68,7 +71,8 @@ add_layer agnhost
 image agnhost --config.entrypoint=/agnhost --config.cmd=pause
 image glibc-dns-testing --config.cmd=sh
 for animal in nautilus kitten; do
-    image $animal --config.workingdir=/$animal --config.entrypoint=/agnhost --config.cmd=test-webserver
+    add_layer $animal
+    image $animal --config.entrypoint=/agnhost --config.cmd=test-webserver
 done
 umoci rm --image "$layout:base"
 umoci gc --layout "$layout"
