@@ -4,6 +4,7 @@
 //! budget. One iteration can copy or compare a whole object, so larger objects get fewer.
 
 use std::collections::{HashMap, HashSet};
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -21,6 +22,9 @@ const SOURCE_BYTES_MAX: usize = 4096;
 
 /// Parsing and evaluation are recursive.
 const DEPTH_MAX: u16 = 32;
+
+/// Without optimization, the parser needs between 2 and 8 MiB at that depth.
+const PARSER_STACK_BYTES: usize = 32 << 20;
 
 /// Loop iterations of one evaluation, on small objects.
 const ITERATIONS_MAX: i64 = 10_000;
@@ -63,17 +67,7 @@ impl Condition {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(Invalid::TooLong(SOURCE_BYTES_MAX));
         }
-        let parser = Parser::new().max_recursion_depth(DEPTH_MAX);
-        let mut expression = parser
-            .enable_optional_syntax(true)
-            .parse(source)
-            .map_err(|it| {
-                let place = it.errors.first().map(|error| {
-                    let (line, column) = error.pos;
-                    format!(" at {line}:{column}: {}", error.msg)
-                });
-                Invalid::Syntax(place.unwrap_or_default())
-            })?;
+        let mut expression = parse_on_large_stack(source)?;
         meter(&mut expression, &mut NAMES.map(str::to_owned).into())?;
         let one_line = || source.split_whitespace().collect::<Vec<_>>().join(" ");
         Ok(Condition {
@@ -131,6 +125,28 @@ impl Condition {
             Err(_) => Some("the condition failed with a type or arithmetic error".to_owned()),
         }
     }
+}
+
+/// A stack overflow would abort the process, and a reload runs on a thread with 2 MiB.
+fn parse_on_large_stack(source: &str) -> Result<IdedExpr, Invalid> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
+        let parsing = thread.spawn_scoped(scope, || parse(source));
+        let parsing = parsing.map_err(|error| Invalid::NoThread(error.kind()))?;
+        parsing.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+fn parse(source: &str) -> Result<IdedExpr, Invalid> {
+    let parser = Parser::new().max_recursion_depth(DEPTH_MAX);
+    let parsed = parser.enable_optional_syntax(true).parse(source);
+    parsed.map_err(|it| {
+        let place = it.errors.first().map(|error| {
+            let (line, column) = error.pos;
+            format!(" at {line}:{column}: {}", error.msg)
+        });
+        Invalid::Syntax(place.unwrap_or_default())
+    })
 }
 
 /// The fields of an AdmissionRequest that both entrances know. Unknown options are left out, so that

@@ -170,4 +170,6 @@ pub(super) enum Invalid {
     Function(String),
     #[error("the expression cannot construct messages")]
     Message,
+    #[error("cannot start a thread to parse the expression ({0}); raise the limit of tasks")]
+    NoThread(std::io::ErrorKind),
 }

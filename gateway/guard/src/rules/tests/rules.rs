@@ -230,6 +230,29 @@ fn a_condition_sees_both_objects_and_the_request_and_fails_closed() {
 }
 
 #[test]
+fn the_deepest_valid_conditions_fit_an_ordinary_stack() {
+    for (open, close) in [
+        ("(", ")"),
+        ("dyn(", ")"),
+        ("[1].all(n, ", ")"),
+        ("", " == true"),
+    ] {
+        let nested = |depth| {
+            cel(&format!(
+                "{}true{}",
+                open.repeat(depth),
+                close.repeat(depth)
+            ))
+        };
+        let compiles =
+            |depth: &usize| Guards::compile("prod", &[nested(*depth)], Arc::default()).is_ok();
+        let deepest = (10..40).rev().find(compiles).unwrap();
+        assert!(deepest < 39, "{open}{close} has no limit");
+        allowed(Rig::new(&[nested(deepest)]).update(&workload(3), &workload(1)));
+    }
+}
+
+#[test]
 fn a_condition_runs_out_of_iterations() {
     let rig = Rig::new(&[cel(
         "object.n.all(a, object.n.all(b, object.n.all(c, true)))",
