@@ -137,7 +137,8 @@ pub fn load_last_good_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet,
         .files
         .into_iter()
         .map(|SavedFile { path, text }| Arc::new(Source { file: path, text }));
-    let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Saved)?;
+    let (sources, upstream_dir) = (sources.collect(), process.upstream_dir());
+    let mut rules = rules_of(sources, files, Vec::new(), Clusters::Saved, upstream_dir)?;
     rules.fit(process);
     let mut errors = Vec::new();
     validate::together(process, &rules, &mut errors);

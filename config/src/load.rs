@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -100,6 +101,8 @@ pub struct RuleSet {
     nulls: Vec<Diagnostic>,
     global_schemas: Vec<GlobalSchema>,
     pub(crate) has_global_limits: bool,
+    /// The directory whose files may treat `local` as an upstream cluster.
+    pub(crate) upstream_dir: Option<PathBuf>,
 }
 
 impl RuleSet {
@@ -109,6 +112,19 @@ impl RuleSet {
     /// Each selecting key that has no value, and was read as absent.
     pub fn check_nulls(&self) -> Result<(), Diagnostics> {
         Diagnostics::into_result(self.nulls.clone())
+    }
+
+    /// The endpoints of the cluster `local`, if it exists and all are loopback addresses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_addresses(&self) -> Option<Vec<SocketAddr>> {
+        let mut clusters = self.clusters.iter();
+        let local = clusters.find(|it| *it.metadata.name == validate::LOCAL_CLUSTER)?;
+        let addresses = local.spec.endpoints.iter().map(|it| {
+            let ip = it.url.host().parse().ok().filter(IpAddr::is_loopback)?;
+            Some(SocketAddr::new(ip, it.url.port()))
+        });
+        addresses.collect()
     }
 
     /// Moves a cluster from `clusters` to `unavailable`.
@@ -187,10 +203,8 @@ pub(crate) fn refuse_nulls(rules: RuleSet) -> Result<RuleSet, Diagnostics> {
 /// # Errors
 /// All other errors in the rule files, and conflicts with the configuration file.
 pub fn load_rules_with_nulls(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
-    let rules = match &process.rules_dir {
-        Some(dir) => read_rules(dir.as_path(), Clusters::Here)?,
-        None => RuleSet::default(),
-    };
+    let dir = process.rules_dir.as_ref().map(FilePath::as_path);
+    let rules = read_directories(dir, process.upstream_dir(), Clusters::Here)?;
     join(process, rules)
 }
 
@@ -305,28 +319,36 @@ pub(crate) enum Clusters {
 }
 
 pub(crate) fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
-    let mut errors = Vec::new();
-    let files = match rule_files(dir) {
-        Ok(files) => files,
-        Err(error) => {
-            errors.push(Diagnostic::of_file(
-                dir,
-                format!("cannot be listed: {error}"),
-            ));
-            Vec::new()
+    read_directories(Some(dir), None, clusters)
+}
+
+fn read_directories(
+    rules_dir: Option<&Path>,
+    upstream_dir: Option<&Path>,
+    clusters: Clusters,
+) -> Result<RuleSet, Diagnostics> {
+    let (mut files, mut errors) = (Vec::new(), Vec::new());
+    let dirs = upstream_dir.into_iter().chain(rules_dir);
+    for dir in dirs.clone() {
+        match rule_files(dir) {
+            Ok(listed) => files.extend(listed),
+            Err(error) => {
+                let message = format!("cannot be listed: {error}");
+                errors.push(Diagnostic::of_file(dir, message));
+            }
         }
-    };
-    if files.len() > FILES_MAX {
-        let message = format!("{} rule files; at most {FILES_MAX} are read", files.len());
-        return Err(Diagnostics::of(vec![Diagnostic::of_file(dir, message)]));
+        if files.len() > FILES_MAX {
+            let message = format!("{} rule files; at most {FILES_MAX} are read", files.len());
+            return Err(Diagnostics::of(vec![Diagnostic::of_file(dir, message)]));
+        }
     }
     let sources: Vec<_> = files
         .iter()
         .filter_map(|file| read(file, &mut errors))
         .collect();
-    let mut rules = rules_of(sources, files, errors, clusters)?;
+    let mut rules = rules_of(sources, files, errors, clusters, upstream_dir)?;
     let used: HashSet<_> = rules.files.iter().flat_map(fs::canonicalize).collect();
-    let misplaced = misplaced_files(dir, &used, SUBDIRECTORY_DEPTH_MAX);
+    let misplaced = dirs.flat_map(|dir| misplaced_files(dir, &used, SUBDIRECTORY_DEPTH_MAX));
     rules.warnings.extend(misplaced);
     Ok(rules)
 }
@@ -355,6 +377,7 @@ pub(crate) fn rules_of(
     files: Vec<PathBuf>,
     mut errors: Vec<Diagnostic>,
     clusters: Clusters,
+    upstream_dir: Option<&Path>,
 ) -> Result<RuleSet, Diagnostics> {
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
@@ -413,6 +436,7 @@ pub(crate) fn rules_of(
     rules.files = files;
     rules.files.append(&mut named);
     rules.sources = sources;
+    rules.upstream_dir = upstream_dir.map(Path::to_owned);
     validated(rules, errors, clusters)
 }
 

@@ -307,6 +307,9 @@ pub struct Api {
     /// CAs of its clients' certificates, PEM. Defaults to the listener's.
     #[serde(rename = "clientCAFile")]
     pub client_ca_file: Option<FilePath>,
+    /// A second rules directory, with an `UpstreamCluster` named `local` and its policies. The
+    /// embedded API server listens on that cluster's endpoints, and clients reach it through them.
+    pub upstream_dir: Option<FilePath>,
 }
 
 /// Audit events in files of `audit.k8s.io/v1` JSON lines.
@@ -453,6 +456,13 @@ fn default_audit_backups() -> u16 {
 }
 
 impl GatewayConfig {
+    /// `api.upstreamDir`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn upstream_dir(&self) -> Option<&std::path::Path> {
+        Some(self.api.as_ref()?.upstream_dir.as_ref()?.as_path())
+    }
+
     /// Visits each path, with its key and whether the file must exist.
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         let server = &mut self.listen.tls;
@@ -484,12 +494,13 @@ impl GatewayConfig {
                 tls.each_path("metastore.etcd.tls", visit);
             }
         }
-        if let Some(path) = self
-            .api
-            .as_mut()
-            .and_then(|a| a.value.client_ca_file.as_mut())
-        {
-            visit("api.clientCAFile", path, true);
+        if let Some(api) = &mut self.api {
+            if let Some(path) = &mut api.value.client_ca_file {
+                visit("api.clientCAFile", path, true);
+            }
+            if let Some(path) = &mut api.value.upstream_dir {
+                visit("api.upstreamDir", path, true);
+            }
         }
         if let Some(path) = &mut self.rules_dir {
             // With `lastGoodFile`, a missing directory is an error in the rules, so the saved ones

@@ -61,7 +61,11 @@ async fn refresh(snapshot: &RoutingSnapshot, failing: &BTreeSet<String>) -> BTre
 async fn list(cluster: &Cluster) -> Result<Vec<(String, String)>, Error> {
     let collection =
         Collection::new(ApiService::RESOURCE.collection(""), Encoding::Json).labels(NOT_LOCAL);
-    let page = Client::new(cluster, LIMITS).list(&collection).await?;
+    let page = match Client::new(cluster, LIMITS).list(&collection).await {
+        // A server without an aggregator.
+        Err(error) if error.status() == Some(http::StatusCode::NOT_FOUND) => return Ok(Vec::new()),
+        listed => listed?,
+    };
     let aggregated = |item: &bytes::Bytes| {
         let api = ApiService::decode(item).ok()?;
         api.is_aggregated().then_some((api.group, api.version))

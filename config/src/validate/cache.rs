@@ -31,7 +31,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
             report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "the embedded API server already serves reads from memory";
-            report.error(cluster.at, message, "remove this CachePolicy");
+            report.upstream_only(rules, cluster.at, message, "remove this CachePolicy");
         } else if is_whole {
             check_exists(cluster, rules, report);
         }

@@ -8,7 +8,7 @@ use crate::cluster::{ClusterSpec, Credentials, IdentityMode, UpstreamCluster};
 use crate::diagnostic::Diagnostic;
 use crate::discovery::Discovery;
 use crate::load::{RuleSet, Sourced};
-use crate::located::Located;
+use crate::located::{Located, Position};
 use crate::suggest::nearest;
 
 use super::{LOCAL_CLUSTER, Report, check_name, clients};
@@ -39,15 +39,20 @@ pub(super) fn check_known(
     report.error(name.at, format!("unknown cluster `{}`", **name), &help);
 }
 
-pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
+/// Checks that the embedded API server can listen on the endpoints of `local`.
+pub(super) fn check_local(at: Position, rules: &RuleSet, report: &mut Report<'_>) {
+    if rules.local_addresses().is_none() {
+        let message = "api.upstreamDir needs an UpstreamCluster `local` on loopback addresses";
+        report.error(at, message, "`sluice run --dev --apiservers 3` writes one");
+    }
+}
+
+pub(super) fn check(cluster: &UpstreamCluster, rules: &RuleSet, report: &mut Report<'_>) {
     let name = &cluster.metadata.name;
     check_name(name, report);
     if name.as_str() == LOCAL_CLUSTER {
-        report.error(
-            name.at,
-            "the name `local` is reserved for the embedded API server",
-            "choose another",
-        );
+        let message = "the name `local` is reserved for the embedded API server";
+        report.upstream_only(rules, name.at, message, "choose another");
     }
     let spec = &cluster.spec;
     if spec.hosts.is_empty() && !*spec.default {

@@ -33,7 +33,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
         let cluster = &guards.spec.cluster;
         if cluster.as_str() == LOCAL_CLUSTER {
             let message = "guards do not apply to the embedded API server";
-            report.error(cluster.at, message, "name an UpstreamCluster");
+            report.upstream_only(rules, cluster.at, message, "name an UpstreamCluster");
         } else if is_whole && **cluster != "*" {
             let advice = "write a cluster's name, or \"*\" for all";
             check_known(cluster, rules, advice, report);

@@ -49,6 +49,19 @@ impl<'a> Report<'a> {
         self.errors.push(self.source.diagnostic(at, message, help));
     }
 
+    /// An error for what treats `local` as an upstream cluster, unless it is in `api.upstreamDir`.
+    /// The other rules must stay valid without that key.
+    fn upstream_only(&mut self, rules: &RuleSet, at: Position, message: &str, help: &str) {
+        match rules.upstream_dir.as_deref() {
+            None => self.error(at, message, help),
+            Some(dir) if self.source.file.parent() == Some(dir) => {}
+            Some(dir) => {
+                let message = "this directory must also load when `local` is no upstream cluster";
+                self.error(at, message, &format!("move it to {}", dir.display()));
+            }
+        }
+    }
+
     fn not_zero(&mut self, key: &str, span: &Located<TimeSpan>) {
         if span.get() == Duration::ZERO {
             self.error(
@@ -69,7 +82,7 @@ pub(crate) fn process(config: &GatewayConfig, source: &Source, errors: &mut Vec<
 /// an error.
 pub(crate) fn rules(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     for cluster in &rules.clusters {
-        cluster::check(cluster, &mut Report::new(&cluster.source, errors));
+        cluster::check(cluster, rules, &mut Report::new(&cluster.source, errors));
     }
     cluster::check_all(&rules.clusters, errors);
     for rates in &rules.rates {
@@ -101,7 +114,11 @@ pub(crate) fn together(
     rules: &RuleSet,
     errors: &mut Vec<Diagnostic>,
 ) {
-    if let Some(api) = &process.api {
+    if let Some(api) = &process.api
+        && api.upstream_dir.is_some()
+    {
+        cluster::check_local(api.at, rules, &mut Report::new(&process.source, errors));
+    } else if let Some(api) = &process.api {
         let mut owners: HashMap<&str, &str> = HashMap::new();
         for cluster in &rules.clusters {
             for host in &cluster.spec.hosts {

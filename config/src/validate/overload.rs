@@ -23,7 +23,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
             report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "an OverloadPolicy protects kube-apiservers, not the embedded API server";
-            report.error(cluster.at, message, "remove it, and use RateRules");
+            report.upstream_only(rules, cluster.at, message, "remove it, and use RateRules");
         } else if is_whole {
             check_exists(cluster, rules, report);
         }

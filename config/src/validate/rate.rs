@@ -203,7 +203,8 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
         let targets = rules.clusters.iter().filter(|it| {
             matches!(cluster.as_str(), "*") || it.metadata.name.as_str() == cluster.as_str()
         });
-        for it in targets {
+        // A rule for all clusters asks nothing of the embedded API server.
+        for it in targets.filter(|it| *it.metadata.name != LOCAL_CLUSTER) {
             let mut names = it.spec.subsets.iter().map(|it| it.name.as_str());
             if names.any(|name| name == subset.as_str()) {
                 continue;

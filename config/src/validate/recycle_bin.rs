@@ -25,7 +25,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagno
             report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "a RecycleBin does not apply to the embedded API server";
-            report.error(cluster.at, message, "name an UpstreamCluster");
+            report.upstream_only(rules, cluster.at, message, "name an UpstreamCluster");
         } else if is_whole && cluster.as_str() != "*" {
             check_exists(cluster, rules, report);
         }

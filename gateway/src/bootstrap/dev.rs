@@ -4,8 +4,11 @@
 //! It is not for production, because the CA's key is stored with the other files. Only one process
 //! can use a directory, because a second would overwrite the ports in the first one's files.
 
+mod upstream;
+
 use std::fs;
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +20,8 @@ use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::pem::parse_x509_pem;
 
 use crate::control::live::shell_word;
+
+pub(crate) use upstream::bind_apiservers;
 
 /// The development directory, and the ports to listen on at 127.0.0.1.
 #[derive(Clone, Debug)]
@@ -34,7 +39,7 @@ pub struct DevOptions {
 /// The lock file. It contains the PID of the process that uses the directory.
 const LOCK: &str = "dev.lock";
 
-const SAMPLE_RULES: &str = include_str!("sample-rules.yaml");
+const SAMPLE_RULES: &str = include_str!("dev/sample-rules.yaml");
 
 /// The common name of the generated CA.
 const CA_NAME: &str = "sluice development authority";
@@ -46,6 +51,7 @@ pub struct DevFiles {
     pub config: PathBuf,
     /// A kubeconfig whose user is in `system:masters`.
     pub kubeconfig: PathBuf,
+    apiservers: Vec<SocketAddr>,
     _lock: fs::File,
 }
 
@@ -96,6 +102,14 @@ fn io_error(path: &Path) -> impl Fn(std::io::Error) -> DevError + Copy {
 /// # Errors
 /// If the directory is locked or not writable, or its files cannot be read.
 pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
+    prepare_with(options, &[])
+}
+
+/// As [`prepare`]. With `apiservers`, the cluster `local` is an upstream cluster at these addresses.
+pub(crate) fn prepare_with(
+    options: &DevOptions,
+    apiservers: &[SocketAddr],
+) -> Result<DevFiles, DevError> {
     // The generated files must work from any working directory.
     let dir = std::path::absolute(&options.dir).unwrap_or_else(|_| options.dir.clone());
     let pki = dir.join("pki");
@@ -109,13 +123,19 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
         // First in file order, where no rule that the user adds can shadow them.
         write(&rules.join("00-samples.yaml"), SAMPLE_RULES, 0o644)?;
     }
-    make_certificates(&pki)?;
+    let is_upstream = !apiservers.is_empty();
+    make_certificates(&pki, is_upstream)?;
+    if is_upstream {
+        upstream::write_files(&dir, apiservers)?;
+    }
     let files = DevFiles {
+        apiservers: apiservers.to_vec(),
         _lock: lock,
         config: dir.join("sluice.yaml"),
         kubeconfig: dir.join("kubeconfig"),
     };
-    write(&files.config, &config_file(&dir, options), 0o644)?;
+    let config = config_file(&dir, options, is_upstream);
+    write(&files.config, &config, 0o644)?;
     write(&files.kubeconfig, &kubeconfig(&pki, options), 0o600)?;
     Ok(files)
 }
@@ -166,7 +186,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), DevError> {
 }
 
 /// Generates the CA and any certificate that is missing or outdated.
-fn make_certificates(pki: &Path) -> Result<(), DevError> {
+fn make_certificates(pki: &Path, is_upstream: bool) -> Result<(), DevError> {
     let pki_error = |e: rcgen::Error| DevError::Pki {
         path: pki.to_owned(),
         reason: e.to_string(),
@@ -181,12 +201,15 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
     let read = |path: &Path| fs::read_to_string(path).map_err(io_error(path));
     let key = KeyPair::from_pem(&read(&ca_key)?).map_err(pki_error)?;
     let issuer = Issuer::from_ca_cert_pem(&read(&ca_cert)?, key).map_err(pki_error)?;
-    for (name, common_name, group, algorithm) in [
-        ("server", "sluice", "", &PKCS_ECDSA_P256_SHA256),
+    let ecdsa = &PKCS_ECDSA_P256_SHA256;
+    let mut leaves = vec![
+        ("server", "sluice", "", ecdsa),
         // The fabric8 Java client reads every PKCS #8 key in a kubeconfig as RSA.
         ("admin", "sluice-admin", "system:masters", &PKCS_RSA_SHA256),
-        ("etcd-client", "etcd-client", "", &PKCS_ECDSA_P256_SHA256),
-    ] {
+        ("etcd-client", "etcd-client", "", ecdsa),
+    ];
+    leaves.extend(is_upstream.then_some(("gateway", "sluice-gateway", "system:masters", ecdsa)));
+    for (name, common_name, group, algorithm) in leaves {
         let (cert_path, key_path) = (
             pki.join(format!("{name}.crt")),
             pki.join(format!("{name}.key")),
@@ -283,7 +306,7 @@ fn leaf_params(common_name: &str, group: &str) -> CertificateParams {
     params
 }
 
-fn config_file(dir: &Path, options: &DevOptions) -> String {
+fn config_file(dir: &Path, options: &DevOptions, is_upstream: bool) -> String {
     let DevOptions {
         dir: _,
         api_port,
@@ -304,6 +327,10 @@ fn config_file(dir: &Path, options: &DevOptions) -> String {
     );
     let state = dir.join("state");
     let (ca, state) = (ca.display(), state.display());
+    let upstream = match is_upstream {
+        true => format!("  upstreamDir: {}\n", dir.join("upstream").display()),
+        false => String::new(),
+    };
     format!(
         "# Written by `sluice run --dev` at each start; copy it to change it.\n\
          apiVersion: sluice.io/v1alpha1\n\
@@ -311,7 +338,7 @@ fn config_file(dir: &Path, options: &DevOptions) -> String {
          listen:\n  address: 127.0.0.1:{api_port}\n  tls: {tls}\n\
          admin:\n  address: 127.0.0.1:{admin_port}\n  tls: {tls}\n  allowedGroups: [\"system:masters\"]\n\
          metastore:\n  dataDir: {data}\n  etcd:\n    address: 127.0.0.1:{etcd_port}\n    tls: {tls}\n\
-         api:\n  default: true\n  clientCAFile: {ca}\n\
+         api:\n  default: true\n  clientCAFile: {ca}\n{upstream}\
          rulesDir: {rules}\n\
          audit:\n  path: {audit}\n\
          stateDir: {state}\n\
@@ -362,9 +389,15 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
     if options.dir != Path::new(".sluice") {
         traffic += &format!(" --dir {}", shell_word(&options.dir));
     }
+    let urls = Vec::from_iter(files.apiservers.iter().map(|it| format!("https://{it}")));
+    let apiservers = match urls.is_empty() {
+        true => String::new(),
+        false => format!("apiservers: {}\n", urls.join(" ")),
+    };
     format!(
         "\n\
          sluice is up. Kubernetes API on 127.0.0.1:{}, etcd API on 127.0.0.1:{}, admin API on 127.0.0.1:{}\n\
+         {apiservers}\
          kubeconfig: {kubeconfig}\n\
          rules:      {rules}\n\
          dashboard:  {dashboard}\n\
@@ -447,11 +480,11 @@ mod tests {
     fn credentials_suit_common_clients_and_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path();
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         assert_clients_can_load(pki);
         let files = || ["ca.crt", "server.crt", "admin.crt", "admin.key"].map(|it| read(pki, it));
         let before = files();
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         assert_eq!(files(), before);
     }
 
@@ -459,12 +492,12 @@ mod tests {
     fn outdated_certificates_are_reissued_by_the_same_ca() {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path();
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         let ca = read(pki, "ca.crt");
         for name in ["server", "admin", "etcd-client"] {
             write_old_style(pki, name, leaf_params(name, ""));
         }
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         assert_clients_can_load(pki);
         assert_eq!(read(pki, "ca.crt"), ca);
     }
@@ -473,12 +506,12 @@ mod tests {
     fn user_supplied_certificate_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path();
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         let mut params = leaf_params("custom", "");
         params.not_after = rcgen::date_time_ymd(2100, 1, 1);
         write_old_style(pki, "server", params);
         let custom = read(pki, "server.crt");
-        make_certificates(pki).unwrap();
+        make_certificates(pki, false).unwrap();
         assert_eq!(read(pki, "server.crt"), custom);
     }
 }

@@ -11,6 +11,7 @@
 
 mod activation;
 mod admin_handles;
+mod apiservers;
 mod audit;
 mod bin;
 mod bounds;
@@ -79,6 +80,16 @@ pub fn run(
     upgrade: bool,
     greeting: Option<String>,
 ) -> Result<Ended, BootstrapError> {
+    run_with(config, upgrade, greeting, Vec::new())
+}
+
+/// As [`run`], with the sockets that are already bound for the endpoints of the cluster `local`.
+pub(crate) fn run_with(
+    config: &Path,
+    upgrade: bool,
+    greeting: Option<String>,
+    api_sockets: Vec<TcpListener>,
+) -> Result<Ended, BootstrapError> {
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let loaded = load(config)?;
@@ -100,6 +111,7 @@ pub fn run(
         loaded,
         (upgrade, activated),
         greeting,
+        api_sockets,
     ));
     shutdown::shut_down(runtime, &result);
     result
@@ -112,6 +124,7 @@ async fn run_until_shutdown(
     loaded: Loaded,
     (upgrade, activated): (bool, Vec<(Role, TcpListener)>),
     greeting: Option<String>,
+    mut api_sockets: Vec<TcpListener>,
 ) -> Result<Ended, BootstrapError> {
     let mut signals = ShutdownSignals::listen()?;
     let mut upgrades = signals::upgrade()?;
@@ -132,8 +145,9 @@ async fn run_until_shutdown(
     loop {
         // `Process::start` consumes the sockets, so keep duplicates for a restart.
         let spare = sockets.try_clone()?;
+        let (takeover, bound) = (takeover.take(), std::mem::take(&mut api_sockets));
         // Boxed because the future is large.
-        let starting = Box::pin(Process::start(current, sockets, takeover.take(), limits));
+        let starting = Box::pin(Process::start(current, sockets, takeover, limits, bound));
         let process = tokio::select! {
             biased; // nothing is being served yet, so there is nothing to drain
             signal = signals.next() => return Ok(Ended::Cut(signal)),

@@ -25,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::apiservers;
 use super::breakers::{self, Breakers};
 use super::handover::{HandoverClient, HandoverError, HandoverServer};
 use super::profiles::SavedProfiles;
@@ -47,7 +48,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(10);
 const FIRST_PROBES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often the probe results are checked during that wait.
-const FIRST_PROBES_POLL: Duration = Duration::from_millis(20);
+pub(super) const FIRST_PROBES_POLL: Duration = Duration::from_millis(20);
 
 /// The running components, and the handles that stop them.
 pub(super) struct Process {
@@ -89,6 +90,7 @@ impl Process {
         sockets: Sockets,
         mut takeover: Option<HandoverClient>,
         limits: Option<Limits>,
+        api_sockets: Vec<std::net::TcpListener>,
     ) -> Result<Self, BootstrapError> {
         let config = loaded.process.value.clone();
         let for_successor = sockets.try_clone()?;
@@ -137,7 +139,11 @@ impl Process {
             Some(control) => control,
             None => {
                 let api = start_api(store.as_ref()).await?;
-                open_control(&loaded, live, api).await?
+                let stop = base.stop_background.child_token();
+                apiservers::serve(&loaded, api.clone(), api_sockets, stop).await?;
+                let control = open_control(&loaded, live, api).await?;
+                apiservers::until_checked(&control).await;
+                control
             }
         };
         let warm_up = warm_up.unwrap_or_else(|| WarmUp::start(&config, control.snapshot()));
@@ -427,7 +433,7 @@ impl<'a> BaseComponents<'a> {
 }
 
 /// Applies the configuration. This reads files, so it runs on a blocking thread.
-async fn open_control(
+pub(super) async fn open_control(
     loaded: &Loaded,
     live: &Arc<LiveState>,
     api: Option<Target>,

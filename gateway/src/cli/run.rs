@@ -28,6 +28,11 @@ pub(super) struct RunArgs {
     /// production
     #[arg(long)]
     dev: bool,
+    /// Balance over this many embedded API servers (1 to 16), with the watch cache, overload
+    /// protection, guards and the recycle bin
+    #[arg(long, value_name = "N", requires = "dev", conflicts_with = "config")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=16), overrides_with = "apiservers")]
+    apiservers: Option<u8>,
     /// Directory for the development server's files
     #[arg(long, value_name = "DIR", default_value = ".sluice", requires = "dev")]
     dir: PathBuf,
@@ -50,13 +55,13 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
         config,
         upgrade,
         dev: _,
+        apiservers,
         dir,
         api_port,
         etcd_port,
         admin_port,
         dashboard_port,
     } = args;
-    // `make run` puts its binary where `make build` does.
     if option_env!("SLUICE_BUILD_UNOPTIMIZED").is_some() {
         super::output::note(
             "note: this build is not optimized; use `make build` for benchmarks and production",
@@ -71,14 +76,21 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
         etcd_port,
         admin_port,
     };
-    run_dev(&options, dashboard_port).unwrap_or_else(super::fail)
+    run_dev(&options, dashboard_port, apiservers.unwrap_or(0)).unwrap_or_else(super::fail)
 }
 
-fn run_dev(options: &DevOptions, dashboard_port: u16) -> Result<ExitCode, Box<dyn Error>> {
+fn run_dev(
+    options: &DevOptions,
+    dashboard_port: u16,
+    apiservers: u8,
+) -> Result<ExitCode, Box<dyn Error>> {
+    let (api, etcd, admin) = (options.api_port, options.etcd_port, options.admin_port);
+    let sockets = dev::bind_apiservers(apiservers, &[api, etcd, admin, dashboard_port])?;
+    let addresses: Result<Vec<_>, _> = sockets.iter().map(|it| it.local_addr()).collect();
     // The files, and with them the directory, are held until the end.
-    let files = dev::prepare(options)?;
+    let files = dev::prepare_with(options, &addresses?)?;
     let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open_all()?;
     let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, dashboard_port)?);
-    let served = bootstrap::run(&files.config, false, Some(greeting));
+    let served = bootstrap::run_with(&files.config, false, Some(greeting), sockets);
     Ok(super::ended(served))
 }

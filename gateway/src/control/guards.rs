@@ -80,6 +80,10 @@ pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
 /// The admission policy of a cluster, if a `cascadingDelete` guard protects by the usual label.
 /// `file` is the configuration file, quoted for a shell.
 pub(super) fn admission_policy(rules: &RuleSet, cluster: &str, file: &str) -> Option<Policy> {
+    // The embedded API server has no admission.
+    if cluster == LOCAL_CLUSTER {
+        return None;
+    }
     let label = Protects::Labels(vec![("sluice.io/critical".to_owned(), "true".to_owned())]);
     let calls_for_it = |guard: &GuardPlan| {
         matches!(guard.rule, RulePlan::Basic(RuleSpec::CascadingDelete))
@@ -97,7 +101,7 @@ pub(super) fn admission_policy(rules: &RuleSet, cluster: &str, file: &str) -> Op
 
 /// A warning that names the guards for all clusters, if one of those is the embedded API server.
 pub(crate) fn unguarded_api(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
-    config.api.as_ref()?;
+    super::lower::lower_api(config)?;
     let guards = lower_guards(rules, LOCAL_CLUSTER).into_iter();
     let active = guards.filter(|guard| guard.mode != Mode::Off);
     let ids = Vec::from_iter(active.map(|guard| guard.id)).join(", ");

@@ -456,11 +456,9 @@ fn read_rules(
 
 /// The digest of the files now in the rules directory, and of the `known` files.
 fn digest_files(config: &GatewayConfig, known: &[PathBuf]) -> Digest {
-    let listed = config
-        .rules_dir
-        .as_ref()
-        .and_then(|dir| sluice_config::rule_files(dir.as_path()).ok())
-        .unwrap_or_default();
+    let rules_dir = config.rules_dir.as_ref().map(|dir| dir.as_path());
+    let dirs = rules_dir.into_iter().chain(config.upstream_dir());
+    let listed = Vec::from_iter(dirs.flat_map(sluice_config::rule_files).flatten());
     let mut files: Vec<&PathBuf> = listed.iter().chain(known).collect();
     files.sort();
     files.dedup();

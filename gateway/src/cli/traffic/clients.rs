@@ -52,7 +52,7 @@ impl Clients {
     pub(super) async fn send_until_disconnected(&self) {
         let [jane, reader, writer, watcher] = &self.0;
         let mut loops = vec![
-            reader.repeat(SECOND, Client::list).boxed_local(),
+            reader.repeat(SECOND, Client::list_cached).boxed_local(),
             writer.repeat(SECOND / 2, Client::write).boxed_local(),
             watcher.repeat(SECOND, Client::watch).boxed_local(),
         ];
@@ -89,6 +89,12 @@ impl Client {
     async fn list(&self) -> Result<(), Error> {
         self.send(Request::get(CONFIGMAPS.collection(NAMESPACE)))
             .await
+    }
+
+    /// Accepts any version, as an informer's first list does.
+    async fn list_cached(&self) -> Result<(), Error> {
+        let request = Request::get(CONFIGMAPS.collection(NAMESPACE));
+        self.send(request.param("resourceVersion", 0)).await
     }
 
     async fn write(&self) -> Result<(), Error> {

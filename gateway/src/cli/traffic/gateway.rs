@@ -18,6 +18,9 @@ pub(super) const CONFIGMAPS: Resource<'_> = Resource::new("", "v1", "configmaps"
 pub(super) const GROUP: &str = "sluice-traffic";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
+/// A ConfigMap that is deleted at once, so that the recycle bin has something to show.
+const DELETED: &str = "old-settings";
+
 /// Enough for a list to have a visible size, and too few to slow an unoptimized build.
 const CONFIGMAP_COUNT: usize = 10;
 
@@ -43,7 +46,7 @@ pub(super) enum GatewayError {
     Pem(#[from] PemError),
     #[error("this directory's gateway does not respond at {0} ({1}); start `sluice run --dev`")]
     Unreachable(SocketAddr, sluice_kube::Error),
-    #[error("cannot set up the namespace {NAMESPACE}: {0}")]
+    #[error("cannot set up the sample objects: {0}")]
     Refused(sluice_kube::Error),
 }
 
@@ -100,6 +103,9 @@ impl DevGateway {
                 response.success().map_err(GatewayError::Refused)?;
             }
         }
+        // The clients do not need this, so a guard of the user's may deny it.
+        let deletion = Request::new(Method::DELETE, CONFIGMAPS.object(NAMESPACE, DELETED));
+        drop(admin.client().send(deletion).await);
         Ok(())
     }
 }
@@ -117,12 +123,20 @@ fn objects() -> Vec<(sluice_kube::Path, Value)> {
         "roleRef": {"apiGroup": RBAC, "kind": "Role", "name": NAMESPACE},
         "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": GROUP}],
     });
-    let namespaces = Resource::new("", "v1", "namespaces").collection("");
+    let namespaces = || Resource::new("", "v1", "namespaces").collection("");
+    let named = |name| json!({"metadata": {"name": name}});
+    let protected = json!({"name": "sample-payments", "labels": {"sluice.io/critical": "true"}});
     let rbac = |plural| Resource::new(RBAC, "v1", plural).collection(NAMESPACE);
     let mut objects = vec![
-        (namespaces, json!({"metadata": metadata})),
+        (namespaces(), named(NAMESPACE)),
         (rbac("roles"), role),
         (rbac("rolebindings"), binding),
+        (CONFIGMAPS.collection(NAMESPACE), named(DELETED)),
+        // For the user to delete.
+        (namespaces(), named("sample-shop")),
+        (CONFIGMAPS.collection("sample-shop"), named("prices")),
+        (namespaces(), json!({"metadata": protected})),
+        (CONFIGMAPS.collection("sample-payments"), named("accounts")),
     ];
     objects.extend((0..CONFIGMAP_COUNT).map(|number| {
         let configmap = json!({"metadata": {"name": format!("settings-{number}")}});

@@ -74,7 +74,12 @@ pub(in crate::control) fn lower_api(gateway: &config::GatewayConfig) -> Option<A
         hosts,
         default,
         client_ca_file,
-    } = &**gateway.api.as_ref()?;
+        upstream_dir: None,
+    } = &**gateway.api.as_ref()?
+    else {
+        // The cluster `local` is the route.
+        return None;
+    };
     let listen_ca = gateway.listen.tls.client_ca_file.as_ref();
     Some(ApiPlan {
         hosts: hosts.iter().map(|host| host.as_str().to_owned()).collect(),
