@@ -2,44 +2,48 @@
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
-RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3
+RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689
 
-# Every test target builds with these flags, so the tree is compiled once. injected-faults adds
+# The end-to-end targets build with these flags, so the tree is compiled once. injected-faults adds
 # hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
-export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
+export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build test test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
+.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # The commit for `sluice version`: empty without git, and never that of a surrounding repository.
-run demo build bench faults soak conformance: export SLUICE_REVISION ?= $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
+REVISION = $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
+build bench faults soak conformance: export SLUICE_REVISION ?= $(REVISION)
 
 ##@ Every day
 
-# Optimization takes most of a build's time, and a first look does not need it.
-UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
-run demo: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 0
-run demo: export CARGO_PROFILE_RELEASE_LTO = off
-run demo: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 16
-run demo: export SLUICE_BUILD_UNOPTIMIZED = 1
-run: ## all-in-one on the embedded engine: prints a kubeconfig, the dashboard's address and the next step
-	$(CARGO) run --locked --release $(UNOPTIMIZED) --bin sluice -- run --dev $(ARGS)
+# Optimization takes most of a build's time, and a first look does not need it. Naming a test turns
+# on the dependencies' features for tests, so that `make test` reuses this build.
+UNOPTIMIZED = $(or $(CARGO_TARGET_DIR),target)/debug/sluice
+QUICK_BUILD = SLUICE_BUILD_UNOPTIMIZED=1 SLUICE_REVISION=$(or $(SLUICE_REVISION),$(REVISION)) CARGO_INCREMENTAL=$(or $(CARGO_INCREMENTAL),0)
+unoptimized:
+	$(QUICK_BUILD) $(CARGO) build --locked --bin sluice --test memory
 
-demo: ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
-	$(if $(SLUICE),,$(CARGO) build --locked --release $(UNOPTIMIZED) --bin sluice)
-	@SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/demo.sh
+run: unoptimized ## the gateway in front of three embedded API servers: prints the dashboard's address and the next step
+	$(UNOPTIMIZED) run --dev --apiservers 3 $(ARGS)
+
+demo: $(if $(SLUICE),,unoptimized) ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
+	@SLUICE="$(or $(SLUICE),$(UNOPTIMIZED))" e2e/demo.sh
 
 build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV
 	$(CARGO) build --locked --release --bin sluice $(if $(FEATURES),--features sluice-gateway/$(FEATURES))
 
-test: ## all suites, ARGS= to filter; real parts are built once into a cache outside the checkout
-	e2e/test.sh all $(ARGS)
+# With PROFILE=e2e, the same tests use the build and the runner of test-e2e.
+test: ## the tests that need only Rust and curl, and the README's walk; ARGS= to filter
+	$(if $(filter e2e,$(PROFILE)),e2e/test.sh unit,$(QUICK_BUILD) CARGO=$(CARGO) e2e/cargo-test.sh) $(ARGS)
 
-test-unit: ## the tests that need no real parts, ARGS= to filter
-	e2e/test.sh unit $(ARGS)
+test-unit: test
+
+test-e2e: ## the other tests, against real Kubernetes programs; ARGS= to filter (needs Go)
+	e2e/test.sh e2e $(ARGS)
 
 verify: verify-fmt verify-scripts verify-deps verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
 
@@ -56,10 +60,10 @@ verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny-all-features.toml bans sources
 
 verify-lint:
-	$(CARGO) clippy --locked --workspace $(CHECK_FLAGS) --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 verify-docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace $(CHECK_FLAGS) --no-deps --document-private-items --keep-going
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going
 
 verify-tidy:
 	$(CARGO) test $(TEST_BUILD) --test tidy
@@ -72,7 +76,7 @@ parts: ## build or find the real parts the suites run against
 
 ##@ Longer suites
 
-test-long: ## the tests of `make test` at full size, ARGS= to filter
+test-long: ## the tests of `make test test-e2e` at full size, ARGS= to filter
 	e2e/parts/build.sh benchmark
 	SLUICE_LONG=1 e2e/test.sh all $(ARGS)
 
@@ -134,5 +138,5 @@ dist: ## HEAD's binary, archive, image and chart, with bill of materials and dig
 reproduce: ## build HEAD again elsewhere, and compare with target/dist
 	e2e/supply.sh reproduce
 
-release-check: ## every suite that `make verify test` leaves out, PART= to choose (needs root, many hours)
+release-check: ## every suite that `make verify test test-e2e` leaves out, PART= to choose (needs root, many hours)
 	e2e/release-check.sh $(PART)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the suites that `make verify test` leaves out, and ends with one line for each.
+# Runs the suites that the gate leaves out, and ends with one line for each.
 #
 # usage: release-check.sh [PART...]      default: all of them, which takes many hours
 #

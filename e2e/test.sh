@@ -2,13 +2,14 @@
 # Runs the tests with cargo-nextest, scheduled by .config/nextest.toml. A test that cannot run on
 # this machine is left out, and named at the end.
 #
-# usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...
+# usage: test.sh all|unit|e2e|replicas|tikv|faults [NEXTEST OPTION]...
+#        `all` is `unit`, the tests of `make test`, and `e2e`, the others
 #        test.sh needs      fetches and checks what `all` needs, and builds nothing
 #   TEST_THREADS          slots for concurrent tests (default: three per core)
 #   SLUICE_EXPECT_TOOLS   fail if a program is missing, instead of leaving its tests out
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scope=${1:?usage: test.sh all|unit|replicas|tikv|faults|needs [NEXTEST OPTION]...}
+scope=${1:?usage: test.sh all|unit|e2e|replicas|tikv|faults|needs [NEXTEST OPTION]...}
 shift
 table=e2e/ignored-tests.txt
 rows=$(grep '^[^#]' "$table")
@@ -18,15 +19,14 @@ PATH=$PATH:/usr/sbin:/sbin
 
 has() { command -v "$1" >/dev/null; }
 
-has_parts() {
-    local parts
-    parts=$(make --no-print-directory -s parts) || exit
-    grep SKIPPED <<<"$parts" >&2 || return 0
-    if probe go >/dev/null || [ -n "${SLUICE_EXPECT_PARTS:-}" ]; then
+require_parts() {
+    local go parts
+    go=$(probe go) || { echo "these tests need $go, to build real Kubernetes programs; make test needs none" >&2 && exit 1; }
+    parts=$(make --no-print-directory -s parts)
+    if grep SKIPPED <<<"$parts" >&2; then
         echo "real parts are missing; see the lines above" >&2
         exit 1
     fi
-    return 1
 }
 
 can_mount() {
@@ -98,8 +98,8 @@ check() {
     done
 }
 
-# Decides which ignored tests stay out. A filter cannot name the attribute, so `excluded` lists them.
-excluded='none()' left_out=() unlisted=()
+# Decides which ignored tests run. A filter cannot name the attribute, so two filters list them.
+included='none()' excluded='none()' left_out=() unlisted=()
 select_ignored() {
     local ignored binary name pattern target needs
     ignored=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "$filter")
@@ -111,7 +111,10 @@ select_ignored() {
             echo "error: $name $reason" >&2
         elif [[ " $targets " == *" $target "* ]]; then
             check "$needs"
-            [ -n "$reason" ] || continue
+            if [ -z "$reason" ]; then
+                included+=" | (binary_id(=$binary) & test(=$name))"
+                continue
+            fi
             echo "skipping $name: $reason" >&2
         else
             reason="run by make $target"
@@ -137,64 +140,35 @@ print_times() {
     sort -rn <<<"$times" | awk 'NR <= 25 { printf "%8.1f  %s %s\n", $1, $2, $3 }'
 }
 
-# results passed|failed|no-parts [output]: the report's tests with that result, and their output.
-# Only a test knows whether it needs real parts: without them, it stops in Parts::require.
-results() {
-    [ -f "$report" ] || return 0
-    awk -F'"' -v wanted="$1" -v with_output="${2:-}" -v lacks_parts="$lacks_parts" '
-        /<testcase / { name = $4 " " $2; result = "passed"; output = is_output = "" }
-        /<(failure|error)[ >\/]/ { result = "failed" }
-        lacks_parts && result == "failed" && /this test needs real parts/ { result = "no-parts" }
-        /<system-(out|err)>/ { is_output = with_output }
-        is_output { output = output "\n" $0 }
-        /<\/testcase>|<testcase .*\/>/ && result == wanted { print "  " name output }
-    ' "$report" | sed 's/ *<[^>]*>//g; s/&lt;/</g; s/&gt;/>/g; s/&quot;/"/g; s/&apos;/'\''/g; s/&amp;/\&/g'
-}
-
-count() { results "$1" | wc -l; }
-
 print_summary() {
     local test
     echo "Left out:"
     for test in "${left_out[@]}"; do echo "  $test"; done
-    if [ -n "$lacks_parts" ]; then
-        echo "Stopped for lack of real parts, which nextest's summary counts as failed:"
-        results no-parts | sort
-        results failed output
-    fi
-    printf '\nRan: %d passed, %d failed%s\n' "$(count passed)" "$(count failed)" "$doc_tests"
-    results failed
-    echo "Did not run: $((${#left_out[@]} + $(count no-parts))) tests, named above"
+    echo "Did not run: ${#left_out[@]} tests, named above"
     for test in "${left_out[@]}"; do echo "${test#*: }"; done | sort -r | uniq -c
-    [ -z "$lacks_parts" ] || printf '%7d needs %s, to build real parts such as kube-apiserver\n' "$(count no-parts)" "$(probe go)"
-    [ "$scope" != unit ] || echo "make test also runs the end-to-end tests"
     for test in "${unlisted[@]}"; do echo "error: no target runs the ignored test $test; add it to $table"; done
 }
 
 if [ "$scope" = needs ]; then
     while read -r pattern target needs; do
-        [ "$target" = test ] || continue
+        [ "$target" = test-e2e ] || continue
         check "$needs"
         [ -z "$reason" ] || echo "skipping $pattern: $reason"
     done <<<"$rows"
     exit 0
 fi
 
-read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
+case $scope in all | e2e | replicas) require_parts ;; esac
+read -ra build <<<"${TEST_BUILD:?run this through make test-e2e}"
 tool=$(.ci/tool.sh cargo-nextest)
 nextest=("$tool" nextest run "${build[@]}" --test-threads "${TEST_THREADS:-$((3 * $(nproc)))}")
 
 # Of the ignored tests in `filter`, a scope runs those that the table gives to one of its `targets`.
-lacks_parts=
 case $scope in
-all)
-    has_parts || lacks_parts=1
-    filter='all()' targets="test${SLUICE_LONG:+ test-long}"
-    ;;
-unit) filter='not package(sluice-e2e) | kind(lib) | binary(tidy)' targets= ;;
+all | e2e) filter='all()' targets="test-e2e${SLUICE_LONG:+ test-long}" ;;
+unit) exec "${nextest[@]}" -E 'not package(sluice-e2e)' "$@" ;;
 replicas)
-    has_parts || exit 0
-    filter='binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/)' targets='test robustness'
+    filter='binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/)' targets='test-e2e robustness'
     ;;
 tikv)
     exec "${nextest[@]}" -E 'test(/tikv|kubebrain/)' "$@"
@@ -205,17 +179,18 @@ faults)
         | (binary(gateway) & test(/^(discovery|replicas|upgrade)::|^dev::dev_server_shuts_down|^front::real_apiservers_behind_one_front/))
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
-    targets='test faults'
-    build=(--locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2)
+    targets='test-e2e faults'
+    build=(--locked --profile e2e --workspace --config profile.e2e.package.sluice-e2e.opt-level=2)
     nextest=("$tool" nextest run "${build[@]}" --profile faults)
     ;;
 *)
-    echo "unknown scope '$scope': use all, unit, replicas, tikv, faults or needs" >&2
+    echo "unknown scope '$scope': use all, unit, e2e, replicas, tikv, faults or needs" >&2
     exit 2
     ;;
 esac
 
 select_ignored
+[ "$scope" != e2e ] || filter="package(sluice-e2e) | $included"
 selection=(--run-ignored all -E "($filter) - ($excluded)" "$@")
 if [[ $scope == replicas || $scope == faults ]]; then
     [ ${#unlisted[@]} = 0 ] || exit 1
@@ -225,31 +200,13 @@ fi
 # The Go programs under test spend less CPU on garbage collection, and more memory.
 export GOGC=${GOGC:-300}
 
-if [ -n "$lacks_parts" ]; then
-    echo "Without $(probe go): running the tests that need no real parts; results follow at the end" >&2
-    # Otherwise the tests that stop for lack of parts would bury the real failures.
-    export NEXTEST_STATUS_LEVEL=none NEXTEST_FINAL_STATUS_LEVEL=none NEXTEST_FAILURE_OUTPUT=never
-fi
-
 status=0
 rm -f "$report"
 "${nextest[@]}" "${selection[@]}" || status=$?
 [ ! -f "$report" ] || print_times
-# 100 means that tests failed. That is excused if all selected tests ran, which an interrupt or
-# --fail-fast prevents, and some passed, and the rest only lacked parts.
-if [ "$status" = 100 ] && [ -n "$lacks_parts" ] && [ "$(count failed)" = 0 ] && [ "$(count passed)" != 0 ]; then
-    selected=$("$tool" nextest list "${build[@]}" --message-format oneline "${selection[@]}" 2>/dev/null | grep -c .) || true
-    if [ "$selected" = $(($(count passed) + $(count no-parts))) ]; then
-        status=0
-    else
-        echo "cannot confirm that every selected test ran: without Go, pass only filters in ARGS" >&2
-    fi
-fi
 # nextest runs no doc-tests. For a single crate, cargo would rebuild dependencies with other features.
-doc_tests=
-if [ "$scope" = all ] && has_doc_tests; then
-    doc_tests='; doc-tests passed'
-    "${CARGO:-cargo}" test "${build[@]}" --doc --quiet || doc_tests='; doc-tests FAILED' status=1
+if has_doc_tests; then
+    "${CARGO:-cargo}" test "${build[@]}" --doc --quiet || { echo "doc-tests FAILED" && status=1; }
 fi
 print_summary
 [ ${#unlisted[@]} = 0 ] || status=1

@@ -1,11 +1,7 @@
 //! The names of earlier releases, whose tests `compat.sh` compiles against this crate.
 
-use std::path::Path;
-use std::process::Command;
-
 use crate::client::Client;
 use crate::load::{Load, LoadRequest};
-use crate::process::Process;
 use crate::robust::crash::Crash;
 use crate::robust::run::{Counts, Verdict};
 use crate::robust::server::{ChildServer, InProcessServer};
@@ -54,13 +50,6 @@ impl LoadRequest {
     #[doc(hidden)]
     pub fn made_configmap(number: usize) -> Self {
         LoadRequest::create_configmap(number)
-    }
-}
-
-impl Process {
-    #[doc(hidden)]
-    pub fn start_given(name: &str, dir: &Path, command: &mut Command) -> Self {
-        Process::start_with_stdio(name, dir, command)
     }
 }
 

@@ -28,6 +28,7 @@ pub struct Dev {
     pub etcd: u16,
     /// The admin API's port.
     pub admin: u16,
+    apiservers: Option<u8>,
     process: Option<Process>,
     log_offset: u64,
 }
@@ -42,9 +43,18 @@ impl Dev {
             api: ports::free(),
             etcd: ports::free(),
             admin: ports::free(),
+            apiservers: None,
             process: None,
             log_offset: 0,
         }
+    }
+
+    /// Sets `--apiservers`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_apiservers(mut self, count: Option<u8>) -> Self {
+        self.apiservers = count;
+        self
     }
 
     /// Prepares a second process with the same directory and other ports.
@@ -68,6 +78,7 @@ impl Dev {
         ] {
             command.arg(flag).arg(port.to_string());
         }
+        command.args(self.apiservers.map(|count| format!("--apiservers={count}")));
         command
     }
 

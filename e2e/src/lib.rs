@@ -17,13 +17,9 @@ pub mod kubectl;
 pub mod lines;
 pub mod load;
 pub mod metrics;
-pub mod namespace;
 pub mod parts;
-pub mod pki;
 pub mod plane;
-pub mod ports;
 pub mod postgres;
-pub mod process;
 pub mod renewals;
 pub mod robust;
 pub mod site;
@@ -31,11 +27,12 @@ pub mod sluice;
 pub mod stack;
 pub mod store;
 pub mod tcp_proxy;
-pub mod threshold;
 pub mod tikv;
 pub mod workload;
 
-/// A count or duration: `short` in `make test`, and `full` in `make test-long`.
+pub use sluice_testkit::{namespace, pki, ports, process, threshold};
+
+/// A count or duration: `short` in `make test-e2e`, and `full` in `make test-long`.
 pub fn scale<T>(short: T, full: T) -> T {
     match std::env::var_os("SLUICE_LONG") {
         Some(_) => full,

@@ -1,15 +1,13 @@
 //! Locates "parts": real programs such as kube-apiserver and etcd. `parts/build.sh` builds each
 //! once, into a cache outside the checkout.
 //!
-//! A test fails when a part that it requires is missing. Where parts cannot be built, `make test`
-//! leaves these tests out and reports them as skipped.
+//! A test fails when a part that it requires is missing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-const MISSING: &str = "this test needs real parts: install Go to build them, or run `make test`, \
-                       which skips such tests";
+const MISSING: &str = "this test needs real parts: install Go to build them";
 
 /// The paths of the real programs that a test needs, such as kube-apiserver. `make parts` builds
 /// them.

@@ -29,7 +29,7 @@ pub fn binary() -> PathBuf {
         let path = deps.with_file_name("sluice");
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         if let Err(why) = freshness::check(&path, deps, &root) {
-            panic!("{why}: run `make test`, or `cargo build --bin sluice` first");
+            panic!("{why}: run `make test-e2e`, or `make test-build` first");
         }
         path
     });

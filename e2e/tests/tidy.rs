@@ -163,7 +163,7 @@ fn config_and_ratelimit_use_no_clock_network_or_threads() {
     );
 }
 
-/// `make test` builds the parts first. A test that built its own would slow down the others.
+/// `make test-e2e` builds the parts first. A test that built its own would slow down the others.
 #[test]
 fn every_real_part_of_a_suite_is_built_by_make_parts() {
     let script = fs::read_to_string(root().join("e2e/parts/build.sh")).unwrap();

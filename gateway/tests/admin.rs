@@ -2,14 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
-#[path = "../../e2e/src/pki.rs"]
-#[expect(
-    dead_code,
-    unreachable_pub,
-    reason = "shared with the end-to-end library"
-)]
-mod pki;
-
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -34,6 +26,7 @@ use sluice_gateway::flow::{FlowSpec, FlowTable, KeyField, LiveState, RateSpec, R
 use sluice_gateway::identity::UserInfo;
 use sluice_gateway::request::RequestInfo;
 use sluice_ratelimit::{Quota, Ramp};
+use sluice_testkit::pki;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

@@ -41,4 +41,5 @@ def plot(rows: list[Row]) -> None:
 if __name__ == "__main__":
     pyplot.switch_backend("svg")
     pyplot.style.use(["default", STYLE])
-    plot(figures.ranked(figures.load()))
+    # The join is better only at the nodes that are timed apart, which a bar cannot say.
+    plot(figures.ranked({name: row for name, row in figures.load().items() if name != "join"}))

@@ -12,7 +12,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 : "${SLUICE:?run by run.sh}" "${OUT:?}" "${SUMMARY:?}"
 
-# The suite builds its parts itself, with flags of its own. The whole workspace's, as `make test`
+# The suite builds its parts itself, with flags of its own. The whole workspace's, as `make test-e2e`
 # does: for one package the dependencies would be built once more, with other features.
 unset GOFLAGS
 worst=0 upgraded=
@@ -22,7 +22,7 @@ for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2}; do
     without=(${upgraded:+--skip apiservers_are_upgraded --skip apiservers_of_two_versions})
     say "plane: Kubernetes $version, see $log"
     (cd "$ROOT" && SLUICE_LONG=1 SLUICE_EXPECT_PARTS=1 SLUICE_K8S_VERSION=$version SLUICE_PLANE_SECONDS=${PLANE_SECONDS:-180} \
-        SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --workspace --features sluice-gateway/injected-faults \
+        SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --profile e2e --workspace --features sluice-gateway/injected-faults \
         --no-fail-fast --test store --test gateway -- --include-ignored --nocapture --test-threads=1 \
         ${RUN:-plane:: behind:: exec::} --skip migrate:: "${without[@]}") >"$log" 2>&1 || worst=1
     upgraded=1

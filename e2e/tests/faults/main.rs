@@ -1,7 +1,7 @@
 //! Fault injection against the `sluice` binary: failing upstreams, slow and hostile clients, broken
 //! files, overload and restarts.
 //!
-//! `make test` runs each case briefly and asserts outcomes, order, counts and loose memory limits.
+//! `make test-e2e` runs each case briefly and asserts outcomes, order, counts and loose memory limits.
 //! `make faults` runs them at full length on a release build, with limits on time, memory and rates.
 #![expect(
     clippy::unwrap_used,

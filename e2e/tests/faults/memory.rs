@@ -283,7 +283,7 @@ async fn configured_memory_limit_sheds_load() {
 
 /// The gateway detects the limit of its cgroup. Exceeding it would get the process killed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the right to create a memory cgroup; `make test` runs it where it has that"]
+#[ignore = "needs the right to create a memory cgroup; `make test-e2e` runs it where it has that"]
 async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     // Usage settles at about nine tenths of the limit. The rest must last through a late sample.
     let limit_mib = smoke_or_full(128, 512);

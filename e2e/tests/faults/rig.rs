@@ -45,7 +45,7 @@ pub(crate) fn huge_pages() -> String {
     format!("export MIMALLOC_ALLOW_THP={}", smoke_or_full(0, 1))
 }
 
-/// Selects a size: `smoke` in `make test`, `full` in `make faults`.
+/// Selects a size: `smoke` in `make test-e2e`, `full` in `make faults`.
 pub(crate) fn smoke_or_full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
 }

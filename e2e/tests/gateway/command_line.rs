@@ -9,8 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use sluice_e2e::dev::Dev;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::{binary, run};
-
-use crate::readme::{LIMIT, until_jane_gets};
+use sluice_testkit::readme::{LIMIT, until_jane_gets};
 
 fn stdout(args: &[&str]) -> String {
     let output = run(args);

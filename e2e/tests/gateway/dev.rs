@@ -66,9 +66,18 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_works_against_the_dev_server() {
+    kubectl_works(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_works_through_three_embedded_apiservers() {
+    kubectl_works(Some(3)).await;
+}
+
+async fn kubectl_works(apiservers: Option<u8>) {
     let parts = Parts::require(&["kubectl", "etcdctl"]);
     let home = tempfile::tempdir().unwrap();
-    let mut dev = Dev::new(home.path());
+    let mut dev = Dev::new(home.path()).with_apiservers(apiservers);
     let greeting = dev.start().await;
     let kubeconfig = dev.dir.join("kubeconfig").display().to_string();
     assert!(

@@ -785,7 +785,7 @@ impl Drop for Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the right to mount; `make test` runs it as root"]
+#[ignore = "needs the right to mount; `make test-e2e` runs it as root"]
 async fn a_full_disk_refuses_writes_until_there_is_room() {
     let site = Site::create();
     let _mount = Mount::new(&site.path("data"), "230m").expect("the right to mount a tmpfs");

@@ -19,7 +19,6 @@ mod ordinary_day;
 mod overload;
 mod profiles;
 mod protobuf;
-mod readme;
 mod replicas;
 mod report;
 mod setup;

@@ -14,6 +14,8 @@ const NEXTEST: &str = r#"case "$1 $2" in
     echo '<testcase name="quick" classname="suite" time="1"/>' >target/nextest/default/junit.xml ;;
 esac"#;
 
+const OLD_GO: &str = "echo go version go1.19.8 linux/amd64";
+
 struct Checkout(TempDir);
 
 impl Checkout {
@@ -21,6 +23,7 @@ impl Checkout {
         let checkout = Checkout(tempfile::tempdir().unwrap());
         for script in [
             ".ci/tool.sh",
+            "e2e/cargo-test.sh",
             "e2e/test.sh",
             "e2e/parts/build.sh",
             "e2e/parts/has-go.sh",
@@ -33,12 +36,9 @@ impl Checkout {
         checkout.write("e2e/ignored-tests.txt", table);
         checkout.write("e2e/clients/go.mod", "");
         checkout.write("target/nextest/default/junit.xml", "");
-        checkout.write(
-            "Makefile",
-            "test:\nfaults:\nparts:\n\te2e/parts/build.sh etcd\n",
-        );
+        checkout.write("Makefile", "test-e2e:\nfaults:\nparts:\n");
         checkout.program("cargo-nextest", NEXTEST);
-        checkout.program("go", "echo go version go1.19.8 linux/amd64");
+        checkout.program("go", "[ $1 = version ] && echo go version go1.100.0");
         for name in ["apt-get", "cargo", "micromamba", "mount", "npm"] {
             checkout.program(name, "exit 1");
         }
@@ -74,26 +74,59 @@ impl Checkout {
 }
 
 #[test]
-fn an_old_go_counts_as_none_but_a_failed_build_is_an_error() {
-    let checkout = Checkout::with_table("slow test go");
-    let summary = "Ran: 1 passed, 0 failed\nDid not run: 1 tests, named above\n      1 needs Go 1.";
-    checkout.assert_run("e2e/test.sh all", 0, summary);
-    checkout.program("go", "[ $1 = version ] && echo go version go1.100.0");
-    checkout.assert_run("e2e/test.sh all", 1, "real parts are missing");
+fn an_old_go_and_a_failed_build_of_the_parts_are_errors() {
+    let checkout = Checkout::with_table("slow test-e2e go");
+    checkout.write("Makefile", "parts:\n\te2e/parts/build.sh etcd\n");
+    checkout.assert_run("e2e/test.sh e2e", 1, "real parts are missing");
+    checkout.program("go", OLD_GO);
+    checkout.assert_run("e2e/test.sh e2e", 1, "or newer (PATH has go1.19)");
+}
+
+#[test]
+fn the_two_scopes_divide_the_tests_between_them() {
+    let checkout = Checkout::with_table("slow test-e2e sh");
+    checkout.assert_run(
+        "TEST_THREADS=1 e2e/test.sh unit",
+        0,
+        "--test-threads 1 -E not package(sluice-e2e)\n",
+    );
+    let rest =
+        "-E (package(sluice-e2e) | none() | (binary_id(=suite) & test(=slow::one))) - (none())";
+    checkout.assert_run("e2e/test.sh e2e", 0, rest);
+}
+
+#[test]
+fn make_test_ends_with_the_counts_and_fails_with_cargo() {
+    let checkout = Checkout::with_table("");
+    let passed = "echo 'test result: ok. 2 passed; 0 failed; 1 ignored'";
+    let failed = "echo 'test result: FAILED. 1 passed; 3 failed; 0 ignored'; exit 101";
+    for (cargo, code, words) in [
+        ([passed, passed], 0, "4 passed, 0 failed; make test-e2e"),
+        ([passed, failed], 101, "3 passed, 3 failed;"),
+        ([passed, "exit 101"], 101, "did not build or finish"),
+        (["", ""], 1, "no test matches"),
+    ] {
+        checkout.program("cargo", &cargo.join("\n"));
+        checkout.assert_run("e2e/cargo-test.sh", code, words);
+    }
 }
 
 #[test]
 fn an_ignored_test_runs_or_has_another_target() {
     for (table, code, words) in [
-        ("slow test sh", 0, "-E (all()) - (none())\n"),
-        ("slow test @mount", 0, "& test(=slow::one)))\n"),
+        ("slow test-e2e sh", 0, "-E (all()) - (none())\n"),
+        ("slow test-e2e @mount", 0, "& test(=slow::one)))\n"),
         ("slow faults", 0, "1 run by make faults"),
         (
             "slow misspelt",
             1,
             "no target runs the ignored test slow::one",
         ),
-        ("other test", 1, "no target runs the ignored test slow::one"),
+        (
+            "other test-e2e",
+            1,
+            "no target runs the ignored test slow::one",
+        ),
     ] {
         Checkout::with_table(table).assert_run("e2e/test.sh all", code, words);
     }
@@ -108,7 +141,8 @@ fn the_gate_excuses_only_a_refused_right() {
         ("go", 1, "PATH has go1.19"),
         ("no-such-program", 1, "no-such-program on PATH"),
     ] {
-        let checkout = Checkout::with_table(&format!("slow test {need}"));
+        let checkout = Checkout::with_table(&format!("slow test-e2e {need}"));
+        checkout.program("go", OLD_GO);
         checkout.assert_run("SLUICE_EXPECT_TOOLS=1 e2e/test.sh needs", code, words);
     }
 }
@@ -117,7 +151,7 @@ fn the_gate_excuses_only_a_refused_right() {
 fn doc_tests_run_only_if_there_are_any() {
     let checkout = Checkout::with_table("slow faults");
     checkout.write("config/src/lib.rs", "//! ```text\n//! a -> b\n//! ```\n");
-    checkout.assert_run("e2e/test.sh all", 0, "0 failed\n");
+    checkout.assert_run("e2e/test.sh all", 0, "nextest got");
     checkout.write("config/src/load.rs", "/// ```\n/// load();\n/// ```\n");
     checkout.assert_run("e2e/test.sh all", 1, "doc-tests FAILED");
 }

@@ -60,13 +60,13 @@ impl Drop for Proxy {
 }
 
 #[tokio::test]
-#[ignore = "needs nginx; `make test` runs it where that is installed"]
+#[ignore = "needs nginx; `make test-e2e` runs it where that is installed"]
 async fn nginx_and_the_gateway_see_the_same_requests() {
     compare(("nginx", "-c"), NGINX).await;
 }
 
 #[tokio::test]
-#[ignore = "needs haproxy; `make test` runs it where that is installed"]
+#[ignore = "needs haproxy; `make test-e2e` runs it where that is installed"]
 async fn haproxy_and_the_gateway_see_the_same_requests() {
     compare(("haproxy", "-f"), HAPROXY).await;
 }

@@ -8,20 +8,7 @@
 
 mod ambiguous;
 mod fake;
-#[path = "../../../e2e/src/namespace.rs"]
-#[expect(unreachable_pub, reason = "shared with the end-to-end library")]
-mod namespace;
-#[path = "../../../e2e/src/pki.rs"]
-#[expect(
-    dead_code,
-    unreachable_pub,
-    reason = "shared with the end-to-end library"
-)]
-mod pki;
 mod rig;
-#[path = "../../../e2e/src/threshold.rs"]
-#[expect(unreachable_pub, reason = "shared with the end-to-end library")]
-mod threshold;
 
 mod balance;
 mod blame;
@@ -50,3 +37,5 @@ mod transparency;
 mod tunnels;
 mod watches;
 mod windows;
+
+use sluice_testkit::{namespace, pki, threshold};

@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -115,6 +116,10 @@ impl Rig {
     }
 
     pub(crate) async fn with(spec: ClusterSpec, user: UserInfo) -> Rig {
+        // As the binary does. Under `cargo test`, all tests share one process's open files.
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        let _ = setrlimit(Resource::Nofile, files);
         let cluster = Cluster::spawn(spec).unwrap();
         let authority = Authority::new();
         let address = "127.0.0.1:0".parse().unwrap();

@@ -8,11 +8,6 @@ mod etcd;
 mod follow;
 mod import;
 mod layers;
-#[path = "../../../e2e/src/pki.rs"]
-#[expect(
-    dead_code,
-    unreachable_pub,
-    reason = "shared with the end-to-end library"
-)]
-mod pki;
 mod store;
+
+use sluice_testkit::pki;

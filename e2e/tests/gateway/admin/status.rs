@@ -593,7 +593,7 @@ impl Drop for Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the right to mount; `make test` runs it as root"]
+#[ignore = "needs the right to mount; `make test-e2e` runs it as root"]
 async fn a_full_disk_is_named_tears_no_audit_line_and_is_logged_once() {
     let site = Site::create();
     let state = Mount(site.path("state"));

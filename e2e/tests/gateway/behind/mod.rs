@@ -2,7 +2,7 @@
 //! nodes keep working while the real kube-apiservers behind it are killed.
 //!
 //! Certificates and tokens are the cluster's own, and the gateway's user has only the permissions
-//! in `docs/identity.md`. `make test` runs the test in this file, and `make conformance PART=plane`
+//! in `docs/identity.md`. `make test-e2e` runs the test in this file, and `make conformance PART=plane`
 //! those in `long.rs`.
 #![expect(
     clippy::unwrap_used,

@@ -50,8 +50,17 @@ pub(super) fn kubectl_names_a_kind_that_is_not_served(kubectl: &Kubectl) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_websocket_watch_is_drained_and_audited() {
+    watch_by_websocket(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_websocket_watch_works_through_three_embedded_apiservers() {
+    watch_by_websocket(Some(3)).await;
+}
+
+async fn watch_by_websocket(apiservers: Option<u8>) {
     let home = tempfile::tempdir().unwrap();
-    let mut dev = Dev::new(home.path());
+    let mut dev = Dev::new(home.path()).with_apiservers(apiservers);
     dev.start().await;
     let path = "/api/v1/namespaces?watch=true&fieldSelector=metadata.name%3Ddefault";
     let stream = dev.client().connect_tls("http/1.1").await.unwrap();

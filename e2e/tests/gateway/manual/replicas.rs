@@ -25,7 +25,7 @@ use super::{AGENT, LIMIT, PODS, until_listed};
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, haproxy, rsync and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, haproxy, rsync and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn six_commands_start_three_replicas_behind_haproxy() {
     if !in_namespace() {
         return;

@@ -24,7 +24,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs haproxy and a network namespace; `make test` runs it where it has them"]
+#[ignore = "needs haproxy and a network namespace; `make test-e2e` runs it where it has them"]
 async fn status_follows_a_request_through_the_balancer() {
     if !in_namespace() {
         return;

@@ -30,7 +30,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network namespaces; `make test` runs it where it can create them"]
+#[ignore = "needs network namespaces; `make test-e2e` runs it where it can create them"]
 async fn three_commands_protect_a_kubeadm_cluster() {
     if !in_namespace() {
         return;

@@ -1,7 +1,7 @@
 //! A real control plane on `sluice metastore serve`, which is killed repeatedly: kube-apiservers,
 //! controller managers, a scheduler, and kwok's nodes.
 //!
-//! `make test` runs the test in this file, and `make conformance PART=plane` those in `long.rs`.
+//! `make test-e2e` runs the test in this file, and `make conformance PART=plane` those in `long.rs`.
 //! `SLUICE_K8S_VERSION` selects the Kubernetes version.
 #![expect(
     clippy::unwrap_used,

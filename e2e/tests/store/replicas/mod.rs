@@ -1,6 +1,6 @@
 //! The replicated metastore on real engines.
 //!
-//! Tests that need PostgreSQL or a network namespace are ignored by default; `make test` runs them
+//! Tests that need PostgreSQL or a network namespace are ignored by default; `make test-e2e` runs them
 //! where it can. `make robustness` repeats the fault tests, and adds those of `cluster`,
 //! which include a rolling upgrade.
 #![expect(

@@ -10,7 +10,7 @@ use crate::manual::{PODS, blocks, until_listed};
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n0";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, rsync and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, rsync and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn a_large_clusters_audit_log_omits_only_the_routine_of_nodes() {
     if !in_namespace() {
         return;

@@ -15,7 +15,7 @@ fn run_as(user: u32, dir: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, rsync and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, rsync and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn push_changes_only_what_it_should_and_names_every_failure() {
     if !in_namespace() {
         return;

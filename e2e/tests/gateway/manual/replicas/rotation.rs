@@ -10,7 +10,7 @@ use super::running::{RENEW, Running};
 use crate::manual::{blocks, until_listed};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, rsync, openssl and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, rsync, openssl and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn push_delivers_renewals_and_each_stage_of_a_rotation() {
     if !in_namespace() {
         return;

@@ -8,7 +8,7 @@ use super::running::Running;
 const RESET_SITE: &str = "rm -r site; cp -a good site";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, rsync, openssl and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, rsync, openssl and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn all_replicas_serve_after_a_push_of_any_spoiled_file() {
     if !in_namespace() {
         return;

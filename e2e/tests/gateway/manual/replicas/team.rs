@@ -19,7 +19,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, rsync, openssl and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, rsync, openssl and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn copies_of_a_site_do_not_undo_each_other() {
     if !in_namespace() {
         return;

@@ -10,14 +10,14 @@ use super::hosts::Hosts;
 use crate::manual::{LIMIT, blocks, incident, roll_out, until_listed};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, haproxy, rsync, openssl and OpenSSH; `make test` runs it where it has them"]
+#[ignore = "needs root, haproxy, rsync, openssl and OpenSSH; `make test-e2e` runs it where it has them"]
 async fn the_readme_and_the_first_five_pages_work_in_order() {
     if !in_namespace() {
         return;
     }
     let mut hosts = Hosts::start().await;
     hosts.reader.settings.clear();
-    crate::readme::follow(&hosts.reader.dir).await;
+    sluice_testkit::readme::follow(&sluice_e2e::sluice::binary(), &hosts.reader.dir).await;
     let mut first_gateway = getting_started(&mut hosts).await;
     Box::pin(roll_out::follow(
         &mut hosts.reader,

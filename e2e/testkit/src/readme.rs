@@ -1,5 +1,4 @@
 //! The README's commands, in order and as they are written, with what each is said to show.
-//! The examples of the admin API's page start from the same `make run`.
 //!
 //! Only `make run` is replaced: by the command that its comment names, on free ports.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
@@ -10,13 +9,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use sluice_e2e::ports;
-use sluice_e2e::process::{Process, eventually};
+use crate::ports;
+use crate::process::{Process, eventually};
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(90);
+pub const LIMIT: Duration = Duration::from_secs(90);
 
-fn read(name: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).unwrap()
+/// A file of the repository.
+pub fn read(name: &str) -> String {
+    fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../..")
+            .join(name),
+    )
+    .unwrap()
 }
 
 /// One line of `sluice traffic`: the counts by client and outcome, such as `jane 429`.
@@ -54,7 +59,7 @@ fn seconds(traffic: &Process) -> Vec<Second> {
 }
 
 /// Waits for a new line in which jane gets these statuses, and the others go on.
-pub(crate) async fn until_jane_gets(traffic: &Process, statuses: &[u16]) {
+pub async fn until_jane_gets(traffic: &Process, statuses: &[u16]) {
     let before = seconds(traffic).len();
     eventually(&format!("jane to get {statuses:?}"), LIMIT, || async {
         let mut new = seconds(traffic).into_iter().skip(before);
@@ -65,18 +70,18 @@ pub(crate) async fn until_jane_gets(traffic: &Process, statuses: &[u16]) {
 }
 
 /// Someone who has the README and a built checkout.
-struct Reader {
+pub struct Reader {
     dir: PathBuf,
-    blocks: VecDeque<String>,
-    /// What the third terminal has exported.
-    exports: String,
+    pub blocks: VecDeque<String>,
+    /// What the third terminal has exported and defined.
+    pub exports: String,
 }
 
 impl Reader {
-    fn new(dir: &Path, page: &str) -> Self {
-        let release = dir.join("target/release");
-        fs::create_dir_all(&release).unwrap();
-        std::os::unix::fs::symlink(sluice_e2e::sluice::binary(), release.join("sluice")).unwrap();
+    pub fn new(binary: &Path, dir: &Path, page: &str) -> Self {
+        let built = dir.join("target/debug");
+        fs::create_dir_all(&built).unwrap();
+        std::os::unix::fs::symlink(binary, built.join("sluice")).unwrap();
         let text = read(page);
         let blocks = text.split("```").skip(1).step_by(2);
         let blocks = blocks.filter_map(|block| block.split_once('\n'));
@@ -89,10 +94,12 @@ impl Reader {
     }
 
     /// The next block, which must contain `words`.
-    fn next(&mut self, words: &str) -> String {
+    pub fn next(&mut self, words: &str) -> String {
         let block = self.blocks.pop_front().unwrap();
         assert!(block.contains(words), "expected {words} in {block}");
-        let exports = block.lines().filter(|line| line.starts_with("export "));
+        let exports = block
+            .lines()
+            .filter(|line| line.starts_with("export ") || line.contains("() { "));
         self.exports.extend(exports.map(|line| format!("{line}\n")));
         block
     }
@@ -102,22 +109,23 @@ impl Reader {
         let script = format!("{}{script}", self.exports);
         bash.args(["-euo", "pipefail", "-c", &script]);
         bash.current_dir(&self.dir).env_clear();
-        bash.env("PATH", "/usr/bin:/bin").env("HOME", &self.dir);
+        bash.env("PATH", std::env::var_os("PATH").unwrap());
+        bash.env("HOME", &self.dir);
         bash
     }
 
-    fn start(&self, name: &str, command: &str) -> Process {
+    pub fn start(&self, name: &str, command: &str) -> Process {
         Process::start(name, &self.dir, &mut self.shell(&format!("exec {command}")))
     }
 
-    fn output(&self, script: &str) -> String {
+    pub fn output(&self, script: &str) -> String {
         let output = self.shell(script).output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "{script}\n{text}");
         text
     }
 
-    async fn until_shown(&self, script: &str, words: &str) -> String {
+    pub async fn until_shown(&self, script: &str, words: &str) -> String {
         eventually(&format!("{words} from {script}"), LIMIT, || async {
             let text = self.output(script);
             text.contains(words).then(|| text.clone()).ok_or(text)
@@ -126,35 +134,26 @@ impl Reader {
     }
 }
 
-#[test]
-fn the_readme_has_at_most_7500_bytes() {
-    let bytes = read("README.md").len();
-    assert!(bytes <= 7500, "{bytes} bytes; move details to docs/");
-}
-
-#[tokio::test]
-#[ignore = "needs curl"]
-async fn a_flood_is_found_and_stopped_by_a_breaker_and_then_by_a_rule() {
-    follow(tempfile::tempdir().unwrap().path()).await;
-}
-
 /// Leaves `.sluice` behind, and no process.
-pub(crate) async fn follow(home: &Path) {
-    let (mut reader, makefile) = (Reader::new(home, "README.md"), read("Makefile"));
+pub async fn follow(binary: &Path, home: &Path) {
+    let (mut reader, makefile) = (Reader::new(binary, home, "README.md"), read("Makefile"));
 
     let block = reader.next("make run");
     let (run, test) = block.split_once('\n').unwrap();
     // It would run this test again.
     assert!(test.starts_with("make test ") && makefile.contains("\ntest:"));
     let run = run.split_once("starts: sluice ").unwrap().1;
-    assert!(makefile.contains(&format!("--bin sluice -- {run} $(ARGS)")));
-    let ports = ["api", "etcd", "admin"].map(|name| format!("--{name}-port {}", ports::free()));
-    let run = format!("target/release/sluice {run} {}", ports.join(" "));
+    assert!(makefile.contains(&format!("$(UNOPTIMIZED) {run} $(ARGS)")));
+    let [api, etcd, admin] = [(); 3].map(|()| ports::free().to_string());
+    let run = format!(
+        "target/debug/sluice {run} --api-port {api} --etcd-port {etcd} --admin-port {admin}"
+    );
     let mut gateway = reader.start("gateway", &run);
     let greeting = reader
         .until_shown("cat gateway.log", "the data stays")
         .await;
     assert!(greeting.contains("dashboard:  http://127.0.0.1:"));
+    reader.output("target/debug/sluice status");
 
     let block = reader.next("traffic");
     let (command, sample) = block.strip_prefix("$ ").unwrap().split_once('\n').unwrap();
@@ -163,6 +162,29 @@ pub(crate) async fn follow(home: &Path) {
     let traffic = reader.start("traffic", command);
     until_jane_gets(&traffic, &[200]).await;
 
+    stop_the_flood(&mut reader, &traffic, &admin).await;
+    learn_from_the_audit_log(&mut reader).await;
+    drain_an_apiserver(&mut reader, &greeting).await;
+    see_the_cache(&mut reader).await;
+    delete_and_restore(&mut reader, &api).await;
+
+    let outcomes = seconds(&traffic)
+        .into_iter()
+        .flat_map(|second| second.0.into_keys());
+    for outcome in
+        outcomes.filter(|outcome| !outcome.ends_with(" 200") && outcome != "watcher event")
+    {
+        assert_eq!(outcome, "jane 429");
+    }
+    assert!(!gateway.has_ended());
+    // The samples invite this.
+    reader.output("sed -i '/mode: observe/d' .sluice/rules/00-samples.yaml");
+    let checked = reader.output("sluice check --config .sluice/sluice.yaml");
+    assert!(checked.contains("4 rules (0 only observing"), "{checked}");
+    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+}
+
+async fn stop_the_flood(reader: &mut Reader, traffic: &Process, admin_port: &str) {
     let top = reader.next("sluice top");
     let top = reader.until_shown(&top, "! jane lists configmaps").await;
     assert_eq!(top.matches("\n! ").count(), 1, "{top}");
@@ -171,9 +193,8 @@ pub(crate) async fn follow(home: &Path) {
     let trip = reader.next("breaker trip");
     let tripped = reader.output(&trip);
     assert!(!tripped.contains("warning"), "{tripped}");
-    until_jane_gets(&traffic, &[429]).await;
+    until_jane_gets(traffic, &[429]).await;
 
-    let admin_port = ports[2].strip_prefix("--admin-port ").unwrap();
     let curl = reader.next("127.0.0.1:9443").replace("9443", admin_port);
     reader.output(&curl);
     let listed = reader.output("sluice breaker list");
@@ -187,9 +208,11 @@ pub(crate) async fn follow(home: &Path) {
     let reset = reader.next("breaker reset");
     reader.output(&reset);
     // The first such line may have the last 429s of the breaker.
-    until_jane_gets(&traffic, &[200, 429]).await;
-    until_jane_gets(&traffic, &[200, 429]).await;
+    until_jane_gets(traffic, &[200, 429]).await;
+    until_jane_gets(traffic, &[200, 429]).await;
+}
 
+async fn learn_from_the_audit_log(reader: &mut Reader) {
     let block = reader.next("--audit");
     let (profile, suggest) = block.split_once('\n').unwrap();
     let report = reader.until_shown(profile, "jane lists configmaps").await;
@@ -208,53 +231,55 @@ pub(crate) async fn follow(home: &Path) {
         suggested.contains("\"jane\" was flagged for a flood"),
         "{suggested}"
     );
-
-    let outcomes = seconds(&traffic)
-        .into_iter()
-        .flat_map(|second| second.0.into_keys());
-    for outcome in outcomes.filter(|outcome| outcome.ends_with(" 429")) {
-        assert_eq!(outcome, "jane 429");
-    }
-    assert!(!gateway.has_ended());
-    // The samples invite this.
-    reader.output("sed -i '/mode: observe/d' .sluice/rules/00-samples.yaml");
-    let checked = reader.output("sluice check --config .sluice/sluice.yaml");
-    assert!(checked.contains("4 rules (0 only observing"), "{checked}");
-    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 }
 
-#[tokio::test]
-#[ignore = "needs curl"]
-async fn the_admin_api_page_trips_lists_ramps_and_resets() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut reader = Reader::new(dir.path(), "docs/admin-api.md");
-    let [api, etcd, admin] = [(); 3].map(|()| ports::free().to_string());
-    let sluice = "target/release/sluice";
-    let run =
-        format!("{sluice} run --dev --api-port {api} --etcd-port {etcd} --admin-port {admin}");
-    let _gateway = reader.start("gateway", &run);
-    reader
-        .until_shown("cat gateway.log", "the data stays")
-        .await;
-    let traffic = reader.start("traffic", &format!("{sluice} traffic"));
-    reader.until_shown(&format!("{sluice} top"), "jane").await;
+async fn drain_an_apiserver(reader: &mut Reader, greeting: &str) {
+    let urls = greeting
+        .lines()
+        .find_map(|it| it.strip_prefix("apiservers: "));
+    let urls = Vec::from_iter(urls.unwrap().split(' '));
+    let [drained, _, _] = *urls else {
+        panic!("{urls:?}");
+    };
+    let block = reader.next("trip endpoint https://127.0.0.1:6451");
+    let (tap, trip) = block.split_once('\n').unwrap();
+    let mut seen = String::new();
+    for url in &urls {
+        if !seen.contains(url) {
+            seen += &reader.until_shown(tap, url).await;
+        }
+    }
+    reader.output(&trip.replace("https://127.0.0.1:6451", drained));
+    // The first request may have started before the trip.
+    let after = reader.output(tap);
+    let later = after.lines().filter(|it| it.contains("endpoint")).skip(1);
+    let later = Vec::from_iter(later);
+    assert!(later.len() > 5, "{after}");
+    assert!(later.iter().all(|it| !it.contains(drained)), "{after}");
+}
 
-    let function = reader.next("admin()").replace("9443", &admin);
-    assert!(reader.output(&function).contains("generation"));
-    reader.exports = format!("{} >/dev/null\n", function.trim_end());
-    let blocks = ["/trip", "Success", "/breakers", "/ramp", "/reset"];
-    let [trip, response, list, ramp, reset] = blocks.map(|words| reader.next(words));
-    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
-    let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
-    assert_eq!(json(&reader.output(&trip)), json(&response));
-    until_jane_gets(&traffic, &[429]).await;
-    assert!(reader.output(&list).contains(r#""phase":"open""#));
-    reader.output(&ramp);
-    assert!(reader.output(&list).contains(r#""phase":"ramp""#));
-    reader.output(&reset);
-    until_jane_gets(&traffic, &[200]).await;
+async fn see_the_cache(reader: &mut Reader) {
+    let block = reader.next("cache status");
+    let shown = reader.until_shown(&block, "cache=hit").await;
+    let is_ready = |line: &str| line.contains(" configmaps ") && line.contains(" ready ");
+    assert!(shown.lines().any(is_ready), "{shown}");
+}
 
-    assert!(reader.output(&format!("! {reset}")).contains("NotFound"));
-    let audited = "sed -n /breaker.reset/p .sluice/audit.log";
-    reader.until_shown(audited, r#""code":404"#).await;
+async fn delete_and_restore(reader: &mut Reader, api_port: &str) {
+    let block = reader.next("DELETE").replace("6443", api_port);
+    let [protected, plain, list, restore] = *Vec::from_iter(block.lines()) else {
+        panic!("{block}");
+    };
+    let denial = reader.output(protected);
+    assert!(denial.contains("Forbidden"), "{denial}");
+    assert!(denial.contains("sluice.io/critical"), "{denial}");
+    reader.output(plain);
+    let get = plain.replace("DELETE", "GET");
+    reader.until_shown(&get, "NotFound").await;
+    let listed = reader.until_shown(list, "sample-shop").await;
+    let row = listed.lines().find(|row| row.contains("sample-shop"));
+    let id = row.unwrap().split(' ').next().unwrap();
+    reader.output(&restore.replace("BATCH", id));
+    let restored = reader.output(&format!("{get}/configmaps"));
+    assert!(restored.contains(r#""name":"prices""#), "{restored}");
 }

@@ -6,7 +6,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Makes a Go program spend less CPU on garbage collection, and more memory.
-pub(crate) const GO_ENV: [(&str, &str); 1] = [("GOGC", "400")];
+#[doc(hidden)]
+pub const GO_ENV: [(&str, &str); 1] = [("GOGC", "400")];
 
 /// A running child.
 #[derive(Debug)]
@@ -55,6 +56,12 @@ impl Process {
             child,
             log,
         }
+    }
+
+    /// The released name of [`Process::start_with_stdio`].
+    #[doc(hidden)]
+    pub fn start_given(name: &str, dir: &Path, command: &mut Command) -> Self {
+        Process::start_with_stdio(name, dir, command)
     }
 
     /// The process id.

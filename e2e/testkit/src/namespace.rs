@@ -39,11 +39,13 @@ pub fn in_namespace() -> bool {
     false
 }
 
-pub(crate) fn is_in_namespace() -> bool {
+#[doc(hidden)]
+pub fn is_in_namespace() -> bool {
     std::env::var_os(IN_NAMESPACE).is_some()
 }
 
-pub(crate) fn ip(arguments: &str) {
+#[doc(hidden)]
+pub fn ip(arguments: &str) {
     assert!(is_in_namespace(), "only a test's own network is changed");
     let output = Command::new("ip").args(arguments.split(' ')).output();
     let output = output.expect("ip starts");
