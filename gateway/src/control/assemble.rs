@@ -27,7 +27,7 @@ use super::digest::Digest;
 use super::guards::GuardStores;
 use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_bin, lower_cluster,
-    lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
+    lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
 use crate::snapshot::{Route, RoutingSnapshot, Target, UnavailableCluster};
@@ -148,14 +148,12 @@ impl Assembler {
         rules: &RuleSet,
         tls: &TlsSource,
     ) -> Result<RoutingSnapshot, AssembleError> {
-        let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value))
-            .map_err(|error| AssembleError::Rate(error.to_string()))?;
-        let extras = lower_extras(rules.rates.iter().map(|rates| &rates.value));
+        let flows = lower_rates(rules).map_err(|error| AssembleError::Rate(error.to_string()))?;
         let (mut overloads, mut bins) = (Vec::new(), Vec::new());
         let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(config));
-            let flows = FlowTable::compile_with(&flows, &extras, &plan.name, &self.live)?;
+            let flows = FlowTable::new(&flows, &plan.name, &self.live)?;
             overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             bins.extend(lower_bin(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             let stores = &mut self.guard_stores;
@@ -164,8 +162,8 @@ impl Assembler {
             }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
         }
-        let api = self.prepare_api(config, &flows, &extras)?;
-        let unavailable = self.prepare_unavailable(rules, &flows, &extras)?;
+        let api = self.prepare_api(config, &flows)?;
+        let unavailable = self.prepare_unavailable(rules, &flows)?;
         let tls_spec = listen_spec(config, rules)?;
 
         // From here on, running components change. Each step was checked above, so it can fail only
@@ -314,13 +312,12 @@ impl Assembler {
     fn prepare_unavailable(
         &self,
         rules: &RuleSet,
-        flows: &sluice_policy::rules::FlowSpec,
-        extras: &sluice_policy::rules::Extras,
+        flows: &[sluice_policy::rules::RateRule],
     ) -> Result<Vec<UnavailableCluster>, AssembleError> {
         let clusters = rules.unavailable.iter().map(|(cluster, reason)| {
             let plan = lower_cluster(cluster, None);
             Ok(UnavailableCluster {
-                flows: FlowTable::compile_with(flows, extras, &plan.name, &self.live)?,
+                flows: FlowTable::new(flows, &plan.name, &self.live)?,
                 name: plan.name.into(),
                 hosts: plan.hosts,
                 is_default: plan.is_default,
@@ -336,8 +333,7 @@ impl Assembler {
     fn prepare_api(
         &self,
         config: &GatewayConfig,
-        flows: &sluice_policy::rules::FlowSpec,
-        extras: &sluice_policy::rules::Extras,
+        flows: &[sluice_policy::rules::RateRule],
     ) -> Result<Option<(Route, Vec<String>, bool, AuthenticatorEntry)>, AssembleError> {
         let Some(plan) = lower_api(config) else {
             return Ok(None);
@@ -348,12 +344,7 @@ impl Assembler {
             name: LOCAL_CLUSTER.into(),
             target,
             authenticator: Arc::clone(&authn.authenticator),
-            flows: Arc::new(FlowTable::compile_with(
-                flows,
-                extras,
-                LOCAL_CLUSTER,
-                &self.live,
-            )?),
+            flows: Arc::new(FlowTable::new(flows, LOCAL_CLUSTER, &self.live)?),
         };
         Ok(Some((route, plan.hosts, plan.is_default, authn)))
     }
@@ -418,16 +409,15 @@ fn is_same_cluster(old: &[String], new: &[String]) -> bool {
 pub fn unusable(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     let mut errors: Vec<AssembleError> = Vec::new();
     let live = LiveState::new(sluice_core::runtime::clock::now(), 0);
-    let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value));
-    let flows = match flows {
+    let flows = match lower_rates(rules) {
         Ok(flows) => flows,
         Err(error) => {
             errors.push(AssembleError::Rate(error.to_string()));
-            sluice_policy::rules::FlowSpec::default()
+            Vec::new()
         }
     };
     errors.extend(
-        FlowTable::compile(&flows, LOCAL_CLUSTER, &live)
+        FlowTable::new(&flows, LOCAL_CLUSTER, &live)
             .err()
             .map(AssembleError::from),
     );

@@ -20,7 +20,6 @@ mod last_good;
 pub(crate) mod live;
 mod loops;
 mod lower;
-mod offline;
 mod resources;
 mod reviewer;
 mod source_addresses;
@@ -59,8 +58,8 @@ pub use self::state::{ConfigError, ConfigState, ConfigView};
 pub(crate) use cache_memory::replica_bytes;
 pub(crate) use guards::{check_guards, compile_guards, unguarded_api, volatile_latches};
 pub use loops::looping;
+pub(crate) use lower::lower_rates;
 pub(crate) use lower::{RateError, lower_bin, lower_replicas};
-pub(crate) use offline::flow_spec;
 pub(crate) use source_addresses::hidden_addresses;
 
 /// The former name of [`AuthenticatorError`].

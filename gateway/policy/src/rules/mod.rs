@@ -1,6 +1,6 @@
 //! Classify, break, limit: which rule a request falls under, and whether it may go on.
 //!
-//! [`FlowSpec`] is what operators wrote, as plain values; [`FlowTable::compile`] makes of it one
+//! [`RateRule`]s are what operators wrote, as plain values; [`FlowTable::new`] makes of them one
 //! immutable table a cluster, evaluated in the order of the rules, each rule's cheapest predicate
 //! first. What has happened (buckets, permits, counters, breakers) is not in the table but in
 //! [`LiveState`], found by stable ids: any number of tables come and go over it, and a reload
@@ -13,13 +13,13 @@
 
 mod admission;
 mod compat;
-mod extras;
 mod global;
 mod initial_events;
 mod live;
 mod refuse;
 mod request;
 mod request_filter;
+mod rule;
 mod shares;
 mod spec;
 mod table;
@@ -40,10 +40,11 @@ mod verbs_tests;
 pub use crate::matching::SpecError as SpecFault;
 pub use crate::matching::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
 pub use admission::Admission;
-pub use extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
+pub use compat::{Extras, RuleExtras};
 pub use live::{LiveState, RuleCounts};
 pub use request::ClientRequest;
 pub use request_filter::RequestFilter;
+pub use rule::{ClientKey, RateRule, VolumeSpec};
 pub use spec::{
     FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec, SendSpec,
 };

@@ -23,10 +23,10 @@ use sluice_core::{cost, priority};
 use sluice_ratelimit::{Bucket, Idle, InFlight, Key, Keyed, Moment, Reason, Rejection, RuleId};
 
 use super::admission::Admission;
-use super::extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
 use super::live::{LiveState, RuleCounts, RuleState};
+use super::rule::{ClientKey, RateRule, VolumeSpec};
 use super::shares::Shares;
-use super::spec::{FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec};
+use super::spec::{InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse};
 use super::token::Token;
 use super::turn::Waiting;
 use super::volume::Unit;
@@ -231,31 +231,12 @@ impl FlowTable {
     ///
     /// # Errors
     /// The first rule that cannot be read, admits nothing, or has the id of another.
-    pub fn compile(
-        spec: &FlowSpec,
-        cluster: &str,
-        live: &Arc<LiveState>,
-    ) -> Result<Self, SpecError> {
-        FlowTable::compile_with(spec, &Extras::new(), cluster, live)
-    }
-
-    /// As [`FlowTable::compile`], with the rules' further settings.
-    ///
-    /// # Errors
-    /// As [`FlowTable::compile`].
-    pub fn compile_with(
-        spec: &FlowSpec,
-        extras: &Extras,
-        cluster: &str,
-        live: &Arc<LiveState>,
-    ) -> Result<Self, SpecError> {
-        let none = RuleExtras::default();
+    pub fn new(all: &[RateRule], cluster: &str, live: &Arc<LiveState>) -> Result<Self, SpecError> {
         let cluster: Arc<str> = cluster.into();
         let mut seen = HashSet::new();
         let mut rules = Vec::new();
-        for rule in &spec.rules {
-            let extras = extras.get(&rule.id).unwrap_or(&none);
-            let (shape, sources) = (extras.list_shape, extras.sources.clone());
+        for rule in all {
+            let (shape, sources) = (rule.list_shape, rule.sources.clone());
             let matcher = Matcher::compile_with(&rule.id, &rule.matches, shape, sources)?;
             if !seen.insert(&rule.id) {
                 return Err(SpecError {
@@ -266,12 +247,7 @@ impl FlowTable {
             }
             let is_here = rule.cluster.as_deref().is_none_or(|it| it == &*cluster);
             if is_here && rule.mode != Mode::Off {
-                let state = live.rule(&cluster, &rule.id);
-                let counts = match &rule.share {
-                    Some(share) => live.share(&cluster, share),
-                    None => Arc::clone(&state),
-                };
-                rules.push(lower(rule, extras, matcher, (state, counts), live));
+                rules.push(lower(rule, matcher, &cluster, live));
             }
         }
         Ok(FlowTable {
@@ -349,64 +325,44 @@ impl FlowTable {
     }
 }
 
-/// Takes every field of a specification, so that a new one asks what it is to do here.
-fn lower(
-    rule: &RuleSpec,
-    extras: &RuleExtras,
-    matcher: Matcher,
-    (state, counts): (Arc<RuleState>, Arc<RuleState>),
-    live: &LiveState,
-) -> Rule {
-    let RuleSpec {
-        id: _,
-        cluster: _,
-        matches: _,
-        mode,
-        refuse,
-        share: _,
-        rate,
-        in_flight,
-        long_running,
-        send_to,
-    } = rule;
-    let at_once = |spec: &InFlightSpec, client_key, id| {
-        Limit::new(spec, (&spec.key, client_key), id, &live.in_flight, |_| {
-            InFlight::default()
-        })
+fn lower(rule: &RateRule, matcher: Matcher, cluster: &Arc<str>, live: &LiveState) -> Rule {
+    let state = live.rule(cluster, &rule.id);
+    let counts = match &rule.share {
+        Some(share) => live.share(cluster, share),
+        None => Arc::clone(&state),
     };
-    let rate = rate
-        .as_ref()
-        .map(|it| Limit::of_rate(it, extras.rate_key, &counts, live));
+    let at_once = |limit: &Option<(InFlightSpec, ClientKey)>, id| {
+        let (spec, client_key) = limit.as_ref()?;
+        let (key, make) = ((&*spec.key, *client_key), |_: &_| InFlight::default());
+        Some(Limit::new(spec, key, id, &live.in_flight, make))
+    };
+    let rate = rule.rate.as_ref();
     let volumes = [
-        (&extras.cost, Unit::Cost, counts.short_id()),
-        (&extras.bytes, Unit::Bytes, counts.long_id()),
-        (&extras.stored_bytes, Unit::StoredBytes, counts.stored_id()),
+        (&rule.cost, Unit::Cost, counts.short_id()),
+        (&rule.bytes, Unit::Bytes, counts.long_id()),
+        (&rule.stored_bytes, Unit::StoredBytes, counts.stored_id()),
     ];
     let volumes = volumes.into_iter().filter_map(|(spec, unit, id)| {
         let spec = Arc::new(spec.clone()?);
         Some(Volume { spec, unit, id })
     });
-    let in_flight = in_flight
-        .as_ref()
-        .map(|spec| at_once(spec, extras.in_flight_key, counts.short_id()));
+    let in_flight = at_once(&rule.in_flight, counts.short_id());
     Rule {
         matcher,
-        continues: extras.continues,
-        mode: *mode,
-        refuse: *refuse,
-        message: extras.message.clone(),
+        continues: rule.continues,
+        mode: rule.mode,
+        refuse: rule.refuse,
+        message: rule.message.clone(),
         volumes: volumes.collect(),
-        rate,
+        rate: rate.map(|(spec, client_key)| Limit::of_rate(spec, *client_key, &counts, live)),
         in_flight_text: in_flight
             .as_ref()
             .map(in_flight_text)
             .unwrap_or_default()
             .into(),
         in_flight,
-        long_running: long_running
-            .as_ref()
-            .map(|it| at_once(it, extras.long_running_key, counts.long_id())),
-        send_to: Shares::new(send_to),
+        long_running: at_once(&rule.long_running, counts.long_id()),
+        send_to: Shares::new(&rule.send_to),
         state,
         counts,
     }

@@ -15,7 +15,7 @@ use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 use sluice_ratelimit::{Debt, Epoch, Moment};
 
-use super::extras::VolumeSpec;
+use super::rule::VolumeSpec;
 use crate::overload::scanner::Scanner;
 use sluice_core::cost::{ListCost, Price};
 

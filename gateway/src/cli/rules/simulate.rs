@@ -12,7 +12,7 @@ use sluice_core::runtime::clock;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
 use sluice_policy::rules::{
-    Admission, ClientRequest, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecError,
+    Admission, ClientRequest, Entry, FlowTable, LiveState, Mode, RateRule, SpecError,
 };
 
 use crate::cli::audit_files::{self, AuditError, describe, plural, timestamp, warn};
@@ -76,20 +76,17 @@ struct Item {
 
 pub(super) fn run(args: &SimulateArgs) -> Result<String, SimulateError> {
     let rules = sluice_config::lint_rules(&args.dir)?;
-    let (mut spec, extras) = crate::control::flow_spec(&rules)?;
-    if spec.rules.is_empty() {
+    let mut rules = crate::control::lower_rates(&rules)?;
+    if rules.is_empty() {
         return Err(SimulateError::NoRules(args.dir.clone()));
     }
-    let cluster = choose_cluster(&spec, args.cluster.as_deref())?;
-    for rule in &mut spec.rules {
+    let cluster = choose_cluster(&rules, args.cluster.as_deref())?;
+    for rule in &mut rules {
         if rule.mode == Mode::Observe {
             rule.mode = Mode::Enforce;
         }
-        if rule
-            .in_flight
-            .as_mut()
-            .and_then(|it| it.queue.take())
-            .is_some()
+        if let Some((limit, _)) = &mut rule.in_flight
+            && limit.queue.take().is_some()
         {
             warn(&format!(
                 "the queue of {} is not simulated; requests that would wait count as rejected",
@@ -97,7 +94,7 @@ pub(super) fn run(args: &SimulateArgs) -> Result<String, SimulateError> {
             ));
         }
     }
-    let mut simulation = Simulation::new(&spec, &extras, &cluster)?;
+    let mut simulation = Simulation::new(&rules, &cluster)?;
     let log = audit_files::replay(&args.audit, |request| simulation.step(request))?;
     let mut items: Vec<Item> = simulation.clients.into_values().collect();
     items.sort_by(|a, b| {
@@ -109,14 +106,13 @@ pub(super) fn run(args: &SimulateArgs) -> Result<String, SimulateError> {
     Ok(structured(args.output, &result).unwrap_or_else(|| render(&log, &items, rejected)))
 }
 
-fn choose_cluster(spec: &FlowSpec, given: Option<&str>) -> Result<String, SimulateError> {
-    let named: BTreeSet<&str> = spec
-        .rules
+fn choose_cluster(rules: &[RateRule], given: Option<&str>) -> Result<String, SimulateError> {
+    let named: BTreeSet<&str> = rules
         .iter()
         .filter_map(|it| it.cluster.as_deref())
         .collect();
     let known = || named.iter().map(|it| (*it).to_owned()).collect();
-    let has_general = spec.rules.iter().any(|it| it.cluster.is_none());
+    let has_general = rules.iter().any(|it| it.cluster.is_none());
     match given {
         Some(name) if has_general || named.contains(name) => Ok(name.to_owned()),
         Some(name) => Err(SimulateError::UnknownCluster {
@@ -143,11 +139,11 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, SpecError> {
+    fn new(rules: &[RateRule], cluster: &str) -> Result<Self, SpecError> {
         let epoch = clock::now();
         let live = LiveState::new(epoch, 0);
         Ok(Simulation {
-            table: FlowTable::compile_with(spec, extras, cluster, &live)?,
+            table: FlowTable::new(rules, cluster, &live)?,
             live,
             epoch,
             first: None,

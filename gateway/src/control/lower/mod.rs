@@ -22,7 +22,7 @@ pub(super) use gateway::{TlsPlan, lower_admin, lower_api, lower_listen};
 pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
 pub(super) use overload::lower_overload;
 pub(crate) use rate::RateError;
-pub(super) use rate::{lower_extras, lower_rates};
+pub(crate) use rate::lower_rates;
 
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use sluice_config as config;
 use sluice_core::net::networks::Networks;
 use sluice_policy::rules::{
-    ClientKey, Extras, FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec,
-    Refuse, RuleExtras, RuleSpec, SendSpec, ShapeMatch, SourceMatch, VolumeSpec,
+    ClientKey, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateRule, RateSpec, Refuse,
+    RuleSpec, SendSpec, ShapeMatch, SourceMatch, VolumeSpec,
 };
 use sluice_ratelimit::{Quota, QuotaError};
 
@@ -19,11 +19,9 @@ pub(crate) struct RateError {
 }
 
 /// Converts all rules, in the order in which they are matched.
-pub(in crate::control) fn lower_rates<'a>(
-    all: impl Iterator<Item = &'a config::RateRules>,
-) -> Result<FlowSpec, RateError> {
+pub(crate) fn lower_rates(all: &config::RuleSet) -> Result<Vec<RateRule>, RateError> {
     let mut rules = Vec::new();
-    for object in all {
+    for object in &all.rates {
         let config::RateRules {
             api_version: _,
             kind: _,
@@ -33,25 +31,23 @@ pub(in crate::control) fn lower_rates<'a>(
                     cluster,
                     rules: configured,
                 },
-        } = object;
+        } = &object.value;
         let cluster = (cluster.as_str() != "*").then(|| cluster.value.clone());
         for configured in configured.iter() {
             let id = format!("{}/{}", **name, *configured.name);
-            let mut rule = rule(id, cluster.clone(), configured)?;
+            let mut rule =
+                rule(&id, configured).map_err(|source| RateError { rule: id, source })?;
+            rule.cluster.clone_from(&cluster);
             // Rule names cannot contain a colon, so this ID cannot collide with a rule's.
             let share = configured.share.as_ref();
             rule.share = share.map(|share| format!("{}/share:{}", **name, **share));
             rules.push(rule);
         }
     }
-    Ok(FlowSpec { rules })
+    Ok(rules)
 }
 
-fn rule(
-    id: String,
-    cluster: Option<String>,
-    configured: &config::RateRule,
-) -> Result<RuleSpec, RateError> {
+fn rule(id: &str, configured: &config::RateRule) -> Result<RateRule, QuotaError> {
     let config::RateRule {
         name: _,
         matches,
@@ -64,35 +60,40 @@ fn rule(
         in_flight,
         long_running,
         send_to,
-        // See `extras`.
-        message: _,
-        cost: _,
-        bytes: _,
-        stored_bytes: _,
+        message,
+        cost,
+        bytes,
+        stored_bytes,
         continues: _,
     } = configured;
-    let rate = match rate {
-        Some(rate) => Some(lower_rate(rate).map_err(|source| RateError {
-            rule: id.clone(),
-            source,
-        })?),
-        None => None,
-    };
-    Ok(RuleSpec {
-        id,
-        cluster,
-        matches: lower_match(matches),
-        mode: lower_mode(*mode),
-        refuse: refuse.as_ref().map(|refuse| match refuse.value {
-            config::Refuse::Busy => Refuse::Busy,
-            config::Refuse::Forbidden => Refuse::Forbidden,
-        }),
-        share: None,
-        rate,
-        in_flight: in_flight.as_ref().map(lower_in_flight),
-        long_running: long_running.as_ref().map(lower_long_running),
-        send_to: send_to.iter().map(lower_send).collect(),
-    })
+    let mut rule = RateRule::from(RuleSpec::new(id));
+    rule.matches = lower_match(matches);
+    rule.list_shape = matches.list_shape.map(lower_shape);
+    rule.sources = matches.source_networks.as_deref().map(lower_sources);
+    rule.mode = lower_mode(*mode);
+    rule.continues = configured.is_continuing();
+    rule.refuse = refuse.as_ref().map(|refuse| match refuse.value {
+        config::Refuse::Busy => Refuse::Busy,
+        config::Refuse::Forbidden => Refuse::Forbidden,
+    });
+    rule.message = message.as_deref().cloned();
+    if let Some(rate) = rate {
+        rule.rate = Some((lower_rate(rate)?, client_key(&rate.key)));
+    }
+    if let Some(config::InFlight { max, key, queue }) = in_flight {
+        rule.in_flight = Some(lower_concurrency(*max, key, queue.as_deref()));
+    }
+    if let Some(config::LongRunning { max, key }) = long_running {
+        rule.long_running = Some(lower_concurrency(*max, key, None));
+    }
+    rule.cost = cost.as_ref().map(|cost| {
+        let burst = cost.burst.map(|burst| burst.get().get().into());
+        volume_spec(cost.per_second.get().into(), burst, &cost.key)
+    });
+    rule.bytes = bytes.as_ref().map(lower_bytes);
+    rule.stored_bytes = stored_bytes.as_ref().map(lower_bytes);
+    rule.send_to = send_to.iter().map(lower_send).collect();
+    Ok(rule)
 }
 
 pub(super) fn lower_mode(mode: config::Mode) -> Mode {
@@ -127,22 +128,17 @@ fn lower_send(send: &config::SendTo) -> SendSpec {
     }
 }
 
-fn lower_in_flight(limit: &config::InFlight) -> InFlightSpec {
-    let config::InFlight { max, key, queue } = limit;
-    InFlightSpec {
+fn lower_concurrency(
+    max: config::Count,
+    key: &[config::KeyField],
+    queue: Option<&config::Queue>,
+) -> (InFlightSpec, ClientKey) {
+    let spec = InFlightSpec {
         max: max.get().get(),
         key: lower_key(key),
-        queue: queue.as_ref().map(|queue| lower_queue(queue)),
-    }
-}
-
-fn lower_long_running(limit: &config::LongRunning) -> InFlightSpec {
-    let config::LongRunning { max, key } = limit;
-    InFlightSpec {
-        max: max.get().get(),
-        key: lower_key(key),
-        queue: None,
-    }
+        queue: queue.map(lower_queue),
+    };
+    (spec, client_key(key))
 }
 
 fn lower_queue(queue: &config::Queue) -> QueueSpec {
@@ -173,64 +169,23 @@ fn client_key(key: &[config::KeyField]) -> ClientKey {
     client
 }
 
-/// Converts the rule settings that [`FlowSpec`] has no fields for.
-pub(in crate::control) fn lower_extras<'a>(
-    all: impl Iterator<Item = &'a config::RateRules>,
-) -> Extras {
-    let rules = all.flat_map(|object| {
-        let id = |rule: &config::RateRule| format!("{}/{}", *object.metadata.name, *rule.name);
-        object
-            .spec
-            .rules
-            .iter()
-            .map(move |rule| (id(rule), extras(rule)))
-    });
-    rules.collect()
+fn lower_shape(configured: config::ListShape) -> ShapeMatch {
+    let mut shape = ShapeMatch::default();
+    shape.unpaged = configured.unpaged;
+    shape.cluster_wide = configured.cluster_wide;
+    shape.no_selector = configured.no_selector;
+    shape.read_through = configured.read_through;
+    shape
 }
 
-fn extras(rule: &config::RateRule) -> RuleExtras {
-    let mut extras = RuleExtras::default();
-    extras.message = rule.message.as_ref().map(|it| it.value.clone());
-    extras.rate_key = rule
-        .rate
-        .as_ref()
-        .map(|it| client_key(&it.key))
-        .unwrap_or_default();
-    extras.in_flight_key = rule
-        .in_flight
-        .as_ref()
-        .map(|it| client_key(&it.key))
-        .unwrap_or_default();
-    extras.long_running_key = rule
-        .long_running
-        .as_ref()
-        .map(|it| client_key(&it.key))
-        .unwrap_or_default();
-    extras.cost = rule.cost.as_ref().map(|it| {
-        let burst = it.burst.map(|it| it.get().get().into());
-        volume_spec(it.per_second.get().into(), burst, &it.key)
-    });
-    extras.bytes = rule.bytes.as_ref().map(lower_bytes);
-    extras.stored_bytes = rule.stored_bytes.as_ref().map(lower_bytes);
-    extras.continues = rule.is_continuing();
-    extras.list_shape = rule.matches.list_shape.map(|configured| {
-        let mut shape = ShapeMatch::default();
-        shape.unpaged = configured.unpaged;
-        shape.cluster_wide = configured.cluster_wide;
-        shape.no_selector = configured.no_selector;
-        shape.read_through = configured.read_through;
-        shape
-    });
-    extras.sources = rule.matches.source_networks.as_ref().map(|terms| {
-        let networks = |excludes: bool| {
-            let terms = terms.iter().filter(|it| it.excludes == excludes);
-            Networks::new(terms.flat_map(|it| it.pattern.networks()).copied())
-        };
-        let mut sources = SourceMatch::default();
-        (sources.included, sources.excluded) = (networks(false), networks(true));
-        sources
-    });
-    extras
+fn lower_sources(terms: &config::Terms<config::SourceNetwork>) -> SourceMatch {
+    let networks = |excludes: bool| {
+        let terms = terms.iter().filter(|term| term.excludes == excludes);
+        Networks::new(terms.flat_map(|term| term.pattern.networks()).copied())
+    };
+    let mut sources = SourceMatch::default();
+    (sources.included, sources.excluded) = (networks(false), networks(true));
+    sources
 }
 
 fn lower_bytes(limit: &config::ByteRate) -> VolumeSpec {
@@ -260,7 +215,7 @@ fn lower_match(matches: &config::Match) -> MatchSpec {
         names,
         user_agents,
         non_resource_paths,
-        // See `extras`.
+        // These are fields of the rule.
         list_shape: _,
         source_networks: _,
     } = matches;

@@ -6,7 +6,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_policy::rules::{Entry, FlowTable, LiveState};
 
-use super::{lower_extras, lower_rates};
+use super::lower_rates;
 
 /// A table with one rule, which admits one matching request per second.
 fn table(matches: &str) -> FlowTable {
@@ -28,12 +28,8 @@ fn table_of_file(text: &str) -> FlowTable {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("r.yaml"), text).unwrap();
     let rules = sluice_config::load_rules(dir.path()).unwrap();
-    let rates = || rules.rates.iter().map(|rates| &rates.value);
-    let (spec, live) = (
-        lower_rates(rates()).unwrap(),
-        LiveState::new(clock::now(), 1),
-    );
-    FlowTable::compile_with(&spec, &lower_extras(rates()), "c", &live).unwrap()
+    let live = LiveState::new(clock::now(), 1);
+    FlowTable::new(&lower_rates(&rules).unwrap(), "c", &live).unwrap()
 }
 
 /// Admits a GET by alice, or returns the status code and `Retry-After` of the rejection.

@@ -1,38 +1,48 @@
-//! The settings of a rule that [`super::RuleSpec`] has no fields for.
+//! The complete form of a rule, from which tables are compiled.
 
-use std::collections::HashMap;
 use std::num::NonZeroU64;
 
-use super::spec::KeyField;
-use crate::matching::{ShapeMatch, SourceMatch};
+use super::spec::{InFlightSpec, KeyField, Mode, RateSpec, Refuse, SendSpec};
+use crate::matching::{MatchSpec, ShapeMatch, SourceMatch};
 
-/// The further settings of all rules, by rule id.
-pub type Extras = HashMap<String, RuleExtras>;
-
-/// Further settings of one rule.
-#[derive(Clone, Debug, Default)]
+/// One rule, with all its settings.
+#[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct RuleExtras {
+pub struct RateRule {
+    /// `OBJECT/RULE`. Its state is kept under this ID.
+    pub id: String,
+    /// Its cluster; `None` for each, with separate counters.
+    pub cluster: Option<String>,
+    /// The requests that it applies to.
+    pub matches: MatchSpec,
     /// Matches only lists of this shape.
     pub list_shape: Option<ShapeMatch>,
     /// Matches only clients at these addresses.
     pub sources: Option<SourceMatch>,
-    /// Added to the rule's rejections.
+    /// Whether it is enforced.
+    pub mode: Mode,
+    /// Whether later rules apply as well.
+    pub continues: bool,
+    /// Rejects all that it matches.
+    pub refuse: Option<Refuse>,
+    /// Added to those rejections.
     pub message: Option<String>,
-    /// Further key fields of `rate`.
-    pub rate_key: ClientKey,
-    /// Further key fields of `in_flight`.
-    pub in_flight_key: ClientKey,
-    /// Further key fields of `long_running`.
-    pub long_running_key: ClientKey,
+    /// The ID under which several rules with equal limits count together.
+    pub share: Option<String>,
+    /// A limit on the request rate.
+    pub rate: Option<(RateSpec, ClientKey)>,
+    /// A limit on concurrent short requests.
+    pub in_flight: Option<(InFlightSpec, ClientKey)>,
+    /// A limit on concurrent watches, logs and tunnels.
+    pub long_running: Option<(InFlightSpec, ClientKey)>,
     /// A limit in cost units per second.
     pub cost: Option<VolumeSpec>,
     /// A limit in response bytes per second.
     pub bytes: Option<VolumeSpec>,
     /// A limit in stored bytes per second.
     pub stored_bytes: Option<VolumeSpec>,
-    /// Whether later rules apply as well.
-    pub continues: bool,
+    /// The subsets that its requests go to; empty for any endpoint.
+    pub send_to: Vec<SendSpec>,
 }
 
 /// Key fields that tell the processes of one account apart.
