@@ -93,17 +93,54 @@ impl Bucket {
         })
     }
 
+    /// Takes a token that is due within `wait`, and returns the time until then.
+    ///
+    /// # Errors
+    /// A [`Rejection`] if the next token is due later.
+    #[doc(hidden)]
+    pub fn reserve(
+        &self,
+        quota: &Quota,
+        wait: Duration,
+        now: Moment,
+        random: u64,
+    ) -> Result<Duration, Rejection> {
+        // A `governor` limiter cannot overdraw.
+        let take = |at: Option<Nanos>| {
+            let at = at.map_or(0, Nanos::as_u64).max(now.as_nanos());
+            let full_at = at.saturating_add(quota.interval_nanos());
+            let delay = Moment::from_nanos(full_at.saturating_sub(quota.fill_nanos())).since(now);
+            match delay <= wait {
+                true => Ok((delay, Nanos::from(full_at))),
+                false => Err(delay.saturating_sub(wait)),
+            }
+        };
+        self.decide(quota, now, random, |_| {
+            self.full_at.measure_and_replace(&NotKeyed::NonKey, take)
+        })
+    }
+
+    /// The time until the next token is due.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn due_in(&self, now: Moment) -> Duration {
+        let RefillTimes { interval, fill } = self.refill_times();
+        Moment::from_nanos(self.full_at().saturating_add(interval).saturating_sub(fill)).since(now)
+    }
+
     /// `take` fails with the time to wait.
-    fn decide(
+    fn decide<T>(
         &self,
         quota: &Quota,
         now: Moment,
         random: u64,
-        take: impl Fn(&Limiter<'_>) -> Result<(), Duration>,
-    ) -> Result<(), Rejection> {
+        take: impl Fn(&Limiter<'_>) -> Result<T, Duration>,
+    ) -> Result<T, Rejection> {
         let limiter = self.limiter(quota, now);
-        if self.uses_quota(quota) && take(&limiter).is_ok() {
-            return Ok(());
+        if self.uses_quota(quota)
+            && let Ok(taken) = take(&limiter)
+        {
+            return Ok(taken);
         }
         // Retry under the lock: measured by the old burst, a bucket that a reload has just enlarged
         // would look empty.
