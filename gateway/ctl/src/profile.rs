@@ -72,6 +72,11 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
             it.requests, it.errors, it.rejected, it.would_reject, it.open_watches
         ),
     ]);
+    let delay = |seconds: f64, verb| {
+        (seconds > 0.0).then(|| format!("Delay:     its requests {verb} {seconds:.3}s in all"))
+    };
+    head.extend(delay(it.delay_seconds, "waited"));
+    head.extend(delay(it.would_delay_seconds, "would wait"));
     let agents = detail
         .user_agents
         .iter()

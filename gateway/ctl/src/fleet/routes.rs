@@ -83,6 +83,7 @@ const CLIENT: Fields = &[
     (TOTALS, Sum),
     ("sources lastSeen", Max),
     ("firstSeen", Min),
+    ("delaySeconds wouldDelaySeconds", Sum),
     ("userAgent topRequest", OfHighest("load")),
     ("peaks", Object(&[("lists writes reads storedBytes", Max)])),
     ("baseline", Object(&[(RATES, Sum)])),

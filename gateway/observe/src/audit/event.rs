@@ -100,6 +100,8 @@ pub struct Details {
     pub cost: Option<u64>,
     /// A rate rule in observe mode would have rejected it.
     pub would_limit: bool,
+    /// How long a rate rule in observe mode would have delayed it.
+    pub would_wait: Option<Duration>,
     /// Whether its client accepts a table, as plain `kubectl get` does.
     pub wants_table: bool,
     /// From its arrival until the forwarder got it.

@@ -262,6 +262,9 @@ struct Annotations<'a> {
     #[serde(rename = "sluice.io/would-queue")]
     #[serde(skip_serializing_if = "Option::is_none")]
     would_queue: Option<&'static str>,
+    #[serde(rename = "sluice.io/would-wait-seconds")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_wait_seconds: Option<Seconds>,
     #[serde(rename = "sluice.io/broken-off")]
     #[serde(skip_serializing_if = "Option::is_none")]
     broken_off: Option<&'static str>,
@@ -298,6 +301,7 @@ impl<'a> Annotations<'a> {
             attempts: (facts.attempts > 1).then_some(Text(facts.attempts)),
             would_refuse: (!facts.would_refuse.is_empty()).then(|| facts.would_refuse.join(",")),
             would_queue: details.would_queue.then_some("true"),
+            would_wait_seconds: details.would_wait.map(Seconds),
             broken_off: event.broken.then_some("true"),
             queue_seconds: facts.waited.map(Seconds),
             request_bytes: (facts.content_bytes > 0).then_some(Text(facts.content_bytes)),

@@ -161,6 +161,10 @@ pub(super) struct Annotations<'a> {
     pub(super) stored_bytes: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/latency-seconds")]
     pub(super) latency_seconds: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/queue-seconds")]
+    pub(super) queue_seconds: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/would-wait-seconds")]
+    pub(super) would_wait_seconds: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/admin-target")]
     pub(super) admin_target: Option<Text<'a>>,
 }

@@ -141,14 +141,14 @@ fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
     let (duration, bytes) = (at.saturating_sub(event.received()), event.response_bytes);
     // In an apiserver's log, a 401 or 429 is its own rejection.
     let is_rejected = event.is_refused || (bytes.is_none() && matches!(event.code, 401 | 429));
-    let logged = event
-        .latency_seconds
-        .and_then(|it| Duration::try_from_secs_f64(it).ok());
+    let logged = |seconds: Option<f64>| Duration::try_from_secs_f64(seconds?).ok();
     let measured = Some(duration).filter(|it| !it.is_zero() && !info.is_long_running());
     // For the logs of releases that did not count stored bytes.
     let written = || bytes.filter(|_| (200..300).contains(&event.code) && may_store(info));
     let outcome = Outcome {
-        latency: logged.or(measured),
+        latency: logged(event.latency_seconds).or(measured),
+        delay: logged(event.queue_seconds),
+        would_delay: logged(event.would_wait_seconds),
         duration,
         bytes,
         cost: 0,

@@ -38,6 +38,8 @@ pub struct Request {
     pub info: RequestInfo,
     /// The user that rules see: the impersonated one, if there is one.
     pub user: Arc<UserInfo>,
+    /// Whether somebody else acts as that user.
+    pub is_impersonated: bool,
     /// The user agent, or empty.
     pub agent: Box<str>,
     /// The client's address.
@@ -108,6 +110,7 @@ impl<F: FnMut(&Request)> Ordered<F> {
             phase: sample.phase,
             info: sample.info.clone(),
             user: self.user(entry.acting),
+            is_impersonated: entry.acting.name != sample.client,
             agent: sample.agent.into(),
             source: sample.source,
             outcome: sample.outcome,

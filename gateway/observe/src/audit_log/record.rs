@@ -94,17 +94,21 @@ pub(super) struct Record {
     pub(super) is_broken_off: bool,
     #[prost(uint64, optional, tag = "22")]
     pub(super) stored_bytes: Option<u64>,
+    #[prost(double, optional, tag = "23")]
+    pub(super) queue_seconds: Option<f64>,
+    #[prost(double, optional, tag = "24")]
+    pub(super) would_wait_seconds: Option<f64>,
 
     // From the user's token.
-    #[prost(string, tag = "23")]
+    #[prost(string, tag = "25")]
     pub(super) pod: String,
-    #[prost(string, tag = "24")]
+    #[prost(string, tag = "26")]
     pub(super) node: String,
 
     // Last, so that an event's position orders it only among its equals.
-    #[prost(uint64, tag = "25")]
+    #[prost(uint64, tag = "27")]
     pub(super) file: u64,
-    #[prost(uint64, tag = "26")]
+    #[prost(uint64, tag = "28")]
     pub(super) line: u64,
 }
 
@@ -175,6 +179,8 @@ impl Record {
         self.response_bytes = number(&notes.response_bytes);
         self.stored_bytes = number(&notes.stored_bytes);
         self.latency_seconds = number(&notes.latency_seconds);
+        self.queue_seconds = number(&notes.queue_seconds);
+        self.would_wait_seconds = number(&notes.would_wait_seconds);
         self.is_refused = notes.refused_by.is_some();
         self.would_refuse = notes.would_refuse.is_some();
         self.is_broken_off = notes.broken_off.is_some();

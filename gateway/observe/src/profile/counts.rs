@@ -22,6 +22,10 @@ pub(super) struct Counts {
     pub(super) errors: u64,
     pub(super) rejected: u64,
     pub(super) would_reject: u64,
+    #[serde(default)]
+    pub(super) delay_seconds: f64,
+    #[serde(default)]
+    pub(super) would_delay_seconds: f64,
 }
 
 impl AddAssign for Counts {
@@ -35,6 +39,8 @@ impl AddAssign for Counts {
         self.errors += other.errors;
         self.rejected += other.rejected;
         self.would_reject += other.would_reject;
+        self.delay_seconds += other.delay_seconds;
+        self.would_delay_seconds += other.would_delay_seconds;
     }
 }
 

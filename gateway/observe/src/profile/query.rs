@@ -131,6 +131,8 @@ impl<'a> Query<'a> {
             errors: totals.errors,
             rejected: totals.rejected,
             would_reject: totals.would_reject,
+            delay_seconds: totals.delay_seconds,
+            would_delay_seconds: totals.would_delay_seconds,
             open_watches: client.meter.open_watches,
             sources: detail.map_or(0, |it| it.sources.count()),
             first_seen: client.first_seen,

@@ -64,6 +64,12 @@ pub struct ClientSummary {
     pub rejected: u64,
     /// Requests that a rule in observe mode would have rejected.
     pub would_reject: u64,
+    /// The time that all its requests have waited for a token or in a queue.
+    #[serde(default)]
+    pub delay_seconds: f64,
+    /// The time that rules in observe mode would have made them wait.
+    #[serde(default)]
+    pub would_delay_seconds: f64,
     /// Watches that are open now.
     pub open_watches: u64,
     /// Distinct source addresses.

@@ -47,6 +47,9 @@ pub struct Outcome {
     pub is_rejected: bool,
     /// A rule in observe mode would have rejected it.
     pub would_reject: bool,
+    /// Its wait for a token or in a queue, and the one that a rule in observe mode would have caused.
+    pub(crate) delay: Option<Duration>,
+    pub(crate) would_delay: Option<Duration>,
     /// The status code, or 0 if it is unknown.
     pub(crate) code: u16,
     /// The gateway served it in an apiserver's place.
@@ -119,6 +122,8 @@ impl<'a> Sample<'a> {
             is_error: !is_rejected && (event.code >= 500 || event.broken),
             is_rejected,
             would_reject: !event.facts.would_refuse.is_empty(),
+            delay: event.facts.waited,
+            would_delay: details.would_wait,
             code: event.code,
             is_cached: false,
             is_metered: details.is_metered,
@@ -160,6 +165,8 @@ impl<'a> Sample<'a> {
             start.cost = outcome.cost.min(1);
             start.rejected = outcome.is_rejected.into();
             start.would_reject = outcome.would_reject.into();
+            start.delay_seconds = outcome.delay.map_or(0.0, |wait| wait.as_secs_f64());
+            start.would_delay_seconds = outcome.would_delay.map_or(0.0, |wait| wait.as_secs_f64());
         }
         if self.phase == Phase::Start {
             return (start, start);
