@@ -218,6 +218,8 @@ pub struct Rate {
     pub period: TimeSpan,
     /// The bucket's size. Defaults to [`Rate::default_burst`].
     pub burst: Option<Count>,
+    /// How long a request may wait for its token. By default, it is rejected immediately.
+    pub wait: Option<Located<TimeSpan>>,
     /// Whether all replicas share the limit.
     pub global: Located<bool>,
     /// The fields that select a bucket. Defaults to the user; empty means one bucket for all.
@@ -239,6 +241,7 @@ impl Rate {
 struct RawRate {
     per_second: PerSecond,
     burst: Option<Count>,
+    wait: Option<Located<TimeSpan>>,
     #[serde(default)]
     global: Located<bool>,
     #[serde(default = "default_key")]
@@ -251,6 +254,7 @@ impl From<RawRate> for Rate {
             per_second: written.per_second.count,
             period: written.per_second.period,
             burst: written.burst,
+            wait: written.wait,
             global: written.global,
             key: written.key,
         }

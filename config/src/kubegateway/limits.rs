@@ -205,6 +205,7 @@ fn unkeyed_rate(per_second: Count, burst: Count, at: Position) -> Rate {
         per_second,
         period: TimeSpan::from_secs(1),
         burst: Some(burst),
+        wait: None,
         global: Located::default(),
         key: Located {
             value: Vec::new(),

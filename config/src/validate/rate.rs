@@ -93,6 +93,15 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
             "raise `burst`: requests admitted by other replicas are deducted from it in batches";
         report.error(rate.global.at, message, help);
     }
+    if let Some(rate) = &rule.rate
+        && let Some(wait) = rate.wait.as_ref().filter(|wait| !wait.get().is_zero())
+    {
+        check_wait("rate.wait", wait, report);
+        if *rate.global {
+            let message = format!("rule `{}` is global and cannot have `wait`", **name);
+            report.error(wait.at, message, "remove `wait` or `global`");
+        }
+    }
     check_queues(rule, report);
 }
 

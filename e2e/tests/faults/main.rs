@@ -23,6 +23,7 @@ mod memory;
 mod neighbour;
 mod priority;
 mod queues;
+mod rate_wait;
 mod reloads;
 mod rig;
 mod rolling;

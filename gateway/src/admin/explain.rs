@@ -287,6 +287,9 @@ fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static st
     let rule = enforced
         .rev()
         .max_by_key(|rule| (!is_neutral(rule), rule.outcome));
+    let delays = rules.iter().filter(|rule| rule.is_enforced);
+    let delays = delays.filter_map(|rule| Some((rule.rate.as_ref()?.delay_seconds?, &rule.rule)));
+    let longest = delays.max_by(|left, right| left.0.total_cmp(&right.0));
     let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
     let by_breaker = |it: &ExplainedBreaker| {
         let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
@@ -296,7 +299,10 @@ fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static st
         (Some(it), _) if it.admitting_percent == 0 => ("reject", by_breaker(it)),
         (_, Some((RuleOutcome::Reject, id))) => ("reject", format!("rule {id} rejects it")),
         (Some(it), _) => ("partial", by_breaker(it)),
-        (_, Some((RuleOutcome::Queue, id))) => ("queue", format!("rule {id} has no free permit")),
+        (_, Some((RuleOutcome::Queue, id))) => match longest {
+            Some((seconds, id)) => ("queue", format!("rule {id} delays it by {seconds:.3}s")),
+            None => ("queue", format!("rule {id} has no free permit")),
+        },
         (_, Some((RuleOutcome::Exempt, id))) => ("admit", format!("rule {id} exempts it")),
         _ if rule.is_some_and(is_neutral) => ("admit", "no rule limits it".to_owned()),
         (_, Some((_, id))) => ("admit", format!("it is within the limits of rule {id}")),

@@ -140,6 +140,8 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
             .iter()
             .map(|it| format!("  {} of {} tokens left ({})", it.tokens, it.burst, it.limit)),
     );
+    let delay = rule.rate.as_ref().and_then(|rate| rate.delay_seconds);
+    lines.extend(delay.map(|seconds| format!("  its token is due in {seconds:.3}s")));
     lines.extend(
         rule.volumes
             .iter()

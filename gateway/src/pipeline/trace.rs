@@ -311,6 +311,7 @@ impl Trace {
         facts.rule = admission.rule().map(Arc::clone);
         facts.would_refuse = admission.would_refuse().map(Arc::clone).collect();
         self.details.would_limit = !facts.would_refuse.is_empty();
+        self.details.would_wait = admission.would_wait();
     }
 
     /// Records the guards that would have denied the request, and one that an override bypassed.

@@ -122,6 +122,37 @@ fn a_simulation_holds_permits_for_as_long_as_requests_lasted() {
 }
 
 #[test]
+fn a_simulation_delays_requests_and_counts_leases_apart() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\n\
+        spec: { cluster: prod, rules: [{ name: a, rate: { perSecond: 1, wait: 2s }, inFlight: { max: 1 } }] }\n";
+    write(dir.path(), "rules/r.yaml", rules);
+    let lease = (
+        "update",
+        "/apis/coordination.k8s.io/v1/namespaces/a/leases/b",
+    );
+    let as_agent = r#""impersonatedUser":{"username":"agent"},"level""#;
+    let log = [
+        // One passes, two wait for 0.75 and 1.5 seconds, and one is rejected.
+        requests("agent", LIST, MINUTE, 0..1, 4),
+        requests("agent", lease, MINUTE, 0..3, 1),
+        // This is an ordinary request, which waits for 2 seconds.
+        requests("bob", lease, MINUTE, 1..2, 1).replace(r#""level""#, as_agent),
+    ];
+    let log = write(dir.path(), "audit.log", &log.concat());
+    let rules_dir = dir.path().join("rules").display().to_string();
+    let simulate = ["rules", "simulate", &rules_dir, "--audit", &log];
+    let result = sluice_json(&simulate);
+    assert_eq!(rejected(&result), [("agent", 1)]);
+    assert_eq!(result["items"][0]["delaySeconds"], 4.25);
+    let text = sluice(&simulate);
+    assert!(
+        text.contains("agent: 3 requests delayed by 1.417s"),
+        "{text}"
+    );
+}
+
+#[test]
 fn bad_lines_are_reported_and_a_file_without_events_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let log = requests("jane", LIST, MINUTE, 0..2, 1) + "oops\n{\"kind\":\n";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::Response;
 use sluice_core::body::Body;
@@ -28,6 +28,7 @@ pub struct Admission {
     decided_by: Option<Arc<RuleState>>,
     subset: Option<Arc<str>>,
     would_refuse: Vec<Arc<RuleState>>,
+    would_wait: Option<Duration>,
     pub(super) is_exempt: bool,
 }
 
@@ -98,6 +99,18 @@ impl Admission {
     /// The observing rules that would have refused it.
     pub fn would_refuse(&self) -> impl Iterator<Item = &Arc<str>> {
         self.would_refuse.iter().map(|rule| &rule.id)
+    }
+
+    /// How long observing rules would have made it wait for a token.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn would_wait(&self) -> Option<Duration> {
+        self.would_wait
+    }
+
+    pub(super) fn observe_wait(&mut self, rule: &RuleState, delay: Duration) {
+        rule.tally.waited.fetch_add(1, Ordering::Relaxed);
+        self.would_wait = self.would_wait.max(Some(delay));
     }
 
     pub(super) fn add(&mut self, ticket: Ticket) {

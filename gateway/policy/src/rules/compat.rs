@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{ClientKey, FlowSpec, FlowTable, LiveState, RateRule, RuleSpec, VolumeSpec};
 use crate::matching::{ShapeMatch, SourceMatch, SpecError};
@@ -54,6 +55,7 @@ fn complete(spec: RuleSpec, extras: RuleExtras) -> RateRule {
         message: extras.message,
         share: spec.share,
         rate: spec.rate.zip(Some(extras.rate_key)),
+        rate_wait: Duration::ZERO,
         in_flight: spec.in_flight.zip(Some(extras.in_flight_key)),
         long_running: spec.long_running.zip(Some(extras.long_running_key)),
         cost: extras.cost,
@@ -91,16 +93,5 @@ impl FlowTable {
             complete(rule.clone(), extras)
         });
         FlowTable::new(&Vec::from_iter(rules), cluster, live)
-    }
-}
-
-impl LiveState {
-    /// How many decisions fell to a shared bucket because there were too many keys.
-    #[must_use]
-    pub fn keys_shared(&self) -> u64 {
-        self.buckets.shared_hits()
-            + self.in_flight.shared_hits()
-            + self.debts.shared_hits()
-            + self.global.buckets().shared_hits()
     }
 }

@@ -15,10 +15,11 @@ pub(super) fn rule(cluster: &str, id: &str) -> RuleId {
     RuleId::new(u64::from_be_bytes(digest(&names)))
 }
 
-/// The name of a key under such a number.
-pub(super) fn name(key: &Key) -> GlobalKey {
+/// The name of a key under such a number. Essential requests use its complement.
+pub(super) fn name(key: &Key, is_essential: bool) -> GlobalKey {
+    let rule = key.rule().get();
     GlobalKey {
-        rule: key.rule().get(),
+        rule: if is_essential { !rule } else { rule },
         fields: u128::from_be_bytes(digest(key)),
     }
 }
@@ -41,6 +42,8 @@ mod tests {
             rule: 0xefb1_fec3_9119_0c6e,
             fields: 0x8f2d_244f_1f4b_8756_f1f3_2227_8bae_4dea,
         };
-        assert_eq!(name(&key), expected);
+        assert_eq!(name(&key, false), expected);
+        let rule = 0x104e_013c_6ee6_f391;
+        assert_eq!(name(&key, true), GlobalKey { rule, ..expected });
     }
 }

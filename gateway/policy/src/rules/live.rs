@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -23,8 +23,8 @@ use sluice_core::cost::CostModel;
 /// was a mistake, short against the uptime of a gateway.
 const GONE_GRACE: Duration = Duration::from_secs(600);
 
-/// Requests that wait for their turn under all rules together. Each keeps its head, some KiB, and a
-/// stream of its client's connection.
+/// Ordinary requests that wait under all rules together, and as many essential ones. Each keeps its
+/// headers, some KiB, and a stream of its client's connection.
 const WAITING_MAX: usize = 16_384;
 
 /// A rule's number leaves room for the kinds of limits it has.
@@ -35,18 +35,64 @@ const KINDS: u64 = 3;
 pub struct LiveState {
     pub(super) epoch: Epoch,
     seed: u64,
-    pub(super) buckets: Keyed<Bucket>,
-    pub(super) in_flight: Keyed<InFlight>,
-    /// Of limits in cost under a rule's short id, in bytes under its long id, and in stored bytes.
-    pub(super) debts: Keyed<Debt>,
+    pub(super) ordinary: Arc<Counters>,
+    /// Separate, so that ordinary requests can use up neither their limits nor their bounds.
+    pub(super) essential: Arc<Counters>,
     costs: Arc<CostModel>,
     #[doc(hidden)]
     pub global: Global,
     breakers: Arc<Breakers>,
     rules: Mutex<Rules>,
-    waiting: AtomicU64,
     /// The lookups that had found a map full by the last sweep.
     overflows: AtomicU64,
+}
+
+/// The state of all local limits, for either ordinary or essential requests.
+#[derive(Debug)]
+pub(super) struct Counters {
+    pub(super) buckets: Keyed<Bucket>,
+    pub(super) in_flight: Keyed<InFlight>,
+    /// Of limits in cost under a rule's short id, in bytes under its long id, and in stored bytes.
+    pub(super) debts: Keyed<Debt>,
+    waiting: AtomicUsize,
+}
+
+impl Counters {
+    fn new() -> Self {
+        Counters {
+            buckets: Keyed::new(KEYS_MAX_DEFAULT),
+            in_flight: Keyed::new(KEYS_MAX_DEFAULT),
+            debts: Keyed::new(KEYS_MAX_DEFAULT),
+            waiting: AtomicUsize::new(0),
+        }
+    }
+
+    /// Counts a request that waits under `rule`, unless too many wait already.
+    pub(super) fn start_wait(self: &Arc<Self>, rule: &Arc<RuleState>) -> Option<Waiter> {
+        let add = |waiting: usize| (waiting < WAITING_MAX).then(|| waiting + 1);
+        self.waiting
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .inspect_err(|_| Bound::RuleQueues.hit(WAITING_MAX))
+            .ok()?;
+        rule.tally.waited.fetch_add(1, Ordering::Relaxed);
+        rule.tally.waiting.fetch_add(1, Ordering::Relaxed);
+        let (counters, rule) = (Arc::clone(self), Arc::clone(rule));
+        Some(Waiter { counters, rule })
+    }
+}
+
+/// Counts a request as waiting until it is dropped.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    counters: Arc<Counters>,
+    pub(super) rule: Arc<RuleState>,
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.rule.tally.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.counters.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -70,14 +116,13 @@ impl LiveState {
         Arc::new(LiveState {
             epoch: Epoch::new(now),
             seed,
-            buckets: Keyed::new(KEYS_MAX_DEFAULT),
-            in_flight: Keyed::new(KEYS_MAX_DEFAULT),
-            debts: Keyed::new(KEYS_MAX_DEFAULT),
+            ordinary: Arc::new(Counters::new()),
+            essential: Arc::new(Counters::new()),
             costs: Arc::default(),
-            global: Global::new(replicas, KEYS_MAX_DEFAULT),
+            // One map has both buckets of a client, because a report does not tell them apart.
+            global: Global::new(replicas, 2 * KEYS_MAX_DEFAULT),
             breakers: Arc::new(Breakers::new(now)),
             rules: Mutex::default(),
-            waiting: AtomicU64::new(0),
             overflows: AtomicU64::new(0),
         })
     }
@@ -118,7 +163,17 @@ impl LiveState {
     /// How many keys have a bucket or a count of their own.
     #[must_use]
     pub fn keys_len(&self) -> usize {
-        self.buckets.len() + self.in_flight.len() + self.debts.len() + self.global.buckets().len()
+        let keys = |maps: &Counters| maps.buckets.len() + maps.in_flight.len() + maps.debts.len();
+        keys(&self.ordinary) + keys(&self.essential) + self.global.buckets().len()
+    }
+
+    /// How many decisions fell to a shared bucket because there were too many keys.
+    #[must_use]
+    pub fn keys_shared(&self) -> u64 {
+        let hits = |maps: &Counters| {
+            maps.buckets.shared_hits() + maps.in_flight.shared_hits() + maps.debts.shared_hits()
+        };
+        hits(&self.ordinary) + hits(&self.essential) + self.global.buckets().shared_hits()
     }
 
     /// Forgets what is idle: for a timer, every ten seconds or so.
@@ -135,34 +190,19 @@ impl LiveState {
             keep
         });
         let is_gone = |rule: RuleId| gone.contains(&(rule.get() / KINDS));
-        self.buckets.sweep(now, is_gone);
-        self.in_flight.sweep(now, is_gone);
-        self.debts.sweep(now, is_gone);
+        for maps in [&self.ordinary, &self.essential] {
+            maps.buckets.sweep(now, is_gone);
+            maps.in_flight.sweep(now, is_gone);
+            maps.debts.sweep(now, is_gone);
+        }
         self.global.buckets().sweep(now, |_| false);
     }
 
     fn report_full_maps(&self) {
-        let overflows = self.buckets.shared_hits()
-            + self.in_flight.shared_hits()
-            + self.debts.shared_hits()
-            + self.global.buckets().shared_hits();
+        let overflows = self.keys_shared();
         if self.overflows.swap(overflows, Ordering::Relaxed) < overflows {
             Bound::RuleKeys.hit(KEYS_MAX_DEFAULT);
         }
-    }
-
-    /// Whether one more may wait; if so it is counted until it is let go by [`LiveState::go_on`].
-    pub(super) fn may_wait(&self) -> bool {
-        let add = |waiting: u64| (waiting < WAITING_MAX as u64).then(|| waiting + 1);
-        let counted = &self.waiting;
-        counted
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
-            .inspect_err(|_| Bound::RuleQueues.hit(WAITING_MAX))
-            .is_ok()
-    }
-
-    pub(super) fn go_on(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 
     #[doc(hidden)]
@@ -328,7 +368,7 @@ pub struct RuleCounts {
     pub in_flight: u64,
     /// Watches, logs and tunnels running under it.
     pub long_running: u64,
-    /// Requests that had to wait for their turn, whether or not it came.
+    /// Requests that had to wait for their turn, whether or not it came, or would have if enforced.
     pub waited: u64,
     /// Requests that wait now.
     pub waiting: u64,
@@ -345,11 +385,15 @@ mod tests {
     fn full_maps_and_queues_are_reported() {
         let now = clock::now();
         let mut live = Arc::into_inner(LiveState::new(now, 0)).unwrap();
-        live.debts = Keyed::new(0);
-        live.debts
+        Arc::get_mut(&mut live.ordinary).unwrap().debts = Keyed::new(0);
+        live.ordinary
+            .debts
             .get(&Key::new(RuleId::new(0)), live.moment(now), Debt::default);
         live.sweep(now);
-        while live.may_wait() {}
+        let rule = live.rule(&"prod".into(), "all");
+        let waiters = Vec::from_iter(std::iter::from_fn(|| live.ordinary.start_wait(&rule)));
+        assert_eq!(waiters.len(), WAITING_MAX);
+        assert!(live.essential.start_wait(&rule).is_some());
         let reached = bounds::reached();
         assert_eq!(reached.get(&Bound::RuleKeys), Some(&KEYS_MAX_DEFAULT));
         assert_eq!(reached.get(&Bound::RuleQueues), Some(&WAITING_MAX));

@@ -9,7 +9,7 @@
 //! The order within one request: breakers of cluster and client, then for each matching rule its
 //! breaker and its limits, up to the first rule that is enforced and does not continue (for each
 //! verb, if the request has several). It reads no body, waits for
-//! nothing but a turn in the line that a rule may have, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
+//! nothing but a rule's tokens and permits, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
 
 mod admission;
 mod compat;
@@ -26,15 +26,20 @@ mod table;
 mod token;
 mod turn;
 mod volume;
+mod waiting;
 
 #[cfg(test)]
 mod combining_tests;
+#[cfg(test)]
+mod essential_tests;
 #[cfg(test)]
 mod extras_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod verbs_tests;
+#[cfg(test)]
+mod waiting_tests;
 
 #[doc(hidden)]
 pub use crate::matching::SpecError as SpecFault;
@@ -52,4 +57,4 @@ pub use table::explain::{
     ConcurrencyState, FlowExplanation, MatchedRule, RateState, RuleOutcome, VolumeState,
 };
 pub use table::{Entry, FlowTable, FlowView};
-pub use turn::Waiting;
+pub use waiting::Waiting;

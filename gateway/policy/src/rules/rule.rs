@@ -1,6 +1,7 @@
 //! The complete form of a rule, from which tables are compiled.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use super::spec::{InFlightSpec, KeyField, Mode, RateSpec, Refuse, SendSpec};
 use crate::matching::{MatchSpec, ShapeMatch, SourceMatch};
@@ -31,6 +32,8 @@ pub struct RateRule {
     pub share: Option<String>,
     /// A limit on the request rate.
     pub rate: Option<(RateSpec, ClientKey)>,
+    /// How long a request may wait for its token. A global rate never waits.
+    pub rate_wait: Duration,
     /// A limit on concurrent short requests.
     pub in_flight: Option<(InFlightSpec, ClientKey)>,
     /// A limit on concurrent watches, logs and tunnels.

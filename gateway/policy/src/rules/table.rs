@@ -13,27 +13,33 @@ mod walk;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
 use sluice_core::{cost, priority};
-use sluice_ratelimit::{Bucket, Idle, InFlight, Key, Keyed, Moment, Reason, Rejection, RuleId};
+use sluice_ratelimit::{
+    Bucket, Idle, InFlight, Key, Keyed, Moment, Quota, Reason, Rejection, RuleId,
+};
 
 use super::admission::Admission;
-use super::live::{LiveState, RuleCounts, RuleState};
+use super::live::{Counters, LiveState, RuleCounts, RuleState};
 use super::rule::{ClientKey, RateRule, VolumeSpec};
 use super::shares::Shares;
 use super::spec::{InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse};
 use super::token::Token;
-use super::turn::Waiting;
 use super::volume::Unit;
+use super::waiting::Waiting;
 use super::{ClientRequest, global, refuse};
 use crate::breakers::Who;
 use crate::matching::{Matcher, SpecError, Subject, Verbs};
 use walk::Walk;
+
+/// The most requests that wait for one bucket, as in the longest queue. It is below the bound for
+/// all rules, which one client must not use up.
+const DELAYED_MAX: u32 = 10_000;
 
 /// The rules of one cluster, over the live state of the process.
 #[derive(Debug)]
@@ -41,6 +47,8 @@ pub struct FlowTable {
     cluster: Arc<str>,
     live: Arc<LiveState>,
     rules: Box<[Rule]>,
+    /// Whether any rule can delay a request.
+    can_delay: bool,
 }
 
 #[derive(Debug)]
@@ -54,10 +62,10 @@ struct Rule {
     /// Whose numbers its limits are counted under; held, so that they are not swept.
     counts: Arc<RuleState>,
     rate: Option<Limit<RateSpec, Bucket>>,
-    in_flight: Option<Limit<InFlightSpec, InFlight>>,
-    /// That limit in words, for requests that wait beyond a reload.
-    in_flight_text: Arc<str>,
-    long_running: Option<Limit<InFlightSpec, InFlight>>,
+    /// How long a request may wait for its token.
+    wait: Duration,
+    in_flight: Option<Concurrency>,
+    long_running: Option<Concurrency>,
     volumes: Vec<Volume>,
     send_to: Shares,
 }
@@ -76,30 +84,13 @@ struct Limit<S, V> {
     spec: S,
     client_key: ClientKey,
     id: RuleId,
-    /// The one entry of a limit without key fields; it stays in its map while it is held here.
+    /// The limit in words. Waiting requests keep it beyond a reload.
+    text: Arc<str>,
+    /// The ordinary entry of a limit without key fields; it stays in its map while it is held here.
     only: Option<Arc<V>>,
 }
 
 impl<S, V: Idle> Limit<S, V> {
-    fn new(
-        spec: &S,
-        (fields, client_key): (&[KeyField], ClientKey),
-        id: RuleId,
-        map: &Keyed<V>,
-        make: impl FnOnce(&S) -> V,
-    ) -> Self
-    where
-        S: Clone,
-    {
-        let one = || map.get(&Key::new(id), Moment::ZERO, || make(spec));
-        Limit {
-            only: (fields.is_empty() && client_key.names().next().is_none()).then(one),
-            client_key,
-            spec: spec.clone(),
-            id,
-        }
-    }
-
     fn entry(
         &self,
         fields: &[KeyField],
@@ -108,8 +99,8 @@ impl<S, V: Idle> Limit<S, V> {
         make: impl FnOnce() -> V,
     ) -> Arc<V> {
         match &self.only {
-            Some(only) => Arc::clone(only),
-            None => map.get(
+            Some(only) if !input.is_essential => Arc::clone(only),
+            _ => map.get(
                 &key(self.id, fields, self.client_key, input),
                 input.at,
                 make,
@@ -118,43 +109,77 @@ impl<S, V: Idle> Limit<S, V> {
     }
 }
 
+type Concurrency = Limit<InFlightSpec, InFlight>;
+
+impl Concurrency {
+    fn of_concurrency(limit: &(InFlightSpec, ClientKey), id: RuleId, live: &LiveState) -> Self {
+        let ((spec, client_key), map) = (limit.clone(), &live.ordinary.in_flight);
+        let only = || map.get(&Key::new(id), Moment::ZERO, InFlight::default);
+        Limit {
+            only: is_for_all(&spec.key, client_key).then(only),
+            text: in_flight_text(&spec, client_key).into(),
+            spec,
+            client_key,
+            id,
+        }
+    }
+
+    fn count(&self, input: &RuleInput<'_>) -> Arc<InFlight> {
+        let map = &input.counters.in_flight;
+        self.entry(&self.spec.key, map, input, InFlight::default)
+    }
+}
+
 impl Limit<RateSpec, Bucket> {
     fn of_rate(
-        spec: &RateSpec,
-        client_key: ClientKey,
+        limit: &(RateSpec, ClientKey),
+        wait: Duration,
         counts: &RuleState,
         live: &LiveState,
     ) -> Self {
-        if spec.is_global {
-            return Limit {
-                spec: spec.clone(),
-                client_key,
-                id: global::rule(&counts.cluster, &counts.id),
-                only: None,
-            };
-        }
-        let make = |it: &RateSpec| Bucket::new(&it.quota);
-        Limit::new(
+        let ((spec, client_key), map) = (limit.clone(), &live.ordinary.buckets);
+        let id = match spec.is_global {
+            true => global::rule(&counts.cluster, &counts.id),
+            false => counts.short_id(),
+        };
+        let only = || map.get(&Key::new(id), Moment::ZERO, || Bucket::new(&spec.quota));
+        Limit {
+            only: (!spec.is_global && is_for_all(&spec.key, client_key)).then(only),
+            text: rate_text(&spec, client_key, wait).into(),
             spec,
-            (&spec.key, client_key),
-            counts.short_id(),
-            &live.buckets,
-            make,
-        )
+            client_key,
+            id,
+        }
     }
 
-    fn take(&self, live: &LiveState, input: &RuleInput<'_>) -> Result<Token, Rejection> {
+    /// A token that is due within `wait`, and the time until then.
+    fn take(
+        &self,
+        live: &LiveState,
+        input: &RuleInput<'_>,
+        wait: Duration,
+    ) -> Result<(Token, Duration), Rejection> {
         let quota = &self.spec.quota;
         let fields = &self.spec.key;
         if self.spec.is_global {
-            let name = global::name(&key(self.id, fields, self.client_key, input));
+            let key = key(self.id, fields, self.client_key, input);
+            let name = global::name(&key, input.is_essential);
             live.global.check(name, quota, input.at, input.noise)?;
-            return Ok(Token::Global(name));
+            return Ok((Token::Global(name), Duration::ZERO));
         }
-        let bucket = self.entry(fields, &live.buckets, input, || Bucket::new(quota));
-        bucket.check(quota, input.at, input.noise)?;
-        Ok(Token::Local(bucket))
+        let map = &input.counters.buckets;
+        let bucket = self.entry(fields, map, input, || Bucket::new(quota));
+        if wait.is_zero() {
+            bucket.check(quota, input.at, input.noise)?;
+            return Ok((Token::Local(bucket), Duration::ZERO));
+        }
+        let delay = bucket.reserve(quota, wait, input.at, input.noise)?;
+        Ok((Token::Local(bucket), delay))
     }
+}
+
+fn is_for_all(fields: &[KeyField], client_key: ClientKey) -> bool {
+    fields.is_empty() && client_key.names().next().is_none()
 }
 
 /// What came of asking.
@@ -178,7 +203,8 @@ impl Entry {
 #[derive(Clone, Copy)]
 struct RuleInput<'a> {
     subject: Subject<'a>,
-    impersonator: Option<&'a UserInfo>,
+    is_essential: bool,
+    counters: &'a Arc<Counters>,
     /// The verb in the keys of limits.
     verb: &'a str,
     is_long_running: bool,
@@ -189,11 +215,16 @@ struct RuleInput<'a> {
 }
 
 impl<'a> RuleInput<'a> {
-    fn new(request: &ClientRequest<'a>, live: &LiveState, now: Instant) -> Self {
+    fn new(request: &ClientRequest<'a>, live: &'a LiveState, now: Instant) -> Self {
+        let is_essential = priority::is_essential(request.info, request.user, request.impersonator);
         let at = live.moment(now);
         RuleInput {
             subject: request.subject(),
-            impersonator: request.impersonator,
+            is_essential,
+            counters: match is_essential {
+                true => &live.essential,
+                false => &live.ordinary,
+            },
             verb: request.info.verb_name(),
             takes_token: true,
             // Not by its headers: those of an upgrade are easily added to a list.
@@ -253,6 +284,7 @@ impl FlowTable {
         Ok(FlowTable {
             cluster,
             live: Arc::clone(live),
+            can_delay: rules.iter().any(Rule::can_delay),
             rules: rules.into(),
         })
     }
@@ -331,12 +363,14 @@ fn lower(rule: &RateRule, matcher: Matcher, cluster: &Arc<str>, live: &LiveState
         Some(share) => live.share(cluster, share),
         None => Arc::clone(&state),
     };
-    let at_once = |limit: &Option<(InFlightSpec, ClientKey)>, id| {
-        let (spec, client_key) = limit.as_ref()?;
-        let (key, make) = ((&*spec.key, *client_key), |_: &_| InFlight::default());
-        Some(Limit::new(spec, key, id, &live.in_flight, make))
-    };
+    let at_once = |limit: &Option<_>, id| Some(Limit::of_concurrency(limit.as_ref()?, id, live));
     let rate = rule.rate.as_ref();
+    let wait = match rate {
+        Some((spec, _)) if !spec.is_global => {
+            rule.rate_wait.min(spec.quota.interval() * DELAYED_MAX)
+        }
+        _ => Duration::ZERO,
+    };
     let volumes = [
         (&rule.cost, Unit::Cost, counts.short_id()),
         (&rule.bytes, Unit::Bytes, counts.long_id()),
@@ -346,7 +380,6 @@ fn lower(rule: &RateRule, matcher: Matcher, cluster: &Arc<str>, live: &LiveState
         let spec = Arc::new(spec.clone()?);
         Some(Volume { spec, unit, id })
     });
-    let in_flight = at_once(&rule.in_flight, counts.short_id());
     Rule {
         matcher,
         continues: rule.continues,
@@ -354,13 +387,9 @@ fn lower(rule: &RateRule, matcher: Matcher, cluster: &Arc<str>, live: &LiveState
         refuse: rule.refuse,
         message: rule.message.clone(),
         volumes: volumes.collect(),
-        rate: rate.map(|(spec, client_key)| Limit::of_rate(spec, *client_key, &counts, live)),
-        in_flight_text: in_flight
-            .as_ref()
-            .map(in_flight_text)
-            .unwrap_or_default()
-            .into(),
-        in_flight,
+        rate: rate.map(|rate| Limit::of_rate(rate, wait, &counts, live)),
+        wait,
+        in_flight: at_once(&rule.in_flight, counts.short_id()),
         long_running: at_once(&rule.long_running, counts.long_id()),
         send_to: Shares::new(&rule.send_to),
         state,
@@ -383,36 +412,44 @@ impl Rule {
 
     /// A client that has stored too much can still read, delete and keep its leadership.
     fn volumes_for(&self, input: &RuleInput<'_>) -> impl Iterator<Item = &Volume> {
-        let (info, user, impersonator) =
-            (input.subject.info, input.subject.user, input.impersonator);
+        let (info, is_essential) = (input.subject.info, input.is_essential);
         self.volumes.iter().filter(move |volume| {
-            volume.unit != Unit::StoredBytes
-                || (cost::may_store(info) && !priority::is_essential(info, user, impersonator))
+            volume.unit != Unit::StoredBytes || (cost::may_store(info) && !is_essential)
         })
+    }
+
+    fn can_delay(&self) -> bool {
+        self.mode == Mode::Enforce && !self.wait.is_zero()
+    }
+
+    fn concurrency_for(&self, input: &RuleInput<'_>) -> Option<&Concurrency> {
+        match input.is_long_running {
+            true => self.long_running.as_ref(),
+            false => self.in_flight.as_ref(),
+        }
     }
 
     #[cold]
     fn refuse(&self, input: &RuleInput<'_>, rejection: &Rejection) -> Refusal {
         self.state.count_refusal(rejection.reason);
         let limit = match rejection.reason {
-            Reason::InFlight if input.is_long_running => {
-                self.long_running.as_ref().map(in_flight_text)
-            }
-            Reason::InFlight => self.in_flight.as_ref().map(in_flight_text),
-            _ => self.rate.as_ref().map(rate_text),
+            Reason::InFlight => self.concurrency_for(input).map(|limit| &*limit.text),
+            _ => self.rate.as_ref().map(|limit| &*limit.text),
         };
-        refuse::by_limit(&self.state.id, &limit.unwrap_or_default(), rejection)
+        refuse::by_limit(&self.state.id, limit.unwrap_or_default(), rejection)
     }
 
     fn view(&self) -> FlowView {
         let volumes = self.volumes.iter().map(|it| volume_text(&it.spec, it.unit));
-        let rates: Vec<_> = self.rate.iter().map(rate_text).chain(volumes).collect();
+        let rate = self.rate.iter().map(|limit| limit.text.to_string());
+        let rates: Vec<_> = rate.chain(volumes).collect();
+        let text = |limit: &Concurrency| limit.text.to_string();
         FlowView {
             mode: self.mode.as_str(),
             refuse: self.refuse.map(Refuse::as_str),
             rate: (!rates.is_empty()).then(|| rates.join("; ")),
-            in_flight_limit: self.in_flight.as_ref().map(in_flight_text),
-            long_running_limit: self.long_running.as_ref().map(in_flight_text),
+            in_flight_limit: self.in_flight.as_ref().map(text),
+            long_running_limit: self.long_running.as_ref().map(text),
             counts: self.state.counts(),
         }
     }
@@ -471,22 +508,32 @@ fn volume_text(spec: &VolumeSpec, unit: Unit) -> String {
     format!("{rate} {unit} a second, {burst} in a burst{by}")
 }
 
-fn rate_text(limit: &Limit<RateSpec, Bucket>) -> String {
-    let rate = &limit.spec;
-    let (interval, burst) = (rate.quota.interval(), rate.quota.burst());
-    let over = if rate.is_global {
-        ", over all replicas"
-    } else {
-        ""
-    };
-    format!(
-        "one each {interval:?}, {burst} in a burst{}{over}",
-        by(&rate.key, limit.client_key)
-    )
+fn rate_text(rate: &RateSpec, client_key: ClientKey, wait: Duration) -> String {
+    let (burst, by) = (rate.quota.burst(), by(&rate.key, client_key));
+    let mut text = format!("{}, {burst} in a burst{by}", refill_text(&rate.quota));
+    if rate.is_global {
+        text.push_str(", over all replicas");
+    } else if !wait.is_zero() {
+        text.push_str(&format!(", with a wait of up to {wait:?}"));
+    }
+    text
 }
 
-fn in_flight_text(limit: &Limit<InFlightSpec, InFlight>) -> String {
-    let (limit, client_key) = (&limit.spec, limit.client_key);
+/// The interval between tokens if it is in whole milliseconds, and otherwise the rate.
+fn refill_text(quota: &Quota) -> String {
+    let interval = quota.interval();
+    if interval.subsec_nanos().is_multiple_of(1_000_000) {
+        return format!("one each {interval:?}");
+    }
+    // The interval was rounded to nanoseconds, so find the shortest number that leads to it.
+    let nanos = interval.as_nanos() as f64;
+    let exact = 1e9 / nanos;
+    let mut rounded = (0..9).filter_map(|digits| format!("{exact:.digits$e}").parse().ok());
+    let written = rounded.find(|rate: &f64| (1e9 / rate - nanos).abs() < 1.0);
+    format!("{} a second", written.unwrap_or(exact))
+}
+
+fn in_flight_text(limit: &InFlightSpec, client_key: ClientKey) -> String {
     let mut text = format!("{} at once{}", limit.max, by(&limit.key, client_key));
     if let Some(QueueSpec { max, wait }) = limit.queue {
         text.push_str(&format!(", and {max} to wait up to {wait:?}"));

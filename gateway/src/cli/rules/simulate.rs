@@ -9,15 +9,16 @@ use serde::Serialize;
 use serde_json::json;
 use sluice_config::Diagnostics;
 use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
 use sluice_policy::rules::{
-    Admission, ClientRequest, Entry, FlowTable, LiveState, Mode, RateRule, SpecError,
+    Admission, ClientRequest, Entry, FlowTable, LiveState, Mode, RateRule, SpecError, Waiting,
 };
 
 use crate::cli::audit_files::{self, AuditError, describe, plural, timestamp, warn};
 use crate::cli::check::format_diagnostics;
-use crate::cli::output::{OutputFormat, structured, table};
+use crate::cli::output::{OutputFormat, printable, structured, table};
 
 /// Further clients are counted together.
 const CLIENTS_MAX: usize = 100_000;
@@ -68,6 +69,9 @@ struct Item {
     client: String,
     requests: u64,
     rejected: u64,
+    delayed: u64,
+    /// The sum of the delays.
+    delay_seconds: f64,
     /// In seconds since the Unix epoch.
     first_rejected: Option<u64>,
     /// Rejections by rule ID.
@@ -96,9 +100,11 @@ pub(super) fn run(args: &SimulateArgs) -> Result<String, SimulateError> {
     }
     let mut simulation = Simulation::new(&rules, &cluster)?;
     let log = audit_files::replay(&args.audit, |request| simulation.step(request))?;
+    simulation.resume_delayed(None);
     let mut items: Vec<Item> = simulation.clients.into_values().collect();
     items.sort_by(|a, b| {
-        (b.rejected, b.requests, &a.client).cmp(&(a.rejected, a.requests, &b.client))
+        let rank = |item: &Item| (item.rejected, item.delayed, item.requests);
+        (rank(b), &a.client).cmp(&(rank(a), &b.client))
     });
     let rejected: u64 = items.iter().map(|it| it.rejected).sum();
     let result =
@@ -132,8 +138,10 @@ struct Simulation {
     first: Option<Duration>,
     swept: Duration,
     /// The permits of admitted requests: by their end and number, or by ID until their end is logged.
-    running: BTreeMap<(Duration, u64), Admission>,
+    running: BTreeMap<(Instant, u64), Admission>,
     open: HashMap<u64, Admission>,
+    /// By the time at which their token is due, and their number.
+    delayed: BTreeMap<(Instant, u64), (Request, Waiting)>,
     count: u64,
     clients: HashMap<String, Item>,
 }
@@ -150,6 +158,7 @@ impl Simulation {
             swept: Duration::ZERO,
             running: BTreeMap::new(),
             open: HashMap::new(),
+            delayed: BTreeMap::new(),
             count: 0,
             clients: HashMap::new(),
         })
@@ -160,13 +169,8 @@ impl Simulation {
             + request
                 .at
                 .saturating_sub(*self.first.get_or_insert(request.at));
-        while let Some(ended) = self
-            .running
-            .first_entry()
-            .filter(|it| it.key().0 <= request.at)
-        {
-            ended.remove();
-        }
+        self.resume_delayed(Some(now));
+        self.release_ended(now);
         if request.at >= self.swept + SWEEP_EVERY {
             self.swept = request.at;
             self.live.sweep(now);
@@ -180,15 +184,56 @@ impl Simulation {
         let mut sent = ClientRequest::new(&request.info, &request.user);
         sent.user_agent = Some(&*request.agent).filter(|it| !it.is_empty());
         sent.source = request.source;
-        let entry = self.table.enter_request(&sent, now);
-        let rejected_by = match entry {
-            Ok(Entry::Admitted(admission)) => {
-                self.hold(request, admission, now);
-                None
+        // Limits depend only on whether there is one.
+        sent.impersonator = request.is_impersonated.then_some(&request.user);
+        self.client(request).requests += 1;
+        if request.phase == Phase::Start {
+            self.open.insert(request.id, Admission::default());
+        }
+        self.record(request, self.table.enter_request(&sent, now), now);
+    }
+
+    /// Continues the requests whose tokens are due by `until`, or all.
+    fn resume_delayed(&mut self, until: Option<Instant>) {
+        while let Some(next) = self.delayed.first_entry()
+            && until.is_none_or(|until| next.key().0 <= until)
+        {
+            let ((due, _), (request, waiting)) = next.remove_entry();
+            self.release_ended(due);
+            self.record(&request, waiting.resume(due), due);
+        }
+    }
+
+    fn release_ended(&mut self, now: Instant) {
+        while let Some(first) = self.running.first_entry()
+            && first.key().0 <= now
+        {
+            first.remove();
+        }
+    }
+
+    fn record(&mut self, request: &Request, entry: Result<Entry, Refusal>, now: Instant) {
+        self.count += 1;
+        match entry {
+            Ok(Entry::Admitted(admission)) => self.hold(request, admission, now),
+            Ok(Entry::Waiting(waiting)) => {
+                let due = waiting.due().expect("the queues were removed");
+                let item = self.client(request);
+                item.delayed += 1;
+                item.delay_seconds += due.saturating_duration_since(now).as_secs_f64();
+                self.delayed
+                    .insert((due, self.count), (request.clone(), waiting));
             }
-            Ok(Entry::Waiting(_)) => unreachable!("the queues were removed from the rules"),
-            Err(refusal) => Some(refusal.rule.unwrap_or_default()),
-        };
+            Err(refusal) => {
+                let (item, rule) = (self.client(request), refusal.rule.unwrap_or_default());
+                item.rejected += 1;
+                item.first_rejected.get_or_insert(request.at.as_secs());
+                *item.rules.entry(rule).or_default() += 1;
+            }
+        }
+    }
+
+    fn client(&mut self, request: &Request) -> &mut Item {
         let name = &request.user.name;
         let has_room = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(name);
         let name = if has_room {
@@ -196,42 +241,42 @@ impl Simulation {
         } else {
             OTHERS.to_owned()
         };
-        let item = self.clients.entry(name).or_insert_with_key(|client| Item {
+        self.clients.entry(name).or_insert_with_key(|client| Item {
             client: client.clone(),
             ..Item::default()
-        });
-        item.requests += 1;
-        if let Some(rule) = rejected_by {
-            item.rejected += 1;
-            item.first_rejected.get_or_insert(request.at.as_secs());
-            *item.rules.entry(rule).or_default() += 1;
-        }
+        })
     }
 
     fn hold(&mut self, request: &Request, mut admission: Admission, now: Instant) {
         // A log does not say when the initial events of a streaming list were sent.
         admission.release_list_permits();
         if request.phase == Phase::Start {
-            self.open.insert(request.id, admission);
+            // It may have ended during its delay.
+            if let Some(open) = self.open.get_mut(&request.id) {
+                *open = admission;
+            }
         } else {
             admission.settle(request.outcome.bytes.unwrap_or(0), now);
             admission.charge_stored(request.outcome.stored_bytes, now);
-            self.count += 1;
-            self.running.insert(
-                (request.at + request.outcome.duration, self.count),
-                admission,
-            );
+            let end = now + request.outcome.duration;
+            self.running.insert((end, self.count), admission);
         }
     }
 }
 
 fn render(log: &LogSummary, items: &[Item], rejected: u64) -> String {
     let affected: Vec<_> = items.iter().filter(|it| it.rejected > 0).collect();
-    let head = format!(
+    let mut head = format!(
         "{}, by {}\n",
         describe(log),
         plural(items.len() as u64, "client")
     );
+    let delayed = items.iter().filter(|item| item.delayed > 0);
+    for item in delayed.take(TABLE_ROWS) {
+        let (client, count) = (printable(&item.client), plural(item.delayed, "request"));
+        let mean = item.delay_seconds / item.delayed as f64;
+        head += &format!("  {client}: {count} delayed by {mean:.3}s on average\n");
+    }
     if affected.is_empty() {
         return head + "The rules reject none of them.\n";
     }

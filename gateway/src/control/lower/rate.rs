@@ -1,6 +1,7 @@
 //! Converts `kind: RateRules`.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use sluice_config as config;
 use sluice_core::net::networks::Networks;
@@ -79,6 +80,7 @@ fn rule(id: &str, configured: &config::RateRule) -> Result<RateRule, QuotaError>
     rule.message = message.as_deref().cloned();
     if let Some(rate) = rate {
         rule.rate = Some((lower_rate(rate)?, client_key(&rate.key)));
+        rule.rate_wait = rate.wait.as_ref().map_or(Duration::ZERO, |wait| wait.get());
     }
     if let Some(config::InFlight { max, key, queue }) = in_flight {
         rule.in_flight = Some(lower_concurrency(*max, key, queue.as_deref()));
@@ -110,6 +112,7 @@ fn lower_rate(rate: &config::Rate) -> Result<RateSpec, QuotaError> {
         period,
         burst,
         global,
+        wait: _,
         key,
     } = rate;
     let burst = burst.unwrap_or_else(|| rate.default_burst());

@@ -247,6 +247,16 @@ fn documented_starting_rules_admit_a_healthy_cluster() {
             "/apis/coordination.k8s.io/v1/leases?watch=1",
         ),
     ] {
-        assert!(enter(who, 0, method, path).unwrap().is_exempt(), "{path}");
+        let entry = enter(who, 0, method, path);
+        assert!(matches!(entry, Ok(Entry::Admitted(_))), "{path}");
+    }
+}
+
+#[test]
+fn a_rate_without_a_round_interval_is_shown_as_written() {
+    for written in ["3", "0.3", "0.000007", "1.5", "7000", "12345", "60000"] {
+        let table = table_of(&format!("  - {{name: a, rate: {{perSecond: {written}}}}}"));
+        let text = table.flows().remove(0).rate.unwrap();
+        assert!(text.starts_with(&format!("{written} a second, ")), "{text}");
     }
 }

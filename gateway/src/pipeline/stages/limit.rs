@@ -1,4 +1,4 @@
-//! Applies circuit breakers, rate rules and load shedding, and waits in a rule's queue.
+//! Applies circuit breakers, rate rules and load shedding, and waits for tokens and permits.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
-use sluice_policy::rules::{ClientRequest, Entry};
+use sluice_policy::rules::{Admission, ClientRequest, Entry, Waiting};
 
 use crate::pipeline::confirm::is_impersonating;
 use crate::pipeline::exchange::Exchange;
@@ -21,6 +21,31 @@ pub(in crate::pipeline) struct Limit {
 impl Limit {
     pub(in crate::pipeline) fn new(recorder: Recorder, memory: Arc<Memory>) -> Self {
         Limit { recorder, memory }
+    }
+
+    /// Rejects the request if the audit log or the memory cannot take it.
+    fn shed(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
+        self.recorder.admit()?;
+        let (info, caller) = (exchange.info.get(), exchange.caller.get());
+        // Consecutive ids differ, which spreads the Retry-After of clients that come together.
+        let jitter = exchange.trace.id().0;
+        let (user, impersonator) = (&caller.user, caller.impersonator.as_deref());
+        let reservation = self.memory.enter_as(info, user, impersonator, jitter)?;
+        exchange.trace.set_reservation(reservation);
+        Ok(())
+    }
+
+    async fn wait(&self, waiting: Waiting, exchange: &mut Exchange) -> Result<Admission, Refusal> {
+        if let Some(due) = waiting.due() {
+            exchange.trace.set_reservation(None);
+            // By then the connection takes no new requests, so the retry goes to another process.
+            let draining = exchange.connection.drain.ending.cancelled();
+            if tokio::time::timeout_at(due.into(), draining).await.is_ok() {
+                return Err(waiting.give_up(clock::now()));
+            }
+            self.shed(exchange)?;
+        }
+        waiting.turn(clock::now).await
     }
 }
 
@@ -56,27 +81,19 @@ impl RequestStage for Limit {
         trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {
-            self.recorder.admit()?;
-            // Consecutive ids differ, which spreads the Retry-After of clients that come together.
-            let jitter = trace.id().0;
-            let impersonator = caller.impersonator.as_deref();
-            trace.set_reservation(self.memory.enter_as(
-                info,
-                &caller.user,
-                impersonator,
-                jitter,
-            )?);
+            self.shed(exchange)?;
         }
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,
             Entry::Waiting(waiting) => {
                 let began = clock::now();
-                let admitted = waiting.turn(clock::now).await;
-                trace.record_wait(began);
+                // Boxed, so that the future of every other request stays small.
+                let admitted = Box::pin(self.wait(waiting, exchange)).await;
+                exchange.trace.record_wait(began);
                 admitted?
             }
         };
-        trace.set_admission(&exchange.admission);
+        exchange.trace.set_admission(&exchange.admission);
         Ok(())
     }
 }

@@ -1,24 +1,26 @@
 //! Takes a request through the breakers and the limits of all its rules.
 //!
 //! A rejection undoes what earlier rules took: permits and reservations are dropped, and tokens are
-//! refunded.
+//! refunded. A request that a rule could delay takes all its tokens first, and its permits only once
+//! the last token is due.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use sluice_core::request::Verb;
 use sluice_core::status::Refusal;
-use sluice_ratelimit::{Debt, Decision, InFlight, Permit, Reason, Rejection, decide};
+use sluice_ratelimit::{Debt, Decision, Permit, Reason, Rejection, decide};
 
 use super::walk::Walk;
-use super::{Entry, FlowTable, Rule, RuleInput, Volume, key, volume_text};
+use super::{Concurrency, Entry, FlowTable, Rule, RuleInput, Volume, key, volume_text};
 use crate::breakers::Who;
 use crate::matching::{Verbs, is_streaming_list};
 use crate::rules::admission::{Admission, Ticket};
 use crate::rules::spec::Mode;
 use crate::rules::token::Token;
-use crate::rules::turn::{Acquired, Pending, PermitSource, Turn, Waiting};
+use crate::rules::turn::{Acquired, PermitSource, Turn};
 use crate::rules::volume::{Charge, Charges, Unit};
+use crate::rules::waiting::{Claim, Pending, Wait, cannot_wait};
 use crate::rules::{ClientRequest, refuse};
 
 impl FlowTable {
@@ -32,11 +34,14 @@ impl FlowTable {
         now: Instant,
     ) -> Result<Entry, Refusal> {
         let input = RuleInput::new(request, &self.live, now);
+        let rules = || Walk::new(self, &input.subject, request.is_unverified);
         let mut entering = Entering {
             table: self,
             now,
             admission: Admission::new(is_streaming_list(request.info)),
             is_last_rule: false,
+            can_delay: self.can_delay && rules().any(|(rule, _)| rule.can_delay()),
+            delay: None,
             tokens: Vec::new(),
             shares: Vec::new(),
             turn: None,
@@ -48,30 +53,29 @@ impl FlowTable {
             }
             return Err(refusal);
         }
-        let Some(turn) = entering.turn else {
+        if entering.turn.is_none() && !entering.can_delay {
             return Ok(Entry::Admitted(entering.admission));
-        };
-        let pending = Pending {
-            turn,
-            later: entering.later.into_iter(),
-            tokens: entering.tokens,
-        };
-        Ok(Entry::Waiting(Waiting::new(pending, entering.admission)))
+        }
+        entering.finish(&input)
     }
 }
 
-/// What a request has taken so far. The lists stay empty unless several rules could apply.
+/// What a request has taken so far. The lists stay empty unless several rules could apply, or it
+/// could wait.
 struct Entering<'a> {
     table: &'a FlowTable,
     now: Instant,
     admission: Admission,
     is_last_rule: bool,
+    can_delay: bool,
+    /// The longest time until a token is due, and its rule.
+    delay: Option<(Duration, &'a Rule)>,
     tokens: Vec<Token>,
     /// The enforced rules with a `share`, whose limits must not count the request again.
     shares: Vec<(&'a Rule, Verbs)>,
     turn: Option<Turn>,
     /// The permits to take after the wait.
-    later: Vec<PermitSource>,
+    later: Vec<Claim>,
 }
 
 impl<'a> Entering<'a> {
@@ -114,10 +118,34 @@ impl<'a> Entering<'a> {
         Ok(())
     }
 
+    /// Starts the request's wait, or else takes the permits that were put off for one.
+    fn finish(self, input: &RuleInput<'_>) -> Result<Entry, Refusal> {
+        let mut pending = Pending {
+            live: Arc::clone(&self.table.live),
+            admission: self.admission,
+            later: self.later.into_iter(),
+            tokens: self.tokens,
+        };
+        if let Some(turn) = self.turn {
+            return Ok(pending.wait_for(Wait::Permit(turn)));
+        }
+        let Some((delay, rule)) = self.delay else {
+            return pending.advance(self.now);
+        };
+        let Some(waiter) = input.counters.start_wait(&rule.state) else {
+            pending.refund();
+            return Err(cannot_wait(&rule.state));
+        };
+        // Others reserve behind it, so a later refund would make two requests due together.
+        pending.tokens.clear();
+        let due = self.now + delay;
+        Ok(pending.wait_for(Wait::Token { due, waiter }))
+    }
+
     /// Returns false, here and below, if the rule only observes and would have rejected the request.
     fn pass(
         &mut self,
-        rule: &Rule,
+        rule: &'a Rule,
         input: &RuleInput<'_>,
         mut verbs: Verbs,
     ) -> Result<bool, Refusal> {
@@ -152,7 +180,7 @@ impl<'a> Entering<'a> {
         let (table, now, info) = (self.table, self.now, input.subject.info);
         for Volume { spec, unit, id } in rule.volumes_for(input) {
             let key = key(*id, &spec.key, spec.client_key, input);
-            let bucket = table.live.debts.get(&key, input.at, Debt::default);
+            let bucket = input.counters.debts.get(&key, input.at, Debt::default);
             if let Err(mut rejection) = bucket.check(spec.per_second, spec.burst, input.at) {
                 if rule.mode != Mode::Enforce {
                     return Ok(false);
@@ -185,20 +213,39 @@ impl<'a> Entering<'a> {
     /// Applies the rule's rate and concurrency limits.
     fn take_permits(
         &mut self,
-        rule: &Rule,
+        rule: &'a Rule,
         input: &RuleInput<'_>,
         verbs: Verbs,
     ) -> Result<bool, Refusal> {
+        let has_watch = verbs.contains(Verb::List) && verbs.contains(Verb::Watch);
+        if self.can_delay && rule.mode == Mode::Enforce {
+            if has_watch {
+                self.later.push(rule.claim(&input.as_watch(), true));
+            }
+            return self.put_off(rule, input).map(|()| true);
+        }
         // The watch that follows a streaming list cannot be rejected once it has begun.
         let mut watch = None;
-        if verbs.contains(Verb::List) && verbs.contains(Verb::Watch) {
+        if has_watch {
             watch = self.permit(rule, &input.as_watch())?;
             if watch.is_none() {
                 return Ok(false);
             }
         }
-        if let Some(source) = self.queued_limit(rule, input) {
-            self.join(source, rule, input)?;
+        let may_queue = rule.mode == Mode::Enforce && !input.is_long_running;
+        let limit = rule.in_flight.as_ref().filter(|_| may_queue);
+        if limit.is_some() && self.turn.is_some() {
+            self.put_off(rule, input)?;
+        } else if let Some(limit) = limit.filter(|limit| limit.spec.queue.is_some()) {
+            let (table, refuse) = (self.table, |rejection| rule.refuse(input, &rejection));
+            let take_token = || self.take_token(rule, input).map_err(refuse);
+            let source = rule.permit_source(limit, input);
+            match source.acquire(&table.live, input.at, take_token)? {
+                Acquired::Now(permit) => {
+                    self.admission.add(Ticket::new(&rule.state, false, permit))
+                }
+                Acquired::Queued(turn) => self.turn = Some(turn),
+            }
         } else if let Some(permit) = self.permit(rule, input)? {
             let ticket = Ticket::new(&rule.state, input.is_long_running, permit);
             self.admission.add(ticket);
@@ -212,53 +259,17 @@ impl<'a> Entering<'a> {
         Ok(true)
     }
 
-    /// The rule's `inFlight` limit, if it has a queue or the request is in an earlier one.
-    fn queued_limit(&self, rule: &Rule, input: &RuleInput<'_>) -> Option<PermitSource> {
-        let limit = rule.in_flight.as_ref()?;
-        let may_wait = rule.mode == Mode::Enforce
-            && !input.is_long_running
-            && (limit.spec.queue.is_some() || self.turn.is_some());
-        let counts = &self.table.live.in_flight;
-        may_wait.then(|| PermitSource {
-            rule: Arc::clone(&rule.state),
-            count: limit.entry(&limit.spec.key, counts, input, InFlight::default),
-            max: limit.spec.max,
-            queue: limit.spec.queue,
-            text: Arc::clone(&rule.in_flight_text),
-        })
-    }
-
-    fn join(
-        &mut self,
-        source: PermitSource,
-        rule: &Rule,
-        input: &RuleInput<'_>,
-    ) -> Result<(), Refusal> {
-        let refuse = |rejection| rule.refuse(input, &rejection);
-        if self.turn.is_some() {
-            self.later.push(source);
-            return self.take_token(rule, input).map_err(refuse);
-        }
-        let table = self.table;
-        let take_token = || self.take_token(rule, input).map_err(refuse);
-        match source.acquire(&table.live, input.at, take_token)? {
-            Acquired::Now(ticket) => self.admission.add(ticket),
-            Acquired::Queued(turn) => self.turn = Some(turn),
-        }
-        Ok(())
+    /// Takes the rule's token now, and its permit after the wait.
+    fn put_off(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<(), Refusal> {
+        self.later.push(rule.claim(input, false));
+        self.take_token(rule, input)
+            .map_err(|rejection| rule.refuse(input, &rejection))
     }
 
     /// A permit; `None` if the rule only observes and would have rejected the request.
-    fn permit(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Result<Option<Permit>, Refusal> {
-        let limit = match input.is_long_running {
-            true => &rule.long_running,
-            false => &rule.in_flight,
-        };
-        let counts = &self.table.live.in_flight;
-        let count = limit.as_ref().map(|limit| {
-            let count = limit.entry(&limit.spec.key, counts, input, InFlight::default);
-            (count, limit.spec.max)
-        });
+    fn permit(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<Option<Permit>, Refusal> {
+        let limit = rule.concurrency_for(input);
+        let count = limit.map(|limit| (limit.count(input), limit.spec.max));
         let in_flight = count.as_ref().map(|(count, max)| (count, *max));
         let take_token = || self.take_token(rule, input);
         match decide(in_flight, take_token, input.at, input.noise) {
@@ -270,16 +281,46 @@ impl<'a> Entering<'a> {
         }
     }
 
-    fn take_token(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Result<(), Rejection> {
+    fn take_token(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<(), Rejection> {
         let Some(rate) = rule.rate.as_ref().filter(|_| input.takes_token) else {
             return Ok(());
         };
-        let token = rate.take(&self.table.live, input)?;
+        let (token, delay) = rate.take(&self.table.live, input, rule.wait)?;
+        if !delay.is_zero() {
+            if rule.mode != Mode::Enforce {
+                self.admission.observe_wait(&rule.state, delay);
+            } else if self.delay.is_none_or(|(longest, _)| longest < delay) {
+                self.delay = Some((delay, rule));
+            }
+        }
         // An observing rule counts as it would if it were enforced, when no later rule would apply.
         let is_refundable = rule.mode == Mode::Enforce || rule.continues;
-        if is_refundable && (!self.is_last_rule || self.turn.is_some()) {
+        if is_refundable && (!self.is_last_rule || self.turn.is_some() || self.can_delay) {
             self.tokens.push(token);
         }
         Ok(())
+    }
+}
+
+impl Rule {
+    fn permit_source(&self, limit: &Concurrency, input: &RuleInput<'_>) -> PermitSource {
+        PermitSource {
+            rule: Arc::clone(&self.state),
+            counters: Arc::clone(input.counters),
+            count: limit.count(input),
+            max: limit.spec.max,
+            queue: limit.spec.queue.filter(|_| !input.is_long_running),
+            text: Arc::clone(&limit.text),
+        }
+    }
+
+    fn claim(&self, input: &RuleInput<'_>, is_second: bool) -> Claim {
+        let limit = self.concurrency_for(input);
+        Claim {
+            rule: Arc::clone(&self.state),
+            source: limit.map(|limit| self.permit_source(limit, input)),
+            is_long_running: input.is_long_running,
+            is_second,
+        }
     }
 }

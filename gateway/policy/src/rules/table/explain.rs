@@ -3,7 +3,7 @@
 //! A test checks that the two agree.
 
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,9 +12,7 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_ratelimit::{Bucket, InFlight};
 
 use super::walk::Walk;
-use super::{
-    FlowTable, Limit, Rule, RuleInput, Volume, in_flight_text, key, rate_text, volume_text,
-};
+use super::{FlowTable, Limit, Rule, RuleInput, Volume, key, volume_text};
 use crate::breakers::{ManualBreaker, Who};
 use crate::matching::Verbs;
 use crate::rules::live::LiveState;
@@ -69,7 +67,7 @@ pub enum RuleOutcome {
     Exempt,
     /// The request is within its limits.
     Admit,
-    /// The request waits for a permit.
+    /// The request waits for a token or a permit.
     Queue,
     /// The request is rejected.
     Reject,
@@ -85,6 +83,9 @@ pub struct RateState {
     pub tokens: u64,
     /// Tokens in a full bucket.
     pub burst: u32,
+    /// How long the request would wait for its token.
+    #[serde(rename = "delaySeconds", skip_serializing_if = "Option::is_none")]
+    pub delay_seconds: Option<f64>,
 }
 
 /// A limit in cost or bytes.
@@ -145,29 +146,28 @@ impl FlowTable {
 
 impl Rule {
     fn inspect(&self, live: &LiveState, input: &RuleInput<'_>, verbs: Verbs) -> MatchedRule {
-        let rate = self.rate.as_ref().map(|it| it.inspect(live, input));
+        let rate = self.rate.as_ref();
+        let rate = rate.map(|limit| limit.inspect(live, input, self.wait));
         let volumes: Vec<_> = self
             .volumes_for(input)
-            .map(|it| it.inspect(live, input))
+            .map(|it| it.inspect(input))
             .collect();
         let mut concurrency = Vec::new();
         let mut outcome = match &rate {
             _ if self.refuse.is_some() => RuleOutcome::Reject,
             _ if self.is_exempt() => RuleOutcome::Exempt,
             _ if volumes.iter().any(|it| it.owed > it.burst) => RuleOutcome::Reject,
+            Some(rate) if rate.delay_seconds.is_some() => RuleOutcome::Queue,
             Some(rate) if rate.tokens == 0 => RuleOutcome::Reject,
             _ => RuleOutcome::Admit,
         };
         let as_watch = input.as_watch();
         let is_streaming_list = verbs.contains(Verb::List) && verbs.contains(Verb::Watch);
         for input in std::iter::once(input).chain(is_streaming_list.then_some(&as_watch)) {
-            let limit = if input.is_long_running {
-                &self.long_running
-            } else {
-                &self.in_flight
+            let Some(limit) = self.concurrency_for(input) else {
+                continue;
             };
-            let Some(limit) = limit else { continue };
-            let state = limit.inspect(live, input);
+            let state = limit.inspect(input);
             if state.used >= state.max {
                 let queue = limit.spec.queue.filter(|_| !input.is_long_running);
                 outcome = outcome.max(match queue {
@@ -192,13 +192,10 @@ impl Rule {
 }
 
 impl Volume {
-    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> VolumeState {
+    fn inspect(&self, input: &RuleInput<'_>) -> VolumeState {
         let key = key(self.id, &self.spec.key, self.spec.client_key, input);
-        let debt = live
-            .debts
-            .peek(&key)
-            .map(|it| it.owed(input.at))
-            .unwrap_or_default();
+        let debt = input.counters.debts.peek(&key);
+        let debt = debt.map(|debt| debt.owed(input.at)).unwrap_or_default();
         let owed = debt.as_micros() * u128::from(self.spec.per_second.get()) / 1_000_000;
         VolumeState {
             limit: volume_text(&self.spec, self.unit),
@@ -209,18 +206,23 @@ impl Volume {
 }
 
 impl Limit<RateSpec, Bucket> {
-    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> RateState {
+    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>, wait: Duration) -> RateState {
         let quota = &self.spec.quota;
         let key = key(self.id, &self.spec.key, self.client_key, input);
         let burst = quota.burst().get();
+        let mut delay = Duration::ZERO;
         let tokens = if self.spec.is_global {
-            live.global.available(global::name(&key), quota, input.at)
+            let name = global::name(&key, input.is_essential);
+            live.global.available(name, quota, input.at)
+        } else if let Some(bucket) = input.counters.buckets.peek(&key) {
+            delay = bucket.due_in(input.at);
+            bucket.available(input.at)
         } else {
-            let bucket = self.only.clone().or_else(|| live.buckets.peek(&key));
-            bucket.map_or(burst.into(), |it| it.available(input.at))
+            burst.into()
         };
         RateState {
-            limit: rate_text(self),
+            limit: self.text.to_string(),
+            delay_seconds: (!delay.is_zero() && delay <= wait).then_some(delay.as_secs_f64()),
             // A bucket learns of a lowered burst only at its next request.
             tokens: tokens.min(burst.into()),
             burst,
@@ -229,11 +231,11 @@ impl Limit<RateSpec, Bucket> {
 }
 
 impl Limit<InFlightSpec, InFlight> {
-    fn inspect(&self, live: &LiveState, input: &RuleInput<'_>) -> ConcurrencyState {
+    fn inspect(&self, input: &RuleInput<'_>) -> ConcurrencyState {
         let key = key(self.id, &self.spec.key, self.client_key, input);
-        let count = self.only.clone().or_else(|| live.in_flight.peek(&key));
+        let count = input.counters.in_flight.peek(&key);
         ConcurrencyState {
-            limit: in_flight_text(self),
+            limit: self.text.to_string(),
             used: count.as_ref().map_or(0, |it| it.held()),
             max: self.spec.max,
             waiting: count.as_ref().map_or(0, |it| it.waiting()),
@@ -244,7 +246,6 @@ impl Limit<InFlightSpec, InFlight> {
 #[cfg(test)]
 mod tests {
     use std::num::NonZeroU32;
-    use std::time::Duration;
 
     use http::{HeaderMap, Method};
     use sluice_ratelimit::Quota;
