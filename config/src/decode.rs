@@ -497,6 +497,12 @@ fn describe_expected(expected: &str) -> &str {
 
 fn advise(word: &str, known: &[&'static str]) -> String {
     let all = known.join(", ");
+    // The nearest key is `groups`, but those are the groups of users.
+    if word.to_lowercase().starts_with("apigroup") && known.contains(&"resources") {
+        return format!(
+            "write the API group in `resources`, as in `deployments.apps`; known: {all}"
+        );
+    }
     match nearest(word, known.iter().copied()) {
         Some(near) => format!("did you mean `{near}`? known: {all}"),
         None => format!("known: {all}"),

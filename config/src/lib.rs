@@ -101,4 +101,4 @@ pub use texts::RuleTexts;
 #[doc(hidden)]
 pub use total_bans::{TotalBan, total_bans};
 pub use units::{ByteSize, Count, TimeSpan, parse_duration};
-pub use validate::{LOCAL_CLUSTER, unmatchable_term};
+pub use validate::{LOCAL_CLUSTER, PatternKind, unmatchable_pattern, unmatchable_term};

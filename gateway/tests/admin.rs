@@ -371,6 +371,16 @@ async fn a_filter_is_audited_listed_and_checked() {
 }
 
 #[tokio::test]
+async fn a_trip_warns_of_the_same_misspellings_as_a_rule() {
+    let fixture = Fixture::start().await;
+    let body = json!({"scope": "client", "name": "alice", "reason": "x", "userAgents": ["kubectl", "oc, helm"]});
+    let client = fixture.client("oncall");
+    let done = client.post("/admin/v1/breakers/trip", &body).await.unwrap();
+    let expected = r#""oc, helm" is one entry, not a list; write ["oc", "helm"]"#;
+    assert_eq!(done["warnings"], json!([expected]));
+}
+
+#[tokio::test]
 async fn an_impossible_namespace_replaces_no_trip() {
     let fixture = Fixture::start().await;
     let client = fixture.client("oncall");

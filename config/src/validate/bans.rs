@@ -86,7 +86,7 @@ fn overlap(left: &Match, right: &Match) -> bool {
         && right.list_shape.is_none_or(|shape| can_have_shape(left, shape))
 }
 
-fn has_resources(matches: &Match) -> bool {
+pub(super) fn has_resources(matches: &Match) -> bool {
     matches.resources.is_some() || matches.non_resource_paths.is_none()
 }
 
@@ -122,12 +122,12 @@ fn can_have_shape(matches: &Match, shape: ListShape) -> bool {
 }
 
 /// Whether the list matches one value, whose patterns `names_it` recognizes.
-fn admits<T>(list: &List<T>, names_it: impl Fn(&T) -> bool + Copy) -> bool {
+pub(super) fn admits<T>(list: &List<T>, names_it: impl Fn(&T) -> bool + Copy) -> bool {
     !patterns(list, true).any(names_it)
         && (patterns(list, false).next().is_none() || patterns(list, false).any(names_it))
 }
 
-fn patterns<T>(list: &List<T>, excludes: bool) -> impl Iterator<Item = &T> {
+pub(super) fn patterns<T>(list: &List<T>, excludes: bool) -> impl Iterator<Item = &T> {
     let terms = list.iter().flat_map(|list| list.iter());
     terms
         .filter(move |term| term.excludes == excludes)

@@ -4,6 +4,7 @@
 //! exist.
 
 mod admin;
+mod advice;
 mod bans;
 mod cache;
 mod clients;
@@ -18,7 +19,7 @@ mod shadow;
 mod unmatchable;
 
 pub(crate) use shadow::covers;
-pub use unmatchable::unmatchable_term;
+pub use unmatchable::{PatternKind, unmatchable_pattern, unmatchable_term};
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -101,6 +102,7 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
     let mut found = crate::builtin::warnings(&rules.rates);
     found.extend(cache::warnings(&rules.caches));
     found.extend(bans::warnings(&rules.rates));
+    found.extend(advice::warnings(&rules.rates));
     for source in &rules.sources {
         found.extend(crate::total_bans::warnings(source));
     }

@@ -1,14 +1,15 @@
-//! Finds terms that are well formed but can match nothing.
+//! Finds terms that are well formed but can match nothing, in rules, guards and trips.
 //!
 //! In files they are only warnings, because a gateway must start with the files of an earlier
 //! release.
 
 use super::Report;
+use super::shadow::List;
 use crate::builtin::correction;
 use crate::diagnostic::Diagnostic;
 use crate::guards::ChangeWindow;
 use crate::load::RuleSet;
-use crate::selector::{Terms, VerbName};
+use crate::selector::{Glob, Terms, VerbName};
 use crate::value::Parse as _;
 
 /// The lists of objects in the built-in workloads, Services and Nodes.
@@ -56,13 +57,88 @@ pub fn unmatchable_term(verbs: &[String], resources: &[String]) -> Option<String
     Some(format!("{message}; {help}"))
 }
 
+/// What a pattern is compared with.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PatternKind {
+    /// The name of a user, group or object, or the start of a user agent.
+    Text,
+    Namespace,
+    /// A whole user agent.
+    UserAgent,
+}
+
+/// Describes a pattern that probably matches nothing, with the fix.
+#[doc(hidden)]
+#[must_use]
+pub fn unmatchable_pattern(kind: PatternKind, term: &str) -> Option<(String, String)> {
+    let bare = pattern(term);
+    // Distinguished names and the comments of user agents have commas of their own.
+    let is_list = kind == PatternKind::Namespace || !bare.contains(['=', '(']);
+    let is_quote = |c: char| matches!(c, '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}');
+    let pieces = bare.split(|c| is_list && c == ',');
+    let pieces = pieces.map(|piece| piece.trim_matches(|c: char| c.is_whitespace() || is_quote(c)));
+    let mut meant = Vec::from_iter(pieces.filter(|piece| !piece.is_empty()).map(str::to_owned));
+    let problem = match kind {
+        _ if meant.len() > 1 => "is one entry, not a list",
+        _ if meant.concat() != bare => "matches only with its quotes, spaces or commas",
+        PatternKind::Namespace if !is_namespace(bare) => "can match no namespace",
+        PatternKind::UserAgent if is_agent_prefix(bare) => "is not a prefix, as it is in a trip",
+        _ => return None,
+    };
+    let message = format!("{term:?} {problem}");
+    for piece in &mut meant {
+        if kind == PatternKind::UserAgent && is_agent_prefix(piece) {
+            piece.push('*');
+        } else if kind == PatternKind::Namespace {
+            *piece = piece.to_lowercase().replace(".*", "*").replace('_', "-");
+            if !is_namespace(piece) {
+                let help = "use up to 63 lower-case letters, digits, inner hyphens and `*`";
+                return Some((message, help.to_owned()));
+            }
+        }
+        if bare != term && pattern(piece) == piece {
+            piece.insert(0, '-');
+        }
+    }
+    Some((message, format!("write {meant:?}")))
+}
+
+/// The empty pattern matches the requests that name no namespace.
+fn is_namespace(pattern: &str) -> bool {
+    let literal = pattern.replace('*', "");
+    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    literal.len() <= 63 && literal.bytes().all(is_allowed) && pattern.trim_matches('-') == pattern
+}
+
+/// Whether it stops short of client-go's `kubectl/v1.36.2 (linux/amd64) kubernetes/abc1234`.
+fn is_agent_prefix(pattern: &str) -> bool {
+    let version = pattern.split_once('/').map_or("", |(_, rest)| rest);
+    let is_short = version.is_empty() || (version.starts_with('v') && !version.contains(' '));
+    is_short && !pattern.is_empty() && !pattern.contains('*')
+}
+
+fn check_patterns(kind: PatternKind, lists: &[&List<Glob>], report: &mut Report<'_>) {
+    for term in lists.iter().filter_map(|list| list.as_deref()).flatten() {
+        if let Some((message, help)) = unmatchable_pattern(kind, &term.value.to_string()) {
+            report.error(term.at, message, &help);
+        }
+    }
+}
+
 /// The warnings for rule files. Their resources are checked with each kind.
 pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
     let mut found = Vec::new();
     for rates in &rules.rates {
         let report = &mut Report::new(&rates.source, &mut found);
         for rule in rates.spec.rules.iter() {
-            if let (Some(verbs), None) = (&rule.matches.verbs, &rule.matches.non_resource_paths) {
+            let matches = &rule.matches;
+            let texts = [&matches.users, &matches.groups, &matches.names];
+            check_patterns(PatternKind::Text, &texts, report);
+            check_patterns(PatternKind::Namespace, &[&matches.namespaces], report);
+            check_patterns(PatternKind::UserAgent, &[&matches.user_agents], report);
+            check_patterns(PatternKind::Text, &[&matches.non_resource_paths], report);
+            if let (Some(verbs), None) = (&matches.verbs, &matches.non_resource_paths) {
                 check_verbs(verbs, report);
             }
         }
@@ -70,6 +146,10 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
     for guards in &rules.guards {
         let report = &mut Report::new(&guards.source, &mut found);
         for guard in guards.spec.guards.iter() {
+            let matches = &guard.matches;
+            let texts = [&matches.users, &matches.groups, &matches.names];
+            check_patterns(PatternKind::Text, &texts, report);
+            check_patterns(PatternKind::Namespace, &[&matches.namespaces], report);
             if let Some(window) = &guard.change_window {
                 check_fields(window, report);
             }

@@ -61,3 +61,12 @@ fn yaml_in_a_subdirectory_is_reported_unless_that_is_hidden() {
         ["a/x.yaml", "b/c/x.yml"].map(|file| dir.path().join(file))
     );
 }
+
+#[test]
+fn a_guard_for_an_impossible_namespace_is_reported() {
+    let guards = "guards: [{name: a, match: {namespaces: [Prod]}, cascadingDelete: {}}]";
+    assert_eq!(
+        warnings("Guards", guards),
+        "\"Prod\" can match no namespace"
+    );
+}

@@ -41,6 +41,6 @@ use connection::ConnectionArgs;
 pub use admin_client::{AdminClient, AdminClientError, AdminConnection};
 pub use output::OutputFormat;
 
-// The admin API reads the durations that commands pass on to it.
+// The admin API reads the durations and patterns that commands pass on to it.
 #[doc(hidden)]
-pub use sluice_config::parse_duration;
+pub use sluice_config::{PatternKind, parse_duration, unmatchable_pattern};

@@ -12,7 +12,7 @@ use axum::response::Response;
 use serde::{Deserialize, Deserializer, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_core::terms::excluding;
+use sluice_ctl::{PatternKind, unmatchable_pattern};
 use sluice_policy::breakers::{
     Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Manual,
     PersistStatus, Target,
@@ -192,15 +192,8 @@ impl TripBody {
         filter.close_watches = self.close_watches;
         filter.check().map_err(bad_request)?;
         // Not part of that check, which stored trips must pass too.
-        if let Some(term) = self
-            .namespaces
-            .iter()
-            .find(|term| !can_match_namespace(term))
-        {
-            return Err(bad_request(format!(
-                "namespaces: {term:?} can match no namespace; write one name or pattern for each entry, \
-                 with up to 63 lower-case letters, digits and inner hyphens"
-            )));
+        if let Some(problem) = unmatchable(PatternKind::Namespace, &self.namespaces).next() {
+            return Err(bad_request(format!("namespaces: {problem}")));
         }
         if self.scope == Target::Cluster && !self.clusters.is_empty() {
             return Err(bad_request(
@@ -231,16 +224,11 @@ impl TripBody {
     }
 }
 
-/// The empty term matches the requests that name no namespace.
-fn can_match_namespace(term: &str) -> bool {
-    let pattern = excluding(term).unwrap_or(term);
-    let literal = pattern.replace('*', "");
-    literal.len() <= 63
-        && literal
-            .bytes()
-            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        && !pattern.starts_with('-')
-        && !pattern.ends_with('-')
+fn unmatchable(kind: PatternKind, terms: &[String]) -> impl Iterator<Item = String> {
+    terms.iter().filter_map(move |term| {
+        let (message, help) = unmatchable_pattern(kind, term)?;
+        Some(format!("{message}; {help}"))
+    })
 }
 
 impl Context {
@@ -281,6 +269,16 @@ impl Context {
                 "" => "this replaces a trip without filters; other requests pass again".to_owned(),
                 filter => format!("this replaces the trip with {filter}"),
             });
+        }
+        // Only warnings, because a user can have any name.
+        let name_term = std::slice::from_ref(name);
+        for list in [
+            name_term,
+            &body.user_agents,
+            &body.allow_users,
+            &body.allow_groups,
+        ] {
+            warnings.extend(unmatchable(PatternKind::Text, list));
         }
         let stops_heartbeats = terms.heartbeats == Heartbeats::Stop;
         let mut resources = terms.filter.resources.iter();
