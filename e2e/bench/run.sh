@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [headline|production|fleet|capacity|large|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large and failover; the store takes about ten minutes
+# usage: run.sh [headline|production|fleet|capacity|large|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|rates|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -271,15 +271,20 @@ bench_commands() {
     SLUICE=$SLUICE $HERE/fleet/commands.py --rounds "$ROUNDS"
 }
 
+bench_rates() {
+    need go python3 openssl || return 0
+    SLUICE=$SLUICE $HERE/fleet/rates.py --rounds "$ROUNDS"
+}
+
 bench_kubemark() {
     need go python3 openssl || return 0
     SLUICE=$SLUICE $HERE/fleet/hollow_nodes.py
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands overload observe guards bin profiles writes gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands rates overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

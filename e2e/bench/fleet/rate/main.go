@@ -1,0 +1,56 @@
+// Command rate reads /version in a loop with client-go, and prints the successes per second.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"sync/atomic"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	core "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/clientcmd"
+)
+
+// The bucket's first burst is spent by then, and does not count.
+const warmUp = 2 * time.Second
+
+func main() {
+	kubeconfig := flag.String("kubeconfig", "", "file")
+	workers := flag.Int("workers", 1, "concurrent requests")
+	length := flag.Duration("duration", 10*time.Second, "length of the measurement")
+	ignores := flag.Bool("ignore-429", false, "send the next request at once after a 429")
+	flag.Parse()
+	config, err := clientcmd.BuildConfigFromFlags("", *kubeconfig)
+	if err != nil {
+		log.Fatal(err)
+	}
+	config.QPS = -1 // no limit of its own
+	client := core.NewForConfigOrDie(config).RESTClient()
+	var served, rejected atomic.Int64
+	for range *workers {
+		go func() {
+			for {
+				request := client.Get().AbsPath("/version")
+				if *ignores {
+					request.MaxRetries(0)
+				}
+				switch err := request.Do(context.Background()).Error(); {
+				case err == nil:
+					served.Add(1)
+				case apierrors.IsTooManyRequests(err):
+					rejected.Add(1)
+				default:
+					log.Fatal(err)
+				}
+			}
+		}()
+	}
+	time.Sleep(warmUp)
+	began, before := time.Now(), served.Load()
+	time.Sleep(*length)
+	rate := float64(served.Load()-before) / time.Since(began).Seconds()
+	fmt.Printf("{\"rate\": %.1f, \"rejected\": %d}\n", rate, rejected.Load())
+}
