@@ -141,6 +141,11 @@ async fn top_quits_on_q_and_restores_the_terminal_however_it_ends() {
         let terminal = Process::start_with_stdio("top", logs.path(), &mut command);
         let text = until_logged(&terminal, "requests/s").await;
         let mode = text.lines().next().unwrap();
+        if keys == "xq" {
+            // The end of one screen and the start of the next, with no clearing in between.
+            let text = until_logged(&terminal, "\x1b[0J\x1b[1;1H").await;
+            assert_eq!(text.matches("\x1b[2J").count(), 1, "{text:?}");
+        }
         keyboard.write_all(keys.as_bytes()).unwrap();
         if let Some(signal) = signal {
             let pid = fs::read_to_string(logs.path().join("top.pid")).unwrap();

@@ -159,7 +159,7 @@ pub fn table_with_replicas<const N: usize>(
     )
 }
 
-fn columns(head: &[&str], rows: &[impl AsRef<[String]>]) -> String {
+pub(crate) fn columns(head: &[&str], rows: &[impl AsRef<[String]>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.as_ref().get(column));
         let widest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);

@@ -5,18 +5,20 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use serde_json::from_value;
+use serde_json::{Value, from_value};
 use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
+use sluice_policy::breakers::{BreakerFilter, BreakerRow};
 use sluice_policy::overload::Status;
 
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
 use super::keyboard;
-use super::output::{OutputFormat, elide, print, printable, structured, table};
+use super::output::{OutputFormat, columns, elide, print, printable, structured, table};
 use super::overload::etcd_line;
 use super::profile::{baseline, number, objects};
 
 const TABLE_ROWS: usize = 20;
+const BREAKER_ROWS: usize = 5;
 const OBJECT_ROWS: usize = 5;
 /// The totals, the headings, the objects and two warnings.
 const OTHER_LINES: usize = OBJECT_ROWS + 9;
@@ -34,10 +36,9 @@ const HEAD: [&str; 9] = [
     "TOP REQUEST",
 ];
 
-/// What a narrow terminal keeps for the last column, unless names would get less than `NAME_WIDTH`.
-const REQUEST_WIDTH: usize = 16;
-const NAME_WIDTH: usize = 32;
-const NAME_WIDTH_MIN: usize = 12;
+/// The terminal width from which each column is shown, which leaves about 40 for the two texts.
+const SHOWN_FROM: [usize; 9] = [0, 0, 110, 0, 0, 90, 0, 100, 0];
+const TEXT_WIDTH_MIN: usize = 12;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TopArgs {
@@ -71,12 +72,12 @@ pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
         return Ok(print(&screen(&admin, limit, None).await?)?);
     }
     let terminal = console::Term::stdout();
-    let columns = || Some(usize::from(terminal.size().1));
+    let width = || Some(usize::from(terminal.size().1));
     // Unless a number was given, the objects stay on the screen.
     let fitting = usize::from(terminal.size().0).saturating_sub(OTHER_LINES);
     let limit = args.limit.unwrap_or(fitting.clamp(OBJECT_ROWS, TABLE_ROWS));
-    let first = screen(&admin, limit, columns()).await?;
-    let next = async || screen(&admin, limit, columns()).await;
+    let first = screen(&admin, limit, width()).await?;
+    let next = async || screen(&admin, limit, width()).await;
     tokio::select! {
         biased; // the terminal is ready for `q` before the first screen appears
         quit = keyboard::wait_for_quit() => Ok(quit?),
@@ -90,15 +91,19 @@ async fn refresh(
     next: impl AsyncFn() -> Result<String, Box<dyn Error>>,
     interval: Duration,
 ) -> std::io::Result<()> {
-    let terminal = console::Term::stdout();
+    let terminal = console::Term::buffered_stdout();
+    terminal.clear_screen()?;
     loop {
         let (height, width) = terminal.size();
         let lines = text.lines().take(usize::from(height).saturating_sub(1));
-        let lines: Vec<_> = lines
-            .map(|it| console::truncate_str(it, width.into(), ""))
-            .collect();
-        terminal.clear_screen()?;
-        terminal.write_line(&lines.join("\n"))?;
+        // Overwritten line by line, because terminals move a cleared screen to the scrollback.
+        terminal.move_cursor_to(0, 0)?;
+        for line in lines {
+            terminal.clear_line()?;
+            terminal.write_line(&console::truncate_str(line, width.into(), ""))?;
+        }
+        terminal.clear_to_end_of_screen()?;
+        terminal.flush()?;
         tokio::time::sleep(interval).await;
         // A gateway that restarts should not end the view.
         let next = next().await;
@@ -110,16 +115,17 @@ fn path(limit: usize) -> String {
     format!("/admin/v1/clients?limit={limit}")
 }
 
-/// With a `width`, names are shortened so that the numbers stay on the screen.
+/// With a `width`, the table of clients is made to fit.
 async fn screen(
     admin: &Fleet,
     limit: usize,
     width: Option<usize>,
 ) -> Result<String, Box<dyn Error>> {
     let path = path(limit);
-    let (clients, traffic, etcd) = tokio::join!(
+    let (clients, traffic, breakers, etcd) = tokio::join!(
         admin.read(&path),
         admin.read("/admin/v1/traffic"),
+        Box::pin(breaker_lines(admin)),
         Box::pin(etcd_lines(admin))
     );
     let (clients, traffic) = (clients?, traffic?);
@@ -147,6 +153,9 @@ async fn screen(
     for it in &missing {
         text += &format!("! {}\n", printable(it));
     }
+    for line in breakers.unwrap_or_else(|error| vec![format!("breakers unknown: {error}")]) {
+        text += &format!("! {}\n", printable(&line));
+    }
     text += &etcd.unwrap_or_default();
     for it in &traffic.anomalies {
         let room = width.map(|all| all.saturating_sub(it.anomaly.reason.len() + 3).max(all / 2));
@@ -154,12 +163,29 @@ async fn screen(
         text += &printable(&format!("! {client} {}", it.anomaly.reason));
         text.push('\n');
     }
-    let mut rows: Vec<_> = clients.items.iter().map(cells).collect();
-    if let Some(width) = width {
-        shorten_names(&mut rows, width);
-    }
+    let rows = fitted_table(clients.items.iter().map(cells).collect(), width);
     let objects = objects(&clients.objects, OBJECT_ROWS);
-    Ok(format!("{text}\n{}{objects}", table(HEAD, &rows)))
+    Ok(format!("{text}\n{rows}{objects}"))
+}
+
+async fn breaker_lines(admin: &Fleet) -> Result<Vec<String>, Box<dyn Error + Send + Sync>> {
+    let response = admin.read("/admin/v1/breakers").await?;
+    let items: Vec<Value> = from_value(response.get("items").cloned().unwrap_or_default())?;
+    let mut lines = Vec::new();
+    for item in items.iter().take(BREAKER_ROWS) {
+        let row: BreakerRow = from_value(item.clone())?;
+        let is_filtered = BreakerFilter::default() != from_value(item.clone())?;
+        let filter = if is_filtered { " (filtered)" } else { "" };
+        let origin = fleet::partial_origin(&response, item);
+        lines.push(format!(
+            "breaker of {} {}{filter} admits {}%{origin}: {}",
+            row.scope, row.name, row.admitting_percent, row.reason
+        ));
+    }
+    if items.len() > BREAKER_ROWS {
+        lines.push(format!("`sluice breaker list` shows all {}", items.len()));
+    }
+    Ok(lines)
 }
 
 async fn etcd_lines(admin: &Fleet) -> Option<String> {
@@ -190,21 +216,35 @@ fn shorten(name: &str, width: usize) -> String {
     }
 }
 
-fn shorten_names(rows: &mut [[String; 9]], width: usize) {
-    let fits = |line: &str| line.chars().count() <= width;
-    if table(HEAD, rows).lines().all(fits) {
-        return;
-    }
-    let column_width = |(column, title): (usize, &&str)| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(String::len).fold(title.len(), usize::max) + 2
+/// A table that is too wide loses some numbers, and its first and last column share what is left.
+fn fitted_table(mut rows: Vec<[String; 9]>, width: Option<usize>) -> String {
+    let whole = table(HEAD, &rows);
+    let is_exceeded = |width: &usize| whole.lines().any(|line| line.chars().count() > *width);
+    let Some(width) = width.filter(is_exceeded) else {
+        return whole;
     };
-    let numbers = HEAD.iter().enumerate().take(HEAD.len() - 1).skip(1);
-    let free = width.saturating_sub(numbers.map(column_width).sum());
-    let room = free.saturating_sub(REQUEST_WIDTH).max(free.min(NAME_WIDTH));
-    for [name, ..] in rows {
-        *name = elide(&abbreviate(name), room.max(NAME_WIDTH_MIN));
+    let mut widths = HEAD.map(str::len);
+    for row in &mut rows {
+        row[0] = abbreviate(&row[0]);
+        for (widest, cell) in widths.iter_mut().zip(row) {
+            *widest = cell.chars().count().max(*widest);
+        }
     }
+    let [names, .., requests] = widths;
+    let needed: usize = shown(widths, width).iter().map(|cell| cell + 2).sum();
+    let free = width.saturating_sub(needed - 2 - names - requests);
+    let names = names.min(free - requests.min(free / 2));
+    for [name, .., request] in &mut rows {
+        *name = elide(name, names.max(TEXT_WIDTH_MIN));
+        *request = elide(request, (free - names).max(TEXT_WIDTH_MIN));
+    }
+    let rows = Vec::from_iter(rows.into_iter().map(|row| shown(row, width)));
+    columns(&shown(HEAD, width), &rows)
+}
+
+fn shown<T>(row: [T; 9], width: usize) -> Vec<T> {
+    let cells = row.into_iter().zip(SHOWN_FROM);
+    Vec::from_iter(cells.filter_map(|(cell, from)| (width >= from).then_some(cell)))
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a rate for display")]
@@ -232,18 +272,17 @@ mod tests {
         let name = "system:serviceaccount:ops:agent";
         for (width, shown) in [(120, name), (100, "*:ops:agent"), (80, "*:ops:agent")] {
             let row = [name, "80", "2", "80", "6 MiB", "0 B", "0", "7", "list pods"];
-            let mut rows = [row.map(str::to_owned)];
-            shorten_names(&mut rows, width);
-            assert_eq!(rows[0][0], shown, "at {width} columns");
+            let text = fitted_table(vec![row.map(str::to_owned)], Some(width));
+            assert!(text.contains(&format!("\n{shown}  ")), "{text}");
         }
         assert_eq!(shorten(name, 31), name);
         assert_eq!(shorten(name, 30), "*:ops:agent");
     }
 
     #[test]
-    fn a_long_name_leaves_the_numbers_on_the_screen() {
+    fn a_long_name_leaves_the_last_column_on_the_screen() {
         let name = format!("arn:aws:sts::1:assumed-role/{}/jane", "x".repeat(200));
-        for width in [80, 100, 160] {
+        for width in 80..=160 {
             let row = [
                 &name,
                 "800 !",
@@ -255,11 +294,12 @@ mod tests {
                 "7",
                 "list pods",
             ];
-            let mut rows = [row.map(str::to_owned)];
-            shorten_names(&mut rows, width);
-            let text = table(HEAD, &rows);
+            let mut rows = vec![row.map(str::to_owned); 2];
+            rows[0][8] = "list customresourcedefinitions.apiextensions.k8s.io".to_owned();
+            let text = fitted_table(rows, Some(width));
+            assert!(text.lines().all(|line| line.len() <= width), "{text}");
             assert!(
-                text.find("WATCHES").unwrap() + "WATCHES".len() <= width,
+                text.contains("TOP REQUEST\n") && text.ends_with("list pods\n"),
                 "{text}"
             );
             assert!(
