@@ -227,6 +227,50 @@ async function readHealth(page) {
   console.log('ok: the overview begins with the problems and their fixes');
 }
 
+/** @param {Page} page @param {string} name */
+async function assertButtonsOnScreen(page, name) {
+  const buttons = page.getByRole('button', { name, exact: true });
+  await buttons.first().waitFor();
+  const isOnScreen = await buttons.evaluateAll((all) => all
+    .map((button) => button.getBoundingClientRect())
+    .every(({ left, right }) => left >= 0 && right <= window.innerWidth));
+  assert(isOnScreen, `a ${name} button is off the screen at ${page.url()}`);
+}
+
+/** @param {Page} page */
+async function tripPatternOnPhone(page) {
+  await page.setViewportSize({ width: 360, height: 720 });
+  await visit(page, 'Breakers', 'lists pods in a loop');
+  await page.getByRole('button', { name: 'Trip a breaker' }).click();
+  await assertButtonsOnScreen(page, 'Trip');
+  await submit(page, 'Trip', { name: 'ja*', reason: 'a pattern' });
+  await visit(page, 'Rules and guards', '10 per second');
+  await assertButtonsOnScreen(page, 'Trip');
+  await visit(page, 'Clients', 'tripped by ja*');
+  await assertButtonsOnScreen(page, 'Trip');
+  await screenshot(page, 'phone');
+
+  // The test is too short for a baseline.
+  await amend(page, 'client', (body) => Object.assign(body, {
+    load: 49.6,
+    baseline: { load: 0.004, ratePerSecond: 0.004 },
+    anomaly: { reason: 'lists pods 496x its baseline', since: 0, factor: 496 },
+  }));
+  await page.getByRole('row').filter({ hasText: 'tripped by ja*' }).getByRole('link').click();
+  await page.getByRole('heading', { name: 'jane' }).getByText('tripped by ja*').waitFor();
+  await page.getByText('496×').waitFor();
+  await assertButtonsOnScreen(page, 'Trip');
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+
+  await visit(page, 'Breakers', 'a pattern');
+  await assertButtonsOnScreen(page, 'Reset');
+  await page.getByRole('row').filter({ hasText: 'a pattern' }).getByRole('button', { name: 'Reset' }).click();
+  await submit(page, 'Reset', {});
+  await page.getByText('a pattern').waitFor({ state: 'detached' });
+  await page.setViewportSize({ width: 1280, height: 720 });
+  console.log('ok: a pattern is tripped, shown and reset on a phone');
+}
+
 /** @param {Page} page */
 async function tapWatch(page) {
   const [, , jane] = settings.clients;
@@ -336,6 +380,7 @@ async function main() {
       await findWriters(page);
       await readHealth(page);
       await tapWatch(page);
+      await tripPatternOnPhone(page);
       await visitAllViews(page);
     } catch (error) {
       console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));

@@ -18,11 +18,31 @@ const EFFECTS = {
 const DRAIN_EFFECT = 'Drains this apiserver: its requests go to the others.';
 const FILTERS = ['verbs', 'resources', 'namespaces', 'clusters', 'sources'];
 
-/** @param {Breaker | undefined} breaker */
-export function phaseBadge(breaker) {
+/** @param {Breaker | undefined} breaker @param {string} [suffix] */
+export function phaseBadge(breaker, suffix = '') {
   if (!breaker) return null;
-  if (breaker.phase === 'ramp') return badge('warn', `ramp ${breaker.admittingPercent}%`);
-  return breaker.phase === 'open' ? badge('bad', 'tripped') : badge('warn', breaker.phase);
+  if (breaker.phase === 'ramp') return badge('warn', `ramp ${breaker.admittingPercent}%${suffix}`);
+  return breaker.phase === 'open' ? badge('bad', `tripped${suffix}`) : badge('warn', breaker.phase);
+}
+
+/** As the gateway matches: `*` is any text. False without one. @param {string} pattern @param {string} name */
+function matchesPattern(pattern, name) {
+  const [prefix = '', ...middles] = pattern.split('*');
+  const suffix = middles.pop();
+  if (suffix === undefined || !name.startsWith(prefix)) return false;
+  let rest = name.slice(prefix.length);
+  for (const middle of middles) {
+    if (!rest.includes(middle)) return false;
+    rest = rest.slice(rest.indexOf(middle) + middle.length);
+  }
+  return rest.endsWith(suffix);
+}
+
+/** A badge for each pattern that applies to a client. @param {Breaker[] | undefined} breakers @param {string} client */
+export function patternBadges(breakers, client) {
+  return breakers
+    ?.filter(({ scope, name }) => scope === 'client' && name !== client && matchesPattern(name, client))
+    .map((breaker) => phaseBadge(breaker, ` by ${breaker.name}`));
 }
 
 /** @param {Breaker[] | undefined} breakers @param {Target} target */

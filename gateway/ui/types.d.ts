@@ -40,7 +40,7 @@ export interface Client {
   openWatches: number;
   sources: number;
   baseline: { basis: string; ratePerSecond: number; load: number } | null;
-  anomaly: { reason: string; since: number } | null;
+  anomaly: { reason: string; since: number; factor: number | null } | null;
 }
 
 export interface RequestRow {

@@ -2,7 +2,7 @@
 
 import { html } from '../html.js';
 import { usePoll } from '../api.js';
-import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { breakerButtons, findBreaker, patternBadges, phaseBadge } from '../breaker-controls.js';
 import { historyChart, requestChart } from '../chart.js';
 import { Card, Heading, alarming, loaded, notice, stats, twoLines } from '../components.js';
 import { bytes, count, duration, percent } from '../format.js';
@@ -19,7 +19,7 @@ export function ClientDetail({ name, breakers }) {
   const target = { scope: 'client', name };
   const breaker = findBreaker(breakers.data?.items, target);
   return html`
-    <${Heading} title=${[html`<bdi>${name}</bdi>`, phaseBadge(breaker)]}
+    <${Heading} title=${[html`<bdi>${name}</bdi>`, phaseBadge(breaker), patternBadges(breakers.data?.items, name)]}
       note=${breaker && `Breaker set by ${breaker.by}: ${breaker.reason}`}>
       <span class="buttons">
         <a href=${`#tap?${new URLSearchParams({ user: name })}`}>Watch its requests</a>${breakerButtons(target, breaker)}

@@ -2,7 +2,7 @@
 
 import { html, useState } from '../html.js';
 import { usePoll } from '../api.js';
-import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { breakerButtons, findBreaker, patternBadges, phaseBadge } from '../breaker-controls.js';
 import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, twoLines } from '../components.js';
 import { bytes, count } from '../format.js';
 import { table } from '../table.js';
@@ -15,10 +15,16 @@ const CLIENTS_SHOWN = 100;
 /** A search looks further down the list. */
 const CLIENTS_SEARCHED = 2000;
 
+/** A flagged client has the factor that its anomaly states. @param {Client} client */
+function baselineFactor({ load, baseline, anomaly }) {
+  return anomaly ? anomaly.factor : baseline && load / baseline.load;
+}
+
 /** @param {Client} client */
-export function againstBaseline({ load, baseline }) {
-  if (!baseline) return '–';
-  return baseline.load > 0 ? `${count(load / baseline.load)}×` : 'idle';
+export function againstBaseline(client) {
+  const factor = baselineFactor(client);
+  if (factor === null) return '–';
+  return Number.isFinite(factor) ? `${count(factor)}×` : 'idle';
 }
 
 /** @param {{ breakers: Polled<Routes['breakers']> }} props */
@@ -39,13 +45,13 @@ export function Clients({ breakers }) {
       {
         title: 'Client',
         cell: (it) => twoLines(
-          [clientLink(it.client), it.anomaly && badge('warn', 'anomaly'), phaseBadge(it.breaker)],
+          [clientLink(it.client), it.anomaly && badge('warn', 'anomaly'), phaseBadge(it.breaker), patternBadges(breakers.data?.items, it.client)],
           it.anomaly?.reason ?? [it.topRequest, it.userAgent].filter(Boolean).join(' · '),
         ),
         sort: (it) => it.client,
       },
       { title: 'Load', cell: (it) => bar(it.load / heaviest, count(it.load), it.anomaly ? 'warn' : 'info'), sort: (it) => it.load },
-      { title: 'Vs. baseline', numeric: true, cell: againstBaseline, sort: (it) => it.baseline && it.load / it.baseline.load },
+      { title: 'Vs. baseline', numeric: true, cell: againstBaseline, sort: baselineFactor },
       { title: 'Requests/s', numeric: true, cell: (it) => count(it.ratePerSecond), sort: (it) => it.ratePerSecond },
       { title: 'Rejected/s', numeric: true, cell: (it) => alarming(it.rejectedPerSecond, count(it.rejectedPerSecond)), sort: (it) => it.rejectedPerSecond },
       { title: 'Sent/s', numeric: true, cell: (it) => bytes(it.bytesPerSecond), sort: (it) => it.bytesPerSecond },

@@ -395,7 +395,10 @@ fn distinct_texts(parts: &[Part<'_>]) -> Value {
 }
 
 fn anomaly(parts: &[Part<'_>]) -> Value {
-    object(ANOMALIES.fields, parts)
+    // The first reason is kept, and it must state the factor that is kept.
+    let mut parts = parts.to_vec();
+    parts.sort_by(|a, b| field(b.1, "factor").total_cmp(&field(a.1, "factor")));
+    object(ANOMALIES.fields, &parts)
 }
 
 /// A trend of daily peaks cannot be rebuilt from the replicas' trends.

@@ -174,3 +174,11 @@ fn a_healthy_metastore_does_not_hide_an_unhealthy_one() {
         "a"
     );
 }
+
+#[test]
+fn an_anomaly_has_the_reason_of_its_highest_factor() {
+    let client = |factor| json!({"anomaly": {"reason": format!("{factor}x"), "factor": factor}});
+    let merged = merge("client?name=x", &[20, 40].map(client));
+    let expected = json!({"reason": "40x (on b, a)", "factor": 40});
+    assert_eq!(merged["anomaly"], expected);
+}
