@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -70,12 +70,16 @@ pub(super) fn done(code: StatusCode, message: &str) -> Response {
     (code, json(&status)).into_response()
 }
 
-/// Reads a request's body; a field that is not known is an error that names it.
-pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
-    let bytes = to_bytes(body, BODY_MAX).await.map_err(|_| {
+pub(crate) async fn read_bytes(body: Body) -> Result<Bytes, Refusal> {
+    to_bytes(body, BODY_MAX).await.map_err(|_| {
         let message = format!("request body is truncated or longer than {BODY_MAX} bytes");
         bad_request(message)
-    })?;
+    })
+}
+
+/// Reads a request's body; a field that is not known is an error that names it.
+pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
+    let bytes = read_bytes(body).await?;
     serde_json::from_slice(&bytes).map_err(|fault| bad_request(format!("request body: {fault}")))
 }
 

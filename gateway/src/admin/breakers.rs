@@ -14,8 +14,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_ctl::{PatternKind, unmatchable_pattern};
 use sluice_policy::breakers::{
-    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Manual,
-    PersistStatus, Target,
+    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Breakers, Heartbeats, Manual,
+    PersistStatus, Scope, Target,
 };
 use sluice_ratelimit::{Percent, Ramp};
 
@@ -306,9 +306,29 @@ impl Context {
             let reset = self.manual.change(scope, name, Action::Reset, &terms);
             reset.map_err(BreakerError::from)
         };
+        let patterns = self.covering_patterns(scope, name);
+        let changed = changed.map_err(|error| match error {
+            BreakerError::NotFound(text) if !patterns.is_empty() => {
+                BreakerError::NotFound(format!("{text}; {}", patterns.join("; ")))
+            }
+            other => other,
+        });
         let change = self.change("breaker.reset", scope, name, &body.reason);
-        self.finish("reset", change, changed, None, Vec::new())
-            .await
+        self.finish("reset", change, changed, None, patterns).await
+    }
+
+    /// Names the other breakers that apply to a client, which a change of its own leaves open.
+    fn covering_patterns(&self, scope: Target, name: &str) -> Vec<String> {
+        let open = self.handles.live.breakers().list(clock::now()).into_iter();
+        open.filter(|breaker| (scope, breaker.scope) == (Target::Client, Scope::Client))
+            .map(|breaker| breaker.name)
+            .filter(|pattern| pattern != name && Breakers::names_client(pattern, name))
+            .map(|pattern| {
+                format!(
+                    "the breaker {pattern:?} applies to {name} until you ramp or reset that name"
+                )
+            })
+            .collect()
     }
 
     async fn ramp(&self, body: RampBody) -> Result<Response, Refusal> {
@@ -330,7 +350,8 @@ impl Context {
         };
         let mut change = self.change("breaker.ramp", scope, name, &body.reason);
         change.how = format!("from {}% over {}", body.from, body.over);
-        self.finish("ramping", change, changed, hint, Vec::new())
+        let patterns = self.covering_patterns(scope, name);
+        self.finish("ramping", change, changed, hint, patterns)
             .await
     }
 
@@ -386,6 +407,8 @@ impl Context {
             .audit
             .record_with_code(&change, code_of(&changed));
         changed?;
+        let (by, reason) = (&*change.who.name, &*change.reason);
+        tracing::info!(change = message.trim_end(), by, reason, "breaker updated");
         let kept = match self.is_kept {
             true => self.manual.keep().await,
             false => PersistStatus::default(),

@@ -20,6 +20,7 @@ mod breakers;
 pub(crate) mod cache;
 pub(crate) mod clients;
 pub(crate) mod cross_site;
+pub(crate) mod dry_run;
 pub(crate) mod errors;
 pub(crate) mod explain;
 pub(crate) mod guards;
@@ -43,6 +44,7 @@ pub(crate) mod ui;
 mod views;
 
 pub use access::{Access, Peer};
+pub(crate) use answer::read_bytes;
 pub(crate) use breakers::BreakerItem;
 pub use handles::{AdminChange, AuditSink, ConfigView, Control, Source};
 pub use health::{HealthChecks, Probe};
@@ -109,6 +111,7 @@ pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> 
         .merge(ui::routes())
         .fallback(answer::no_such_path)
         .method_not_allowed_fallback(answer::no_such_method)
+        .layer(middleware::from_fn(dry_run::reject))
         .layer(middleware::from_fn_with_state(access, access::guard))
         .layer(middleware::from_fn(cross_site::reject))
         .with_state(handles)

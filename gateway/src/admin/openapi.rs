@@ -92,11 +92,16 @@ mod tests {
         let mut served = BTreeSet::new();
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin");
         routes_in(&sources, &mut served);
-        let mut described = BTreeSet::new();
+        let (mut described, mut ids) = (BTreeSet::new(), BTreeSet::new());
         for (path, item) in DOCUMENT["paths"].as_object().unwrap() {
             for (method, operation) in item.as_object().unwrap() {
                 assert!(operation["summary"].is_string(), "{method} {path}");
                 assert!(operation["responses"].is_object(), "{method} {path}");
+                let id = operation["operationId"].as_str();
+                assert!(
+                    id.is_some() && ids.insert(id),
+                    "{method} {path} needs its own operationId"
+                );
                 described.insert(format!("{method} {path}"));
             }
         }

@@ -8,6 +8,7 @@ security: [{ clientCertificate: [] }, { bearerToken: [] }]
 paths:
   /livez:
     get:
+      operationId: getLiveness
       summary: Liveness
       security: []
       parameters:
@@ -18,12 +19,14 @@ paths:
         "500": { description: One line per check., content: *text }
   /livez/{check}:
     get:
+      operationId: getLivenessCheck
       summary: One liveness check
       security: []
       parameters: &check [{ name: check, in: path, required: true, schema: { type: string } }]
       responses: *healthy
   /readyz:
     get:
+      operationId: getReadiness
       summary: Readiness
       security: []
       parameters:
@@ -33,50 +36,59 @@ paths:
       - { name: cluster, in: query, schema: { type: string }, description: Require one of this cluster instead. }
       responses: *healthy
   /readyz/{check}:
-    get: { summary: One readiness check, security: [], parameters: *check, responses: *healthy }
+    get: { operationId: getReadinessCheck, summary: One readiness check, security: [], parameters: *check, responses: *healthy }
   /metrics:
     get:
+      operationId: getMetrics
       summary: Prometheus metrics
       responses:
         "200": { description: The text exposition format., content: *text }
         default: &error { $ref: "#/components/responses/Error" }
   /ui:
     get:
+      operationId: redirectToDashboard
       summary: Redirect to the dashboard
       responses: { "307": { description: To /ui/. }, default: *error }
   /ui/:
     get:
+      operationId: getDashboard
       summary: The dashboard
       responses: { "200": { description: An HTML page. }, default: *error }
   /ui/{file}:
     get:
+      operationId: getDashboardFile
       summary: A file of the dashboard
       parameters: [{ name: file, in: path, required: true, schema: { type: string } }]
       responses: { "200": { description: The file. }, default: *error }
   /admin/v1/openapi.json:
     get:
+      operationId: getOpenApi
       summary: This document
       responses: { "200": { description: OpenAPI 3.1., content: { application/json: {} } }, default: *error }
   /admin/v1/status:
     get:
+      operationId: getStatus
       summary: What needs attention, as `sluice status` shows it
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Health" } } } }
         default: *error
   /admin/v1/problems:
     get:
+      operationId: getProblems
       summary: The problems that no other route shows, and what replicas should have in common
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Problems" } } } }
         default: *error
   /admin/v1/breakers:
     get:
+      operationId: listBreakers
       summary: Breakers that are not closed
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/BreakerList" } } } }
         default: *error
   /admin/v1/breakers/trip:
     post:
+      operationId: tripBreaker
       summary: Open a breaker
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Trip" } } } }
       responses: &done
@@ -84,52 +96,61 @@ paths:
         default: *error
   /admin/v1/breakers/ramp:
     post:
+      operationId: rampBreaker
       summary: Admit a growing share of requests
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Ramp" } } } }
       responses: *done
   /admin/v1/breakers/reset:
     post:
+      operationId: resetBreaker
       summary: Close a breaker
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Reset" } } } }
       responses: *done
   /admin/v1/flows:
     get:
+      operationId: listFlows
       summary: Active rate rules and their counters
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/FlowList" } } } }
         default: *error
   /admin/v1/endpoints:
     get:
+      operationId: listEndpoints
       summary: Apiservers and their health
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/EndpointList" } } } }
         default: *error
   /admin/v1/errors:
     get:
+      operationId: listErrors
       summary: The apiservers' errors of the last five minutes, by cause
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/UpstreamErrorList" } } } }
         default: *error
   /admin/v1/cache:
     get:
+      operationId: listFeeds
       summary: The feeds of the watch cache
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/FeedList" } } } }
         default: *error
   /admin/v1/metastore:
     get:
+      operationId: getMetastore
       summary: Size, activity and replicas of the metastore
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Metastore" } } } }
         default: *error
   /admin/v1/profiles:
     get:
+      operationId: listProfiles
       summary: Request counters by user, user agent, verb and resource
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ProfileList" } } } }
         default: *error
   /admin/v1/clients:
     get:
+      operationId: listClients
       summary: Clients by load, heaviest first
       parameters:
       - { name: limit, in: query, schema: { type: integer, default: 100, maximum: 10000 } }
@@ -139,6 +160,7 @@ paths:
         default: *error
   /admin/v1/client:
     get:
+      operationId: getClient
       summary: One client with its requests, history and baseline
       parameters: [{ name: name, in: query, required: true, schema: { type: string } }]
       responses:
@@ -146,18 +168,21 @@ paths:
         default: *error
   /admin/v1/traffic:
     get:
+      operationId: getTraffic
       summary: Rate, latency, anomalies and forecast of all clients
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Traffic" } } } }
         default: *error
   /admin/v1/overload:
     get:
+      operationId: listOverloadPolicies
       summary: Limits, lanes and queues of each OverloadPolicy
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/OverloadList" } } } }
         default: *error
   /admin/v1/report:
     get:
+      operationId: getReport
       summary: What the gateway took off the apiservers, stopped and cost in a period
       parameters: [{ name: since, in: query, description: Up to 31d. It starts on the hour., schema: { type: string, default: 24h } }]
       responses:
@@ -165,12 +190,14 @@ paths:
         default: *error
   /admin/v1/rules:
     get:
+      operationId: listRuleFiles
       summary: The text of the active rule files
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RuleFiles" } } } }
         default: *error
   /admin/v1/tap:
     get:
+      operationId: tapRequests
       summary: Stream requests as they end
       description: A request must match every parameter. A parameter that is repeated matches any of its values.
       parameters:
@@ -191,6 +218,7 @@ paths:
         default: *error
   /admin/v1/explain:
     get:
+      operationId: explainRequest
       summary: What the gateway would do with a request
       parameters:
       - { name: user, in: query, required: true, schema: { type: string } }
@@ -205,6 +233,7 @@ paths:
         default: *error
   /admin/v1/bin:
     get:
+      operationId: listBatches
       summary: The batches in the recycle bins, newest first
       description: One object of a batch must match all of kind, namespace and name. The last two need the operator role.
       parameters:
@@ -219,11 +248,13 @@ paths:
         default: *error
   /admin/v1/bin/purge:
     post:
+      operationId: purgeBatch
       summary: Remove a batch from the disk
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/BinPurge" } } } }
       responses: *done
   /admin/v1/bin/{id}:
     get:
+      operationId: getBatch
       summary: The objects of a batch, including Secrets
       description: Needs the operator role, and is recorded in the audit log.
       parameters:
@@ -235,35 +266,41 @@ paths:
         default: *error
   /admin/v1/guards:
     get:
+      operationId: listGuards
       summary: Guards with their latches, and overrides
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/GuardList" } } } }
         default: *error
   /admin/v1/guards/override:
     post:
+      operationId: overrideGuards
       summary: Allow one change that guards would deny
       description: &once Replicas that share their state apply requests with the same Idempotency-Key header once.
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardOverride" } } } }
       responses: *done
   /admin/v1/guards/reset:
     post:
+      operationId: resetGuard
       summary: Reset a deletion limit
       description: *once
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardReset" } } } }
       responses: *done
   /admin/v1/config:
     get:
+      operationId: getConfig
       summary: The generation of the active configuration, and the last error
       responses: &config
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Config" } } } }
         default: *error
   /admin/v1/reload:
     post:
+      operationId: reload
       summary: Reload the rules and certificates
       description: With invalid files the response is 422, and nothing changes.
       responses: *config
   /admin/v1/drain:
     post:
+      operationId: drain
       summary: Shut down gracefully
       responses: { "202": { description: The shutdown has begun., content: *status }, default: *error }
 components:

@@ -140,23 +140,13 @@ struct ScopeArgs {
     name: String,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 enum ScopeArg {
     Cluster,
     Rule,
     Client,
     Endpoint,
-}
-
-impl ScopeArg {
-    fn as_str(self) -> &'static str {
-        match self {
-            ScopeArg::Cluster => "cluster",
-            ScopeArg::Rule => "rule",
-            ScopeArg::Client => "client",
-            ScopeArg::Endpoint => "endpoint",
-        }
-    }
 }
 
 /// Why the command failed.
@@ -262,7 +252,7 @@ fn span(seconds: u64) -> String {
 }
 
 fn target_body(target: &ScopeArgs, reason: &str) -> Value {
-    json!({ "scope": target.scope.as_str(), "name": target.name, "reason": reason })
+    json!({ "scope": target.scope, "name": target.name, "reason": reason })
 }
 
 fn put(body: &mut Value, field: &str, value: Option<Value>) {

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -23,10 +23,7 @@ use sluice_core::status::{Refusal, Stage};
 
 use super::ConnectionArgs;
 use super::fleet::Fleet;
-use crate::admin::cross_site;
-
-/// The admin API's own limit.
-const BODY_BYTES_MAX: usize = 64 * 1024;
+use crate::admin::{cross_site, dry_run, read_bytes};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct DashboardArgs {
@@ -110,6 +107,8 @@ impl Proxy {
     async fn serve(self, listener: TcpListener) -> io::Result<()> {
         let router = Router::new()
             .fallback(handle)
+            // A change goes to several replicas without its query.
+            .layer(middleware::from_fn(dry_run::reject))
             .layer(middleware::from_fn(cross_site::reject))
             .with_state(Arc::new(self));
         axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await
@@ -140,9 +139,7 @@ impl Proxy {
     async fn forward(&self, request: Request) -> Result<Response, Refusal> {
         let target = self.target(&request)?;
         let (parts, body) = request.into_parts();
-        let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
-            Refusal::bad_request(Stage::Admin, "the request body is truncated or too long")
-        })?;
+        let body = read_bytes(body).await?;
         let response = match self.client.single() {
             Some(client) => {
                 let response = client.forward(parts.method, &target, body).await;

@@ -370,7 +370,7 @@ impl Control {
                 let content = self.active_digest.short();
                 tracing::info!(
                     generation = self.generation,
-                    content,
+                    rules = self.published.load().rules().digest,
                     "configuration applied"
                 );
                 self.state.record_applied(self.generation, content, wall);

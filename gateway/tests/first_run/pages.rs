@@ -46,7 +46,7 @@ async fn the_admin_api_page_trips_lists_ramps_and_resets() {
     reader.output(&reset);
     until_jane_gets(&traffic, &[200]).await;
 
-    assert!(reader.output(&format!("! {reset}")).contains("NotFound"));
+    assert!(reader.output(&reset).contains("NotFound"));
     let audited = "sed -n /breaker.reset/p .sluice/audit.log";
     reader.until_shown(audited, r#""code":404"#).await;
 }

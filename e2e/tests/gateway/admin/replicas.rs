@@ -109,6 +109,8 @@ async fn three_replicas_act_as_one() {
     profiles_are_summed(&replicas).await;
     breakers_change_everywhere(&replicas).await;
     a_replica_without_the_trip_is_named_and_not_ramped(&replicas).await;
+    a_pattern_is_named_and_changes_are_logged(&replicas).await;
+    a_dry_run_changes_nothing(&replicas).await;
     guards_are_merged_and_reset(&replicas).await;
     a_hung_replica_is_named(&mut replicas).await;
     a_stopped_replica_is_named(&mut replicas).await;
@@ -206,6 +208,64 @@ async fn a_replica_without_the_trip_is_named_and_not_ramped(it: &Replicas) {
     );
     assert_eq!(it.list(&[0, 1, 2], "jane").await, [200; 3]);
     it.ok("breaker reset client jane");
+}
+
+async fn a_pattern_is_named_and_changes_are_logged(it: &Replicas) {
+    it.ok("breaker trip client ja* --verb list --reason flood");
+    let (top, line) = (
+        it.ok("top"),
+        "! breaker of client ja* (filtered) admits 0%: flood\n",
+    );
+    assert!(top.contains(line), "{top}");
+    for (change, exit, is_named) in [
+        ("reset client jane", 1, true),
+        ("reset client joe", 1, false),
+        ("ramp client jane --over 2h", 0, true),
+        ("reset client jane", 0, true),
+        ("reset client ja*", 0, false),
+    ] {
+        let (code, _, text) = it.output(&format!("breaker {change}"));
+        let found = (code, text.contains("the breaker \"ja*\" applies"));
+        assert_eq!(found, (Some(exit), is_named), "{change}: {text}");
+    }
+    let changes = [
+        r#"tripped client/ja* until reset (verb=list)" by="operator" reason="flood""#,
+        "ramping client/jane from 10% over 2h",
+        "reset client/ja*",
+    ];
+    eventually("the changes in the log", LIMIT, || async {
+        let log = std::fs::read_to_string(it.rig.site.path("a/sluice.log")).unwrap();
+        let is_complete = changes.iter().all(|change| log.contains(change));
+        is_complete.then_some(()).ok_or(log)
+    })
+    .await;
+}
+
+async fn a_dry_run_changes_nothing(it: &Replicas) {
+    const TRIP: &str = r#"{"scope": "client", "name": "jane", "reason": "r"}"#;
+    let admin = &it.gateways[0].admin;
+    let document = admin.once("GET", "/admin/v1/openapi.json", "").await;
+    let mut paths = document.unwrap().json()["paths"].take();
+    let paths = paths.as_object_mut().unwrap();
+    paths.retain(|_, methods| methods.get("post").is_some());
+    assert!(paths.len() >= 8, "{paths:?}");
+    for path in paths.keys() {
+        for (query, body) in [
+            ("?dryRun=All", TRIP),
+            ("?a=b&dry-run", TRIP),
+            ("", r#"{"dryRun": ["All"]}"#),
+        ] {
+            let response = admin.once("POST", &format!("{path}{query}"), body).await;
+            let status = response.unwrap().json();
+            assert_eq!(status["code"], 400, "{path}{query}");
+            assert!(status.to_string().contains("dryRun is not"), "{status}");
+        }
+    }
+    let dashboard = it.rig.spawn("dry-run", &it.all("dashboard"));
+    let page = printed(&dashboard, "Dashboard: ").await;
+    let (code, _) = through_dashboard(&page, "breakers/trip?dryRun=All", TRIP).await;
+    assert_eq!(code, 400);
+    assert_eq!(it.list(&[0, 1, 2], "jane").await, [200; 3]);
 }
 
 async fn guards_are_merged_and_reset(it: &Replicas) {

@@ -159,6 +159,9 @@ pub(super) fn breakers(list: &Value) -> Vec<Line> {
         let row = item.row;
         let fix = match (row.by.is_empty(), origin.is_empty()) {
             (true, _) => "it closes by itself once requests succeed again",
+            (false, true) if row.phase == "ramp" => {
+                "wait for the ramp to end, or run `sluice breaker reset`"
+            }
             (false, true) => {
                 "once the cause is gone, run `sluice breaker ramp` or `sluice breaker reset`"
             }

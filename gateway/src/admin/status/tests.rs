@@ -172,3 +172,17 @@ async fn every_merged_number_has_a_rule() {
         "add rules to the fleet's routes.rs: {without_rule:#?}"
     );
 }
+
+#[tokio::test]
+async fn only_an_open_breaker_is_told_to_ramp() {
+    for (phase, is_told) in [("open", true), ("ramp", false)] {
+        let breaker = json!({
+            "scope": "client", "name": "a", "phase": phase, "admittingPercent": 0,
+            "sinceSeconds": 0, "refused": 0, "by": "operator",
+        });
+        let health = status(json!({}), json!({"breakers": {"items": [breaker]}})).await;
+        let text = health.to_string();
+        assert!(text.contains("breaker reset"), "{text}");
+        assert_eq!(text.contains("breaker ramp"), is_told, "{text}");
+    }
+}
