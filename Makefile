@@ -77,7 +77,7 @@ parts: ## build or find the real parts the suites run against
 ##@ Longer suites
 
 test-long: ## the tests of `make test test-e2e` at full size, ARGS= to filter
-	e2e/parts/build.sh benchmark
+	e2e/parts/build.sh benchmark otelcol
 	SLUICE_LONG=1 e2e/test.sh all $(ARGS)
 
 test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)

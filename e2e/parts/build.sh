@@ -8,6 +8,7 @@
 # parts: kube-apiserver kubectl kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl
 #        benchmark kubectl-convert kubemark
 #        e2e.test (Kubernetes' e2e tests, one program) ginkgo (runs them in parallel)
+#        otelcol (the OpenTelemetry Collector, with its OTLP receiver and debug exporter)
 #        agnhost (the program in those tests' pods)
 #        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
@@ -27,6 +28,7 @@ K8S_VERSION=${SLUICE_K8S_VERSION:-$K8S_DEFAULT}
 ETCD_VERSION=${SLUICE_ETCD_VERSION:-3.7.3}
 BENCHMARK_VERSION=${SLUICE_BENCHMARK_VERSION:-3.6.8}
 KWOK_VERSION=${SLUICE_KWOK_VERSION:-0.8.0}
+OTELCOL_VERSION=${SLUICE_OTELCOL_VERSION:-0.147.0}
 CACHE=${SLUICE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sluice}/parts
 
 say() { printf '%s\n' "$*" >&2; }
@@ -123,16 +125,16 @@ benchmark_module() {
     printf 'module parts\ngo 1.26\nrequire go.etcd.io/etcd/v3 v%s\n' "$version" >"$src/go.mod"
 }
 
-# With Kubernetes' versions of the libraries that both use, so that client-go compiles once.
-kwok_module() {
-    local src=$1 version=$2
+# With Kubernetes' versions of the libraries that both use, so that those compile once.
+# beside_kubernetes DIRECTORY REQUIRE_LINES PACKAGE
+beside_kubernetes() {
+    local src=$1 require=$2 package=$3
     rm -f "$src/ready"
     kubernetes_module "$src" "$K8S_DEFAULT" || return
     (
         cd "$src" && cp go.mod kubernetes.mod || exit 1
-        local require="require sigs.k8s.io/kwok v$version"
         echo "$require" >>go.mod
-        go list -mod=mod -deps sigs.k8s.io/kwok/cmd/kwok >/dev/null && go mod graph >graph || exit 1
+        go list -mod=mod -deps "$package" >/dev/null && go mod graph >graph || exit 1
         {
             cat kubernetes.mod
             echo "$require"
@@ -140,6 +142,53 @@ kwok_module() {
                 $3 in pinned && $4 != pinned[$3] { print "exclude", $3, $4 }' graph graph | sort -u
         } >go.mod
     )
+}
+
+kwok_module() {
+    beside_kubernetes "$1" "require sigs.k8s.io/kwok v$2" sigs.k8s.io/kwok/cmd/kwok
+}
+
+# Its main function is here because as a Go file, every `go vet` would compile the collector.
+otelcol_module() {
+    cat >"$1/main.go" <<'GO'
+package main
+
+import (
+	"log"
+
+	"go.opentelemetry.io/collector/component"
+	"go.opentelemetry.io/collector/confmap"
+	"go.opentelemetry.io/collector/confmap/provider/fileprovider"
+	"go.opentelemetry.io/collector/exporter"
+	"go.opentelemetry.io/collector/exporter/debugexporter"
+	"go.opentelemetry.io/collector/otelcol"
+	"go.opentelemetry.io/collector/receiver"
+	"go.opentelemetry.io/collector/receiver/otlpreceiver"
+	"go.opentelemetry.io/collector/service/telemetry/otelconftelemetry"
+)
+
+func factories() (otelcol.Factories, error) {
+	otlp, debug := otlpreceiver.NewFactory(), debugexporter.NewFactory()
+	return otelcol.Factories{
+		Receivers: map[component.Type]receiver.Factory{otlp.Type(): otlp},
+		Exporters: map[component.Type]exporter.Factory{debug.Type(): debug},
+		Telemetry: otelconftelemetry.NewFactory(),
+	}, nil
+}
+
+func main() {
+	settings := otelcol.CollectorSettings{BuildInfo: component.NewDefaultBuildInfo(), Factories: factories}
+	settings.ConfigProviderSettings.ResolverSettings = confmap.ResolverSettings{
+		ProviderFactories: []confmap.ProviderFactory{fileprovider.NewFactory()},
+		DefaultScheme:     "file",
+	}
+	if err := otelcol.NewCommand(settings).Execute(); err != nil {
+		log.Fatal(err)
+	}
+}
+GO
+    beside_kubernetes "$1" "$(printf 'require go.opentelemetry.io/collector/%s\n' \
+        {otelcol,receiver/otlpreceiver,exporter/debugexporter}" v$2")" .
 }
 
 # Our own clients: the checkout is the source, and their digest the version.
@@ -187,6 +236,7 @@ for part in "$@"; do
     etcdutl) build_part etcdutl "$ETCD_VERSION" etcd_module go.etcd.io/etcd/etcdutl/v3 "" ;;
     benchmark) build_part benchmark "$BENCHMARK_VERSION" benchmark_module go.etcd.io/etcd/v3/tools/benchmark "" ;;
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
+    otelcol) build_part otelcol "$OTELCOL_VERSION" otelcol_module . "" ;;
     loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) local_part "$part" nodelet ;;
     fleet) local_part "$part" bench/fleet ;;
