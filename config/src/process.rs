@@ -358,8 +358,11 @@ pub struct Tracing {
     pub endpoint: Located<String>,
     /// CAs of the collector's certificate, PEM; needed for `https`.
     pub ca_file: Option<FilePath>,
-    /// The sampling rate for requests that carry no sampling decision, per million.
+    /// The sampling rate for requests that carry no trusted sampling decision, per million.
     pub samples_per_million: Located<u32>,
+    /// Groups whose sampled flag is obeyed, besides `system:masters` and `system:monitoring`.
+    #[serde(default)]
+    pub trusted_groups: Vec<String>,
 }
 
 /// The process's own log.

@@ -2,6 +2,10 @@
 //! apiserver, and an unreachable collector affects no request.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod export;
+mod layers;
+mod sampling;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +49,12 @@ struct Fixture {
 async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::FakeResponse {
     match request.uri().query() {
         Some("slow") => tokio::time::sleep(Duration::from_secs(2)).await,
+        Some("hang") => std::future::pending().await,
         Some("out") => return fake::answer(503, "{}"),
         _ => {}
+    }
+    if request.uri().path().ends_with("/subjectaccessreviews") {
+        return fake::answer(201, r#"{"status": {"allowed": true}}"#);
     }
     if !request.headers().contains_key("upgrade") {
         return fake::answer(200, "{}");
@@ -67,6 +75,12 @@ async fn serve(mut request: http::Request<hyper::body::Incoming>) -> fake::FakeR
 }
 
 async fn fixture() -> Fixture {
+    let mut fixture = unstarted().await;
+    fixture.start("true").await;
+    fixture
+}
+
+async fn unstarted() -> Fixture {
     let site = Site::create();
     let leaf = site.own.issue("upstream", &[], &[]);
     let script = serve;
@@ -78,7 +92,7 @@ async fn fixture() -> Fixture {
     })
     .await;
     let tracing = format!(
-        "tracing:\n  endpoint: https://127.0.0.1:{}/v1/traces\n  caFile: own.crt\n  samplesPerMillion: 0\n",
+        "tracing:\n  endpoint: https://127.0.0.1:{}/v1/traces\n  caFile: own.crt\n  samplesPerMillion: 0\n  trustedGroups: [tracers]\n",
         collector.port
     );
     let audit = "audit: { path: audit.log }\n";
@@ -86,9 +100,7 @@ async fn fixture() -> Fixture {
     site.write("sluice.yaml", &format!("{front}{tracing}{audit}"));
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     site.write("rules/limits.yaml", RULES);
-    let mut gateway = site.gateway();
-    gateway.start();
-    gateway.ready().await;
+    let gateway = site.gateway();
     Fixture {
         site,
         gateway,
@@ -98,7 +110,7 @@ async fn fixture() -> Fixture {
     }
 }
 
-/// The fake collector's handler, which stores the spans that it receives.
+/// The fake collector's handler, which stores the spans with their resource's attributes.
 async fn collect_spans(
     request: http::Request<hyper::body::Incoming>,
     store: Arc<Mutex<Vec<Span>>>,
@@ -109,11 +121,13 @@ async fn collect_spans(
     let all = ExportTraceServiceRequest::decode(body).unwrap();
     for resource in all.resource_spans {
         let attributes = resource.resource.unwrap().attributes;
-        let named = attributes.iter().find(|entry| entry.key == "service.name");
-        let name = named.unwrap().value.clone().unwrap().value;
-        assert_eq!(name, Some(Value::StringValue("sluice".to_owned())));
-        for scope in resource.scope_spans {
-            store.lock().extend(scope.spans);
+        for mut span in resource
+            .scope_spans
+            .into_iter()
+            .flat_map(|scope| scope.spans)
+        {
+            span.attributes.extend_from_slice(&attributes);
+            store.lock().push(span);
         }
     }
     fake::answer(200, "")
@@ -142,6 +156,27 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 impl Fixture {
+    fn configure(&self, old: &str, new: &str) {
+        let text = std::fs::read_to_string(self.site.path("sluice.yaml")).unwrap();
+        assert!(text.contains(old));
+        self.site.write("sluice.yaml", &text.replace(old, new));
+    }
+
+    async fn start(&mut self, shell: &str) {
+        self.gateway.start_after(shell);
+        self.gateway.ready().await;
+    }
+
+    /// Stops the gateway, which then exports all that it has.
+    fn flush(&mut self) {
+        assert!(self.gateway.process().unwrap().terminate(LIMIT).success());
+    }
+
+    fn member_of(&self, group: &str) -> Client {
+        let leaf = self.site.users.issue("jane", &[group], &[]);
+        self.site.client(Some(&leaf))
+    }
+
     /// Waits for `count` audit events of this span's request, and returns them.
     async fn audited(&self, server: &Span, count: usize) -> Vec<serde_json::Value> {
         let id = attribute(server, "sluice.audit_id").unwrap();
@@ -241,7 +276,11 @@ async fn sampled_request_is_traced_and_propagated_upstream() {
     let seen = fixture.upstream.seen();
     assert!(!seen[0].headers.contains_key("tracestate"));
     assert_eq!(server.name, "list pods");
+    assert!(attribute(&server, "host.name").is_some_and(|name| !name.is_empty()));
     let expected_attributes = [
+        ("service.name", "sluice"),
+        ("service.version", env!("CARGO_PKG_VERSION")),
+        ("http.request.method", "GET"),
         ("sluice.cluster", "main"),
         ("sluice.rule", "limits/one"),
         ("sluice.attempts", "1"),
@@ -285,8 +324,7 @@ async fn sampled_request_is_traced_and_propagated_upstream() {
     let slow = |path| get_status(&user, &connection, path, Some(SAMPLED));
     let (first, second) = tokio::join!(slow(SLOW), slow(SLOW));
     assert_eq!((first, second), (200, 200));
-    let process = fixture.gateway.process().unwrap();
-    assert!(process.terminate(LIMIT).success());
+    fixture.flush();
     let server_spans = fixture.server_spans(3).await;
     let waits = server_spans.iter().flat_map(|it| fixture.children(it));
     let waits: Vec<Span> = waits.filter(|it| it.name == "limit wait").collect();
@@ -433,21 +471,4 @@ async fn tunnel_span_lasts_until_the_tunnel_closes() {
         logged.iter().any(|it| it.contains("tunnel closed")),
         "{logged:?}"
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unreachable_collector_fails_no_request() {
-    let mut fixture = fixture().await;
-    fixture.collector.take().unwrap().stop().await;
-    let user = fixture.site.superuser_client();
-    let connection = user.http2().await.unwrap();
-    for _ in 0..3_000 {
-        assert_eq!(
-            get_status(&user, &connection, PODS, Some(SAMPLED)).await,
-            200
-        );
-    }
-    let process = fixture.gateway.process().unwrap();
-    assert!(process.terminate(LIMIT).success());
-    assert!(fixture.spans.lock().is_empty());
 }

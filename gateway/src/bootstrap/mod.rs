@@ -352,6 +352,7 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
         endpoint,
         ca_file,
         samples_per_million,
+        trusted_groups,
     } = tracing;
     let ca_pem = match ca_file {
         None => Vec::new(),
@@ -379,5 +380,6 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
         authorities: ca_pem,
         samples_per_million: samples_per_million.value,
     };
-    Ok(Some(Traces::start(&options, Handle::current())?))
+    let traces = Traces::start(&options, Handle::current())?;
+    Ok(Some(traces.trusting(trusted_groups)))
 }

@@ -22,6 +22,7 @@ use super::backend::Backend;
 use super::confirm::{Unconfirmed, confirm_caller, confirm_token, is_impersonating};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
+use super::span;
 use crate::snapshot::Target;
 
 /// The part of the bin's five seconds for reviews that may go to the caller's name.
@@ -88,11 +89,13 @@ fn save<B: Backend>(
     inner: B,
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
+        exchange.trace.switch_span(Some(span::BIN));
         let started = clock::now();
         if is_user_unknown(exchange)
             && let Some(user) = identify(exchange).await?
             && !inline::applies(&bin, exchange.info.get(), &user)
         {
+            exchange.trace.switch_span(None);
             return inner.call(exchange).await;
         }
         let (info, reads) = (exchange.info.get().clone(), Reads::of(exchange));
@@ -128,7 +131,9 @@ fn save<B: Backend>(
             return Err(refusal);
         }
         let pending = pending?;
+        exchange.trace.switch_span(None);
         let mut result = inner.call(exchange).await;
+        exchange.trace.switch_span(Some(span::BIN));
         call.after(pending, &mut result).await;
         result
     })

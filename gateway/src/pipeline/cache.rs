@@ -19,6 +19,7 @@ use super::confirm::{Unconfirmed, may_serve};
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use super::overload::caller_of;
+use super::span;
 
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
@@ -46,6 +47,7 @@ async fn read(
         exchange.observation = observe(&exchange);
         return upstream.oneshot(exchange).await;
     };
+    exchange.trace.switch_span(Some(span::CACHE));
     let context = exchange.context();
     // Copies, because confirming the caller needs the whole exchange.
     let (info, headers) = (
@@ -63,6 +65,7 @@ async fn read(
     let seats = admission.seats.take();
     drop((admission, info, headers));
     exchange.trace.set_cache_result(&outcome);
+    exchange.trace.switch_span(None);
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
@@ -152,7 +155,8 @@ impl Admission for ReadAdmission<'_> {
 impl Drop for ReadAdmission<'_> {
     fn drop(&mut self) {
         if let Some(since) = self.queued_since {
-            self.exchange.trace.record_wait(since);
+            let trace = &mut self.exchange.trace;
+            trace.record_wait_in(span::OVERLOAD_QUEUE, since);
         }
     }
 }

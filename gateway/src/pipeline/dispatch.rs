@@ -60,7 +60,7 @@ impl Backend for Forward {
         };
         let context = exchange.context();
         let mut request = std::mem::take(&mut exchange.request);
-        if let Some(attempts) = exchange.trace.attempts() {
+        if let Some(attempts) = exchange.trace.attempts(request.method()) {
             request.extensions_mut().insert(attempts);
         }
         if exchange.passed_credential.is_some() {

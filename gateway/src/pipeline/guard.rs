@@ -14,6 +14,7 @@ use super::backend::Backend;
 use super::confirm::{confirm_caller, is_impersonating};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
+use super::span;
 
 /// Checks guarded writes, and passes everything else on.
 #[derive(Clone, Copy)]
@@ -51,6 +52,7 @@ fn check<B: Backend>(
     inner: B,
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
+        exchange.trace.switch_span(Some(span::GUARDS));
         let (info, user) = (exchange.info.get().clone(), presumed_user(exchange).clone());
         let (request, reads) = (
             std::mem::take(&mut exchange.request),
@@ -78,7 +80,12 @@ impl<B: Backend> Upstream for Inner<'_, B> {
 
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
         (self.exchange.request, self.exchange.is_probe) = (request, false);
-        Box::pin(self.inner.call(self.exchange))
+        Box::pin(async move {
+            self.exchange.trace.switch_span(None);
+            let result = self.inner.call(self.exchange).await;
+            self.exchange.trace.switch_span(Some(span::GUARDS));
+            result
+        })
     }
 
     fn dry_run(

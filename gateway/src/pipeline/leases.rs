@@ -10,6 +10,7 @@ use sluice_core::status::Refusal;
 
 use super::backend::Backend;
 use super::exchange::Exchange;
+use super::span;
 
 /// Writes a node's renewal of its Lease to the metastore where it can, and passes everything else on.
 #[derive(Clone, Copy)]
@@ -42,10 +43,12 @@ fn renew<B: Backend>(
         if !super::confirm::may_serve(exchange, false).await {
             return inner.call(exchange).await;
         }
+        exchange.trace.switch_span(Some(span::CACHE));
         if let Some(response) = renewal.write(&body).await {
             exchange.trace.set_renewed_locally();
             return Ok(response);
         }
+        exchange.trace.switch_span(None);
         let (response, content) = inner.call(exchange).await?.into_parts();
         renewal
             .verify(&body, response.status, &response.headers)

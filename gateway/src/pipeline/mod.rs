@@ -141,7 +141,7 @@ impl Gateway {
             .map_response(compress_watch)
             .layer(stage(Parse))
             .layer(stage(Route::new(snapshot())))
-            .layer(stage(Authenticate))
+            .layer(stage(Authenticate(self.traces.clone())))
             .layer(stage(Limit::new(
                 self.recorder.clone(),
                 Arc::clone(&self.memory),
@@ -175,8 +175,11 @@ impl Gateway {
             self.metrics.presented_certificate(left);
         }
         trace.set_proxy(forwarded::proxy(&connection, client));
-        if let Some(traces) = &self.traces {
-            trace.set_span(traces.begin(request.headers_mut(), trace.received()));
+        if let Some(traces) = &self.traces
+            && !Traces::depends_on_caller(request.headers())
+            && let Some(span) = traces.begin(request.headers_mut(), trace.received())
+        {
+            trace.set_span(span, request.method());
         }
         trace.set_request_size(request.body());
         Exchange::new(request, connection, client, trace)

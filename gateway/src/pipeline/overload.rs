@@ -22,8 +22,8 @@ use sluice_proxy::forward::PreferredEndpoint;
 
 use super::backend::Backend;
 use super::exchange::Exchange;
-use super::held_write;
 use super::trace::Trace;
+use super::{held_write, span};
 
 /// Records a wait in a queue when it is dropped, and so also if the client gives up.
 struct QueueWait<'a> {
@@ -34,7 +34,7 @@ struct QueueWait<'a> {
 impl Drop for QueueWait<'_> {
     fn drop(&mut self) {
         if let Some(since) = self.since {
-            self.trace.record_wait(since);
+            self.trace.record_wait_in(span::OVERLOAD_QUEUE, since);
         }
     }
 }

@@ -3,6 +3,8 @@
 //! ```text
 //! list pods                       cluster, rule, endpoint, attempts, code, audit id
 //!   authn | match | limit wait    the last only if it waited in a queue
+//!   cache | guards | bin          a layer's own work, before and after the layers below it
+//!   overload queue                only if it waited
 //!   connect | upstream            per attempt: until connected, until response headers
 //!   body                          from the response headers to the last byte
 //!   tunnel                        instead of body, until both sides have closed
@@ -14,33 +16,67 @@
 
 use std::time::Instant;
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::SpanKind;
 use sluice_observe::audit::Event;
 use sluice_observe::telemetry::RequestSpan;
-use sluice_proxy::forward::Attempt;
+use sluice_proxy::forward::{Attempt, Attempts};
 
 pub(super) const AUTHN: &str = "authn";
 pub(super) const MATCH: &str = "match";
 pub(super) const LIMIT_WAIT: &str = "limit wait";
+pub(super) const CACHE: &str = "cache";
+pub(super) const GUARDS: &str = "guards";
+pub(super) const BIN: &str = "bin";
+pub(super) const OVERLOAD_QUEUE: &str = "overload queue";
 const CONNECT: &str = "connect";
 const UPSTREAM: &str = "upstream";
 const BODY: &str = "body";
 const TUNNEL: &str = "tunnel";
-const TUNNEL_READY: &str = "tunnel ready";
+pub(super) const TUNNEL_READY: &str = "tunnel ready";
+
+/// The semantic conventions call any other method `_OTHER`.
+const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
+
+/// What only a sampled request carries.
+pub(super) struct Spans {
+    pub(super) request: Box<RequestSpan>,
+    /// The layer that is at work, and since when.
+    pub(super) layer: Option<(&'static str, Instant)>,
+    /// The method of the last request to the forwarder, and the attempts that it reports.
+    pub(super) forwarded: Option<(&'static str, Attempts)>,
+    pub(super) attempts_recorded: u32,
+}
+
+impl Spans {
+    pub(super) fn end_layer(&mut self, now: Instant) {
+        if let Some((name, since)) = self.layer.take() {
+            part(&self.request, name, since, now);
+        }
+    }
+
+    pub(super) fn record_attempts(&mut self) {
+        if let Some((method, attempts)) = &self.forwarded {
+            for next in attempts.take() {
+                attempt(&self.request, method, next, self.attempts_recorded);
+                self.attempts_recorded += 1;
+            }
+        }
+    }
+}
+
+pub(super) fn method_name(method: &Method) -> &'static str {
+    let known = METHODS.split(' ').find(|name| method == name);
+    known.unwrap_or("_OTHER")
+}
 
 pub(super) fn part(span: &RequestSpan, name: &'static str, from: Instant, to: Instant) {
     span.part(name, SpanKind::Internal, (from, to), Vec::new(), None);
 }
 
-/// Records that the tunnel is established.
-pub(super) fn tunnel_ready(span: &RequestSpan, now: Instant) {
-    span.event(TUNNEL_READY, now);
-}
-
 /// Records one attempt, which `before` others preceded.
-pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
+fn attempt(span: &RequestSpan, method: &'static str, attempt: Attempt, before: u32) {
     let Attempt {
         endpoint,
         began,
@@ -51,6 +87,7 @@ pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
     } = attempt;
     let facts = || vec![KeyValue::new("sluice.endpoint", endpoint.to_string())];
     let mut last = facts();
+    last.push(KeyValue::new("http.request.method", method));
     if let Some(code) = code {
         let code = KeyValue::new("http.response.status_code", i64::from(code));
         last.push(code);
@@ -81,13 +118,19 @@ pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
 }
 
 /// Ends the span with the attributes of the audit event.
-pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Instant)) {
+pub(super) fn end(
+    span: &RequestSpan,
+    event: &Event,
+    cache: Option<&str>,
+    (began, now): (Instant, Instant),
+) {
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let facts = &event.facts;
     let attributes = [
         ("sluice.cluster", facts.cluster.as_deref()),
         ("sluice.rule", facts.rule.as_deref()),
         ("sluice.endpoint", facts.endpoint.as_deref()),
+        ("sluice.cache", cache),
         ("sluice.refused_by", facts.refused_by),
     ];
     for (key, value) in attributes {

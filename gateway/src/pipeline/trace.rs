@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use http::{HeaderValue, Method, Response, StatusCode, Uri};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use sluice_cache::Outcome;
 use sluice_core::body::{Body, BodyObserver, NoWriteTimeout};
@@ -21,14 +21,14 @@ use sluice_core::status::Refusal;
 use sluice_observe::audit::{
     Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary, StoredMeter, StreamMeter,
 };
-use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
+use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving, Traces};
 use sluice_policy::authn::Caller;
 use sluice_policy::overload::{EtcdWrite, Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
 use super::open_streams::Registration;
-use super::span;
+use super::span::{self, Spans};
 
 /// A response of this size is handed to the connection at once, which ends its request.
 const ONE_WRITE_BYTES: u64 = 32 << 10;
@@ -67,10 +67,7 @@ pub(super) struct Trace {
     serving: Option<Serving>,
     registration: Option<Registration>,
     reservation: Option<Reservation>,
-    span: Option<Box<RequestSpan>>,
-    /// Filled by the forwarder if the request is traced.
-    attempts: Option<Attempts>,
-    attempts_recorded: u32,
+    spans: Option<Box<Spans>>,
     served: Option<Served>,
     price: Option<Price>,
     /// With the name of the overload policy, if that only observes.
@@ -116,9 +113,7 @@ impl Trace {
             serving: None,
             registration: None,
             reservation: None,
-            span: None,
-            attempts: None,
-            attempts_recorded: 0,
+            spans: None,
             served: None,
             price: None,
             would_queue: None,
@@ -174,10 +169,28 @@ impl Trace {
         self.price = Some(price);
     }
 
-    /// Sets the span, if the request is traced.
-    pub(super) fn set_span(&mut self, span: Option<Box<RequestSpan>>) {
-        self.event_mut().facts.trace = span.as_ref().and_then(|span| span.trace());
-        self.span = span;
+    pub(super) fn set_span(&mut self, request: Box<RequestSpan>, method: &Method) {
+        self.event_mut().facts.trace = request.trace();
+        request.fact("http.request.method", span::method_name(method));
+        self.spans = Some(Box::new(Spans {
+            request,
+            layer: None,
+            forwarded: None,
+            attempts_recorded: 0,
+        }));
+    }
+
+    /// Ends the span of authentication, and makes a sampling decision that has waited for it.
+    pub(super) fn record_authn(&mut self, traces: &Traces, request: &mut Request<Body>) {
+        if !self.is_traced() && Traces::depends_on_caller(request.headers()) {
+            // As at an apiserver, the groups of an impersonated user do not count.
+            let event = self.event();
+            let caller = event.impersonator.as_deref().or(event.user.as_deref());
+            if let Some(span) = traces.begin_as(caller, request.headers_mut(), self.started) {
+                self.set_span(span, request.method());
+            }
+        }
+        self.end_span(span::AUTHN, Some(self.started));
     }
 
     pub(super) fn trace_id(&self) -> Option<TraceId> {
@@ -193,29 +206,39 @@ impl Trace {
     }
 
     /// The extension in which the forwarder records its attempts, if the request is traced.
-    pub(super) fn attempts(&mut self) -> Option<Attempts> {
-        if self.is_traced() {
-            self.attempts = Some(Attempts::default());
-        }
-        self.attempts.clone()
+    pub(super) fn attempts(&mut self, method: &Method) -> Option<Attempts> {
+        let (spans, attempts) = (self.spans.as_mut()?, Attempts::default());
+        // Those of a guard's dry run, of which this request is no retry.
+        spans.record_attempts();
+        spans.attempts_recorded = 0;
+        spans.forwarded = Some((span::method_name(method), attempts.clone()));
+        Some(attempts)
     }
 
-    fn record_attempts(&mut self) {
+    fn record_progress(&mut self, now: Instant) {
         if let Some(served) = self.served.take() {
             let facts = &mut self.event_mut().facts;
             facts.endpoint = Some(served.endpoint);
             facts.attempts = served.attempts;
         }
-        if let (Some(span), Some(attempts)) = (&self.span, &self.attempts) {
-            for attempt in attempts.take() {
-                span::attempt(span, attempt, self.attempts_recorded);
-                self.attempts_recorded += 1;
-            }
+        if let Some(spans) = &mut self.spans {
+            spans.end_layer(now);
+            spans.record_attempts();
+        }
+    }
+
+    /// Ends the span of the layer that was at work, and starts that of `next`. The response, or the
+    /// client's leaving, ends the last one.
+    pub(super) fn switch_span(&mut self, next: Option<&'static str>) {
+        if let Some(spans) = &mut self.spans {
+            let now = clock::now();
+            spans.end_layer(now);
+            spans.layer = next.map(|name| (name, now));
         }
     }
 
     pub(super) fn is_traced(&self) -> bool {
-        self.span.is_some()
+        self.spans.is_some()
     }
 
     /// The start time of a child span, if the request is traced.
@@ -225,8 +248,8 @@ impl Trace {
 
     /// Records a child span from `started` until now.
     pub(super) fn end_span(&self, name: &'static str, started: Option<Instant>) {
-        if let (Some(span), Some(started)) = (&self.span, started) {
-            span::part(span, name, started, clock::now());
+        if let (Some(spans), Some(started)) = (&self.spans, started) {
+            span::part(&spans.request, name, started, clock::now());
         }
     }
 
@@ -360,8 +383,12 @@ impl Trace {
 
     /// Records a wait in a queue since `began`.
     pub(super) fn record_wait(&mut self, began: Instant) {
+        self.record_wait_in(span::LIMIT_WAIT, began);
+    }
+
+    pub(super) fn record_wait_in(&mut self, queue: &'static str, began: Instant) {
         *self.event_mut().facts.waited.get_or_insert_default() += clock::since(began);
-        self.end_span(span::LIMIT_WAIT, Some(began));
+        self.end_span(queue, Some(began));
     }
 
     /// Records the declared length of the request body.
@@ -416,8 +443,8 @@ impl Trace {
 
     /// Records the start of a tunnel. Dropping the result records its end.
     fn start_tunnel(mut self, traffic: Arc<Traffic>) -> TunnelEnd {
-        if let Some(span) = &self.span {
-            span::tunnel_ready(span, clock::now());
+        if let Some(spans) = &self.spans {
+            spans.request.event(span::TUNNEL_READY, clock::now());
         }
         self.record_start();
         TunnelEnd {
@@ -427,8 +454,9 @@ impl Trace {
     }
 
     fn record_response(&mut self, code: u16) {
-        let head_took = clock::now().saturating_duration_since(self.started);
-        self.record_attempts();
+        let now = clock::now();
+        let head_took = now.saturating_duration_since(self.started);
+        self.record_progress(now);
         // As in an apiserver's log, an impersonation that may have been denied has no target.
         if matches!(code, 401 | 403) && std::mem::take(&mut self.details.is_target_unreviewed) {
             let event = self.event_mut();
@@ -516,7 +544,7 @@ impl BodyObserver for Trace {
 
     fn ended(&mut self, whole: bool) {
         let now = clock::now();
-        self.record_attempts();
+        self.record_progress(now);
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
@@ -525,8 +553,13 @@ impl BodyObserver for Trace {
                 event.facts.would_refuse.push(rule.into());
             }
             self.details.cost = self.price.map(|it| it.units(event.sent));
-            if let Some(span) = self.span.take() {
-                span::end(&span, &event, (self.started, now));
+            if let Some(spans) = self.spans.take() {
+                span::end(
+                    &spans.request,
+                    &event,
+                    self.details.cache,
+                    (self.started, now),
+                );
             }
             self.metrics.ended(event.sent, event.broken);
             if let (Some(prefix), Some(info)) = (self.prefix.take(), &event.info) {

@@ -12,11 +12,10 @@ use sluice_core::net::http_client::{HttpClient, Limits};
 use sluice_core::net::tls::{self, Pem};
 use tokio::runtime::Handle;
 
-/// A batch that times out is lost. The next one waits for it.
-const LIMITS: Limits = Limits {
-    timeout: Duration::from_secs(5),
-    body_bytes: 64 * 1024,
-};
+use super::{environment, span_queue};
+
+/// The next batch waits for this long at each attempt.
+const TIMEOUT_MS: u32 = 5_000;
 
 /// Why a collector cannot be asked.
 #[derive(Debug, thiserror::Error)]
@@ -45,8 +44,14 @@ impl Collector {
     ) -> Result<Self, CollectorFault> {
         let url = || CollectorFault::Url(endpoint.to_owned());
         let uri: Uri = endpoint.parse().map_err(|_| url())?;
+        let timeout = environment::number("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT")
+            .or_else(|| environment::number("OTEL_EXPORTER_OTLP_TIMEOUT"));
+        let limits = Limits {
+            timeout: Duration::from_millis(timeout.unwrap_or(TIMEOUT_MS).into()),
+            body_bytes: 64 * 1024,
+        };
         let client = match (uri.scheme_str(), uri.host()) {
-            (Some("http"), Some(_)) => HttpClient::plain(LIMITS),
+            (Some("http"), Some(_)) => HttpClient::plain(limits),
             (Some("https"), Some(_)) => {
                 let ca = Pem {
                     file: Path::new("tracing.caFile"),
@@ -54,7 +59,7 @@ impl Collector {
                 };
                 let tls = tls::client_config(ca, None)
                     .map_err(|error| CollectorFault::Authorities(error.reason))?;
-                HttpClient::https(tls, LIMITS)
+                HttpClient::https(tls, limits)
             }
             _ => return Err(url()),
         };
@@ -76,6 +81,11 @@ impl opentelemetry_http::HttpClient for Collector {
         let sending = self
             .runtime
             .spawn(async move { client.send(request).await });
-        Box::pin(async move { Ok(sending.await??) })
+        // The exporter's own error leaves the cause out.
+        Box::pin(async move {
+            Ok(sending
+                .await?
+                .inspect_err(|error| span_queue::warn(error))?)
+        })
     }
 }

@@ -8,6 +8,7 @@ mod bin;
 mod cache;
 mod collector;
 mod credentials;
+mod environment;
 mod gauges;
 mod guards;
 mod help;
@@ -20,6 +21,7 @@ mod profiles;
 mod replica;
 mod requests;
 mod resources;
+mod span_queue;
 mod traces;
 
 use opentelemetry::KeyValue;

@@ -1,10 +1,12 @@
 //! Metrics of the process itself: the standard `process_*` set, and the build.
 
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
 use opentelemetry::metrics::Meter;
 
 use super::gauges::{Reading, register_one};
+use super::span_queue;
 
 static REVISION: OnceLock<&str> = OnceLock::new();
 
@@ -36,6 +38,12 @@ pub(super) fn register(meter: &Meter) {
     meter
         .u64_observable_counter("sluice_log_lines_dropped_total")
         .with_callback(|observer| observer.observe(super::log_queue::dropped() as u64, &[]))
+        .build();
+    meter
+        .u64_observable_counter("sluice_spans_dropped_total")
+        .with_callback(|observer| {
+            observer.observe(span_queue::DROPPED.load(Ordering::Relaxed), &[])
+        })
         .build();
     #[cfg(target_os = "linux")]
     register_usage(meter);

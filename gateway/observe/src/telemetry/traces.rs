@@ -1,10 +1,7 @@
-//! Traces: what requests did and for how long, told to a collector by OTLP over HTTP.
+//! Decides which requests are traced, and makes their spans. Requests never wait for the export.
 //!
-//! Without a collector in the process file there is nothing of this, and a request pays a comparison.
-//! With one, the caller's `traceparent` says whose part the request is, and whether it is traced;
-//! without such a word one in so many is. What is traced is handed to a queue of [`QUEUE_MAX`] spans,
-//! from where a thread sends them on; when the queue is full, spans are dropped and requests do not
-//! wait. It knows nothing of clusters, rules or users: names and values are its callers'.
+//! The SDK's samplers are not used: they decide by the sampled flag or the trace ID, and a caller
+//! chooses both.
 
 use std::num::NonZeroU128;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,31 +9,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{
-    Span as _, SpanBuilder, SpanKind, Status, TraceContextExt as _, Tracer as _,
-    TracerProvider as _,
+    Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt as _, TraceFlags,
+    Tracer as _, TracerProvider as _,
 };
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_http::{HeaderExtractor, HeaderInjector};
 use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _};
-use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{
-    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider,
+    IdGenerator as _, RandomIdGenerator, Sampler, SdkTracer, SdkTracerProvider,
 };
 use sluice_core::context::TraceId;
+use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::runtime::clock;
 use tokio::runtime::Handle;
 
 use super::collector::{Collector, CollectorFault};
+use super::{environment, span_queue};
 
-/// Spans that wait to be sent: seven a request, and two more an attempt that failed, so those of a
-/// thousand. Some 8 MiB.
-const QUEUE_MAX: usize = 8_192;
+/// The groups whose sampled flag kube-apiserver obeys.
+const TRUSTED_GROUPS: [&str; 2] = [MASTERS, "system:monitoring"];
 
-/// Spans sent at once, and how often what is there is sent.
-const BATCH_MAX: usize = 512;
-const BATCH_EVERY: Duration = Duration::from_secs(1);
-
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// What W3C Trace Context asks to be passed on (3.3.1.5); each waiting span keeps a copy.
@@ -52,7 +46,7 @@ pub struct TraceOptions {
     pub endpoint: String,
     /// The authorities of its certificate, PEM; needed for `https`.
     pub authorities: Vec<u8>,
-    /// Of a million requests about which their callers say nothing, so many are traced.
+    /// Of a million requests without a decision by a trusted caller, so many are traced.
     pub samples_per_million: u32,
 }
 
@@ -72,6 +66,9 @@ pub enum TraceFault {
 pub struct Traces {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
+    is_enabled: bool,
+    samples_per_million: u32,
+    trusted_groups: Vec<String>,
 }
 
 impl Traces {
@@ -88,56 +85,97 @@ impl Traces {
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(&options.endpoint)
             .build()?;
-        let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(QUEUE_MAX)
-            .with_max_export_batch_size(BATCH_MAX)
-            .with_scheduled_delay(BATCH_EVERY)
-            .build();
-        let processor = BatchSpanProcessor::builder(exporter)
-            .with_batch_config(batches)
-            .build();
-        let share = f64::from(options.samples_per_million) / 1_000_000.0;
-        let strangers = Sampler::TraceIdRatioBased(share);
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(processor)
-            .with_sampler(Sampler::ParentBased(Box::new(strangers)))
-            .with_resource(Resource::builder().with_service_name("sluice").build())
+            .with_span_processor(span_queue::start(exporter))
+            .with_sampler(Sampler::AlwaysOn)
+            .with_resource(environment::resource())
             .build();
-        let tracer = provider.tracer("sluice");
-        Ok(Traces { provider, tracer })
+        Ok(Traces {
+            tracer: provider.tracer("sluice"),
+            provider,
+            is_enabled: !environment::is_disabled(),
+            samples_per_million: options.samples_per_million,
+            trusted_groups: TRUSTED_GROUPS.map(str::to_owned).into(),
+        })
     }
 
-    /// Begins the span of a request that came at `now`, if it is traced; its headers then say whose
-    /// part is what comes of it.
+    /// Also obeys the sampled flag from members of these groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trusting(mut self, groups: &[String]) -> Self {
+        self.trusted_groups.extend_from_slice(groups);
+        self
+    }
+
+    /// Whether the decision about a request has to wait until its caller is known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn depends_on_caller(headers: &HeaderMap) -> bool {
+        headers.contains_key(TRACEPARENT)
+    }
+
+    /// Begins the span of a request that came at `now`, if it is traced, and names that span in the
+    /// headers. It obeys their sampled flag, so they must have none or come from a trusted caller.
     pub fn begin(&self, headers: &mut HeaderMap, now: Instant) -> Option<Box<RequestSpan>> {
-        if headers
-            .get(TRACESTATE)
-            .is_some_and(|it| it.len() > TRACESTATE_BYTES_MAX)
-        {
-            headers.remove(TRACESTATE);
+        let parent = extract(headers);
+        let flag = parent.as_ref().map(SpanContext::is_sampled);
+        let is_sampled = self.is_enabled && flag.unwrap_or_else(|| self.draw());
+        is_sampled.then(|| self.open(parent, headers, now))
+    }
+
+    /// As [`Traces::begin`] for a trusted `caller`. For others, our own decision replaces the flag.
+    #[doc(hidden)]
+    pub fn begin_as(
+        &self,
+        caller: Option<&UserInfo>,
+        headers: &mut HeaderMap,
+        now: Instant,
+    ) -> Option<Box<RequestSpan>> {
+        let mut groups = self.trusted_groups.iter();
+        if caller.is_some_and(|user| groups.any(|group| user.is_member(group))) {
+            return self.begin(headers, now);
         }
-        let propagator = TraceContextPropagator::new();
-        let parent = propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers));
-        let wall = UNIX_EPOCH + clock::wall();
+        match extract(headers) {
+            parent if self.is_enabled && self.draw() => {
+                return Some(self.open(parent, headers, now));
+            }
+            Some(parent) if parent.is_sampled() => {
+                let (trace, span) = (parent.trace_id(), parent.span_id());
+                let state = parent.trace_state().clone();
+                let parent = SpanContext::new(trace, span, TraceFlags::NOT_SAMPLED, true, state);
+                inject(&Context::new().with_remote_span_context(parent), headers);
+            }
+            Some(_) => {}
+            // The apiserver's parser may accept what ours does not.
+            None => drop(headers.remove(TRACEPARENT)),
+        }
+        None
+    }
+
+    fn draw(&self) -> bool {
+        let random = RandomIdGenerator::default().new_span_id().to_bytes();
+        u64::from_be_bytes(random) % 1_000_000 < u64::from(self.samples_per_million)
+    }
+
+    fn open(
+        &self,
+        parent: Option<SpanContext>,
+        headers: &mut HeaderMap,
+        now: Instant,
+    ) -> Box<RequestSpan> {
+        let parent = Context::new().with_remote_span_context(parent.unwrap_or(SpanContext::NONE));
+        let wall = UNIX_EPOCH + clock::wall().saturating_sub(clock::since(now));
         let builder = SpanBuilder::from_name("request")
             .with_kind(SpanKind::Server)
             .with_start_time(wall);
-        let span = self.tracer.build_with_context(builder, &parent);
-        let context = parent.with_span(span);
-        if !context.span().is_recording() {
-            return None;
-        }
-        propagator.inject_context(&context, &mut HeaderInjector(headers));
-        // Nobody has said anything in it, and its absence says so.
-        if headers.get(TRACESTATE).is_some_and(HeaderValue::is_empty) {
-            headers.remove(TRACESTATE);
-        }
-        Some(Box::new(RequestSpan {
+        let context = parent.with_span(self.tracer.build_with_context(builder, &parent));
+        inject(&context, headers);
+        Box::new(RequestSpan {
             tracer: self.tracer.clone(),
             context,
             began: now,
             wall,
-        }))
+        })
     }
 
     /// Sends what is left, and nothing after that. Blocking; the runtime must go on.
@@ -145,6 +183,24 @@ impl Traces {
         if let Err(error) = self.provider.shutdown_with_timeout(CLOSE_MAX) {
             tracing::warn!(%error, "the last traces were not sent");
         }
+    }
+}
+
+/// The caller's span, if its headers name a valid one.
+fn extract(headers: &mut HeaderMap) -> Option<SpanContext> {
+    headers.get(TRACEPARENT)?;
+    if headers.get(TRACESTATE).map_or(0, HeaderValue::len) > TRACESTATE_BYTES_MAX {
+        headers.remove(TRACESTATE);
+    }
+    let propagator = TraceContextPropagator::new();
+    let context = propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers));
+    Some(context.span().span_context().clone()).filter(SpanContext::is_valid)
+}
+
+fn inject(context: &Context, headers: &mut HeaderMap) {
+    TraceContextPropagator::new().inject_context(context, &mut HeaderInjector(headers));
+    if headers.get(TRACESTATE).is_some_and(HeaderValue::is_empty) {
+        headers.remove(TRACESTATE);
     }
 }
 

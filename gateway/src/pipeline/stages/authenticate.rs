@@ -11,6 +11,7 @@ use http::{Request, StatusCode, Version};
 use sluice_core::body::{Body, Overdue};
 use sluice_core::identity::UserInfo;
 use sluice_core::status::{Refusal, Stage};
+use sluice_observe::telemetry::Traces;
 use sluice_policy::authn::{
     Caller, Confirmation, Credential, IdentifyOptions, REVIEW_TIMEOUT, ReviewWait,
 };
@@ -23,16 +24,16 @@ use crate::pipeline::confirm::{
 };
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
-use crate::pipeline::span;
 use crate::snapshot::Target;
 
-pub(in crate::pipeline) struct Authenticate;
+pub(in crate::pipeline) struct Authenticate(pub(in crate::pipeline) Option<Traces>);
 
 impl RequestStage for Authenticate {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let started = exchange.trace.start_span();
         let verdict = identify(exchange).await;
-        exchange.trace.end_span(span::AUTHN, started);
+        if let Some(traces) = &self.0 {
+            exchange.trace.record_authn(traces, &mut exchange.request);
+        }
         let mut verdict = verdict.inspect_err(|refusal| {
             if let Some(cluster) = cluster(exchange).filter(|_| refusal.code.is_server_error()) {
                 cluster.recent_errors().count_unauthenticated(refusal);
