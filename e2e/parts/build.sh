@@ -134,12 +134,12 @@ beside_kubernetes() {
     (
         cd "$src" && cp go.mod kubernetes.mod || exit 1
         echo "$require" >>go.mod
-        go list -mod=mod -deps "$package" >/dev/null && go mod graph >graph || exit 1
+        go list -mod=mod -deps "$package" >/dev/null && go mod graph >edges || exit 1
         {
             cat kubernetes.mod
             echo "$require"
             awk -F'[ @]' 'NR == FNR { if ($1 == "k8s.io/kubernetes" && $4 ~ /^v/ && $4 != "v0.0.0") pinned[$3] = $4; next }
-                $3 in pinned && $4 != pinned[$3] { print "exclude", $3, $4 }' graph graph | sort -u
+                $3 in pinned && $4 != pinned[$3] { print "exclude", $3, $4 }' edges edges | sort -u
         } >go.mod
     )
 }
