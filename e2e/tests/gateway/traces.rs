@@ -135,7 +135,7 @@ async fn collect_spans(
 
 async fn get_status(client: &Client, connection: &Http2, path: &str, parent: Option<&str>) -> u16 {
     let mut request = client.request("GET", path);
-    if let Some(parent) = parent {
+    for parent in parent.unwrap_or_default().lines() {
         request = request.header("traceparent", parent);
     }
     let request = request.body(Full::default()).unwrap();
@@ -250,10 +250,17 @@ impl Fixture {
         named()
     }
 
-    /// The `traceparent` of the last request that the apiserver received.
+    /// The last `traceparent` of the last request that the apiserver received.
     fn last_traceparent(&self) -> Option<String> {
         let seen = self.upstream.seen();
-        let header = seen.last().unwrap().headers.get("traceparent")?.clone();
+        let header = seen
+            .last()
+            .unwrap()
+            .headers
+            .get_all("traceparent")
+            .iter()
+            .next_back()?
+            .clone();
         Some(header.to_str().unwrap().to_owned())
     }
 }

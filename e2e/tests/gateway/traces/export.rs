@@ -29,6 +29,7 @@ async fn standard_variables_apply_unless_the_file_has_a_key() {
     let variables = format!(
         "export OTEL_SERVICE_NAME=edge OTEL_RESOURCE_ATTRIBUTES=service.name=a,host.name=b,zone=c \
          OTEL_EXPORTER_OTLP_HEADERS=authorization=Bearer%20d OTEL_TRACES_SAMPLER=always_off \
+         OTEL_EXPORTER_OTLP_COMPRESSION=gzip OTEL_EXPORTER_OTLP_PROTOCOL=grpc \
          OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=https://127.0.0.1:{}",
         fixture.upstream.port
     );

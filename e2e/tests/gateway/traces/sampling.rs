@@ -31,7 +31,15 @@ async fn only_trusted_groups_force_a_trace() {
         fixture.forwarded("team", LOWEST_ID).await,
         cleared(LOWEST_ID)
     );
-    assert_eq!(fixture.forwarded("team", "invalid").await, None);
+    let (ids, unsampled) = (&LOWEST_ID[3..52], cleared(LOWEST_ID));
+    for (parent, expected) in [
+        (format!("00-{ids}-00\n{SAMPLED}"), &unsampled),
+        (format!("00-{ids}-03"), &unsampled),
+        (format!("01-{ids}-01-more"), &unsampled),
+        (format!("invalid\n{SAMPLED}"), &None),
+    ] {
+        assert_eq!(&fixture.forwarded("team", &parent).await, expected);
+    }
     let nobody = fixture.site.client(None);
     let connection = nobody.http2().await.unwrap();
     assert_eq!(

@@ -139,7 +139,9 @@ impl Traces {
             parent if self.is_enabled && self.draw() => {
                 return Some(self.open(parent, headers, now));
             }
-            Some(parent) if parent.is_sampled() => {
+            Some(parent)
+                if parent.is_sampled() || headers.get_all(TRACEPARENT).iter().count() > 1 =>
+            {
                 let (trace, span) = (parent.trace_id(), parent.span_id());
                 let state = parent.trace_state().clone();
                 let parent = SpanContext::new(trace, span, TraceFlags::NOT_SAMPLED, true, state);
