@@ -28,7 +28,6 @@ use crate::serve::{OverlappingLists, Sampler};
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
 use crate::upstream::Upstream;
-use crate::view::View;
 
 /// More than the resources of a large cluster in both encodings.
 pub(crate) const FEEDS_MAX: usize = 1024;
@@ -212,27 +211,6 @@ impl Cache {
         self.remove_unused_feeds();
     }
 
-    /// A resource's objects as JSON, whether or not the policy names it. The first call starts the
-    /// feed. `None` while the feed is loading, disconnected, behind or over the memory limit.
-    #[must_use]
-    pub fn view(&self, group: &str, version: &str, resource: &str) -> Option<View> {
-        let feed = self
-            .feed(group, version, resource, Encoding::Json)
-            .or_else(|| {
-                let key = FeedKey {
-                    group: group.to_owned(),
-                    version: version.to_owned(),
-                    resource: resource.to_owned(),
-                    encoding: Encoding::Json,
-                };
-                self.start_feed(key, true)
-            })?;
-        feed.usage.note_view(clock::now());
-        let link = feed.link.borrow().clone();
-        let (contents, barrier) = link.data?;
-        (link.phase == Phase::Ready && !barrier.is_behind()).then(|| View::of(contents))?
-    }
-
     /// Whether it would serve reads now if no apiserver were ready.
     #[must_use]
     pub fn can_serve_stale(&self) -> bool {
@@ -331,13 +309,9 @@ impl Cache {
         found.filter(|it| !it.stop.is_cancelled()).cloned()
     }
 
-    pub(crate) fn start_feed(&self, key: FeedKey, is_viewed: bool) -> Option<Arc<Feed>> {
+    pub(crate) fn start_feed(&self, key: FeedKey) -> Option<Arc<Feed>> {
         let _changing = self.changing_feeds.lock();
-        let feed = self.find_or_spawn(key, FEEDS_MAX)?;
-        if is_viewed {
-            feed.usage.note_view(clock::now());
-        }
-        Some(feed)
+        self.find_or_spawn(key, FEEDS_MAX)
     }
 
     /// Also puts a running feed into service. `note_reason` must leave it in demand.
@@ -371,7 +345,7 @@ impl Cache {
     }
 
     /// The caller holds `changing_feeds`.
-    fn find_or_spawn(&self, key: FeedKey, feeds_max: usize) -> Option<Arc<Feed>> {
+    pub(crate) fn find_or_spawn(&self, key: FeedKey, feeds_max: usize) -> Option<Arc<Feed>> {
         let mut feeds = Vec::clone(&self.feeds.load());
         feeds.retain(|it| !it.stop.is_cancelled());
         if let Some(running) = feeds.iter().find(|it| it.key == key) {

@@ -38,7 +38,7 @@ struct Rank {
 
 impl Rank {
     const HIGHEST: Rank = Rank {
-        reason: Reason::Guards,
+        reason: Reason::Policy,
         uses_per_byte: f64::INFINITY,
     };
 
@@ -208,15 +208,5 @@ mod tests {
             |bytes, has_feed| (1..999).find(|n| pays(f64::from(n * 100), bytes, has_feed));
         assert_eq!([watches(0, false), watches(0, true)], [Some(9), Some(5)]);
         assert_eq!(watches(100 << 20, false), Some(137));
-    }
-
-    #[test]
-    fn what_guards_read_outranks_all_else() {
-        let (viewed, busy) = (
-            (Rank::new(Reason::Guards, 0.0, 50, true), 50, "viewed"),
-            loaded(1e6, 1, "busy"),
-        );
-        assert_eq!(choose(busy.0, vec![viewed], 1), None);
-        assert_eq!(choose(viewed.0, vec![busy], 1), Some(vec!["busy"]));
     }
 }

@@ -40,8 +40,7 @@ impl Feed {
         let is_withdrawn = settings.mode == Mode::Observe
             || !settings.covers(&self.key.group, &self.key.resource)
             || self.is_displaced();
-        let has_watches = || self.contents().is_some_and(|it| it.sizes().watchers > 0);
-        is_withdrawn && has_watches()
+        is_withdrawn && self.has_watches()
     }
 }
 

@@ -2,7 +2,12 @@
 
 use std::sync::Arc;
 
+use sluice_core::runtime::clock;
+
+use crate::cache::{Cache, FEEDS_MAX};
+use crate::codec::Encoding;
 use crate::contents::{Change, Contents, Objects};
+use crate::feed::{Feed, FeedKey};
 use crate::object::{self, Object};
 use crate::selector::Selector;
 
@@ -14,14 +19,57 @@ pub struct View {
     revision: u64,
 }
 
+impl Cache {
+    /// A resource's objects as JSON, whether or not the policy names it. The first call starts the
+    /// feed. `None` while the feed is loading, disconnected, behind or over the memory limit.
+    #[must_use]
+    pub fn view(&self, group: &str, version: &str, resource: &str) -> Option<View> {
+        let mut key = FeedKey::usual(group, version, resource);
+        key.encoding = Encoding::Json;
+        let running = self.feed(group, version, resource, key.encoding);
+        View::of(&*running.or_else(|| self.start_viewed_feed(key))?)
+    }
+
+    /// As [`Cache::view`], but from a feed in any encoding, so [`Object::json`] must not be used.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metadata_view(&self, group: &str, version: &str, resource: &str) -> Option<View> {
+        // The last of equals wins. A view keeps its feed running, so the clients' one is preferred.
+        let running = [Encoding::Json, Encoding::Protobuf]
+            .into_iter()
+            .filter_map(|encoding| self.feed(group, version, resource, encoding))
+            .max_by_key(|feed| (feed.contents().is_some(), feed.has_clients(clock::now())));
+        let start = || self.start_viewed_feed(FeedKey::usual(group, version, resource));
+        View::of(&*running.or_else(start)?)
+    }
+
+    fn start_viewed_feed(&self, key: FeedKey) -> Option<Arc<Feed>> {
+        let _changing = self.changing_feeds.lock();
+        let feed = self.find_or_spawn(key, FEEDS_MAX)?;
+        feed.usage.note_view(clock::now());
+        feed.usage.forget_requests();
+        Some(feed)
+    }
+}
+
 impl View {
-    pub(crate) fn of(contents: Arc<Contents>) -> Option<Self> {
+    fn of(feed: &Feed) -> Option<Self> {
+        feed.usage.note_view(clock::now());
+        let contents = feed.current()?;
         let (objects, revision) = contents.objects()?;
         Some(View {
             contents,
             objects,
             revision,
         })
+    }
+
+    /// Whether an object has a `deletionTimestamp`; `None` unless it exists with this UID.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_terminating(&self, namespace: &str, name: &str, uid: &str) -> Option<bool> {
+        let object = self.get(namespace, name)?;
+        self.contents.codec.is_terminating(object, uid)
     }
 
     /// One object. The namespace of a cluster-scoped one is empty.

@@ -60,8 +60,7 @@ impl Cache {
                 && feed.is_serving(clock::now())
         });
         let mut names: Vec<_> = used.map(|feed| FeedName::of(&feed.key)).collect();
-        let mut loaded = feeds.iter().filter_map(|feed| feed.contents());
-        if loaded.all(|contents| contents.sizes().watchers == 0) {
+        if !feeds.iter().any(|feed| feed.has_watches()) {
             names.extend_from_slice(before);
         }
         let settings = self.shared.settings.load();
@@ -77,7 +76,7 @@ impl Cache {
         for key in names.iter().filter_map(FeedName::key) {
             if self.is_named(&key.group, &key.resource) {
                 self.aggregation.start(&self.shared);
-                self.start_feed(key, false);
+                self.start_feed(key);
             } else {
                 self.start_automatic_feed(key, |usage| usage.note_remembered(clock::now()));
             }

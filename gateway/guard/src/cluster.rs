@@ -126,7 +126,7 @@ impl ClusterGuards {
         }
     }
 
-    /// The cached objects of a resource, once [`ClusterGuards::follow`] has started its feed.
+    /// The cached metadata of a resource, once [`ClusterGuards::follow`] has started its feed.
     pub(crate) fn view(&self, resource: Resource<'_>) -> Option<View> {
         let is_followed = self.feeds.read().contains(&resource.path("", ""));
         is_followed

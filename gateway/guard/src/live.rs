@@ -83,11 +83,11 @@ impl LiveReader<'_> {
     }
 }
 
-/// The cached objects of a resource. Starts its feed, which holds whole objects, so Secrets have none.
+/// The cached metadata of a resource. Starts a feed, which holds whole objects, so Secrets have none.
 pub(crate) fn view(cache: &Cache, resource: Resource<'_>) -> Option<View> {
     match resource.is("", "secrets") {
         true => None,
-        false => cache.view(resource.group, resource.version, resource.plural),
+        false => cache.metadata_view(resource.group, resource.version, resource.plural),
     }
 }
 
@@ -161,6 +161,11 @@ impl Reader for LiveReader<'_> {
     }
 
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
+        let view = (self.cache).view(resource.group, resource.version, resource.plural)?;
+        Some(Box::new(CachedResource(view)))
+    }
+
+    fn metadata(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
         Some(Box::new(CachedResource(view(self.cache, resource)?)))
     }
 }
@@ -251,6 +256,10 @@ impl Snapshot for CachedResource {
 
     fn json(&self, namespace: &str, name: &str) -> Option<&[u8]> {
         self.0.get(namespace, name).map(Object::json)
+    }
+
+    fn is_terminating(&self, namespace: &str, name: &str, uid: &str) -> Option<bool> {
+        self.0.is_terminating(namespace, name, uid)
     }
 
     fn each(&self, visit: &mut dyn FnMut(&dyn Labelled)) {

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sluice_objects::json_path;
 use sluice_objects::raw::{self, Field};
 
 use crate::object::{Object, parse_revision};
@@ -176,6 +177,15 @@ impl Codec {
         (self.kind == "Service" && self.api_version == "v1").then_some(())?;
         let item = service::as_listed(self.encoding, &object.bytes)?;
         self.decode_item(&item).ok()
+    }
+
+    /// `None` if the object has another UID.
+    pub(crate) fn is_terminating(&self, object: &Object, uid: &str) -> Option<bool> {
+        if self.encoding == Encoding::Protobuf {
+            return protobuf::is_terminating(&object.bytes, uid);
+        }
+        let text = |path| json_path::text(&object.bytes, &json_path::path(path));
+        (text("metadata.uid") == uid).then(|| !text("metadata.deletionTimestamp").is_empty())
     }
 
     pub(crate) fn decode_event(&self, event: &raw::Event) -> Result<Event, Malformed> {

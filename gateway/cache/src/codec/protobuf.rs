@@ -16,7 +16,9 @@ use crate::object::Object;
 const ENVELOPE_END: &[u8] = b"\x1a\x00\x22\x00";
 
 const METADATA: u32 = 1;
+const UID: u32 = 5;
 const RESOURCE_VERSION: u32 = 6;
+const DELETION_TIMESTAMP: u32 = 9;
 
 #[derive(Message)]
 struct TypeMeta {
@@ -70,6 +72,12 @@ pub(super) fn write_item_header(out: &mut Vec<u8>, length: usize) {
 pub(super) fn only_metadata(item: &[u8]) -> &[u8] {
     let metadata = find(item, METADATA).and_then(|(span, _)| item.get(span));
     metadata.unwrap_or_default()
+}
+
+pub(super) fn is_terminating(item: &[u8], uid: &str) -> Option<bool> {
+    let metadata = find(item, METADATA)?.1.bytes().ok()?;
+    let is_same = find(metadata, UID)?.1.text().ok()? == uid;
+    is_same.then(|| find(metadata, DELETION_TIMESTAMP).is_some())
 }
 
 pub(super) fn type_prefix(api_version: &str, kind: &str) -> Vec<u8> {

@@ -98,3 +98,30 @@ fn the_expired_event_is_a_status_with_code_410() {
         );
     }
 }
+
+#[test]
+fn the_uid_and_the_deletion_timestamp_are_read_in_both_encodings() {
+    for is_terminating in [false, true] {
+        let mut json = json!({"metadata": {"name": "p", "uid": "u", "resourceVersion": "9"}});
+        let mut metadata = [
+            field(1, b"p"),
+            field(5, b"u"),
+            field(6, b"9"),
+            field(8, &[8, 1]),
+        ]
+        .concat();
+        if is_terminating {
+            json["metadata"]["deletionTimestamp"] = "1970-01-01T00:00:02Z".into();
+            metadata.extend(field(9, &[8, 2]));
+        }
+        for (encoding, item) in [
+            (Encoding::Json, json.to_string().into_bytes()),
+            (Encoding::Protobuf, field(1, &metadata)),
+        ] {
+            let codec = pod_codec(encoding);
+            let object = codec.decode_item(&item).unwrap();
+            assert_eq!(codec.is_terminating(&object, "u"), Some(is_terminating));
+            assert_eq!(codec.is_terminating(&object, "earlier"), None);
+        }
+    }
+}

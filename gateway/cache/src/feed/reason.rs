@@ -7,13 +7,14 @@ use super::Feed;
 /// When memory is short, earlier ones give way to later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
+    /// Only guards read it, and they can read from the apiservers instead.
+    Guards,
     /// It takes no new reads, and stops when its watches have ended by themselves.
     Draining,
     /// The previous process had it in use.
     Restart,
     Demand,
     Policy,
-    Guards,
 }
 
 impl Reason {
@@ -29,10 +30,9 @@ impl Reason {
 }
 
 impl Feed {
-    /// The greatest reason that applies.
     pub(crate) fn reason(&self, now: Instant) -> Reason {
         let settings = self.shared.settings.load();
-        if self.usage.is_viewed(now) {
+        if self.usage.is_viewed(now) && !self.has_clients(now) {
             Reason::Guards
         } else if settings.names(&self.key.group, &self.key.resource) {
             Reason::Policy
@@ -43,6 +43,14 @@ impl Feed {
         } else {
             Reason::Draining
         }
+    }
+
+    pub(crate) fn has_watches(&self) -> bool {
+        self.contents().is_some_and(|it| it.sizes().watchers > 0)
+    }
+
+    pub(crate) fn has_clients(&self, now: Instant) -> bool {
+        (self.usage.is_requested(now) && self.is_serving(now)) || self.has_watches()
     }
 
     /// Whether it takes clients' new reads.

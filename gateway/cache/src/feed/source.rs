@@ -14,6 +14,7 @@ use sluice_kube::{
 };
 use sluice_objects::raw;
 
+use crate::aggregation::is_built_in;
 use crate::cache::PagePermit;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
 use crate::object::Object;
@@ -55,6 +56,19 @@ pub(crate) struct FeedKey {
 }
 
 impl FeedKey {
+    /// In the encoding that Kubernetes' own clients use.
+    pub(crate) fn usual(group: &str, version: &str, resource: &str) -> Self {
+        FeedKey {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            resource: resource.to_owned(),
+            encoding: match is_built_in(group) {
+                true => Encoding::Protobuf,
+                false => Encoding::Json,
+            },
+        }
+    }
+
     pub(crate) fn name(&self) -> String {
         qualified(&self.resource, &self.group)
     }

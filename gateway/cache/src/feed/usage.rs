@@ -80,6 +80,10 @@ impl Usage {
         self.note(&self.requested, now);
     }
 
+    pub(crate) fn forget_requests(&self) {
+        self.requested.0.store(0, Relaxed);
+    }
+
     pub(crate) fn note_read(&self, now: Instant) {
         self.note_request(now);
         self.note(&self.read, now);

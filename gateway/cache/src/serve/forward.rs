@@ -82,9 +82,8 @@ impl Forwarding {
         // do not exist or that it may not read. Custom resources fall back to JSON.
         let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
         let start = self.start.zip(encoding);
-        let started = start.and_then(|((cache, key), encoding)| {
-            cache.start_feed(FeedKey { encoding, ..key }, false)
-        });
+        let started = start
+            .and_then(|((cache, key), encoding)| cache.start_feed(FeedKey { encoding, ..key }));
         if let Some(feed) = started.or(self.missed) {
             feed.usage.note_use(self.is_watch);
         }

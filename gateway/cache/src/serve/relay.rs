@@ -261,7 +261,7 @@ impl Follower {
         }
         let serving = cache.serving_feed(&key.group, &key.version, &key.resource, key.encoding);
         serving.or_else(|| match cache.is_named(&key.group, &key.resource) {
-            true => cache.start_feed(key.clone(), false),
+            true => cache.start_feed(key.clone()),
             false => cache.meet_demand(key, &*cache.shared.demands.get(key)?),
         })
     }

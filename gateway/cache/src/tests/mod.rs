@@ -17,6 +17,7 @@ mod restart;
 mod secrets;
 mod state;
 mod takeover;
+mod views;
 mod volumes;
 mod waits;
 
@@ -105,6 +106,25 @@ impl Gateway {
         let mut settings = Settings::clone(&self.cache.shared.settings.load());
         change(&mut settings);
         self.cache.apply(settings);
+    }
+
+    /// Sets the limit so that the cached objects fit, and so many further bytes.
+    fn leave_room(&self, bytes: u64) {
+        let held: u64 = self.cache.status().iter().map(|feed| feed.held_bytes).sum();
+        self.configure(|settings| {
+            settings.memory_limit = held + bytes;
+            while settings.object_limit() < held + bytes {
+                settings.memory_limit += 1;
+            }
+        });
+    }
+
+    /// Each feed as `resource state reason`.
+    fn feeds(&self) -> Vec<String> {
+        let feeds = self.cache.status().into_iter();
+        feeds
+            .map(|feed| [feed.resource, feed.state, feed.reason].join(" "))
+            .collect()
     }
 
     fn context(&self, user: &str) -> RequestContext {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sluice_objects::json_path;
 
 use super::ledger::millis;
 use super::object::{Labelled as _, uid};
@@ -62,10 +61,9 @@ struct Deletion {
 }
 
 impl Deletion {
-    /// Its object as JSON, if that still exists.
-    fn object_in<'a>(&self, snapshot: &'a dyn Snapshot) -> Option<&'a [u8]> {
-        let json = snapshot.json(&self.namespace, &self.name)?;
-        (json_path::text(json, &json_path::path("metadata.uid")) == self.uid).then_some(json)
+    /// `None` if its object no longer exists.
+    fn is_terminating(&self, snapshot: &dyn Snapshot) -> Option<bool> {
+        snapshot.is_terminating(&self.namespace, &self.name, &self.uid)
     }
 }
 
@@ -134,7 +132,7 @@ pub(super) fn cached(
     resource: Resource<'_>,
     reader: &impl Reader,
 ) -> Option<Population> {
-    let snapshot = reader.snapshot(resource)?;
+    let snapshot = reader.metadata(resource)?;
     let mut count = 0;
     snapshot.each(&mut |object| count += usize::from(guard.scope.protects(resource, object)));
     Some(Population::Cached(count, snapshot))
@@ -167,7 +165,7 @@ impl Population {
             }
             Population::Cached(count, snapshot) => {
                 let pending =
-                    deletions.filter(|deletion| deletion.object_in(&**snapshot).is_some());
+                    deletions.filter(|deletion| deletion.is_terminating(&**snapshot).is_some());
                 count.saturating_sub(pending.count())
             }
         }
@@ -366,13 +364,12 @@ impl Limit {
         *remaining = (snapshot.revision(), left);
         // `keepPercent` would take a terminating object without a name for a live one.
         let has_floor = self.periods.is_none_or(|periods| periods.peak_ms > 0);
-        let timestamp = json_path::path("metadata.deletionTimestamp");
-        let is_pending = |json: &[u8]| has_floor || json_path::text(json, &timestamp).is_empty();
+        let is_pending = |is_terminating: bool| has_floor || !is_terminating;
         let older = self.deletions.len().saturating_sub(FINISHED_NAMED);
         let latest = self.deletions.split_off(older);
         self.deletions.retain(|deletion| {
             let is_needed = deletion.resource != resource
-                || deletion.object_in(&**snapshot).is_some_and(is_pending);
+                || deletion.is_terminating(&**snapshot).is_some_and(is_pending);
             if !is_needed && deletion.counts {
                 let count = self.unnamed.entry(deletion.at_ms).or_default();
                 *count = count.saturating_add(1);

@@ -36,6 +36,11 @@ pub(crate) trait Reader: Sync {
 
     /// The cached objects of a resource; `None` while its feed is cold. Starts the feed.
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>>;
+
+    /// The same without [`Snapshot::json`], so that the clients' feed serves in either encoding.
+    fn metadata(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
+        self.snapshot(resource)
+    }
 }
 
 /// Why guards cannot see what a request would change. The caller is shown the text.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sluice_kube::{Path, Request};
+use sluice_objects::json_path;
 
 use super::delete::Deletion;
 use super::object::{Labelled, items, text};
@@ -28,6 +29,14 @@ pub trait Snapshot: Send + Sync {
 
     /// One object as JSON.
     fn json(&self, namespace: &str, name: &str) -> Option<&[u8]>;
+
+    /// Whether an object has a `deletionTimestamp`; `None` unless it exists with this UID.
+    #[doc(hidden)]
+    fn is_terminating(&self, namespace: &str, name: &str, uid: &str) -> Option<bool> {
+        let json = self.json(namespace, name)?;
+        let text = |path| json_path::text(json, &json_path::path(path));
+        (text("metadata.uid") == uid).then(|| !text("metadata.deletionTimestamp").is_empty())
+    }
 
     /// Visits every object.
     fn each(&self, visit: &mut dyn FnMut(&dyn Labelled));

@@ -173,7 +173,7 @@ impl Observation {
             // As when enforcing, only a successful read starts a feed.
             let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
             let started = (self.start.zip(encoding))
-                .and_then(|(key, encoding)| cache.start_feed(FeedKey { encoding, ..key }, false));
+                .and_then(|(key, encoding)| cache.start_feed(FeedKey { encoding, ..key }));
             if let Some(feed) = started.or(self.feed) {
                 feed.usage.note_use(info.is_watch());
             }
