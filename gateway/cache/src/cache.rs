@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     pub(crate) responses: Responses,
     pub(crate) demands: Demands,
     pub(crate) group: Mutex<Group>,
-    /// Notified while a feed has watches that must move to the apiservers.
+    /// Notified when a feed may have watches that must end.
     pub(crate) release_wanted: Notify,
     /// Each has half of the memory for pages, in equal parts. They are apart so that a custom
     /// resource's response never waits behind slow requests for built-in ones.

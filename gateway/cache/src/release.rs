@@ -15,6 +15,7 @@ use sluice_kube::{Client, Limits, Path, Request};
 use tokio::time::sleep;
 
 use crate::cache::{Cache, Shared};
+use crate::contents::Watcher;
 use crate::feed::Feed;
 use crate::upstream::Upstream;
 
@@ -42,6 +43,17 @@ impl Feed {
             || self.is_displaced();
         is_withdrawn && self.has_watches()
     }
+
+    /// Returns how many watches it has ended. `serve::reauthorize` explains those of Secrets.
+    fn release(&self, count_max: usize) -> Option<usize> {
+        if self.is_releasing() {
+            return Some(self.contents()?.end_some_watches(count_max, |_| true));
+        }
+        let resumptions =
+            (self.key.is_core("secrets") && self.is_ready()).then(|| self.resumptions())?;
+        let is_due = |it: &Watcher| it.resumptions_max.load(Ordering::Relaxed) < resumptions;
+        Some(self.contents()?.end_some_watches(count_max, is_due))
+    }
 }
 
 impl Cache {
@@ -66,11 +78,9 @@ impl Cache {
 
     /// Returns whether it has ended any watch.
     fn release_batch(&self) -> bool {
-        let feeds = self.feeds.load();
-        let releasing = feeds.iter().filter(|feed| feed.is_releasing());
         let mut ended = 0;
-        for contents in releasing.filter_map(|feed| feed.contents()) {
-            ended += contents.end_some_watches(BATCH_WATCHES - ended);
+        for feed in self.feeds.load().iter() {
+            ended += feed.release(BATCH_WATCHES - ended).unwrap_or(0);
         }
         ended > 0
     }

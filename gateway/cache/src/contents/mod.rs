@@ -333,12 +333,12 @@ impl Contents {
 
     /// Ends every open watch once it has sent its pending events.
     pub(crate) fn end_watches(&self) {
-        self.end_some_watches(usize::MAX);
+        self.end_some_watches(usize::MAX, |_| true);
     }
 
-    /// The same for up to `count_max` watches. Returns their number.
-    pub(crate) fn end_some_watches(&self, count_max: usize) -> usize {
-        self.state.read().watchers.end(count_max)
+    /// The same for up to `max` watches that are due. Returns their number.
+    pub(crate) fn end_some_watches(&self, max: usize, is_due: impl Fn(&Watcher) -> bool) -> usize {
+        self.state.read().watchers.end(max, is_due)
     }
 
     /// Whether any watch has not been told to end.

@@ -4,7 +4,7 @@
 //! position at all, so the ring cannot overtake a watcher that is merely idle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use foldhash::HashMap;
 use futures_util::task::AtomicWaker;
@@ -29,6 +29,8 @@ pub(crate) struct Watcher {
     /// Its next change has that revision too.
     is_inside_transaction: AtomicBool,
     must_end: AtomicBool,
+    /// It is released once its feed has resumed more often than this.
+    pub(crate) resumptions_max: AtomicU32,
     /// See [`client_id`](super::client_id).
     client: AtomicU64,
     /// Equal for the watchers of one connection.
@@ -116,6 +118,7 @@ impl Watchers {
             sent: AtomicU64::new(0),
             is_inside_transaction: AtomicBool::new(false),
             must_end: AtomicBool::new(false),
+            resumptions_max: AtomicU32::new(u32::MAX),
             client: AtomicU64::new(0),
             connection: AtomicUsize::new(0),
             queue: WakeQueue::current(),
@@ -165,9 +168,9 @@ impl Watchers {
     }
 
     /// Returns how many it has told to end.
-    pub(super) fn end(&self, count_max: usize) -> usize {
+    pub(super) fn end(&self, count_max: usize, is_due: impl Fn(&Watcher) -> bool) -> usize {
         let mut count = 0;
-        for watcher in self.lasting().take(count_max) {
+        for watcher in self.lasting().filter(|it| is_due(it)).take(count_max) {
             watcher.must_end.store(true, Ordering::Release);
             watcher.waker.wake();
             count += 1;

@@ -114,9 +114,7 @@ async fn watch(
     EarlierAttempts { expired, missed }: EarlierAttempts,
     on_start: Option<&Notify>,
 ) -> Result<(), Stop> {
-    if !feed.is_ready() {
-        *feed.resumed_at.lock() = Some(clock::now());
-    }
+    feed.note_watch_request();
     let source = feed.source(endpoint);
     let mut events = source
         .watch(&contents.codec, contents.resume_revision(), WATCH_SECONDS)

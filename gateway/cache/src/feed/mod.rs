@@ -192,8 +192,8 @@ pub(crate) struct Feed {
     gap: Mutex<Option<Arc<Gap>>>,
     last_check: Mutex<Option<Check>>,
     load_progress: Mutex<Option<LoadProgress>>,
-    /// When it last requested a watch that was no routine renewal.
-    resumed_at: Mutex<Option<Instant>>,
+    /// How many watches it has requested after losing one, and when the last.
+    resumptions: Mutex<(u32, Option<Instant>)>,
 }
 
 impl Feed {
@@ -224,7 +224,7 @@ impl Feed {
             gap: Mutex::default(),
             last_check: Mutex::default(),
             load_progress: Mutex::default(),
-            resumed_at: Mutex::default(),
+            resumptions: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -543,6 +543,7 @@ impl Feed {
             link.connection = Some((Arc::clone(endpoint), clock::now()));
         });
         self.backfill.note_progress();
+        self.shared.release_wanted.notify_one();
     }
 
     pub(crate) fn was_connected_since(&self, time: Instant) -> bool {
@@ -552,7 +553,19 @@ impl Feed {
 
     /// Whether its events may come from another apiserver process than at `time`.
     pub(crate) fn has_resumed_since(&self, time: Instant) -> bool {
-        *self.resumed_at.lock() > Some(time)
+        self.resumptions.lock().1 > Some(time)
+    }
+
+    pub(crate) fn resumptions(&self) -> u32 {
+        self.resumptions.lock().0
+    }
+
+    /// Neither the first connection nor a routine renewal is a resumption.
+    fn note_watch_request(&self) {
+        if !self.is_ready() && self.link.borrow().connection.is_some() {
+            let (count, last) = &mut *self.resumptions.lock();
+            (*count, *last) = (count.saturating_add(1), Some(clock::now()));
+        }
     }
 
     /// Returns when its next watch has begun.

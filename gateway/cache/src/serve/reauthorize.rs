@@ -15,6 +15,12 @@ use crate::access::{AccessRequest, Decision};
 use crate::cache::Cache;
 use crate::feed::Feed;
 
+/// Whether only a new request can authorize a watch again. It is then released before its next
+/// change, which a client that reconnects without a version would never get.
+pub(super) fn ends_on_resumption(feed: &Feed, request: Option<&Arc<AccessRequest>>) -> bool {
+    request.is_none() && feed.key.is_core("secrets")
+}
+
 pub(super) struct Reauthorization {
     /// `None` if only a new request can show who the caller is.
     request: Option<Arc<AccessRequest>>,

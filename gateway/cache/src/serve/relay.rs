@@ -24,6 +24,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
 use super::attempt::Attempt;
+use super::reauthorize::ends_on_resumption;
 use super::watch::WatchBody;
 use crate::access::AccessRequest;
 use crate::aggregation::Origin;
@@ -272,6 +273,10 @@ impl Follower {
         feed.usage.note_read(clock::now());
         let contents = feed.current().filter(|_| !feed.is_displaced())?;
         if (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it)) {
+            return None;
+        }
+        let would_end = ends_on_resumption(&feed, relay.access_request.as_ref());
+        if would_end && feed.has_resumed_since(self.began.into_std()) {
             return None;
         }
         let [namespace, labels, fields] = &relay.selection;

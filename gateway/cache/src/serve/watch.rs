@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
-use super::reauthorize::Reauthorization;
+use super::reauthorize::{Reauthorization, ends_on_resumption};
 use super::schedule;
 use crate::access::AccessRequest;
 use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher, client_id};
@@ -125,6 +125,9 @@ impl WatchBody {
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
         watcher.set_client(client_id(&context.user.name));
         watcher.set_connection(Arc::as_ptr(&context.connection).addr());
+        if ends_on_resumption(feed, access_request) {
+            (watcher.resumptions_max).store(feed.resumptions(), Ordering::Relaxed);
+        }
         let after = options.after.unwrap_or(0);
         let now = Instant::now();
         // Request ids are consecutive, which spreads the ends of watches that start together.
@@ -178,6 +181,10 @@ impl WatchBody {
         let (watcher, _) = new.watch(Arc::clone(selector), WatchStart::Above(revision))?;
         watcher.set_client(self.watcher.client());
         watcher.set_connection(self.watcher.connection());
+        if self.watcher.resumptions_max.load(Ordering::Relaxed) < self.feed.resumptions() {
+            watcher.resumptions_max.store(0, Ordering::Relaxed);
+            self.feed.shared.release_wanted.notify_one();
+        }
         old.unwatch(&self.watcher);
         (self.contents, self.watcher) = (new, watcher);
         Some(true)

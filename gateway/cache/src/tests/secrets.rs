@@ -11,6 +11,17 @@ impl Gateway {
         self.cache.loaded().await;
     }
 
+    async fn watch_with_token(&self) -> Reply {
+        let seen = self.apiserver.revision();
+        let info = request_to(&format!(
+            "/api/v1/namespaces/default/secrets?watch=1&resourceVersion={seen}&{NAMED_A}"
+        ));
+        let token = (http::header::AUTHORIZATION, "Bearer a".parse().unwrap());
+        let (context, headers) = (self.context("ann"), HeaderMap::from_iter([token]));
+        let outcome = Box::pin(self.cache.read(&context, &info, &headers)).await;
+        self.complete(outcome, info).await.unwrap()
+    }
+
     async fn watch_secret(&self, user: &str) -> Reply {
         let seen = self.apiserver.revision();
         let info = request_to(&format!(
@@ -91,4 +102,67 @@ async fn a_watch_with_a_token_or_impersonation_ends_instead_of_being_authorized_
         apiserver.write("a", Some("red"));
         assert_eq!(watch.next().await, None);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feeds_first_connection_ends_no_watch() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    gateway.configure(|settings| settings.resources.push(CachedResource::new("secrets")));
+    apiserver.change(|state| state.delay = SECOND);
+    let mut watch = gateway.watch_with_token().await;
+    watch.read_for(5 * SECOND).await;
+    assert_eq!(
+        (watch.result, gateway.cache.status()[1].handovers),
+        ("cold", 1)
+    );
+    for color in ["blue", "red"] {
+        apiserver.write("a", Some(color));
+        assert!(gets_change(&mut watch).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_with_a_token_end_in_batches_when_their_feed_has_resumed() {
+    for must_relist in [false, true] {
+        let (gateway, apiserver) = Gateway::start(1).await;
+        gateway.cache_secrets().await;
+        let watches = join_all((0..200).map(|_| gateway.watch_with_token())).await;
+        sleep(10 * SECOND).await;
+        if must_relist {
+            apiserver.write_other();
+        }
+        apiserver.restart();
+        let began = Instant::now();
+        let reopen = async |mut watch: Reply| {
+            assert_eq!(watch.next().await, None);
+            (began.elapsed(), gateway.watch_with_token().await)
+        };
+        let reopened = join_all(watches.into_iter().map(reopen)).await;
+        let (mut ends, watches): (Vec<_>, Vec<_>) = reopened.into_iter().unzip();
+        ends.sort();
+        ends.dedup();
+        assert!(
+            ends.len() >= 4 && ends.last() < Some(&(3 * SECOND)),
+            "{ends:?}"
+        );
+        sleep(10 * SECOND).await;
+        apiserver.write("a", Some("blue"));
+        for mut watch in watches {
+            assert!(watch.next().await.unwrap().contains("MODIFIED"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_with_a_token_is_not_taken_over_only_to_be_ended() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    gateway.cache_secrets().await;
+    gateway.configure(|settings| settings.memory_limit = 16);
+    sleep(2 * SECOND).await;
+    let mut watch = gateway.watch_with_token().await;
+    gateway.configure(|settings| settings.memory_limit = 1 << 30);
+    watch.read_for(5 * SECOND).await;
+    assert!(watch.result != "hit" && gateway.cache.status()[1].is_ready());
+    apiserver.write("a", Some("blue"));
+    assert!(gets_change(&mut watch).await);
 }
