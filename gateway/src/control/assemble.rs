@@ -262,6 +262,10 @@ impl Assembler {
         let cache = cache
             .unwrap_or_else(|| Cache::new(Arc::clone(&next.cluster), Arc::clone(&self.metastore)));
         cache.apply(fitted_cache(config, rules, name));
+        if let Some(old) = self.caches.get(name).filter(|_| !is_same) {
+            // As at a restart: the old cache's watches return at once, and wait for these feeds.
+            cache.start_feeds(&old.feeds_to_remember(&[]));
+        }
         cache
     }
 

@@ -469,6 +469,29 @@ async fn replacing_all_endpoints_replaces_the_authenticator() {
     assert!(!Arc::ptr_eq(&before, &authenticator(&control)));
 }
 
+#[tokio::test]
+async fn replacing_all_endpoints_starts_a_new_cache_with_the_same_feeds() {
+    let dir = config_dir();
+    let policy = "---\napiVersion: sluice.io/v1alpha1\nkind: CachePolicy\nmetadata: { name: a }\n\
+                  spec: { cluster: a, resources: [pods, nodes] }\n";
+    let (file, rules) = (
+        dir.path().join("rules/a.yaml"),
+        with_credentials("a") + policy,
+    );
+    fs::write(dir.path().join("token"), "t").unwrap();
+    fs::write(&file, &rules).unwrap();
+    let mut control = open(&dir, NO_POLLING);
+    let cache = |control: &Control| Arc::clone(control.published.load().caches().next().unwrap().1);
+    let pods = r#"{"group":"","version":"v1","resource":"pods","encoding":"protobuf"}"#;
+    let feeds: [sluice_cache::FeedName; 1] = [serde_json::from_str(pods).unwrap()];
+    let before = cache(&control);
+    before.start_feeds(&feeds);
+    fs::write(&file, rules.replace("127.0.0.1:1", "127.0.0.1:2")).unwrap();
+    assert_eq!(control.reload(), Reloaded::Applied(2));
+    assert!(!Arc::ptr_eq(&before, &cache(&control)));
+    assert_eq!(cache(&control).feeds_to_remember(&[]), feeds);
+}
+
 /// A directory with `lastGoodFile`, after one start has saved these rules.
 fn with_last_good_rules(text: &str) -> TempDir {
     let dir = config_dir();
