@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::bounds::Bound;
 use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::Memory;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
@@ -44,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) settings: ArcSwap<Settings>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
+    pub(crate) memory: OnceLock<Arc<Memory>>,
     /// Held by the feed that is comparing itself with the source.
     pub(crate) verifying: tokio::sync::Mutex<()>,
     /// Feeds run here, so that decoding does not delay a client's connection.
@@ -169,6 +171,7 @@ impl Cache {
                 cache: Weak::clone(cache),
                 budget,
                 metastore,
+                memory: OnceLock::new(),
                 verifying: tokio::sync::Mutex::default(),
                 runtime: Handle::current(),
                 stop,

@@ -81,10 +81,10 @@ fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Op
 }
 
 impl Shared {
-    /// Stops feeds of a lower rank than `feed` if that makes the objects fit. `to_load` is as for
+    /// Evicts feeds of a lower rank if that makes the objects fit, or else `feed`. `to_load` is as for
     /// [`Budget::object_excess`](crate::budget::Budget::object_excess).
     pub(crate) fn make_room(&self, feed: &Feed, to_load: Option<u64>) -> Result<(), NoRoom> {
-        if self.budget.object_excess(to_load) == 0 {
+        if self.budget.object_excess(to_load) == 0 && !feed.is_evicted() {
             return Ok(());
         }
         // Without the cache, the feed is about to stop.
@@ -93,8 +93,10 @@ impl Shared {
         };
         let _changing = cache.changing_feeds.lock();
         let largest = cache.largest_feed();
-        let Some(evicted) = cache.giving_way(feed, to_load) else {
-            return Err(NoRoom { largest });
+        let others = cache.giving_way(feed, to_load);
+        let Some(evicted) = others.filter(|_| !feed.is_evicted()) else {
+            let may_stay = feed.evict_gradually();
+            return may_stay.then_some(()).ok_or(NoRoom { largest });
         };
         for other in evicted {
             tracing::info!(
@@ -104,7 +106,9 @@ impl Shared {
                 "stopped caching it, to make room for {} within memoryLimit; the largest feed is {largest}",
                 feed.key.name()
             );
-            other.shut_down();
+            if !other.evict_gradually() {
+                other.shut_down();
+            }
         }
         Ok(())
     }
@@ -124,15 +128,19 @@ impl Cache {
         let others = feeds
             .iter()
             .filter(|it| it.key != feed.key && it.contents().is_some());
-        let loaded = others.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let (leaving, staying): (Vec<_>, Vec<_>) = others.partition(|it| it.is_evicted());
+        let freed: u64 = leaving.iter().map(|feed| feed.bytes()).sum();
+        let loaded =
+            (staying.into_iter()).map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
         let (rank, loaded): (_, Vec<_>) = (Rank::of(feed, now), loaded.collect());
         let budget = &self.shared.budget;
-        let excess = budget.object_excess(to_load);
+        let excess_with = |to_load| budget.object_excess(to_load).saturating_sub(freed);
+        let excess = excess_with(to_load);
         // Nothing gives way to a page of a list whose other pages would not fit.
         if excess > 0 {
             let unread = feed.bytes().saturating_sub(feed.known_bytes());
             let whole = to_load.map(|it| it.saturating_add(unread));
-            choose(rank, loaded.clone(), budget.object_excess(whole))?;
+            choose(rank, loaded.clone(), excess_with(whole))?;
         }
         choose(rank, loaded, excess)
     }

@@ -1,4 +1,4 @@
-//! Moves watches to the apiservers when a reload has taken their feed away.
+//! Moves watches to the apiservers when a reload or a lack of memory takes their feed away.
 //!
 //! A large cluster's watches would starve its heartbeats if they resumed all at once. They end in
 //! batches instead, and their feeds keep running, with their memory, until the last has left.
@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::bounds::{self, Bound};
 use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::{Level, Memory};
 use sluice_kube::{Client, Limits, Path, Request};
 use tokio::time::sleep;
 
@@ -30,9 +31,22 @@ const LATENCY_FACTOR: u32 = 4;
 const FAILED_LATENCY: Duration = Duration::from_secs(1);
 
 impl Feed {
-    /// Whether it must give way to a lower memory limit. It then takes no new reads.
+    /// Whether it must give way to a lower memory limit, or to growth. It then takes no new reads.
     pub(crate) fn is_displaced(&self) -> bool {
-        self.displaced.load(Ordering::Relaxed)
+        self.displaced.load(Ordering::Relaxed) || self.is_evicted()
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.evicted.load(Ordering::Relaxed)
+    }
+
+    /// Starts or continues the release of its watches. False if its objects must go now.
+    pub(crate) fn evict_gradually(&self) -> bool {
+        self.evicted.store(true, Ordering::Relaxed);
+        self.shared.release_wanted.notify_one();
+        let memory = self.shared.memory.get();
+        memory.is_none_or(|memory| memory.level() == Level::Calm)
+            && self.contents().is_some_and(|it| it.has_lasting_watches())
     }
 
     /// Whether it has watches that the settings no longer let it serve.
@@ -57,10 +71,17 @@ impl Feed {
 }
 
 impl Cache {
+    /// Lets it free an evicted feed at once when the process is short of memory.
+    #[doc(hidden)]
+    pub fn use_memory(&self, memory: &Arc<Memory>) {
+        self.shared.memory.get_or_init(|| Arc::clone(memory));
+    }
+
     /// Applies the settings' memory limit, unless that would evict a feed that has watches.
     pub(crate) fn apply_memory_limit(&self) {
         let _changing = self.changing_feeds.lock();
         let settings = self.shared.settings.load();
+        let is_raised = settings.memory_limit > self.shared.budget.limit();
         let mut displaced = Vec::new();
         if settings.memory_limit < self.shared.budget.limit() {
             displaced = self.feeds_beyond(settings.object_limit());
@@ -73,6 +94,7 @@ impl Cache {
         for feed in self.feeds.load().iter() {
             let is_displaced = displaced.iter().any(|other| Arc::ptr_eq(other, feed));
             feed.displaced.store(is_displaced, Ordering::Relaxed);
+            feed.evicted.fetch_and(!is_raised, Ordering::Relaxed);
         }
     }
 

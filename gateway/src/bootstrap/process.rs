@@ -301,6 +301,7 @@ impl<'a> BaseComponents<'a> {
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let shutdown_requested = CancellationToken::new();
         let gateway = gateway.paced_by(Arc::clone(&memory));
+        control.use_memory(Arc::clone(&memory));
         if let Some(store) = &store {
             control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
         }

@@ -14,6 +14,7 @@ use sluice_cache::{Cache, Metastore};
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet, UpstreamCluster};
 use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_core::net::tls::Pem;
+use sluice_core::runtime::memory::Memory;
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::overload::{self, Overload};
@@ -99,6 +100,7 @@ pub(super) struct Assembler {
     overloads: BTreeMap<String, Arc<Overload>>,
     bins: BTreeMap<String, Arc<Bin>>,
     guard_stores: GuardStores,
+    memory: OnceLock<Arc<Memory>>,
     /// Set once the store is open, which can be after the first snapshot.
     pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
 }
@@ -135,6 +137,7 @@ impl Assembler {
             overloads: BTreeMap::new(),
             bins: BTreeMap::new(),
             guard_stores: GuardStores::default(),
+            memory: OnceLock::new(),
             metastore: Arc::default(),
         }
     }
@@ -261,12 +264,18 @@ impl Assembler {
         let cache = self.caches.get(name).filter(|_| is_same).cloned();
         let cache = cache
             .unwrap_or_else(|| Cache::new(Arc::clone(&next.cluster), Arc::clone(&self.metastore)));
+        self.memory.get().inspect(|memory| cache.use_memory(memory));
         cache.apply(fitted_cache(config, rules, name));
         if let Some(old) = self.caches.get(name).filter(|_| !is_same) {
             // As at a restart: the old cache's watches return at once, and wait for these feeds.
             cache.start_feeds(&old.feeds_to_remember(&[]));
         }
         cache
+    }
+
+    pub(super) fn use_memory(&self, memory: Arc<Memory>) {
+        let memory = self.memory.get_or_init(|| memory);
+        self.caches.values().for_each(|it| it.use_memory(memory));
     }
 
     /// The active upstream clusters.

@@ -315,6 +315,11 @@ impl Control {
         self.assembler.metastore.get_or_init(|| store);
     }
 
+    /// Lets the caches see whether the process is short of memory.
+    pub(crate) fn use_memory(&self, memory: Arc<sluice_core::runtime::memory::Memory>) {
+        self.assembler.use_memory(memory);
+    }
+
     pub(crate) fn check_statuses(&self) -> Arc<crate::live::status::Statuses> {
         Arc::clone(&self.live_checks.statuses)
     }

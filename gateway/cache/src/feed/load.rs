@@ -150,6 +150,11 @@ async fn fill<'a>(
         drop(permit);
         feed.note_size(store.held_bytes(), count, pages.remaining);
         shared.make_room(feed, Some(0))?;
+        // Evicted feeds keep their memory until their watches have left.
+        while shared.budget.object_excess(Some(0)) > shared.budget.reserve() {
+            tokio::time::sleep_until(clock::next_second().into()).await;
+            shared.make_room(feed, Some(0))?;
+        }
         permit = feed.reserve_page().await;
         match pages.next(&permit).await? {
             Some(next) => page = next,

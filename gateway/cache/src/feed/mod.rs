@@ -179,6 +179,8 @@ pub(crate) struct Feed {
     pub(crate) stop: CancellationToken,
     /// See [`Feed::is_displaced`].
     pub(crate) displaced: AtomicBool,
+    /// It does not fit any more, and keeps its contents only until its watches have left.
+    pub(crate) evicted: AtomicBool,
     error: Mutex<Option<String>>,
     /// What its objects would take, as far as its last list or contents have shown.
     expected_bytes: AtomicU64,
@@ -216,6 +218,7 @@ impl Feed {
             concurrent_reads: Arc::default(),
             backfill: Backfill::default(),
             displaced: AtomicBool::new(false),
+            evicted: AtomicBool::new(false),
             error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
             known_bytes: AtomicU64::new(0),
@@ -520,6 +523,7 @@ impl Feed {
             link.is_unreachable = false;
             data = link.data.take();
         });
+        self.evicted.store(false, Ordering::Relaxed);
         let Some((contents, _)) = data else { return };
         *self.load_progress.lock() = None;
         contents.retire(clock::now());

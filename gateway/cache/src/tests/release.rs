@@ -1,6 +1,7 @@
-//! Watches whose feed a reload takes away.
+//! Watches whose feed a reload or a lack of memory takes away.
 
 use sluice_core::mode::Mode;
+use sluice_core::runtime::memory::{Level, Memory};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -86,4 +87,74 @@ async fn a_feed_that_turns_out_wrong_ends_its_remaining_watches_at_once() {
     let ends = join_all(watches).await.into_iter().flatten();
     let expired = ends.filter(|(_, lines)| lines.concat().contains("410"));
     assert!(expired.count() >= 900);
+}
+
+/// A cache with 1,500 watches, and no room for another object.
+async fn full_cache() -> (Gateway, Vec<Ended>) {
+    let apiserver = ApiServer::new(1);
+    for n in 0..100 {
+        apiserver.write(&format!("old-{n}"), Some("red"));
+    }
+    let gateway = Gateway::warm(&apiserver).await;
+    gateway.leave_room(100);
+    let watches = open_watches(&gateway, 1500).await;
+    (gateway, watches)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_that_outgrows_the_limit_releases_its_watches_in_batches() {
+    let (gateway, watches) = full_cache().await;
+    gateway.apiserver.write("b", Some("red"));
+    sleep(SECOND * 195 / 100).await;
+    assert_eq!(count_ended(&watches), 1000);
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "too_large");
+    sleep(3 * SECOND).await;
+    assert_eq!(count_ended(&watches), 1500);
+    assert_eq!(gateway.feeds(), ["configmaps tooLarge policy"]);
+    for watch in watches {
+        assert!(watch.await.unwrap().1[0].contains("ADDED"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_that_runs_short_of_memory_frees_the_feed_at_once() {
+    let (gateway, watches) = full_cache().await;
+    let memory = Memory::of(100);
+    gateway.cache.use_memory(&memory);
+    gateway.apiserver.write("b", Some("red"));
+    sleep(SECOND / 20).await;
+    assert_eq!(count_ended(&watches), 50);
+    memory.record_sample(80, Level::Tight);
+    sleep(SECOND * 3 / 2).await;
+    assert_eq!(count_ended(&watches), 1500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_higher_limit_keeps_the_remaining_watches() {
+    let (gateway, watches) = full_cache().await;
+    gateway.apiserver.write("b", Some("red"));
+    sleep(SECOND / 20).await;
+    gateway.leave_room(100);
+    sleep(10 * SECOND).await;
+    assert_eq!(count_ended(&watches), 50);
+    assert_eq!(gateway.result("ann", ANY_VERSION).await, "hit");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_feed_waits_for_the_watches_of_the_one_that_it_evicts() {
+    let (gateway, watches) = full_cache().await;
+    // The ConfigMaps are then automatic, and rank below the Secrets.
+    gateway.configure(|settings| {
+        settings.resources = vec![CachedResource::new("secrets")];
+        settings.is_automatic = true;
+    });
+    gateway.cache.start_feeds(&[feed_name("secrets")]);
+    sleep(SECOND * 195 / 100).await;
+    assert_eq!(count_ended(&watches), 1000);
+    assert_eq!(
+        gateway.feeds(),
+        ["configmaps ready draining", "secrets loading policy"]
+    );
+    sleep(5 * SECOND).await;
+    assert_eq!(gateway.feeds(), ["secrets ready policy"]);
 }
