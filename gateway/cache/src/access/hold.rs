@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::local::Local;
 use super::{Access, AccessRequest};
-use crate::feed::LOAD_AWAITED_MAX;
+use crate::feed::{Feed, LOAD_AWAITED_MAX};
 
 /// A kubelet updates its volumes only once a minute.
 const USUAL_WAIT: Duration = Duration::from_secs(30);
@@ -24,33 +24,32 @@ const STARTING_WAIT: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 impl Access {
-    /// Gives up at the deadline of a watch that began to wait at `since`. Each page of pods moves it.
+    /// Gives up at the deadline of a watch that began to wait at `since`. Each page of pods
+    /// or of its own `feed` moves it.
     pub(crate) async fn hold<T>(
         &self,
         request: &AccessRequest,
+        feed: Option<&Feed>,
         since: Instant,
         wait: impl Future<Output = T>,
     ) -> Option<T> {
+        let deadline = || {
+            let least = match self.awaits_apiservers(request) {
+                true => since + STARTING_WAIT,
+                false => since + USUAL_WAIT,
+            };
+            let loading = self.load_deadline(feed, since).unwrap_or(least);
+            loading.clamp(least, since + LOAD_AWAITED_MAX)
+        };
         let mut wait = pin!(wait);
-        let mut deadline = self.hold_deadline(request, since);
         loop {
-            if let Ok(result) = timeout_at(deadline.into(), &mut wait).await {
+            if let Ok(result) = timeout_at(deadline().into(), &mut wait).await {
                 return Some(result);
             }
-            deadline = self.hold_deadline(request, since);
-            if deadline <= clock::now() {
+            if deadline() <= clock::now() {
                 return None;
             }
         }
-    }
-
-    fn hold_deadline(&self, request: &AccessRequest, since: Instant) -> Instant {
-        let least = match self.awaits_apiservers(request) {
-            true => since + STARTING_WAIT,
-            false => since + USUAL_WAIT,
-        };
-        let loading = self.pod_load_deadline(since).unwrap_or(least);
-        loading.clamp(least, since + LOAD_AWAITED_MAX)
     }
 
     /// Whether a node reads a volume while all apiservers are down or starting. Forwarding it would
@@ -60,13 +59,14 @@ impl Access {
         request.is_of_volume() && self.local.load().as_deref().is_some_and(awaits)
     }
 
-    /// `None` unless the pods that will save the reviews have been loading at or after `since`.
-    pub(crate) fn pod_load_deadline(&self, since: Instant) -> Option<Instant> {
-        self.local.load().as_ref()?.pod_load_deadline(since)
+    /// `None` unless `feed`, or the pods that will save the reviews, were loading at or after `since`.
+    pub(crate) fn load_deadline(&self, feed: Option<&Feed>, since: Instant) -> Option<Instant> {
+        let pods = (self.local.load().as_ref()).and_then(|local| local.pod_load_deadline(since));
+        pods.max(feed.and_then(|feed| feed.load_deadline(since)))
     }
 
     pub(crate) fn is_loading_pods(&self) -> bool {
-        self.pod_load_deadline(clock::now()).is_some()
+        self.load_deadline(None, clock::now()).is_some()
     }
 
     /// While the pods load, a few watches a second are reviewed at once, like first ones. Relists

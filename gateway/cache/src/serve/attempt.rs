@@ -131,7 +131,8 @@ impl Attempt<'_> {
         if !self.is_resumed_volume() {
             return until(deadline, wait).await;
         }
-        let held = Box::pin(access.hold(&self.access_request, received, wait));
+        let feed = self.feed();
+        let held = Box::pin(access.hold(&self.access_request, feed.as_deref(), received, wait));
         // This wait is long enough to hold up a shutdown.
         let closing = self.context.close_token();
         Box::pin(until(deadline, closing.run_until_cancelled(held))).await??
@@ -335,9 +336,8 @@ impl Attempt<'_> {
         };
         let wait = wait.min(RECONNECT_GRACE.saturating_sub(clock::since(since)));
         let access = &self.cache.access;
-        let is_held = self.resumes_from().is_some()
-            && self.access_request.is_of_volume()
-            && (access.is_loading_pods() || access.awaits_apiservers(&self.access_request));
+        let may_hold = self.resumes_from().is_some() && self.access_request.is_of_volume();
+        let awaits_apiservers = access.awaits_apiservers(&self.access_request);
         let mut changes = feed.link.subscribe();
         let shared = &self.cache.shared;
         let may_be_stale =
@@ -345,8 +345,12 @@ impl Attempt<'_> {
         let is_outage =
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
         let is_pending = |link: &Link| link.phase == Phase::Reconnecting || link.is_loading();
-        let settled = changes.wait_for(|link| !is_pending(link) || is_outage(link));
-        drop(until((!is_held).then(|| clock::now() + wait), settled).await);
+        let is_settled = |link: &Link| !is_pending(link) || is_outage(link);
+        let is_late = timeout(wait, changes.wait_for(is_settled)).await.is_err();
+        let loading = access.load_deadline(Some(feed), self.context.received);
+        if is_late && may_hold && (awaits_apiservers || loading.is_some()) {
+            drop(changes.wait_for(is_settled).await);
+        }
     }
 
     pub(super) fn selector(&self, contents: &Contents) -> Option<Selector> {

@@ -12,7 +12,7 @@ use super::queue::too_many_requests;
 use super::wait::Wait;
 use crate::access::Decision;
 use crate::contents::Contents;
-use crate::feed::BURST_SIZE;
+use crate::feed::{BURST_SIZE, Feed};
 use crate::status::Miss;
 
 impl Attempt<'_> {
@@ -43,17 +43,17 @@ impl Attempt<'_> {
         }
     }
 
-    /// For a watch whose wait for the pods has ended without a decision. So have thousands of others.
-    pub(super) fn refusal_after_hold(&self, miss: Miss) -> Option<Refusal> {
+    /// For a watch whose wait for a load has ended without a decision. So have thousands of others.
+    pub(super) fn refusal_after_hold(&self, feed: &Feed, miss: Miss) -> Option<Refusal> {
         let (access, received) = (&self.cache.access, self.context.received);
         let has_waited = match miss {
             Miss::Unreviewed => true,
             Miss::Cold | Miss::Lagging => clock::since(received) > RECONNECT_WAIT,
             _ => false,
         };
-        let was_held =
-            has_waited && self.is_resumed_volume() && access.pod_load_deadline(received).is_some();
-        let message = "the gateway is loading the pods that authorize this watch; try again later";
+        let was_loading = || access.load_deadline(Some(feed), received).is_some();
+        let was_held = has_waited && self.is_resumed_volume() && was_loading();
+        let message = "the gateway is loading the objects that this watch needs; try again later";
         was_held.then(|| too_many_requests(self.context, message))
     }
 

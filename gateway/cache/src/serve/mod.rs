@@ -295,7 +295,7 @@ impl Cache {
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
     match attempt.serve(feed).await {
         Ok((response, is_stale)) => Outcome::Served(response, is_stale),
-        Err(miss) if let Some(refusal) = attempt.refusal_after_hold(miss) => {
+        Err(miss) if let Some(refusal) = attempt.refusal_after_hold(feed, miss) => {
             Outcome::Rejected(refusal)
         }
         Err(miss) => Outcome::Forward(Forwarding::new(miss, attempt.info.is_watch())),

@@ -71,14 +71,11 @@ impl Reauthorization {
 /// As for a watch that resumes.
 async fn decide(cache: Weak<Cache>, request: Option<Arc<AccessRequest>>) -> Option<Decision> {
     let (cache, request) = (cache.upgrade()?, request?);
-    let is_paced = !cache.access.skips_hold(&request, false);
-    let deciding = Box::pin(
-        cache
-            .access
-            .decide(&*cache.shared.cluster, &request, is_paced),
-    );
+    let access = &cache.access;
+    let is_paced = !access.skips_hold(&request, false);
+    let deciding = Box::pin(access.decide(&*cache.shared.cluster, &request, is_paced));
     match request.is_of_volume() {
-        true => cache.access.hold(&request, clock::now(), deciding).await,
+        true => access.hold(&request, None, clock::now(), deciding).await,
         false => Some(deciding.await),
     }
 }

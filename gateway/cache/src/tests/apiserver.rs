@@ -168,7 +168,10 @@ impl ApiServer {
         let delay = self.state.borrow().delay;
         let is_stored = matches!(info.resource(), "configmaps" | "secrets" | "pods")
             || info.group().starts_with("rbac.");
-        let (slow_pages, page_delay) = self.state.borrow().slow_pod_pages;
+        let (slow_pages, page_delay) = match info.resource() {
+            "pods" => self.state.borrow().slow_pod_pages,
+            _ => self.state.borrow().slow_map_pages,
+        };
         let page: usize = info.continue_token().parse().unwrap_or(0);
         Ok(match (info.resource(), info.path()) {
             // As behind a conversion webhook that never responds.
@@ -180,6 +183,13 @@ impl ApiServer {
             ("pods", _) if info.name().is_empty() && page < slow_pages => {
                 sleep(page_delay).await;
                 protobuf(pods::empty_page(self.revision(), page + 1).into(), false)
+            }
+            ("configmaps", _) if info.name().is_empty() && page < slow_pages => {
+                sleep(page_delay).await;
+                let (revision, next) = (self.revision(), page + 1);
+                ok(format!(
+                    r#"{{"kind":"ConfigMapList","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}","continue":"{next}"}},"items":[]}}"#
+                ))
             }
             _ if is_stored => {
                 sleep(delay).await;

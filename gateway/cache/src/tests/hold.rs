@@ -1,4 +1,4 @@
-//! Nodes' watches of their volumes, after a restart in which the pods load slowly.
+//! Nodes' watches of their volumes, after a restart in which feeds load slowly.
 
 use super::reads::STREAMING;
 use super::volumes::{NODE, POD};
@@ -81,4 +81,35 @@ async fn a_watch_with_a_short_timeout_gets_429_instead_of_being_forwarded() {
     let gateway = restart(9, 10).await;
     let result = resume(&gateway, NODE, "timeoutSeconds=60").await;
     assert_eq!(result, ("rejected", 15));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_are_held_while_their_own_feed_makes_progress() {
+    for (pages, page_seconds, expected) in [
+        (9, 10, ("hit", 90)),
+        (100, 10, ("rejected", 180)),
+        (1, 1000, ("rejected", 60)),
+    ] {
+        let apiserver = ApiServer::new(1);
+        apiserver.replace_pod(Some(POD));
+        let seen = apiserver.write("a", Some("red"));
+        apiserver.change(|state| state.slow_map_pages = (pages, page_seconds * SECOND));
+        let (gateway, began) = (Gateway::cold(&apiserver), Instant::now());
+        gateway.start_node_volumes();
+        sleep(SECOND).await;
+        let query = format!("watch=1&resourceVersion={seen}&{NAMED_A}");
+        for _ in 0..BURST_SIZE {
+            assert_eq!(gateway.result(NODE, &query).await, "cold");
+        }
+        let timed = async |user| {
+            (
+                gateway.result(user, &query).await,
+                began.elapsed().as_secs(),
+            )
+        };
+        assert_eq!(
+            join_all([NODE, "ann"].map(timed)).await,
+            [expected, ("cold", 11)]
+        );
+    }
 }

@@ -78,6 +78,8 @@ pub(super) struct State {
     pub(super) are_roles_stuck: bool,
     /// A list of all pods begins with so many empty pages, each of which takes this long.
     pub(super) slow_pod_pages: (usize, Duration),
+    /// The same for ConfigMaps.
+    pub(super) slow_map_pages: (usize, Duration),
     pub(super) pod_events: Vec<PodEvent>,
     /// Watches of pods stay open and deliver nothing.
     pub(super) are_pods_stuck: bool,
