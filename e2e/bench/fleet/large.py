@@ -28,7 +28,6 @@ from large_seed import (
 )
 from plane import Plane, PlaneError, part, until
 
-WATCHES = WATCHES_PER_NODE + PODS_PER_NODE * VOLUMES_PER_POD
 NODES_MAX = 10_000
 # Their four watches each stay below an apiserver's 100 streams.
 PROXIES_MAX = 20
@@ -45,6 +44,10 @@ PHASES: dict[str, tuple[Callable[[LargePlane], Steps], float | None]] = {
     "crash-gateway": (lambda servers: servers.crash_and_wait(GATEWAY), 15),
     "crash-apiserver": (lambda servers: servers.crash_and_wait(APISERVER), 25),
 }
+
+
+def node_watches(args: argparse.Namespace) -> int:
+    return WATCHES_PER_NODE + PODS_PER_NODE * VOLUMES_PER_POD + int(args.pod_certificates)
 
 
 def seen_by_nodes(reports: list[Row], changed_at: dict[str, float], nodes: int) -> Row:
@@ -66,7 +69,7 @@ def seen_by_nodes(reports: list[Row], changed_at: dict[str, float], nodes: int) 
 
 def measure(servers: LargePlane, drivers: list[Driver], steps: Steps, at_least: float, args: argparse.Namespace) -> Row:
     """Takes steps and samples, until no step is left and the watches stay current."""
-    plane, watches = servers.plane, args.nodes * WATCHES
+    plane, watches = servers.plane, args.nodes * node_watches(args)
     servers.changed_at.clear()
     for driver in drivers:
         driver.send("calm")
@@ -104,10 +107,10 @@ def measure(servers: LargePlane, drivers: list[Driver], steps: Steps, at_least: 
 
 def measure_phases(servers: LargePlane, args: argparse.Namespace) -> Iterator[Row]:
     command = [part("light-nodes"), f"--server=127.0.0.1:{servers.port}", f"--apps={APPLICATIONS}",
-               f"--volumes={VOLUMES_PER_POD}", f"--streaming={args.streaming}"]
+               f"--volumes={VOLUMES_PER_POD}", f"--streaming={args.streaming}", f"--pod-certificates={args.pod_certificates}"]
     # The witnesses come first, and start the cache's feeds.
     witnesses = Driver(servers.plane, "witnesses", [*command, f"--nodes={WITNESSES}", f"--rate={WITNESSES_PER_SECOND}", "--leases"])
-    until("the witnesses join", lambda: witnesses.report()["Synced"] == WITNESSES * WATCHES, 120)
+    until("the witnesses join", lambda: witnesses.report()["Synced"] == WITNESSES * node_watches(args), 120)
     others = args.nodes - WITNESSES
     command += [f"--first={WITNESSES}", f"--nodes={others}", f"--rate={args.rate}", f"--proxies={args.proxies_per_connection}"]
     drivers = [witnesses, Driver(servers.plane, "driver", command)]
@@ -147,6 +150,7 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--rest", type=int, default=120, help="seconds of the phase rest")
     flags.add_argument("--patience", type=int, default=180, help="seconds that a phase may take beyond its least length")
     flags.add_argument("--streaming", action="store_true", help="start with streaming lists, as nodes do since 1.35")
+    flags.add_argument("--no-pod-certificates", dest="pod_certificates", action="store_false", help="as nodes before 1.37")
     flags.add_argument("--proxies-per-connection", type=int, default=1, help="nodes whose kube-proxies share a connection")
     flags.add_argument("--only", action="append", choices=["join", *PHASES], help="can be repeated; join always runs")
     flags.add_argument("--seed-only", action="store_true", help="cache the objects of this size, and exit")
@@ -172,7 +176,7 @@ def main() -> None:
     require_open_files(args)
     binaries = {setup: binary_of(setup) for setup in args.setups}
     digests = {setup: hashlib.sha256(Path(path).read_bytes()).hexdigest()[:12] for setup, path in binaries.items() if path}
-    load = {name: getattr(args, name) for name in ("nodes", "rate", "streaming", "proxies_per_connection")}
+    load = {name: getattr(args, name) for name in ("nodes", "rate", "streaming", "pod_certificates", "proxies_per_connection")}
     data = large_data(args.nodes)
     rows: list[Row] = []
     for setup in args.setups * args.rounds:

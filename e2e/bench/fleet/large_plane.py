@@ -12,6 +12,7 @@ from plane import RBAC, Plane, free_port, send
 
 APISERVER, GATEWAY = APISERVERS[0], GATEWAYS[0]
 SLICE_CHANGES, CHANGES_PER_SECOND = 100, 5
+POD_CERTIFICATES = ["--feature-gates=PodCertificateRequest=true", "--runtime-config=certificates.k8s.io/v1beta1/podcertificaterequests=true"]
 RULE = """\
 apiVersion: sluice.io/v1alpha1
 kind: RateRules
@@ -29,7 +30,7 @@ class LargePlane(Servers):
         self.changed_at: dict[str, float] = {}
         plane.issue("reader", "/CN=reader")
         shutil.copytree(data, plane.dir / "store.data")
-        self.api = plane.start_apiserver(APISERVER, plane.start_store(is_metastore=False))
+        self.api = plane.start_apiserver(APISERVER, plane.start_store(is_metastore=False), *POD_CERTIFICATES)
         self.port = self.admin_ports[APISERVER] = self.api
         if self.gateways:
             self.port, self.admin_ports[GATEWAY] = free_port(), free_port()

@@ -23,6 +23,7 @@ var (
 	volumes   = flag.Int("volumes", 13, "Secrets and ConfigMaps of one application")
 	streaming = flag.Bool("streaming", true, "start with a streaming list, as client-go does since 1.35")
 	proxies   = flag.Int("proxies", 1, "nodes whose kube-proxies share a connection")
+	podCerts  = flag.Bool("pod-certificates", true, "watch PodCertificateRequests, as kubelets do since 1.37")
 	leases    = flag.Bool("leases", false, "renew each node's Lease")
 )
 

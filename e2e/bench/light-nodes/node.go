@@ -63,6 +63,11 @@ func runNode(ca tls.Certificate, index int, proxy *client) {
 	} {
 		go r.run(5 * time.Minute)
 	}
+	if *podCerts {
+		// Unlike v1, the beta version also exists in Kubernetes 1.36.
+		path := "/apis/certificates.k8s.io/v1beta1/podcertificaterequests?fieldSelector=spec.nodeName%3D" + name + "&"
+		go (&reflector{client: kubelet, path: path}).run(5 * time.Minute)
+	}
 	if *leases {
 		renewLease(kubelet, name)
 	}

@@ -1,8 +1,8 @@
 //! The reads that Kubernetes' Node authorizer allows from the request alone.
 //!
 //! Left out is what depends on the node's pods (see `volumes`), and what a feature gate can take
-//! away. Without `AuthorizeNodeWithSelectors`, which is off by default before 1.32, a node may read
-//! all pods, nodes and resource slices, so these rules are then a subset.
+//! away while the resource is served. Without `AuthorizeNodeWithSelectors`, off by default before
+//! 1.32, a node may read all pods, nodes and resource slices, so these rules are then a subset.
 
 use sluice_core::identity::UserInfo;
 use sluice_kube::Attributes;
@@ -31,7 +31,9 @@ pub(super) fn allows(user: &UserInfo, action: &Attributes<'_>) -> bool {
         ("coordination.k8s.io", "leases") => {
             is_get && is_own && action.namespace == "kube-node-lease"
         }
-        ("", "pods") | ("resource.k8s.io", "resourceslices") => {
+        ("", "pods")
+        | ("resource.k8s.io", "resourceslices")
+        | ("certificates.k8s.io", "podcertificaterequests") => {
             !is_get && selects_node(action.field_selector, node)
         }
         _ => false,

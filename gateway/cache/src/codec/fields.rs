@@ -28,6 +28,11 @@ const RESOURCE_SLICE: &[Field] = &[
     Field::text(NODE_NAME, &[2, 3]),
     Field::text("spec.driver", &[2, 1]),
 ];
+const POD_CERTIFICATE_REQUEST: &[Field] = &[
+    Field::text(NODE_NAME, &[2, 6]),
+    Field::text("spec.signerName", &[2, 1]),
+    Field::text("spec.podName", &[2, 2]),
+];
 
 /// Whether [`of`] has any for this resource.
 pub(crate) fn has_fields(group: &str, resource: &str) -> bool {
@@ -35,6 +40,7 @@ pub(crate) fn has_fields(group: &str, resource: &str) -> bool {
         (group, resource),
         ("", "pods" | "nodes" | "services" | "secrets" | "namespaces")
             | ("resource.k8s.io", "resourceslices")
+            | ("certificates.k8s.io", "podcertificaterequests")
     )
 }
 
@@ -46,6 +52,9 @@ pub(super) fn of(api_version: &str, kind: &str) -> &'static [Field] {
         ("v1", "Secret") => SECRET,
         ("v1", "Namespace") => NAMESPACE,
         ("resource.k8s.io/v1", "ResourceSlice") => RESOURCE_SLICE,
+        ("certificates.k8s.io/v1" | "certificates.k8s.io/v1beta1", "PodCertificateRequest") => {
+            POD_CERTIFICATE_REQUEST
+        }
         _ => &[],
     }
 }

@@ -259,6 +259,10 @@ fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => "  - servicecidrs.networking.k8s.io\n",
         false => "",
     };
+    let certificates = match survey.has_pod_certificates {
+        true => "  - podcertificaterequests.certificates.k8s.io\n",
+        false => "",
+    };
     let mode = match survey.no_cache {
         Some(reason) => format!("  mode: off    # {reason}\n"),
         None => with_modes("POLICY_MODE\n", args),
@@ -284,7 +288,7 @@ spec:
   - endpointslices.discovery.k8s.io
   - csidrivers.storage.k8s.io
   - runtimeclasses.node.k8s.io
-{cidrs}  memoryLimit: {limit}    # raise it as the cluster grows: a resource that does not fit is forwarded
+{cidrs}{certificates}  memoryLimit: {limit}    # raise it as the cluster grows: a resource that does not fit is forwarded
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
   # each read, and is suspended while an apiserver's /flagz shows another authorizer.

@@ -96,6 +96,7 @@ pub(super) struct Survey {
     pub(super) request_timeout: Option<u64>,
     pub(super) requires_tls13: bool,
     pub(super) has_service_cidrs: bool,
+    pub(super) has_pod_certificates: bool,
     pub(super) has_admission_policies: bool,
     /// Set if the cluster cannot support the watch cache.
     pub(super) no_cache: Option<Unsupported>,
@@ -410,6 +411,9 @@ impl Survey {
         let networking = read(api, "/apis/networking.k8s.io/v1").await?;
         let mut resources = items(&networking, "/resources").iter();
         self.has_service_cidrs = resources.any(|it| text(it, "/name") == "servicecidrs");
+        let certificates = read(api, "/apis/certificates.k8s.io/v1").await?;
+        self.has_pod_certificates = (items(&certificates, "/resources").iter())
+            .any(|resource| text(resource, "/name") == "podcertificaterequests");
         let admission = read(api, "/apis/admissionregistration.k8s.io/v1").await?;
         self.has_admission_policies = (items(&admission, "/resources").iter())
             .any(|resource| text(resource, "/name") == "validatingadmissionpolicies");

@@ -23,6 +23,9 @@ spec:
   {{- if .Capabilities.APIVersions.Has "networking.k8s.io/v1/ServiceCIDR" }}
   - servicecidrs.networking.k8s.io
   {{- end }}
+  {{- if .Capabilities.APIVersions.Has "certificates.k8s.io/v1/PodCertificateRequest" }}
+  - podcertificaterequests.certificates.k8s.io
+  {{- end }}
   automatic: true    # any other, while that saves the apiservers more than it costs
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   {{- else }}

@@ -14,7 +14,8 @@ use super::{REVOKED_WITHIN, await_local, count, status};
 pub(super) const POLICY_RESOURCES: &str = "pods, nodes, configmaps, services, endpoints, namespaces, \
     leases.coordination.k8s.io, csinodes.storage.k8s.io, csidrivers.storage.k8s.io, \
     runtimeclasses.node.k8s.io, certificatesigningrequests.certificates.k8s.io, \
-    endpointslices.discovery.k8s.io, resourceslices.resource.k8s.io";
+    endpointslices.discovery.k8s.io, resourceslices.resource.k8s.io, \
+    podcertificaterequests.certificates.k8s.io";
 
 /// Group, plural, and whether it is namespaced.
 const RESOURCES: [(&str, &str, bool); 13] = [

@@ -1,5 +1,6 @@
 //! Local authorization: the cache allows reads without reviews, and only those that an apiserver allows.
 
+mod certificates;
 mod differential;
 mod faults;
 mod volumes;
@@ -21,7 +22,7 @@ const REVOKED_WITHIN: Duration = Duration::from_secs(10);
 async fn local_decisions_equal_the_apiservers() {
     let seed = std::env::var("SLUICE_CACHE_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");
-    let mut cluster = Cluster::start(Storage::Etcd, 1, LOCAL).await;
+    let mut cluster = Cluster::start_with(Storage::Etcd, 1, LOCAL, certificates::enable).await;
     let unavailable = await_state(&cluster, "unavailable").await;
     assert!(
         unavailable.to_string().contains("grant it list and watch"),
@@ -35,6 +36,12 @@ async fn local_decisions_equal_the_apiservers() {
     await_state(&cluster, "ready").await;
 
     let checks = Checks::default();
+    checks
+        .run(
+            "pod certificates",
+            certificates::nodes_read_their_own(&cluster),
+        )
+        .await;
     checks
         .run(
             "node volumes",
