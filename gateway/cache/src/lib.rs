@@ -53,7 +53,7 @@ pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;
 pub use serve::{Admission, Forwarding, Observation, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
-pub use sizes::estimate_sizes;
+pub use sizes::{estimate_feeds, estimate_sizes};
 pub use status::{FeedStatus, RequestCount};
 pub use view::View;
 pub use warm::FeedName;

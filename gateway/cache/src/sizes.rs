@@ -1,12 +1,15 @@
 //! Estimates what the resources of a policy would take, without a running cache.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_kube::{Client, Collection, Encoding, Error, Limits, Pages, Resource, Transport};
+use sluice_kube::{Client, Error, Limits, Pages, Transport};
 
 use crate::aggregation::is_built_in;
-use crate::feed::FeedKey;
-use crate::settings::{Settings, qualified};
+use crate::codec::Codec;
+use crate::contents::Store;
+use crate::feed::{FeedKey, SourceError};
+use crate::{FeedName, FeedStatus, Settings};
 
 /// So much of each resource is read. The rest is taken to be alike.
 const SAMPLE_BYTES: u64 = 32 << 20;
@@ -33,6 +36,17 @@ pub async fn estimate_sizes(
     transport: &dyn Transport,
     settings: &Settings,
 ) -> Result<Vec<(String, u64)>, Error> {
+    let feeds = estimate_feeds(transport, settings, &[]).await?.into_iter();
+    Ok(feeds.map(|it| (it.resource, it.object_bytes)).collect())
+}
+
+/// The names and sizes of the feeds `in_use`, and of the policy's other resources, largest first.
+#[doc(hidden)]
+pub async fn estimate_feeds(
+    transport: &dyn Transport,
+    settings: &Settings,
+    in_use: &[FeedName],
+) -> Result<Vec<FeedStatus>, Error> {
     let (client, wanted) = (Client::new(transport, PAGE), &settings.resources);
     let groups = client.groups().await?.into_iter();
     let groups = groups
@@ -41,36 +55,48 @@ pub async fn estimate_sizes(
         })
         .filter_map(|group| Some((group.name, group.preferred_version?.version)));
     let groups: Vec<_> = groups.chain([(String::new(), "v1".to_owned())]).collect();
-    let mut sizes = Vec::new();
+    let mut keys: Vec<_> = in_use.iter().filter_map(FeedName::key).collect();
+    keys.retain(|key| settings.covers(&key.group, &key.resource));
     for (group, version) in &groups {
-        let encoding = if is_built_in(group) {
-            Encoding::Protobuf
-        } else {
-            Encoding::Json
-        };
         for found in client.resources(group, version).await.unwrap_or_default() {
-            let is_cached = FeedKey::is_supported(group, &found.name)
-                && wanted.iter().any(|it| it.matches(group, &found.name));
-            let path = Resource::new(group, version, &found.name).collection("");
-            if is_cached && let Ok(bytes) = sample(client, Collection::new(path, encoding)).await {
-                sizes.push((qualified(&found.name, group), bytes));
+            let key = FeedKey::usual(group, version, &found.name);
+            if FeedKey::is_supported(group, &found.name)
+                && settings.names(group, &found.name)
+                && !keys.iter().any(|used| used.name() == key.name())
+            {
+                keys.push(key);
             }
         }
     }
-    sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    let mut sizes = Vec::new();
+    for key in keys {
+        sizes.extend(sample(client, &key).await.ok());
+    }
+    sizes.sort_by_key(|feed| std::cmp::Reverse(feed.object_bytes));
     Ok(sizes)
 }
 
-async fn sample(client: Client<'_>, all: Collection) -> Result<u64, Error> {
-    let (mut pages, mut limit) = (Pages::new(all), PAGE_ITEMS);
-    let (mut bytes, mut count, mut remaining) = (0, 0, 0);
+/// Stores the first objects as a feed would, to include their overhead and their index.
+async fn sample(client: Client<'_>, key: &FeedKey) -> Result<FeedStatus, SourceError> {
+    let (mut pages, mut limit) = (Pages::new(key.collection("")), PAGE_ITEMS);
+    let (mut bytes, mut remaining, mut store) = (0, 0, Store::new(&Arc::default()));
     while bytes < SAMPLE_BYTES {
         let Some(page) = Box::pin(pages.next_fitting(|_| client, &mut limit)).await? else {
             break;
         };
         bytes += page.bytes as u64;
-        count += page.list.items.len();
         remaining = page.list.remaining;
+        let names = (&*key.api_version(), page.list.kind.trim_end_matches("List"));
+        let codec = Codec::of_kind(key.encoding, names, page.list.is_custom);
+        for item in &page.list.items {
+            store.put(&codec, &codec.decode_item(item)?);
+        }
     }
-    Ok(extrapolate(bytes, count, remaining))
+    Ok(FeedStatus {
+        resource: key.name(),
+        encoding: key.encoding.name().to_owned(),
+        object_bytes: extrapolate(bytes, store.objects().len(), remaining),
+        held_bytes: extrapolate(store.held_bytes(), store.objects().len(), remaining),
+        ..FeedStatus::default()
+    })
 }

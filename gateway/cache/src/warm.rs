@@ -36,7 +36,7 @@ impl FeedName {
         }
     }
 
-    fn key(&self) -> Option<FeedKey> {
+    pub(crate) fn key(&self) -> Option<FeedKey> {
         let mut encodings = [Encoding::Json, Encoding::Protobuf].into_iter();
         Some(FeedKey {
             group: self.group.clone(),

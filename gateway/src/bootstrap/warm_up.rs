@@ -2,16 +2,12 @@
 //!
 //! The file holds only their names. Without it, the first reads start the feeds.
 
-use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
-use sluice_cache::FeedName;
 use sluice_config::GatewayConfig;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
@@ -19,33 +15,14 @@ use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{HealthChecks, Probe};
+use crate::live::saved_feeds::{FILE, FeedsByCluster, Saved, VERSION, read};
 use crate::snapshot::RoutingSnapshot;
-
-const FILE: &str = "cache-feeds.json";
-const VERSION: u32 = 1;
 
 /// If all replicas start together, no heartbeat passes meanwhile. A node that last renewed its
 /// Lease ten seconds earlier must get through within 40.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
-type FeedsByCluster = BTreeMap<String, Vec<FeedName>>;
-
-#[derive(Deserialize, Serialize)]
-struct Saved {
-    version: u32,
-    clusters: FeedsByCluster,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error(transparent)]
-    Io(#[from] std::io::Error),
-    #[error(transparent)]
-    Invalid(#[from] serde_json::Error),
-    #[error("it has version {0}, and this release reads version {VERSION}")]
-    Version(u32),
-}
 
 /// The first load of the caches.
 pub(super) struct WarmUp {
@@ -124,18 +101,6 @@ fn restore(path: &Path) -> FeedsByCluster {
     })
 }
 
-fn read(path: &Path) -> Result<FeedsByCluster, ReadError> {
-    let text = match std::fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(FeedsByCluster::new()),
-        text => text?,
-    };
-    let saved: Saved = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
-    match saved.version {
-        VERSION => Ok(saved.clusters),
-        other => Err(ReadError::Version(other)),
-    }
-}
-
 async fn save_changes(snapshot: Snapshot, file: PathBuf, mut saved: FeedsByCluster) {
     loop {
         sleep_until(clock::next_second().into()).await;
@@ -162,31 +127,4 @@ fn feeds_to_save(snapshot: &RoutingSnapshot, saved: &FeedsByCluster) -> FeedsByC
         (!feeds.is_empty()).then(|| (cluster.to_owned(), feeds))
     });
     clusters.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const VERSION_1: &str = r#"{"version":1,"clusters":{"prod":[{"group":"","version":"v1","resource":"pods","encoding":"protobuf"}]}}"#;
-
-    fn read_text(text: &str) -> Result<FeedsByCluster, ReadError> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), text).unwrap();
-        read(file.path())
-    }
-
-    #[test]
-    fn version_1_is_read_whole() {
-        let (version, clusters) = (1, read_text(VERSION_1).unwrap());
-        let written = serde_json::to_string(&Saved { version, clusters });
-        assert_eq!(written.unwrap(), VERSION_1);
-    }
-
-    #[test]
-    fn damaged_and_newer_files_are_reported() {
-        assert!(matches!(read_text("{"), Err(ReadError::Invalid(_))));
-        let newer = read_text(&VERSION_1.replace(":1,", ":2,"));
-        assert!(matches!(newer, Err(ReadError::Version(2))));
-    }
 }

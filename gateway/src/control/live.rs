@@ -265,6 +265,7 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
         authorizes_locally: caches
             .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
         cache: fitted_cache(config, rules, &plan.name),
+        state_dir: config.state_dir.as_ref().map(|dir| dir.as_path().into()),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
             certificate: file_or_inline(&config.listen.tls.cert_file),

@@ -2,10 +2,10 @@
 //! limit.
 
 use indicatif::BinaryBytes;
-use sluice_cache::{Settings, estimate_sizes};
+use sluice_cache::{Settings, estimate_feeds};
 use sluice_kube::{Path, Request};
 
-use super::{Finding, Report};
+use super::{Finding, Needs, Report, saved_feeds};
 use crate::direct_api::{Api, text};
 
 /// The first release of Kubernetes 1 in which `ConsistentListFromCache` is on by default.
@@ -84,25 +84,29 @@ pub(super) async fn check_support(
     }
 }
 
-pub(super) async fn check(api: &Api, settings: &Settings, subject: &str, report: &mut Report) {
-    if settings.resources.is_empty() {
+pub(super) async fn check(api: &Api, needs: &Needs, subject: &str, report: &mut Report) {
+    // Only a replica's own host knows its automatic feeds, and its clients' encodings.
+    let read = |dir: &std::path::Path| saved_feeds::read(&dir.join(saved_feeds::FILE)).ok();
+    let mut saved = (needs.state_dir.as_deref().and_then(read)).unwrap_or_default();
+    let in_use = saved.remove(&needs.spec.name).unwrap_or_default();
+    let settings = &needs.cache;
+    if settings.resources.is_empty() && in_use.is_empty() {
         return;
     }
     // A missing permission is a finding of its own.
-    let sizes = estimate_sizes(api.transport(), settings)
-        .await
-        .unwrap_or_default();
-    let Some((largest, bytes)) = sizes.first() else {
+    let feeds = estimate_feeds(api.transport(), settings, &in_use).await;
+    let feeds = feeds.unwrap_or_default();
+    let Some(first) = feeds.first() else {
         return;
     };
-    let total = sizes
-        .iter()
-        .fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
+    let held = feeds.iter().map(|feed| feed.held_bytes);
+    let (largest, total) = (&first.resource, held.fold(0, u64::saturating_add));
     let summary = format!(
-        "one copy of the cached resources takes about {}, of {} that memoryLimit leaves for objects; the largest is {largest}, with {}",
+        "the cached resources take about {}, of {} that memoryLimit leaves for objects; the largest is {largest}, with {} of {}",
         BinaryBytes(total),
         BinaryBytes(settings.object_limit()),
-        BinaryBytes(*bytes),
+        BinaryBytes(first.object_bytes),
+        first.encoding,
     );
     if total <= settings.object_limit() {
         report.passed.push(format!("{subject}: {summary}"));

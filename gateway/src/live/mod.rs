@@ -16,6 +16,7 @@ mod orphans;
 mod published_cas;
 pub(crate) mod request_timeout;
 pub(crate) mod rights;
+pub(crate) mod saved_feeds;
 pub(crate) mod service;
 pub(crate) mod status;
 pub(crate) mod token;
@@ -55,6 +56,7 @@ pub(crate) struct Needs {
     /// Whether the cache takes Node and RBAC to be the only authorizers.
     pub(crate) authorizes_locally: bool,
     pub(crate) cache: sluice_cache::Settings,
+    pub(crate) state_dir: Option<std::path::PathBuf>,
     /// Set if the gateway is published in this cluster's `kubernetes` Service.
     pub(crate) pods: Option<PodEntry>,
     /// The command that prints the RBAC objects.
@@ -222,7 +224,7 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             let finding = Box::pin(service::check_address(api, entry, &responding)).await;
             report.findings.extend(finding);
         }
-        Box::pin(cache::check(api, &needs.cache, &subject, &mut report)).await;
+        Box::pin(cache::check(api, needs, &subject, &mut report)).await;
     }
     report
 }

@@ -129,7 +129,8 @@ impl Codec {
         }
     }
 
-    fn of_kind(encoding: Encoding, (api_version, kind): (&str, &str), is_custom: bool) -> Self {
+    pub(crate) fn of_kind(encoding: Encoding, names: (&str, &str), is_custom: bool) -> Self {
+        let (api_version, kind) = names;
         Codec {
             encoding,
             form: Form::Whole,

@@ -78,14 +78,14 @@ impl FeedKey {
         self.group.is_empty() && self.resource == resource
     }
 
-    pub(super) fn api_version(&self) -> String {
+    pub(crate) fn api_version(&self) -> String {
         match self.group.as_str() {
             "" => self.version.clone(),
             group => format!("{group}/{}", self.version),
         }
     }
 
-    fn collection(&self, namespace: &str) -> Collection {
+    pub(crate) fn collection(&self, namespace: &str) -> Collection {
         let resource = Resource::new(&self.group, &self.version, &self.resource);
         Collection::new(resource.collection(namespace), self.encoding)
     }

@@ -200,6 +200,7 @@ impl ApiServer {
                 sleep(delay).await;
                 self.review(&serde_json::from_slice(&body).unwrap()).await
             }
+            (_, "/apis") => ok(json!({"groups": []})),
             (_, "/flagz") => respond(StatusCode::NOT_FOUND, Body::default()),
             ("apiservices", _) if self.state.borrow().lists_api_services && info.is_list() => {
                 let local = json!({"spec": {"group": "example.com", "version": "v1"}});

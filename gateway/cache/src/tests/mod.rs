@@ -15,6 +15,7 @@ mod release;
 mod replica;
 mod restart;
 mod secrets;
+mod sizes;
 mod state;
 mod takeover;
 mod views;
