@@ -6,7 +6,7 @@ use std::time::Duration;
 use sluice_kube::{Client, Error, Limits, Pages, Transport};
 
 use crate::aggregation::is_built_in;
-use crate::codec::Codec;
+use crate::codec::{Codec, Encoding};
 use crate::contents::Store;
 use crate::feed::{FeedKey, SourceError};
 use crate::{FeedName, FeedStatus, Settings};
@@ -69,8 +69,13 @@ pub async fn estimate_feeds(
         }
     }
     let mut sizes = Vec::new();
-    for key in keys {
-        sizes.extend(sample(client, &key).await.ok());
+    for mut key in keys {
+        let mut size = sample(client, &key).await;
+        if matches!(size, Err(SourceError::NotFound)) {
+            key.encoding = Encoding::Json;
+            size = sample(client, &key).await;
+        }
+        sizes.extend(size.ok());
     }
     sizes.sort_by_key(|feed| std::cmp::Reverse(feed.object_bytes));
     Ok(sizes)

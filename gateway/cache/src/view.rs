@@ -52,6 +52,18 @@ impl Cache {
     }
 }
 
+impl Feed {
+    /// For a server without protobuf, such as the embedded one. Returns whether it had views.
+    pub(crate) fn move_views_to_json(&self) -> bool {
+        let key = &self.key;
+        let must_move = key.encoding == Encoding::Protobuf && self.usage.is_viewed(clock::now());
+        if must_move && let Some(cache) = self.shared.cache.upgrade() {
+            drop(cache.view(&key.group, &key.version, &key.resource));
+        }
+        must_move
+    }
+}
+
 impl View {
     fn of(feed: &Feed) -> Option<Self> {
         feed.usage.note_view(clock::now());

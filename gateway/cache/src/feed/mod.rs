@@ -386,6 +386,7 @@ impl Feed {
                     logged.clear();
                     stop
                 }
+                Err(Stop::Source(SourceError::NotFound)) if self.move_views_to_json() => return,
                 Err(stop) => stop,
             };
             let message = stop.to_string();

@@ -394,6 +394,12 @@ impl Transport for ApiServer {
         self.preferences.lock().extend(preferred.cloned());
         let is_gzip =
             self.state.borrow().compresses && request.headers().contains_key("accept-encoding");
+        let accept = request.headers().get("accept");
+        if accept.is_some_and(|it| it == Encoding::Protobuf.media_type())
+            && request.uri().path() == "/api/v1/configmaps"
+        {
+            return Box::pin(async { Ok(respond(StatusCode::NOT_ACCEPTABLE, Body::default())) });
+        }
         Box::pin(async move {
             let mut response = self.handle(info.unwrap(), request.into_body()).await?;
             if is_gzip {

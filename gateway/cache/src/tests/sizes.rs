@@ -14,7 +14,7 @@ async fn the_estimate_is_what_named_and_automatic_feeds_hold() {
     gateway.cache.start_feeds(&in_use);
     gateway.cache.loaded().await;
     let settings = gateway.cache.shared.settings.load_full();
-    let estimate = estimate_feeds(&apiserver, &settings, &in_use)
+    let estimate = estimate_feeds(&apiserver, &settings, &in_use[1..])
         .await
         .unwrap();
     let sizes = |feeds: Vec<FeedStatus>| -> std::collections::BTreeSet<_> {

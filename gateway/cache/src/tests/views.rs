@@ -36,7 +36,8 @@ async fn a_feed_that_only_guards_read_gives_way_and_displaces_no_watch() {
     assert!(view().is_some());
     gateway.leave_room(100);
     apiserver.write("b", Some("red"));
-    for _ in 0..5 {
+    apiserver.requests.lock().clear();
+    for _ in 0..500 {
         sleep(SECOND).await;
         assert!(view().is_none());
     }
@@ -45,4 +46,19 @@ async fn a_feed_that_only_guards_read_gives_way_and_displaces_no_watch() {
         ["configmaps ready policy", "secrets tooLarge guards"]
     );
     assert_eq!(gateway.cache.status()[0].watchers, 1);
+    let requests = apiserver.requests.lock();
+    let lists = requests
+        .iter()
+        .filter(|uri| uri.starts_with("/api/v1/secrets?limit"));
+    assert_eq!(lists.count(), 1, "{requests:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn guards_read_json_from_a_server_without_protobuf() {
+    let gateway = Gateway::cold(&ApiServer::new(1));
+    let view = || gateway.cache.metadata_view("", "v1", "configmaps");
+    assert!(view().is_none());
+    sleep(2 * SECOND).await;
+    assert!(view().is_some());
+    assert_eq!(gateway.feeds(), ["configmaps ready guards"]);
 }
