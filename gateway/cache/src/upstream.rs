@@ -26,6 +26,8 @@ pub(crate) trait Upstream: Transport + Send {
     fn endpoints_to_check(&self) -> Vec<Arc<str>>;
     fn endpoints_by_preference(&self) -> Vec<Arc<str>>;
     fn endpoints_changed(&self) -> BoxFuture<'_, ()>;
+    fn report_feed_failure(&self);
+    fn retire_feed_connections(&self, endpoint: &str);
 
     /// Whether the health checks have run, and found no apiserver that is ready.
     fn is_down(&self) -> bool {
@@ -118,5 +120,13 @@ impl Upstream for Cluster {
 
     fn endpoints_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(Cluster::endpoints_changed(self))
+    }
+
+    fn report_feed_failure(&self) {
+        Cluster::report_feed_failure(self);
+    }
+
+    fn retire_feed_connections(&self, endpoint: &str) {
+        Cluster::retire_feed_connections(self, endpoint);
     }
 }

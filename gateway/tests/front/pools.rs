@@ -62,6 +62,10 @@ async fn feeds_that_fill_their_pool_leave_streams_for_probes() {
         feeds.push(open().await.unwrap());
     }
     assert!(open().await.is_err());
+    let probe = rig
+        .cluster
+        .open_at(&url, NODE, "application/json", options.timeout);
+    assert!(probe.await.is_ok());
     let (status, _) = rig.cluster.read(NODE, options).await.unwrap();
     assert_eq!(status, StatusCode::OK);
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);

@@ -213,6 +213,7 @@ impl<'a> Follower<'a> {
     }
 
     fn report(&self, stop: &Stop) {
+        self.cluster.report_feed_failure();
         let (cluster, resource) = (self.cluster.name(), self.kind.resource);
         // An apiserver that is starting has not read its roles yet.
         let is_forbidden = matches!(stop, Stop::Request(it) if it.status() == Some(StatusCode::FORBIDDEN))

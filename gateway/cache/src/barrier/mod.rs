@@ -17,6 +17,7 @@ use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 
+use crate::aggregation::is_built_in;
 use crate::cache::Shared;
 use crate::codec::Malformed;
 use crate::contents::Contents;
@@ -360,6 +361,7 @@ impl Barrier {
         let Some(own) = own.filter(|_| feed.is_ready()) else {
             return false;
         };
+        self.shared.cluster.report_feed_failure();
         if matches!(cause, LagCause::Behind | LagCause::Unproven) && may_move {
             feed.set_avoided(&own);
             let has_other = self
@@ -370,6 +372,11 @@ impl Barrier {
                 .any(|it| *it != own);
             let moves = has_other || contents.revision() == cached;
             self.is_stalled.store(moves, Ordering::Relaxed);
+            // A new watch has not helped, and no webhook can be the cause.
+            let is_stuck = moves && cause == LagCause::Behind && self.is_behind();
+            if is_stuck && !has_other && is_built_in(&feed.key.group) {
+                self.shared.cluster.retire_feed_connections(&own);
+            }
         }
         let mut lag = self.lag.lock();
         if cause != LagCause::Unproven && lag.is_none_or(|it| it.cause != cause) {

@@ -92,6 +92,7 @@ pub(super) async fn follow(
             (ResumeAction::Relist | ResumeAction::Refused, Some(error)) => return error.into(),
             _ => {}
         }
+        feed.shared.cluster.report_feed_failure();
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
     }

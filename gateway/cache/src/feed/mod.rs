@@ -435,6 +435,7 @@ impl Feed {
     /// Returns whether an outage has ended, after which all clients return.
     async fn wait_to_list(&self, pause: Duration) -> bool {
         let cluster = &*self.shared.cluster;
+        cluster.report_feed_failure();
         let keeps_failing = pause >= FAILING_PAUSE && cluster.is_ready() && !cluster.is_starting();
         self.link
             .send_modify(|link| link.keeps_failing = keeps_failing);

@@ -472,6 +472,19 @@ impl Upstream for ApiServer {
     fn endpoints_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.health_changed.notified())
     }
+
+    fn report_feed_failure(&self) {
+        self.change(|state| state.has_failed_feed = true);
+    }
+
+    fn retire_feed_connections(&self, endpoint: &str) {
+        let index: usize = endpoint.parse().unwrap();
+        self.change(|state| {
+            if let Some(next) = state.behind_balancer.take() {
+                state.endpoints[index] = next;
+            }
+        });
+    }
 }
 
 impl super::contract::Server for ApiServer {

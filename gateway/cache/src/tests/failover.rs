@@ -64,6 +64,34 @@ async fn a_feed_leaves_an_apiserver_that_is_ready_but_stuck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stuck_feed_gets_a_new_connection_to_the_only_endpoint() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
+    apiserver.change(|state| {
+        state
+            .behind_balancer
+            .insert(state::Endpoint::default())
+            .epoch = 1
+    });
+    sleep(60 * SECOND).await;
+    assert!(!apiserver.state.borrow().has_failed_feed);
+
+    // A probe without an answer only has the connection checked.
+    apiserver.change(|state| state.fails_lists = true);
+    sleep(30 * SECOND).await;
+    apiserver.change(|state| state.fails_lists = false);
+    sleep(30 * SECOND).await;
+    assert!(apiserver.state.borrow().has_failed_feed);
+    assert!(apiserver.state.borrow().behind_balancer.is_some());
+
+    apiserver.set(|endpoint| endpoint.is_stuck = true);
+    apiserver.write("b", Some("red"));
+    let lines = watch.read_for(40 * SECOND).await;
+    assert!(lines.iter().any(|line| line.contains("ADDED")), "{lines:?}");
+    assert_eq!(gateway.cache.status()[0].relists, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn reads_are_forwarded_while_the_only_apiserver_is_stuck() {
     let (gateway, apiserver) = Gateway::start(1).await;
     for (is_stuck, expected) in [(true, "lagging"), (false, "hit")] {

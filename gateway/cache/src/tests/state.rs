@@ -55,6 +55,9 @@ pub(super) struct State {
     pub(super) endpoints: Vec<Endpoint>,
     /// The endpoint that the balancer offers first.
     pub(super) first_choice: usize,
+    /// The apiserver that a new connection to the same endpoint reaches.
+    pub(super) behind_balancer: Option<Endpoint>,
+    pub(super) has_failed_feed: bool,
     /// Of Kubernetes, as `/version` shows it.
     pub(super) minor: &'static str,
     /// Watches that accept gzip get its header. Their bodies stay plain.

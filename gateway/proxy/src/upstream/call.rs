@@ -317,13 +317,14 @@ impl View {
 
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, AttemptError> {
         let endpoint = &ticket.endpoint;
-        let (pool, connector) = match call.method {
+        let (pool, connector) = match (&call.method, call.reading) {
             _ if call.has_client_token() => (&endpoint.self_reviews, &self.token_connector),
-            Method::GET => (&endpoint.own_reads, &self.own_connector),
+            (&Method::GET, Reading::AsItComes) => (&endpoint.feeds, &self.own_connector),
+            (&Method::GET, _) => (&endpoint.own_reads, &self.own_connector),
             _ => (&endpoint.own_reviews, &self.own_connector),
         };
         let lease = match pool.lease(&endpoint.address, connector).await {
-            // Feeds can fill the pool for reads, but never that for reviews.
+            // Feeds can fill their own pool, but never that for reviews.
             Err(ConnectError::Full(_)) if call.is_own_short_read() => {
                 Box::pin(endpoint.own_reviews.lease(&endpoint.address, connector)).await?
             }

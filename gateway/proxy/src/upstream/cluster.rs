@@ -65,6 +65,7 @@ pub struct Cluster {
     pub(super) is_unresolved: AtomicBool,
     passes_tokens: AtomicBool,
     draws: AtomicU64,
+    pub(super) has_failed_feed: AtomicBool,
     pub(crate) counters: Arc<ClusterCounters>,
     pub(crate) replay_memory: Arc<ReplayMemory>,
     pub(crate) retry_budget: RetryBudget,
@@ -133,6 +134,7 @@ impl Cluster {
             endpoints_changed: Notify::new(),
             is_unresolved: AtomicBool::new(false),
             passes_tokens: AtomicBool::new(false),
+            has_failed_feed: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
             inventory: Arc::default(),
@@ -387,6 +389,7 @@ async fn maintain(cluster: Weak<Cluster>, stop: CancellationToken) {
             return;
         };
         cluster.view().sweep();
+        cluster.check_feed_connections();
         let refreshed = tokio::task::spawn_blocking(move || {
             let refreshed = cluster.refresh();
             if let Err(error) = refreshed {

@@ -58,9 +58,9 @@ pub(super) struct ClientPools {
 impl ClientPools {
     fn new() -> Self {
         let [short, long] = [LoadClass::Short, LoadClass::Long].map(|class| {
-            let ordinary = Pool::new(Window::Narrow, Metering::AtLeastOne(class));
-            let bulk = Pool::new(Window::Wide, Metering::AtLeastOne(class));
-            let isolated = || Pool::new(Window::Narrow, Metering::Strict(class));
+            let ordinary = Pool::new(class, Window::Narrow, Metering::AtLeastOne(class));
+            let bulk = Pool::new(class, Window::Wide, Metering::AtLeastOne(class));
+            let isolated = || Pool::new(class, Window::Narrow, Metering::Strict(class));
             [ordinary, bulk, isolated(), isolated()]
         });
         ClientPools { short, long }
@@ -93,8 +93,10 @@ pub(crate) struct Endpoint {
     pub(super) pools: ClientPools,
     /// The same without the gateway's certificate, for passed tokens in another identity mode.
     pub(super) token_pools: ClientPools,
-    /// Connections for the gateway's own reads, such as the cache's feeds. No client can stall
-    /// those, so their wide windows need no permit.
+    /// Connections for the gateway's own watches, and for the lists and proofs that must reach the
+    /// same apiserver. No client can stall those, so their wide windows need no permit.
+    pub(super) feeds: Pool,
+    /// The same for its reads that any apiserver can serve, such as those of guards.
     pub(super) own_reads: Pool,
     /// Connections for its reviews, which must not queue behind the data of those reads.
     pub(super) own_reviews: Pool,
@@ -188,9 +190,14 @@ impl Endpoint {
             address,
             pools: ClientPools::new(),
             token_pools: ClientPools::new(),
-            own_reads: Pool::new(Window::Wide, Metering::Exempt),
-            own_reviews: Pool::new(Window::Narrow, Metering::Exempt),
-            self_reviews: Pool::new(Window::Narrow, Metering::AtLeastOne(LoadClass::Short)),
+            feeds: Pool::new(LoadClass::Long, Window::Wide, Metering::Exempt),
+            own_reads: Pool::new(LoadClass::Short, Window::Wide, Metering::Exempt),
+            own_reviews: Pool::new(LoadClass::Short, Window::Narrow, Metering::Exempt),
+            self_reviews: Pool::new(
+                LoadClass::Short,
+                Window::Narrow,
+                Metering::AtLeastOne(LoadClass::Short),
+            ),
             outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
             writes: Outcomes::new(now),

@@ -24,6 +24,9 @@ mod transport;
 mod unserved;
 mod view;
 
+#[cfg(test)]
+mod tests;
+
 #[doc(hidden)]
 pub use balance::criteria::PreferredEndpoint;
 pub use balance::drain::EndpointUse;

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use http::{Method, Request, Response};
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use sluice_core::body::{Body, BodyError};
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 
@@ -56,7 +57,7 @@ impl Transport for Cluster {
             let call = call(request, options, reading.unwrap_or(Reading::AsItComes))?;
             let mut opened = self.within(options.timeout, &call).await?;
             let Some(limit) = options.body_bytes_max else {
-                return Ok(streamed(opened));
+                return Ok(streamed(opened, options));
             };
             if is_read && is_unserved(&opened) {
                 opened = Box::pin(self.read_elsewhere(&call, opened)).await?;
@@ -79,7 +80,7 @@ impl Transport for AtEndpoint<'_> {
         Box::pin(async move {
             let call = call(request, options, Reading::AsItComes)?;
             let opened = self.cluster.call_at(self.endpoint, &call, options.timeout);
-            Ok(streamed(opened.await?))
+            Ok(streamed(opened.await?, options))
         })
     }
 }
@@ -92,7 +93,13 @@ fn call(request: Request<Bytes>, options: SendOptions, reading: Reading) -> Resu
 }
 
 /// The response counts as load of its endpoint until its body is dropped.
-fn streamed(opened: Opened) -> Response<Body> {
+fn streamed(mut opened: Opened, options: SendOptions) -> Response<Body> {
+    // Only a watch ends with a retired connection. A list would have to start again.
+    if options.body_bytes_max.is_none() {
+        let retired = Box::pin(opened.lease.retired().cancelled_owned());
+        let frames = BodyStream::new(opened.body).take_until(retired);
+        opened.body = Body::boxed(StreamBody::new(frames));
+    }
     let served_by = ServedBy(Arc::clone(&opened.ticket.endpoint));
     let held = (opened.ticket, opened.lease);
     let body = opened.body.map_frame(move |frame| {

@@ -329,6 +329,7 @@ impl View {
                 pool.sweep(self.token_connector.generation);
             }
             endpoint.self_reviews.sweep(self.token_connector.generation);
+            endpoint.feeds.sweep(self.own_connector.generation);
             endpoint.own_reads.sweep(self.own_connector.generation);
             endpoint.own_reviews.sweep(self.own_connector.generation);
         }

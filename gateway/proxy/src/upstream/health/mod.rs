@@ -3,6 +3,7 @@
 pub(super) mod divert;
 mod ejection;
 pub(super) mod failure;
+mod feeds;
 mod latency;
 pub(super) mod outlier;
 pub(super) mod peer;

@@ -13,11 +13,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::header::USER_AGENT;
 use http::uri::{InvalidUri, PathAndQuery};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
@@ -51,6 +51,9 @@ const REFUSALS_MIN: u32 = 60;
 
 /// How long a 403 waits for the probe that shows whether its apiserver has restarted.
 const RESTART_CHECK_WAIT: Duration = Duration::from_secs(1);
+
+/// How long probes stay on a connection that returns server errors. A balancer has noticed by then.
+const RECONNECT_AFTER: Duration = Duration::from_secs(15);
 
 /// The result of probing an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,6 +243,8 @@ struct Connection {
     sender: Http2,
     driver: JoinHandle<()>,
     is_reused: bool,
+    /// When it was opened, or last got another response than a server error.
+    healthy_at: Instant,
 }
 
 /// A connection being opened. It outlasts a probe's timeout, or an endpoint with slow handshakes
@@ -384,6 +389,9 @@ async fn send_probe(
 ) -> Result<StatusCode, ProbeError> {
     let usable = connection.take().filter(|it| !it.sender.is_closed());
     let is_new = usable.is_none();
+    let mut healthy_at = usable
+        .as_ref()
+        .map_or_else(clock::now, |old| old.healthy_at);
     let (sender, driver) = match usable {
         Some(it) => (it.sender, it.driver),
         None => connect(endpoint, view, opening).await?,
@@ -396,12 +404,29 @@ async fn send_probe(
     if is_chained() {
         status = request(endpoint, view, &sender, false).await?;
     }
-    *connection = Some(Connection {
+    if !status.is_server_error() {
+        healthy_at = clock::now();
+    }
+    // Behind a balancer, only a new connection reaches another apiserver.
+    *connection = (clock::since(healthy_at) < RECONNECT_AFTER).then_some(Connection {
         sender,
         driver,
         is_reused: !is_new,
+        healthy_at,
     });
     Ok(status)
+}
+
+/// Builds a probe, and counts it as sent.
+pub(super) fn health_request(
+    endpoint: &Endpoint,
+    view: &View,
+) -> Result<Request<SendBody>, InvalidUri> {
+    let path = PathAndQuery::try_from(view.spec.health.path.as_str())?;
+    let (address, mut headers) = (&endpoint.address, view.own_headers());
+    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
+    crate::upstream::own_requests::count();
+    Ok(address.request(Method::GET, path, headers, SendBody::Empty))
 }
 
 /// With `identifies`, a gateway does not forward the request.
@@ -411,17 +436,11 @@ async fn request(
     sender: &Http2,
     identifies: bool,
 ) -> Result<StatusCode, ProbeError> {
-    let path = view.spec.health.path.as_str();
-    let path = PathAndQuery::try_from(path)?;
-    let mut headers = view.own_headers();
-    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
+    let mut request = health_request(endpoint, view)?;
     if identifies {
+        let headers = request.headers_mut();
         headers.insert(APISERVERS_ONLY, HeaderValue::from_static("true"));
     }
-    let request = endpoint
-        .address
-        .request(Method::GET, path, headers, SendBody::Empty);
-    crate::upstream::own_requests::count();
     let response = sender.send(request).await?;
     let status = response.status();
     if identifies {

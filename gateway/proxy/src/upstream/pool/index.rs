@@ -26,6 +26,10 @@ impl<C: Clone> Index<C> {
         self.all.len()
     }
 
+    pub(super) fn contains(&self, number: u64) -> bool {
+        self.all.contains_key(&number)
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = &C> {
         self.all.values().map(|(_, connection)| connection)
     }

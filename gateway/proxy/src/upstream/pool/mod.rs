@@ -2,8 +2,8 @@
 //!
 //! Streams beyond the endpoint's limit would queue inside a connection, so the pool counts them and
 //! opens another connection when all are full. Using few connections is deliberate, because it
-//! improves write batching. A connection leaves the pool when it closes, gets GOAWAY, or its
-//! credentials are replaced; its streams run to completion. Bounds: its [`Metering`],
+//! improves write batching. A connection leaves the pool when it closes, gets GOAWAY, is replaced
+//! ([`rotation`]), or its credentials are; its streams run to completion. Bounds: its [`Metering`],
 //! [`CONNECTS_MAX`], and the connect timeout for waiting.
 //!
 //! A request prefers connections of its own worker (runtime). If those are full, it uses another
@@ -19,18 +19,24 @@ pub(super) mod io;
 pub(super) mod metering;
 pub(super) mod replay;
 pub(super) mod resolve;
+pub(super) mod rotation;
 pub(super) mod send;
 pub(super) mod window;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
 use parking_lot::{Mutex, RwLock};
+use sluice_core::runtime::clock;
 use sluice_core::runtime::workers::{self, WorkerId};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::connect::{Address, ConnectError, Connector};
 use self::http2::{Http2, Http2Driver};
@@ -38,6 +44,7 @@ use self::index::Index;
 use self::metering::{Metering, Socket};
 use self::send::{SendBody, SendFailure};
 use self::window::Window;
+use super::endpoint::LoadClass;
 use super::quota::{self, Permit};
 
 /// Concurrent connects of a pool, so that a burst of watches does not flood an apiserver with
@@ -53,6 +60,8 @@ pub(crate) struct Pool {
 }
 
 struct Inner {
+    /// Only connections for short requests have a maximum age.
+    class: LoadClass,
     window: Window,
     metering: Metering,
     connections: RwLock<Index<Arc<Pooled>>>,
@@ -91,6 +100,8 @@ struct Pooled {
     streams_max: AtomicUsize,
     is_closed: AtomicBool,
     was_used: AtomicBool,
+    opened_at: Instant,
+    retired: CancellationToken,
     pool: Arc<Inner>,
 }
 
@@ -101,8 +112,9 @@ pub(crate) struct Lease {
 }
 
 impl Pool {
-    pub(super) fn new(window: Window, metering: Metering) -> Self {
+    pub(super) fn new(class: LoadClass, window: Window, metering: Metering) -> Self {
         let inner = Arc::new(Inner {
+            class,
             window,
             metering,
             connections: RwLock::new(Index::new()),
@@ -128,6 +140,11 @@ impl Pool {
             return Ok(lease);
         }
         self.lease_slowly(to, connector).await
+    }
+
+    /// Takes a stream slot if an open connection has one.
+    pub(super) fn try_lease(&self, connector: &Connector) -> Option<Lease> {
+        self.inner.take(connector.generation)
     }
 
     /// Cancel-safe: a connection opened for a cancelled request stays in the pool.
@@ -173,6 +190,19 @@ impl Pool {
     /// Connections opened since the beginning.
     pub(crate) fn opened(&self) -> u64 {
         self.inner.opened.load(Ordering::Relaxed)
+    }
+
+    /// Drops the connections of at least this age and cancels their [`Lease::retired`]. Returns
+    /// whether there were any.
+    pub(super) fn retire(&self, age: Duration) -> bool {
+        let mut connections = self.inner.connections.write();
+        let mut old = Vec::from_iter(connections.all().cloned());
+        old.retain(|connection| clock::since(connection.opened_at) >= age);
+        for connection in &old {
+            connections.remove(connection.number);
+            connection.retired.cancel();
+        }
+        !old.is_empty()
     }
 
     /// Drops connections of other generations, and all but one of those unused since the last
@@ -244,7 +274,7 @@ impl Inner {
         let streams = opening.streams.map_or(STREAMS_EXPECTED, NonZeroUsize::get);
         let wanted = self.waiters.load(Ordering::Relaxed).div_ceil(streams);
         while opening.in_progress < wanted.min(CONNECTS_MAX) {
-            if !self.open(&mut opening, to, connector) {
+            if self.open(&mut opening, to, connector).is_none() {
                 break;
             }
         }
@@ -266,27 +296,26 @@ impl Inner {
         }
     }
 
-    /// Starts a connect. Returns false if the quota is used up.
+    /// Starts a connect, whose task returns whether it has succeeded. `None` if the quota is used up.
     fn open(
         self: &Arc<Self>,
         opening: &mut Opening,
         to: &Arc<Address>,
         connector: &Arc<Connector>,
-    ) -> bool {
+    ) -> Option<JoinHandle<bool>> {
         let count = self.connections.read().len() + opening.in_progress;
         let is_empty = opening.in_progress == 0 && self.is_empty(connector);
-        let Some(socket) = self.metering.admit(count, is_empty) else {
-            return false;
-        };
+        let socket = self.metering.admit(count, is_empty)?;
         opening.in_progress += 1;
         let inner = Arc::clone(self);
         let (to, connector) = (Arc::clone(to), Arc::clone(connector));
         // A separate task, so that the connection outlives the request that needed it.
-        tokio::spawn(async move {
+        Some(tokio::spawn(async move {
             let opened = connector.http2(&to, inner.window).await;
-            inner.finish_opening(opened, to, connector.generation, socket);
-        });
-        true
+            let is_open = opened.is_ok();
+            inner.finish_opening(opened, to, &connector, socket);
+            is_open
+        }))
     }
 
     /// Whether no connection can take this connector's requests, even once its streams end.
@@ -301,7 +330,7 @@ impl Inner {
         self: &Arc<Self>,
         opened: Result<(Http2, Http2Driver), ConnectError>,
         to: Arc<Address>,
-        generation: u64,
+        connector: &Arc<Connector>,
         socket: Socket,
     ) {
         let mut opening = self.opening.lock();
@@ -315,17 +344,21 @@ impl Inner {
                     sender,
                     number,
                     worker: workers::here(),
-                    generation,
+                    generation: connector.generation,
                     in_flight: AtomicUsize::new(0),
                     streams_max: AtomicUsize::new(streams),
                     is_closed: AtomicBool::new(false),
                     was_used: AtomicBool::new(true),
+                    opened_at: clock::now(),
+                    retired: CancellationToken::new(),
                     pool: Arc::clone(self),
                 });
                 self.connections
                     .write()
                     .insert(number, connection.worker, Arc::clone(&connection));
-                tokio::spawn(drive(connection, driver, to, socket));
+                let rotation = (self.class == LoadClass::Short)
+                    .then(|| rotation::spawn(self, number, &to, connector));
+                tokio::spawn(drive(connection, driver, to, socket, rotation));
                 opening.streams = NonZeroUsize::new(streams);
                 // The waiter that gets no stream starts the next connects.
                 self.wake(streams.saturating_add(1));
@@ -350,6 +383,7 @@ async fn drive(
     mut driver: Http2Driver,
     to: Arc<Address>,
     _socket: Socket,
+    _rotation: Option<AbortOnDropHandle<()>>,
 ) {
     // The task must not keep the sender alive: a connection that has left the list ends when its
     // last lease does.
@@ -419,6 +453,11 @@ impl Lease {
 
     pub(crate) fn take_window(&mut self) -> Option<Permit> {
         self.window.take()
+    }
+
+    /// Cancelled when the watches on its connection should move to another.
+    pub(super) fn retired(&self) -> CancellationToken {
+        self.connection.retired.clone()
     }
 
     /// Sends one request. The lease has to live until the response's body has ended.
