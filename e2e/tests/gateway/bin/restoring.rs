@@ -75,7 +75,7 @@ async fn deletions_are_undone_with_one_command() {
         timed(commands::another_cluster_is_refused_and_format_one_restores(c)),
     );
     // Its pending finalizers would stop the restores of workloads above.
-    timed(custom::an_owner_comes_back_while_its_dependent_drains(c)).await;
+    timed(custom::an_owner_of_waiting_dependents_needs_a_flag(c)).await;
     timed(custom::nothing_is_written_while_finalizers_are_pending(c)).await;
     println!("past the gateway: done after {:.1?}", started.elapsed());
 

@@ -1,8 +1,7 @@
 //! Stops a restore while custom resources wait for their finalizers.
 //!
 //! What such an object manages survives for as long as its operator is gone. Nothing says which
-//! Deployment, role or Secret brings that operator back, so no write is safe, except those of
-//! `draining`.
+//! Deployment, role or Secret brings that operator back, so no write is safe.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use sluice_kube::fields::strings;
 
 use super::batch::{Entry, Key};
-use super::plan::{CRD, NAMESPACE, Plan, is_custom};
+use super::plan::{CRD, NAMESPACE, Plan, Step, is_custom};
 use super::prepare::{Skip, is_terminating};
 use super::references::POD_SPECS;
 use super::report::{Failure, Item, Report, RestoreOutcome};
@@ -23,7 +22,16 @@ Nothing is restored while custom resources wait for their finalizers: a restored
   1. Keep their operator stopped. If a volume below is about to be erased, patch that first.
   2. Run the command beside each object. It keeps what the object owns, unless its namespace is being deleted.
      If an object has no command and you are restoring its operator, add the ID from `sluice bin list --name NAME`, or save it and remove its finalizers.
-  3. Repeat the restore. If the remaining objects belong to other operators, add --ignore-unrelated-finalizers.";
+  3. Repeat the restore. If the remaining objects belong to other operators, add --ignore-unrelated-finalizers.
+--despite-finalizers does not lift this stop. It is for restoring only the owner of such objects, with --only.";
+
+const OWNER_STEPS: &str = "\
+Nothing is restored while dependents may wait for their finalizers: one that finds its owner again could erase data that has survived, such as by dropping a database.
+  Let their operator finish, or run the command beside each object. Then repeat the restore.
+  If the finalizers are harmless, as when a NodePool's NodeClaims drain, add --despite-finalizers instead.";
+
+/// The objects that stop a restore.
+pub(super) type Pending = BTreeMap<Key, Failure>;
 
 /// Without the garbage collector's, which no restore sets off.
 fn operator_finalizers(object: &Value) -> Vec<&str> {
@@ -33,10 +41,7 @@ fn operator_finalizers(object: &Value) -> Vec<&str> {
 }
 
 /// Checks all entries, because an operator also finalizes those that `--only` leaves out.
-pub(super) async fn find_pending(
-    session: &Session<'_>,
-    entries: &[Entry],
-) -> BTreeMap<Key, Failure> {
+pub(super) async fn find_pending(session: &Session<'_>, entries: &[Entry]) -> Pending {
     let had_finalizers = |saved: Value| !operator_finalizers(&saved).is_empty();
     let is_candidate =
         |entry: &&Entry| is_custom(&entry.key.group) && entry.object().is_some_and(had_finalizers);
@@ -71,18 +76,25 @@ pub(super) async fn find_pending(
     pending
 }
 
-/// Whether the plan has an object with a pod spec that `report` does not show as skipped or created.
-pub(super) fn starts_workload(plan: &Plan, report: &Report) -> bool {
-    plan.steps().any(|step| {
-        let is_settled = report.items.get(&step.entry.key).is_some_and(|item| {
-            matches!(item.outcome, RestoreOutcome::Skipped(_))
-                || (item.is_written() && !report.is_dry_run)
-        });
-        step.skip.is_none() && !is_settled && has_pod_spec(&step.entry)
+/// The steps that `report` does not show as skipped or created.
+pub(super) fn to_create<'p>(plan: &'p Plan, report: &Report) -> impl Iterator<Item = &'p Step> {
+    plan.steps().filter(|step| {
+        let is_settled = |item: &Item| match item.outcome {
+            // An answer may have included it since.
+            RestoreOutcome::Skipped(why) => why != Skip::LooksFinished,
+            _ => item.is_written() && !report.is_dry_run,
+        };
+        step.skip.is_none()
+            && step.entry.record.not_saved.is_none()
+            && !report.items.get(&step.entry.key).is_some_and(is_settled)
     })
 }
 
-pub(super) fn has_pod_spec(entry: &Entry) -> bool {
+pub(super) fn starts_workload(plan: &Plan, report: &Report) -> bool {
+    to_create(plan, report).any(|step| has_pod_spec(&step.entry))
+}
+
+fn has_pod_spec(entry: &Entry) -> bool {
     let saved = entry.object().unwrap_or_default();
     let mut specs = POD_SPECS.iter().filter_map(|path| saved.pointer(path));
     specs.any(|spec| spec.get("containers").is_some())
@@ -92,16 +104,23 @@ pub(super) fn has_pod_spec(entry: &Entry) -> bool {
 pub(super) fn stop_restore(
     session: &Session<'_>,
     plan: &Plan,
-    pending: BTreeMap<Key, Failure>,
+    pending: Pending,
     preview: &mut Report,
 ) -> bool {
     // An unreadable object can be left out, because its API may need the rest of the batch.
-    let is_waiting = |failure: &Failure| !matches!(failure, Failure::FinalizersUnknown(_));
+    let is_waiting = |failure: &Failure| {
+        matches!(
+            failure,
+            Failure::Finalizing(_) | Failure::OtherFinalizing(_)
+        )
+    };
     let mut wanted = plan
         .steps()
         .filter(|step| step.skip != Some(Skip::Declined));
     if pending.values().any(is_waiting) {
         STEPS.lines().for_each(|line| session.say(line));
+    } else if pending.values().any(Failure::concerns_dependents) {
+        OWNER_STEPS.lines().for_each(|line| session.say(line));
     } else if !wanted.any(|step| pending.contains_key(&step.entry.key)) {
         return false;
     }

@@ -6,8 +6,8 @@
 mod batch;
 mod compare;
 mod controllers;
+mod dependents;
 mod diff;
-mod draining;
 mod dry_run;
 mod existing;
 mod finalizers;
@@ -162,6 +162,10 @@ struct RestoreArgs {
     /// their finalizers. Use it only if no restored workload is their operator.
     #[arg(long)]
     ignore_unrelated_finalizers: bool,
+    /// Restore an owner although its dependents wait for their finalizers. A finalizer that finds
+    /// the owner again may erase data, such as by dropping a database.
+    #[arg(long)]
+    despite_finalizers: bool,
     /// How long to wait without progress, such as for a namespace that is still terminating.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = TimeSpan::from_str.map(TimeSpan::get))]
     timeout: Duration,

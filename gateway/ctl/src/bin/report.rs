@@ -10,7 +10,7 @@ use super::prepare::Skip;
 use crate::output::printable;
 
 /// For each reason; `-o json` names all objects.
-pub(super) const NAMES_SHOWN: usize = 10;
+const NAMES_SHOWN: usize = 10;
 
 const LOSSES: &str = "\
 Restored objects have new UIDs, so tokens of a restored service account are no longer valid.
@@ -155,6 +155,12 @@ pub(super) enum Failure {
     #[error("it waits for its finalizers, and is not known to belong to the batch (API group {0})")]
     OtherFinalizing(String),
     #[error(
+        "its finalizers have yet to run, and would find its owner {0} again; to remove it without their clean-up, run: {1}"
+    )]
+    OwnerReturns(String, String),
+    #[error("cannot check whether its dependents among {0} wait for their finalizers")]
+    DependentsUnread(String),
+    #[error(
         "cannot check whether it waits for its finalizers ({0}); --skip-kind restores the rest without that check"
     )]
     FinalizersUnknown(sluice_kube::Error),
@@ -191,6 +197,14 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// Whether `--despite-finalizers` lifts it.
+    pub(super) fn concerns_dependents(&self) -> bool {
+        matches!(
+            self,
+            Failure::OwnerReturns(..) | Failure::DependentsUnread(_)
+        )
+    }
+
     pub(super) fn cause(&self) -> &Failure {
         match self {
             Failure::Unfinished(cause) => cause,

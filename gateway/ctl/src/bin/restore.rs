@@ -11,7 +11,7 @@ use sluice_core::runtime::clock;
 use sluice_migrate::Report as _;
 
 use super::batch::{Entry, Key};
-use super::draining::Draining;
+use super::dependents::Dependents;
 use super::dry_run::Permissions;
 use super::kinds::Choices;
 use super::owners::Lookups;
@@ -38,19 +38,17 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     if !args.any_cluster {
         Box::pin(identity::require_same(&session, &entries)).await?;
     }
-    let mut pending = Box::pin(finalizers::find_pending(&session, &entries)).await;
+    let saved = Box::pin(finalizers::find_pending(&session, &entries)).await;
     let search = FinalizerSearch::new(&entries, args.ignore_unrelated_finalizers);
-    let mut draining = Draining::new(&entries);
+    let mut dependents = Dependents::new(&entries, args.despite_finalizers);
     let mut plan = Plan::new(entries, only, &choices);
     let mut preview = Box::pin(preview(&session, &plan)).await;
-    pending.extend(Box::pin(search.run(&session, &plan, &preview)).await?);
-    if !draining.accept(&pending, &mut plan, &mut preview)
-        && finalizers::stop_restore(&session, &plan, pending, &mut preview)
-    {
+    let pending = Box::pin(search.run(&session, &plan, &preview, &mut dependents, saved)).await?;
+    if finalizers::stop_restore(&session, &plan, pending, &mut preview) {
         preview.is_dry_run = args.dry_run;
         return Ok(preview);
     }
-    draining.announce(&session);
+    dependents.skip_accepted(&mut plan, &mut preview);
     choices.announce(&session, &plan);
     if args.dry_run {
         return Ok(preview);
@@ -60,16 +58,22 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     }
     let (mut report, mut first_ended) = (Report::default(), None);
     loop {
+        let mut has_changed = first_ended.is_some();
         // After the problems are printed, because a volume at risk cannot wait for these answers.
         while choices.ask(&plan).await? {
             plan = Plan::new(Box::pin(batch::read(fleet, ids)).await?, only, &choices);
+            has_changed = true;
         }
-        // An answer or a late deletion may have changed the plan.
-        if !draining.allows(&plan, &preview) {
-            report.warning = Some("the plan has changed, and could now run finalizers".to_owned());
-            break;
+        // An answer or a late deletion may have added an owner or a workload.
+        if has_changed {
+            let known = first_ended.map_or(&preview, |_| &report);
+            let pending = search.run(&session, &plan, known, &mut dependents, BTreeMap::new());
+            if !Box::pin(pending).await.is_ok_and(|found| found.is_empty()) {
+                report.warning = Some("the plan has changed, and could run finalizers".to_owned());
+                break;
+            }
         }
-        draining.skip_in(&mut plan);
+        dependents.skip_accepted(&mut plan, &mut report);
         Box::pin(execute(&session, &plan, &mut report)).await;
         if !only.is_empty() {
             break;
@@ -88,11 +92,6 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
                 report.warning = Some(format!("cannot check for late deletions: {error}"));
                 break;
             }
-        }
-        let pending = Box::pin(search.run(&session, &plan, &report)).await;
-        if !pending.is_ok_and(|objects| objects.is_empty()) {
-            report.warning = Some("a workload deleted late could run finalizers".to_owned());
-            break;
         }
         let title = "The garbage collector has deleted more:";
         announce(&session, &plan, &report, title);

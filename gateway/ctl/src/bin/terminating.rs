@@ -1,20 +1,25 @@
 //! Searches the cluster for custom resources that wait for an operator, whatever the bin has saved.
 //!
-//! It lists the metadata of every custom kind, and keeps only the objects that are being deleted.
+//! It lists the metadata of every custom kind, and keeps only the objects that are being deleted, or
+//! that the garbage collector has yet to reach.
 
 use std::collections::{BTreeMap, HashSet};
 
 use futures_util::{StreamExt as _, stream};
+use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use sluice_kube::fields::{items, text};
-use sluice_kube::{ApiGroup, ApiResource, Error, METADATA_LIST, Path, Request, is_metrics_group};
+use sluice_kube::{
+    ApiGroup, ApiResource, Error, METADATA_LIST, Path, Request, Resource, is_metrics_group,
+};
 
 use super::BinError;
 use super::batch::{Entry, Key};
-use super::finalizers::{removal_command, starts_workload};
+use super::dependents::Dependents;
+use super::finalizers::{Pending, removal_command, starts_workload, to_create};
 use super::owners::PAGE_ITEMS;
-use super::plan::{Plan, is_custom};
+use super::plan::{CRD, Plan, is_custom};
 use super::prepare::is_terminating;
 use super::report::{Failure, Report};
 use super::session::Session;
@@ -25,6 +30,48 @@ const LOOKBACK: SignedDuration = SignedDuration::from_mins(10);
 
 /// The plural and the metadata of each object that is being deleted.
 pub(super) type Terminating = BTreeMap<Key, (String, Value)>;
+
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) objects: Terminating,
+    /// By API group, a resource that could not be listed.
+    pub(super) unread: BTreeMap<String, String>,
+}
+
+/// What a search looks for.
+pub(super) struct Scope<'a> {
+    /// Empty for the whole cluster.
+    pub(super) namespace: &'a str,
+    /// The old UIDs of the objects that get new ones.
+    replaced: HashSet<String>,
+    plan: &'a Plan,
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(plan: &'a Plan, report: &Report) -> Self {
+        // Dependents are in their owner's namespace, but an operator works anywhere.
+        let mut namespaces = plan.keys.iter().map(|key| key.namespace.as_str());
+        let first = namespaces.next().unwrap_or_default();
+        let is_local = namespaces.all(|other| other == first) && !starts_workload(plan, report);
+        // What has outlived a CRD is adopted instead.
+        let replaced = to_create(plan, report)
+            .filter(|step| step.needs.iter().all(|need| need.group_kind() != CRD))
+            .filter_map(|step| Some(uid(&step.entry.object()?).to_owned()));
+        Scope {
+            namespace: if is_local { first } else { "" },
+            replaced: replaced.collect(),
+            plan,
+        }
+    }
+
+    /// Whether an object is being deleted, or will be because the restore gives it no new owner.
+    pub(super) fn includes(&self, key: &Key, live: &Value) -> bool {
+        let owners = items(live, "/metadata/ownerReferences");
+        let is_gone = |owner| self.replaced.contains(text(owner, "/uid"));
+        is_terminating(live)
+            || (!owners.is_empty() && owners.iter().all(is_gone) && !self.plan.keys.contains(key))
+    }
+}
 
 /// The search for one restore.
 pub(super) struct FinalizerSearch {
@@ -44,15 +91,17 @@ impl FinalizerSearch {
         }
     }
 
-    /// The objects that stop the restore. It warns of each kind that it cannot read.
+    /// Completes the objects that stop the restore. It warns of each kind that it cannot read.
     pub(super) async fn run(
         &self,
         session: &Session<'_>,
         plan: &Plan,
         report: &Report,
-    ) -> Result<BTreeMap<Key, Failure>, BinError> {
-        if !starts_workload(plan, report) {
-            return Ok(BTreeMap::new());
+        dependents: &mut Dependents,
+        mut pending: Pending,
+    ) -> Result<Pending, BinError> {
+        if pending.is_empty() && to_create(plan, report).next().is_none() {
+            return Ok(pending);
         }
         // A volume can be erased while the search runs.
         for (key, item) in &report.items {
@@ -66,11 +115,22 @@ impl FinalizerSearch {
         let groups = document.and_then(|document| Ok(ApiGroup::all_in(&document)?));
         let mut groups = groups.map_err(BinError::Discovery)?;
         groups.retain(|group| is_custom(&group.name) && !is_metrics_group(&group.name));
-        let reads = stream::iter(&groups).map(|group| read_group(session, group));
-        Ok(self.pending(&reads.buffer_unordered(CONCURRENCY).concat().await))
+        let (scope, mut found) = (Scope::new(plan, report), Found::default());
+        let reads = stream::iter(&groups).map(|group| read_group(session, group, &scope));
+        let mut reads = reads.buffer_unordered(CONCURRENCY);
+        while let Some(part) = reads.next().await {
+            found.objects.extend(part.objects);
+            found.unread.extend(part.unread);
+        }
+        if starts_workload(plan, report) {
+            pending.extend(self.pending(&found.objects));
+        }
+        dependents.check(&found, plan, report, &mut pending);
+        Ok(pending)
     }
 
-    pub(super) fn pending(&self, objects: &Terminating) -> BTreeMap<Key, Failure> {
+    /// The objects whose operator a restored workload may be.
+    pub(super) fn pending(&self, objects: &Terminating) -> Pending {
         let related = self.related_uids(objects);
         let mut pending = BTreeMap::new();
         for (key, (plural, live)) in objects {
@@ -108,8 +168,8 @@ impl FinalizerSearch {
 }
 
 /// Tries each version of a kind until one works, because the deleted operator may have converted them.
-async fn read_group(session: &Session<'_>, group: &ApiGroup) -> Terminating {
-    let mut found = Terminating::new();
+async fn read_group(session: &Session<'_>, group: &ApiGroup, scope: &Scope<'_>) -> Found {
+    let mut found = Found::default();
     let mut results: BTreeMap<String, Result<(), Error>> = BTreeMap::new();
     for served in &group.versions {
         let api = Path::group_version(&group.name, &served.version);
@@ -118,16 +178,21 @@ async fn read_group(session: &Session<'_>, group: &ApiGroup) -> Terminating {
         for resource in resources.iter().flatten() {
             let name = format!("{}.{}", resource.name, group.name);
             let is_stored = resource.supports("list") && resource.supports("delete");
-            let mut objects = Vec::new();
-            if is_stored && !results.get(&name).is_some_and(Result::is_ok) {
-                let path = api.clone().join(&resource.name);
-                results.insert(name, list(session, path, &mut objects).await);
-            }
-            for live in objects {
-                let namespace = text(&live, "/metadata/namespace");
-                let name = text(&live, "/metadata/name");
+            let is_in_scope = resource.namespaced || scope.namespace.is_empty();
+            let visit = |live: &Value| {
+                let namespace = text(live, "/metadata/namespace");
+                let name = text(live, "/metadata/name");
                 let key = Key::new(&group.name, &resource.kind, namespace, name);
-                found.insert(key, (resource.name.clone(), live));
+                if scope.includes(&key, live) {
+                    found
+                        .objects
+                        .insert(key, (resource.name.clone(), live.clone()));
+                }
+            };
+            if is_stored && is_in_scope && !results.get(&name).is_some_and(Result::is_ok) {
+                let listed = Resource::new(&group.name, &served.version, &resource.name);
+                let path = listed.collection(scope.namespace);
+                results.insert(name, list(session, path, visit).await);
             }
         }
         results.insert(api.to_string(), resources.map(drop));
@@ -136,20 +201,27 @@ async fn read_group(session: &Session<'_>, group: &ApiGroup) -> Terminating {
         if let Err(error) = result {
             let warning = format!("warning: cannot look for pending finalizers in {name}: {error}");
             session.say(&warning);
+            // Discovery can still name a CRD that is gone.
+            if error.status() != Some(StatusCode::NOT_FOUND) {
+                found.unread.insert(group.name.clone(), name);
+            }
         }
     }
     found
 }
 
-/// Adds the objects of a collection that are being deleted to `found`.
-async fn list(session: &Session<'_>, path: Path, found: &mut Vec<Value>) -> Result<(), Error> {
+/// Visits the metadata of each object of a collection.
+async fn list(
+    session: &Session<'_>,
+    path: Path,
+    mut visit: impl FnMut(&Value),
+) -> Result<(), Error> {
     let list = Request::get(path).accept(METADATA_LIST);
     let mut request = list.param("limit", PAGE_ITEMS);
     loop {
         let page = session.send(request.clone()).await?;
         session.made_progress();
-        let objects = items(&page, "/items").iter();
-        found.extend(objects.filter(|live| is_terminating(live)).cloned());
+        items(&page, "/items").iter().for_each(&mut visit);
         match text(&page, "/metadata/continue") {
             "" => return Ok(()),
             token => request = request.param("continue", token),

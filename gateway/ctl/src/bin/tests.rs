@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use super::batch::{Entry, Key, Lines, parse_id};
 use super::compare::changes;
-use super::draining::Draining;
+use super::dependents::Dependents;
 use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
-use super::terminating::{FinalizerSearch, Terminating};
+use super::terminating::{FinalizerSearch, Found, Scope, Terminating};
 use super::{BinError, controllers, finalizers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
@@ -488,7 +488,7 @@ fn recent_finalizers_stop_a_restore_and_only_related_ones_get_a_command() {
 }
 
 #[test]
-fn only_a_workload_that_is_still_to_be_created_needs_the_search() {
+fn only_a_workload_that_is_still_to_be_created_counts_as_started() {
     let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
     let lines = [
         line("a.io/Rollout/n/web", &[], template),
@@ -519,50 +519,84 @@ fn only_a_workload_that_is_still_to_be_created_needs_the_search() {
     }
 }
 
-/// The report of a restore that goes on while `waiting` have finalizers; `None` if it stops.
-fn while_draining(more: &[Value], waiting: &[&str], only: &[&str]) -> Option<Report> {
-    let pool = line("a.io/Pool//pool", &[], json!({}));
-    let claim = line("a.io/Claim//claim", &["a.io/v1 Pool pool"], json!({}));
-    let lines = [&[pool, claim], more].concat();
-    let (saved, mut preview) = (entries(&lines), Report::default());
-    let pending = saved
-        .iter()
-        .filter(|entry| waiting.contains(&&*entry.key.name));
-    let pending = pending.map(|entry| (entry.key.clone(), Failure::Finalizing(String::new())));
-    Draining::new(&saved)
-        .accept(&pending.collect(), &mut plan(&lines, only), &mut preview)
-        .then_some(preview)
-}
-
-#[test]
-fn an_owner_is_restored_while_its_dependents_drain() {
-    let more = [
-        line("a.io/Pool//empty", &[], json!({})),
-        line("a.io/Claim//drained", &["a.io/v1 Pool pool"], json!({})),
-        line("a.io/Disk//disk", &["a.io/v1 Claim claim"], json!({})),
-    ];
-    let report = while_draining(&more, &["claim", "disk"], &[]).unwrap();
-    assert!(report.needs_attention());
-    let text = report.text();
-    assert!(text.contains("Claim/claim: it is not restored") && !text.contains("finalizer"));
-}
-
-#[test]
-fn draining_dependents_stop_every_other_restore() {
-    let owner = &["a.io/v1 Pool pool"];
-    let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
-    for other in [
-        line("/Secret/n/other", owner, json!({})),
-        line("b.io/Release//other", owner, json!({})),
-        line("a.io/Installation//other", &[], json!({})),
-        line("a.io/Pool//other", &[], template),
-    ] {
-        let more = [other];
-        assert!(while_draining(&more, &["claim"], &[]).is_none());
-        assert!(while_draining(&more, &["claim", "other"], &[]).is_none());
+/// A claim of the pool waits, and so does its disk. Returns what stops the restore of `lines`.
+fn stopped_by(lines: &[Value], report: &Report, despite_finalizers: bool) -> Vec<String> {
+    let (mut found, mut pending) = (Found::default(), finalizers::Pending::new());
+    let (plan, held) = (
+        plan(lines, &[]),
+        json!({"metadata": {"finalizers": ["a.io/drain"]}}),
+    );
+    for entry in entries(&[
+        line("a.io/Claim//claim", &["a.io/v1 Pool pool"], held.clone()),
+        line("b.io/Disk/n/disk", &["a.io/v1 Claim claim"], held.clone()),
+        line("a.io/Claim//loop", &["a.io/v1 Claim loop"], held),
+    ]) {
+        if plan.keys.contains(&entry.key) {
+            pending.insert(entry.key.clone(), Failure::Finalizing(String::new()));
+        }
+        let live = entry.object().unwrap();
+        found
+            .objects
+            .insert(entry.key, (entry.record.resource, live));
     }
-    assert!(while_draining(&[], &["pool", "claim"], &[]).is_none());
-    let more = [line("a.io/Installation//other", &[], json!({}))];
-    assert!(while_draining(&more, &["claim"], &["Installation/other"]).is_none());
-    assert!(while_draining(&more, &["claim"], &["Pool/pool"]).is_some());
+    found
+        .unread
+        .insert("c.io".to_owned(), "parts.c.io".to_owned());
+    Dependents::new(&entries(lines), despite_finalizers).check(&found, &plan, report, &mut pending);
+    pending.into_keys().map(|key| key.name).collect()
+}
+
+#[test]
+fn waiting_dependents_stop_their_owner_and_the_flag_lifts_only_that() {
+    let plain = |path| line(path, &[], json!({}));
+    let (pool, claim) = (|| plain("a.io/Pool//pool"), || plain("a.io/Claim//claim"));
+    let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
+    let operator = line("apps/Deployment/n/operator", &[], template);
+    for (lines, expected) in [
+        (vec![plain("a.io/Pool//other")], ["", ""]),
+        (vec![pool()], ["claim disk", ""]),
+        (vec![pool(), claim()], ["claim disk", ""]),
+        (vec![pool(), claim(), operator], ["claim disk", "claim"]),
+        (vec![claim()], ["claim disk", "claim"]),
+        (vec![plain("a.io/Claim//loop")], ["loop", "loop"]),
+        (vec![plain("c.io/Set//unread")], ["unread", ""]),
+    ] {
+        let stops =
+            [false, true].map(|flag| stopped_by(&lines, &Report::default(), flag).join(" "));
+        assert_eq!(stops, expected, "{lines:?}");
+    }
+    // An answer can include an owner that the preview has skipped.
+    for (skip, stops) in [(Skip::Exists, 0), (Skip::LooksFinished, 2)] {
+        let item = Item {
+            outcome: RestoreOutcome::Skipped(skip),
+            uid: None,
+            notes: Vec::new(),
+        };
+        let mut preview = Report::default();
+        preview
+            .items
+            .insert(Key::new("a.io", "Pool", "", "pool"), item);
+        assert_eq!(stopped_by(&[pool()], &preview, false).len(), stops);
+    }
+}
+
+#[test]
+fn the_search_includes_dependents_that_the_collector_has_yet_to_delete() {
+    let lines = [
+        line("a.io/Server/n/db", &[], json!({"metadata": {"uid": "old"}})),
+        line("a.io/Database/n/saved", &[], json!({})),
+    ];
+    let plan = plan(&lines, &[]);
+    let scope = Scope::new(&plan, &Report::default());
+    assert_eq!(scope.namespace, "n");
+    for (name, owners, expected) in [
+        ("unsaved", json!([{"uid": "old"}]), true),
+        ("saved", json!([{"uid": "old"}]), false),
+        ("shared", json!([{"uid": "old"}, {"uid": "other"}]), false),
+        ("free", json!([]), false),
+    ] {
+        let key = Key::new("a.io", "Database", "n", name);
+        let live = json!({"metadata": {"ownerReferences": owners}});
+        assert_eq!(scope.includes(&key, &live), expected, "{name}");
+    }
 }

@@ -214,6 +214,7 @@ pub(super) async fn nothing_is_written_while_finalizers_are_pending(cluster: &Cl
     for options in [
         &["--dry-run"][..],
         &["--only=ServiceAccount/db-operator"],
+        &["--despite-finalizers"],
         &[],
     ] {
         let (steps, report) = operator.fail_to_restore(options).await;
@@ -237,11 +238,11 @@ pub(super) async fn nothing_is_written_while_finalizers_are_pending(cluster: &Cl
     survivors.assert_none_was_removed(cluster).await;
 }
 
-pub(super) async fn an_owner_comes_back_while_its_dependent_drains(cluster: &Cluster) {
+pub(super) async fn an_owner_of_waiting_dependents_needs_a_flag(cluster: &Cluster) {
     let operator = Operator::new(cluster, "pool-user");
     let mut disk = owned("draining", &create(cluster, "Machine", named("pool")).await);
     disk["metadata"]["finalizers"] = json!(["example.com/drain"]);
-    create(cluster, "Disk", disk).await;
+    create(cluster, "Disk", disk.clone()).await;
     operator
         .kubectl(&format!("delete --raw {}/pool", collection("Machine")))
         .await;
@@ -250,18 +251,30 @@ pub(super) async fn an_owner_comes_back_while_its_dependent_drains(cluster: &Clu
     cluster
         .until("the cascade", &format!("{disks}/draining"), is_draining)
         .await;
+    // Like the dependents of what a program deletes, this one is not in the batch.
+    disk["metadata"]["name"] = json!("unsaved");
+    create(cluster, "Disk", disk).await;
+    let flag = "--despite-finalizers";
+    for option in ["--only=Machine/pool", "--ignore-unrelated-finalizers"] {
+        let (steps, report) = operator.fail_to_restore(&[option]).await;
+        assert_has(&steps, &["could erase data", flag]);
+        assert_has(&report, &["Disk/default/draining", "Disk/default/unsaved"]);
+        assert_eq!(read(cluster, "Machine", "pool").await["code"], 404);
+    }
     for restored in ["Restored: 1\n", "Restored: 0\n"] {
-        let (steps, report) = operator.fail_to_restore(&[]).await;
+        let (_, report) = operator.fail_to_restore(&[flag]).await;
         assert_has(
             &report,
             &[restored, "Disk/default/draining: it is not restored"],
         );
-        assert!(!(steps + &report).contains("finalizers"));
     }
-    operator.restore(&["--skip-kind=Disk"]).await;
+    operator
+        .restore(&["--skip-kind=Disk", flag, "--ignore-unrelated-finalizers"])
+        .await;
     assert!(is_draining(&read(cluster, "Disk", "draining").await));
     let release = json!({"metadata": {"finalizers": null}});
     cluster.patch(&disks, "draining", &release).await;
+    cluster.patch(&disks, "unsaved", &release).await;
 }
 
 /// The API stays down, so this runs near the end.
@@ -340,7 +353,8 @@ pub(super) async fn a_workload_waits_for_finalizers_that_were_not_saved(cluster:
     let (steps, report) = operator.fail_to_restore(&["--dry-run"]).await;
     assert_has(&steps, &["Nothing is restored", flag, unread]);
     assert_has(&report, &[child, other]);
-    assert_has(&operator.fail_to_restore(&[flag]).await.1, &[child]);
+    let both = [flag, "--despite-finalizers"];
+    assert_has(&operator.fail_to_restore(&both).await.1, &[child]);
 
     let release = json!({"metadata": {"finalizers": null}});
     cluster.patch(apps, "child", &release).await;
