@@ -3,11 +3,12 @@
 # sluice.io/gateway=on. It works on managed clusters.
 mode: controlPlane
 
+# 3: as 2, but Secrets are not cached, so the apiservers' audit log shows who reads them.
 # 2: the drain of `sluice init` (50 s) and, in mode inCluster, its automatic cache, Secrets included.
 # 1: a drain of 30 s, and a cache of pods, ConfigMaps, nodes and EndpointSlices.
 # If unset, an installation gets the newest, and an upgrade keeps what the release has. Set it if you
 # use `helm template` or Argo CD, for which every rendering is an installation.
-# defaultsVersion: 2
+# defaultsVersion: 3
 
 image:
   # No image is published. Load or push the one that `make dist` writes, and name it here.

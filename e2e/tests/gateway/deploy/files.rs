@@ -83,7 +83,7 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("service.clusterIP=None", "clusterIP"),
         ("stateClaim.storageClassName=a", "resources"),
         ("image.digest=latest", "digest"),
-        ("defaultsVersion=3", "defaultsVersion"),
+        ("defaultsVersion=4", "defaultsVersion"),
         (r"podLabels.app\.kubernetes\.io/name=a", "selects its pods"),
         ("mode=inCluster,certificateSecrets.server=a", "gatewayCA"),
         ("mode=inCluster,certificateSecrets.gateway=a", "its service"),
@@ -224,8 +224,18 @@ fn helm_says_how_much_memory_a_replica_needs() {
 fn helm_fits_the_defaults_to_the_cluster_and_warns_of_a_short_grace_period() {
     let dir = tempfile::tempdir().unwrap();
     let (warning, drain) = ("still draining", "drainTimeout: 50s");
-    let cases: [(&str, &[&str], &[&str]); 4] = [
+    let cases: [(&str, &[&str], &[&str]); 6] = [
         ("--set=mode=controlPlane", &[drain], &[warning]),
+        (
+            "--set=mode=inCluster,defaultsVersion=2",
+            &["- secrets "],
+            &["exclude:"],
+        ),
+        (
+            "--set=mode=inCluster,config.audit.path=-",
+            &["exclude: [secrets]", "path: '-'"],
+            &["- secrets "],
+        ),
         ("--set=config.drainTimeout=1m25s", &["take 90 s"], &[drain]),
         (
             "--set=mode=inCluster,defaultsVersion=1,terminationGracePeriodSeconds=40",

@@ -126,6 +126,10 @@ fn the_defaults_are_those_of_init(cluster: &Cluster) {
     let mut of_init = cluster.site("single/rules/cache.yaml")["spec"].clone();
     // Only `init` can see the apiservers' authorizers.
     of_init.as_object_mut().unwrap().remove("authorization");
+    // A provider's audit log must show who reads Secrets.
+    let resources = of_init["resources"].as_array_mut().unwrap();
+    resources.retain(|resource| resource != "secrets");
+    of_init["exclude"] = json!(["secrets"]);
     let mode = cache.as_object_mut().unwrap().remove("mode");
     assert_eq!(mode.unwrap(), "enforce");
     assert_eq!(cache, of_init);
@@ -182,7 +186,7 @@ fn an_upgrade_keeps_the_defaults(cluster: &Cluster) {
     assert!(old[0]["drainTimeout"].is_null() && old[1]["automatic"].is_null());
     upgrades_keep(&old);
 
-    cluster.helm("upgrade", "--reuse-values --set=defaultsVersion=2");
+    cluster.helm("upgrade", "--reuse-values --set=defaultsVersion=3");
     upgrades_keep(&new);
 }
 

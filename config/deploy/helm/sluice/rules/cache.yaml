@@ -1,4 +1,5 @@
 {{- $isAutomatic := ge (include "sluice.defaultsVersion" . | int) 2 -}}
+{{- $excludesSecrets := ge (include "sluice.defaultsVersion" . | int) 3 -}}
 apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
 metadata: {name: default}
@@ -15,7 +16,9 @@ spec:
   - nodes
   - namespaces
   - configmaps
+  {{- if not $excludesSecrets }}
   - secrets    # held unencrypted in the gateway's memory
+  {{- end }}
   - services
   - endpointslices.discovery.k8s.io
   - csidrivers.storage.k8s.io
@@ -27,6 +30,9 @@ spec:
   - podcertificaterequests.certificates.k8s.io
   {{- end }}
   automatic: true    # any other, while that saves the apiservers more than it costs
+  {{- if $excludesSecrets }}
+  exclude: [secrets]    # so that the apiservers' audit log shows who reads them
+  {{- end }}
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   {{- else }}
   resources: [pods, configmaps, nodes, endpointslices.discovery.k8s.io]
