@@ -147,6 +147,7 @@ impl Transport for Reader<'_> {
 pub(crate) struct Selection {
     pub(crate) labels: String,
     pub(crate) fields: String,
+    pub(crate) shard: String,
     pub(crate) continue_token: String,
     pub(crate) limit: Option<usize>,
 }
@@ -168,7 +169,8 @@ impl List {
     pub(crate) fn new(path: Path, selection: &Selection) -> Self {
         let collection = Collection::new(path.clone(), Encoding::Json)
             .labels(&selection.labels)
-            .fields(&selection.fields);
+            .fields(&selection.fields)
+            .shard(&selection.shard);
         List {
             path,
             pages: Pages::new(collection).starting_at(&selection.continue_token),

@@ -123,7 +123,8 @@ impl Reader for LiveReader<'_> {
     async fn page(&self, list: &List, token: &str) -> Result<Page, ReadError> {
         let mut collection = Collection::new(list.path.clone(), Encoding::Json)
             .labels(&list.labels)
-            .fields(&list.fields);
+            .fields(&list.fields)
+            .shard(&list.shard);
         if !list.has_contents {
             collection = collection.metadata();
         }

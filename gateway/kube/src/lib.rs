@@ -12,6 +12,8 @@
 pub mod admission;
 mod api_service;
 mod busy;
+#[doc(hidden)]
+pub mod cbor;
 mod client;
 mod discovery;
 mod error;

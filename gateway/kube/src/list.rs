@@ -32,6 +32,13 @@ impl Collection {
         self
     }
 
+    /// Only those that match a shard selector, which may be empty. Older apiservers ignore it.
+    #[doc(hidden)]
+    pub fn shard(mut self, selector: &str) -> Self {
+        self.request = self.request.param("shardSelector", selector);
+        self
+    }
+
     /// Only their metadata, as JSON. A server that cannot do that sends whole objects.
     pub fn metadata(mut self) -> Self {
         let accept =

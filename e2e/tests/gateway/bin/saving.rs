@@ -51,7 +51,7 @@ impl Rig {
             apiserver_flags: &[
                 &format!("--admission-control-config-file={}", admission.display()),
                 "--disable-admission-plugins=ServiceAccount",
-                "--feature-gates=CBORServingAndStorage=true",
+                "--feature-gates=CBORServingAndStorage=true,ShardedListAndWatch=true",
             ],
             ..StackOptions::default()
         };
@@ -281,6 +281,7 @@ async fn deletions_are_saved() {
     only_a_real_deletion_in_cbor_is_saved(&rig).await;
     controllers_cost_no_read_for_pods_and_join_their_cause(&rig).await;
     a_collection_is_saved_by_its_selector(&rig).await;
+    a_sharded_deletion_saves_only_what_it_removes(&rig).await;
     secrets_are_encrypted_or_listed(&rig).await;
     a_release_is_saved_as_it_was_before_helm_marked_it(&rig).await;
     a_definition_brings_its_objects_and_their_dependents(&rig).await;
@@ -429,6 +430,24 @@ async fn a_collection_is_saved_by_its_selector(rig: &Rig) {
     let path = format!("{MAPS}?labelSelector=fate%3Dgo");
     assert_eq!(delete(&rig.person("cole"), &path).await, None);
     assert_eq!(rig.saved_by("cole").await, ["ConfigMap/c1", "ConfigMap/c2"]);
+}
+
+async fn a_sharded_deletion_saves_only_what_it_removes(rig: &Rig) {
+    // Enough that the shard gets some of the random UIDs, and not all.
+    for number in 0..40 {
+        let metadata = json!({"name": format!("s{number}"), "labels": {"sharded": ""}});
+        rig.create(MAPS, json!({"metadata": metadata})).await;
+    }
+    let shard = "shardRange(object.metadata.uid,'0x0000000000000000','0x8000000000000000')";
+    for (user, limit) in [("page", "&limit=2"), ("shay", "")] {
+        let path = format!("{MAPS}?labelSelector=sharded&shardSelector={shard}{limit}");
+        let deleted = send(&rig.person(user), "DELETE", &path, "").await.json();
+        let items = at(&deleted, "/items").as_array().unwrap().iter();
+        let name = |item| format!("ConfigMap/{}", text(item, "/metadata/name"));
+        let names = Vec::from_iter(items.map(name));
+        assert!((1..38).contains(&names.len()), "{names:?}");
+        assert_eq!(rig.saved_by(user).await, names);
+    }
 }
 
 async fn secrets_are_encrypted_or_listed(rig: &Rig) {

@@ -73,6 +73,7 @@ impl Rig {
             apiserver_flags: &[
                 &format!("--admission-control-config-file={}", admission.display()),
                 "--disable-admission-plugins=ServiceAccount",
+                "--feature-gates=CBORServingAndStorage=true,ShardedListAndWatch=true",
             ],
             ..StackOptions::default()
         };

@@ -49,6 +49,8 @@ async fn guards_check_every_form_of_request() {
     replicas_change_only_when_confirmed(&rig).await;
     the_stateful_examples_hold(&rig).await;
     deletions_are_checked_in_every_form(&rig).await;
+    only_the_shard_of_a_protected_object_is_denied(&rig).await;
+    an_orphaning_deletion_in_cbor_passes(&rig).await;
     padded_requests_are_checked_like_others(&rig).await;
     callers_without_rights_learn_nothing(&rig).await;
     unprotected_updates_make_no_other_call(&rig).await;
@@ -366,6 +368,39 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
         observed.contains("Warning: guard more/trial (cascadingDelete) would deny"),
         "{observed}"
     );
+}
+
+async fn only_the_shard_of_a_protected_object_is_denied(rig: &Rig) {
+    let maps = (0..12).map(|number| config_map(&format!("s{number}"), "shards", number == 0));
+    rig.create(&Vec::from_iter(maps));
+    let (all, mut kept) = (format!("{MAPS}?labelSelector=app%3Dshards"), 0);
+    for range in [
+        "'0x0000000000000000','0x8000000000000000'",
+        "'0x8000000000000000','0x10000000000000000'",
+    ] {
+        let shard = format!("{all}&shardSelector=shardRange(object.metadata.uid,{range})");
+        let is_protected = |map: &Value| at(map, "/metadata/name") == "s0";
+        let has_protected = rig.count(&shard, is_protected).await == 1;
+        let response = rig.admin().once("DELETE", &shard, "").await.unwrap();
+        if has_protected {
+            assert_denied(&response, "is protected");
+            kept += rig.count(&shard, is_alive).await;
+        } else {
+            assert_eq!(response.status, 200, "{response:?}");
+        }
+    }
+    assert_ne!(kept, 0);
+    assert_eq!(rig.count(&all, is_alive).await, kept);
+}
+
+async fn an_orphaning_deletion_in_cbor_passes(rig: &Rig) {
+    rig.ok("kubectl create deployment cbor --image=a && kubectl label deployment cbor sluice.io/critical=true");
+    let path = "/apis/apps/v1/namespaces/default/deployments/cbor";
+    for (policy, status) in [(&b"\x4aBackground"[..], 403), (b"\x46Orphan", 200)] {
+        let body = [b"\xd9\xd9\xf7\xa1\x51propagationPolicy", policy].concat();
+        let response = send(&rig.admin(), "DELETE", path, "application/cbor", body).await;
+        assert_eq!(response.status, status, "{response:?}");
+    }
 }
 
 async fn padded_requests_are_checked_like_others(rig: &Rig) {

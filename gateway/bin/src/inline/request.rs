@@ -1,10 +1,10 @@
 //! Reads what the bin needs from a client's request.
 
-use cbor4ii::core::{Value as Cbor, dec::Decode as _, utils::SliceReader};
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
 use sluice_core::request::{RequestInfo, Verb};
+use sluice_kube::cbor;
 use sluice_objects::protobuf::{self, TypeMeta};
 
 use crate::object::{NAMESPACES, Resource};
@@ -29,15 +29,13 @@ pub(super) fn target(info: &RequestInfo) -> DeletionTarget {
         _ => info.namespace(),
     };
     let parameter = |key| info.query_value(key).unwrap_or_default().into_owned();
-    // With a limit, the apiserver deletes one page. A shard's page is another than ours.
-    let limit = info
-        .limit()
-        .filter(|_| parameter("shardSelector").is_empty());
     let selection = Selection {
         labels: parameter("labelSelector"),
         fields: parameter("fieldSelector"),
+        shard: parameter("shardSelector"),
         continue_token: info.continue_token().to_owned(),
-        limit: limit.and_then(|it| it.get().try_into().ok()),
+        // With a limit, the apiserver deletes one page.
+        limit: info.limit().and_then(|it| it.get().try_into().ok()),
     };
     DeletionTarget {
         resource,
@@ -60,10 +58,10 @@ pub(super) fn is_dry_run(info: &RequestInfo, headers: &HeaderMap, body: &[u8]) -
         return false;
     }
     let media_type = headers.get(CONTENT_TYPE).map(|it| it.as_bytes());
-    if media_type.is_some_and(|name| name.starts_with(b"application/cbor")) {
-        return is_dry_run_in_cbor(body);
-    }
-    let options = if media_type.is_some_and(|it| it.starts_with(protobuf::MEDIA_TYPE.as_bytes())) {
+    let has_type = |name: &str| media_type.is_some_and(|sent| sent.starts_with(name.as_bytes()));
+    let options = if has_type(cbor::MEDIA_TYPE) {
+        cbor::decode(body)
+    } else if has_type(protobuf::MEDIA_TYPE) {
         let expected = TypeMeta {
             api_version: "v1",
             kind: "DeleteOptions",
@@ -73,20 +71,6 @@ pub(super) fn is_dry_run(info: &RequestInfo, headers: &HeaderMap, body: &[u8]) -
         sluice_core::json::read(body).ok()
     };
     options.is_some_and(|it| it.pointer("/dryRun/0").is_some_and(|it| it == "All"))
-}
-
-/// Kubernetes writes strings as bytes, and also reads them as text. It rejects duplicate keys.
-fn is_dry_run_in_cbor(body: &[u8]) -> bool {
-    let is_string = |value: &Cbor, text: &str| {
-        *value == Cbor::Bytes(text.into()) || *value == Cbor::Text(text.into())
-    };
-    // The tag for self-described CBOR is optional.
-    let mut reader = SliceReader::new(body.strip_prefix(b"\xd9\xd9\xf7").unwrap_or(body));
-    let Ok(Cbor::Map(fields)) = Cbor::decode(&mut reader) else {
-        return false;
-    };
-    let field = fields.iter().find(|(key, _)| is_string(key, "dryRun"));
-    matches!(field, Some((_, Cbor::Array(modes))) if modes.iter().any(|mode| is_string(mode, "All")))
 }
 
 /// The message of kube-apiserver for a caller without permission.

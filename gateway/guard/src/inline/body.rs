@@ -9,7 +9,7 @@ pub(super) const APPLY: &str = "application/apply-patch+yaml";
 
 /// Decoding can take 400 times the size of a body. Up to this size that is harmless, if the result
 /// is dropped at once.
-const SMALL_BYTES_MAX: usize = 16 << 10;
+pub(super) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// For protobuf whose envelope names its own type.
 pub(super) const ANY_TYPE: TypeMeta<'static> = TypeMeta {

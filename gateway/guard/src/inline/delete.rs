@@ -17,7 +17,13 @@ use crate::live::LiveReader;
 use crate::rules::{Decision, Deletion, List, Operation, ReadError, Reader as _, text, uid};
 
 /// Parameters of a collection delete that are certainly no `DeleteOptions`.
-const LIST_OPTIONS: &[&str] = &["labelSelector", "fieldSelector", "limit", "timeout"];
+const LIST_OPTIONS: &[&str] = &[
+    "labelSelector",
+    "fieldSelector",
+    "shardSelector",
+    "limit",
+    "timeout",
+];
 
 /// What a deletion would remove, as far as it matters to guards.
 struct Targets {
@@ -60,13 +66,11 @@ async fn read(
     }
     let selector = |key| info.query_value(key).unwrap_or_default();
     let (labels, fields) = (selector("labelSelector"), selector("fieldSelector"));
-    // With a limit, the apiserver deletes one page. A shard's page is another than ours, so then
-    // all pages are checked.
-    let limit = info
-        .limit()
-        .filter(|_| selector("shardSelector").is_empty());
-    let list = List::new(op.resource, op.namespace, &labels, &fields)
+    // With a limit, the apiserver deletes one page.
+    let limit = info.limit();
+    let mut list = List::new(op.resource, op.namespace, &labels, &fields)
         .starting_at(info.continue_token(), limit.map(u64::from));
+    list.shard = selector("shardSelector").into_owned();
     let read = (guards.table).read_collection(op, &list, limit.is_some(), &reader, guards.now());
     let (objects, resource_version) = read.await?;
     Ok(Targets {

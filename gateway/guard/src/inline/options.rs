@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::encoding;
 use serde_json::{Map, Value, json};
+use sluice_kube::cbor;
 use sluice_objects::protobuf::{self, TypeMeta, wire};
 
 use super::body::{self, JSON};
@@ -44,8 +45,9 @@ pub(super) struct Options {
 impl Options {
     /// As in kube-apiserver, the query of a DELETE counts only if there is no body.
     pub(super) fn read(op: &Operation<'_>, query: &Query, media_type: &str, body: &Bytes) -> Self {
-        let decode = |api_version, kind| {
-            body::decode_small(media_type, body, TypeMeta { api_version, kind })
+        let decode = |api_version, kind| match media_type {
+            cbor::MEDIA_TYPE if body.len() <= body::SMALL_BYTES_MAX => cbor::decode(body),
+            _ => body::decode_small(media_type, body, TypeMeta { api_version, kind }),
         };
         let options = if op.is_eviction() {
             decode("policy/v1", "Eviction")
@@ -186,6 +188,25 @@ mod tests {
     fn a_grace_period_of_zero_is_read_from_protobuf() {
         let options = read("", "", protobuf::MEDIA_TYPE, b"k8s\0\x12\x02\x08\0");
         assert_eq!(options.fields.unwrap()["gracePeriodSeconds"], 0);
+    }
+
+    #[test]
+    fn options_in_cbor_are_read_unless_they_are_ambiguous() {
+        let body = b"\xd9\xd9\xf7\xa2\x51propagationPolicy\x46Orphan\x72gracePeriodSeconds\x05";
+        let options = read("", "", cbor::MEDIA_TYPE, body);
+        assert!(options.orphans && options.pinned(&pin()).is_none());
+        assert_eq!(options.fields.unwrap()["gracePeriodSeconds"], 5);
+        let eviction = b"\xa1\x4ddeleteOptions\xa1\x46dryRun\x81\x43All";
+        assert!(read("eviction", "", cbor::MEDIA_TYPE, eviction).is_dry_run);
+        // A duplicate key, a tag that encodes its string, a truncated body and deep nesting.
+        for body in [
+            &b"\xa2\x46dryRun\x80\x66dryRun\x81\x43All"[..],
+            b"\xa1\x46dryRun\x81\xd6\x43All",
+            b"\xa2\x46dryRun\x81\x43All",
+            &[0x81; 16_000],
+        ] {
+            assert_eq!(read("", "", cbor::MEDIA_TYPE, body).fields, None);
+        }
     }
 
     #[test]

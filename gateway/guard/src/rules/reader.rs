@@ -96,6 +96,7 @@ pub(crate) struct List {
     pub(crate) path: Path,
     pub(crate) labels: String,
     pub(crate) fields: String,
+    pub(crate) shard: String,
     pub(crate) limit: u64,
     /// False if the metadata is enough.
     pub(crate) has_contents: bool,
@@ -112,6 +113,7 @@ impl List {
             path: resource.api().collection(namespace),
             labels: labels.to_owned(),
             fields: fields.to_owned(),
+            shard: String::new(),
             limit: PAGE,
             has_contents: true,
             token: Some(String::new()),
