@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::probe::health_request;
+use super::probe;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::rotation::ROTATE_AFTER;
@@ -47,10 +47,10 @@ async fn check(endpoint: Arc<Endpoint>, view: Arc<View>) {
     let health = &view.spec.health;
     if endpoint.probe_status.error().is_none()
         && let Some(lease) = endpoint.feeds.try_lease(&view.own_connector)
-        && let Ok(request) = health_request(&endpoint, &view)
     {
-        match timeout(health.timeout + QUEUE_TIME, lease.send(request)).await {
-            Ok(Ok(response)) if response.status().is_server_error() => {}
+        let probing = probe::request(&endpoint, &view, lease.sender(), false);
+        match timeout(health.timeout + QUEUE_TIME, probing).await {
+            Ok(Ok(status)) if status.is_server_error() => {}
             Err(_elapsed) => {}
             // A broken connection leaves the pool by itself.
             Ok(_) => return,
@@ -63,9 +63,6 @@ async fn check(endpoint: Arc<Endpoint>, view: Arc<View>) {
 
 fn retire(endpoint: &Endpoint) {
     if endpoint.probe_status.error().is_none() && endpoint.feeds.retire(ROTATE_AFTER) {
-        tracing::info!(
-            endpoint = &*endpoint.id,
-            "the feeds move to a new connection"
-        );
+        tracing::info!(endpoint = &*endpoint.id, "the feeds reconnect");
     }
 }

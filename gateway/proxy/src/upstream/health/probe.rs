@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use http::header::USER_AGENT;
 use http::uri::{InvalidUri, PathAndQuery};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
@@ -72,7 +72,7 @@ pub enum ProbeState {
 
 /// Why a probe got no response.
 #[derive(Debug, thiserror::Error)]
-enum ProbeError {
+pub(super) enum ProbeError {
     /// Typical of an overloaded apiserver or etcd.
     #[error("no response within {0:?}")]
     Timeout(Duration),
@@ -417,30 +417,24 @@ async fn send_probe(
     Ok(status)
 }
 
-/// Builds a probe, and counts it as sent.
-pub(super) fn health_request(
-    endpoint: &Endpoint,
-    view: &View,
-) -> Result<Request<SendBody>, InvalidUri> {
-    let path = PathAndQuery::try_from(view.spec.health.path.as_str())?;
-    let (address, mut headers) = (&endpoint.address, view.own_headers());
-    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
-    crate::upstream::own_requests::count();
-    Ok(address.request(Method::GET, path, headers, SendBody::Empty))
-}
-
 /// With `identifies`, a gateway does not forward the request.
-async fn request(
+pub(super) async fn request(
     endpoint: &Endpoint,
     view: &View,
     sender: &Http2,
     identifies: bool,
 ) -> Result<StatusCode, ProbeError> {
-    let mut request = health_request(endpoint, view)?;
+    let path = view.spec.health.path.as_str();
+    let path = PathAndQuery::try_from(path)?;
+    let mut headers = view.own_headers();
+    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
     if identifies {
-        let headers = request.headers_mut();
         headers.insert(APISERVERS_ONLY, HeaderValue::from_static("true"));
     }
+    let request = endpoint
+        .address
+        .request(Method::GET, path, headers, SendBody::Empty);
+    crate::upstream::own_requests::count();
     let response = sender.send(request).await?;
     let status = response.status();
     if identifies {

@@ -455,6 +455,10 @@ impl Lease {
         self.window.take()
     }
 
+    pub(super) fn sender(&self) -> &Http2 {
+        &self.connection.sender
+    }
+
     /// Cancelled when the watches on its connection should move to another.
     pub(super) fn retired(&self) -> CancellationToken {
         self.connection.retired.clone()

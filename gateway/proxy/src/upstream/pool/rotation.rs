@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Inner;
 use super::connect::{Address, Connector};
-use super::{CONNECTS_MAX, Inner};
 
 /// With the jitter, this leaves a balancer 15 s of a minute to notice a failure.
 pub(in crate::upstream) const ROTATE_AFTER: Duration = Duration::from_secs(30);
@@ -33,26 +33,13 @@ pub(super) fn spawn(
     AbortOnDropHandle::new(tokio::spawn(async move {
         sleep(ROTATE_AFTER + jitter).await;
         while pool.connections.read().contains(number) {
-            if open_another(&pool, &to, &connector).await == Some(true) {
+            let connect = pool.open(&mut pool.opening.lock(), &to, &connector);
+            if let Some(connect) = connect
+                && connect.await.unwrap_or(false)
+            {
                 return pool.connections.write().remove(number);
             }
             sleep(RETRY_AFTER).await;
         }
     }))
-}
-
-/// Whether the connect has succeeded; `None` if a bound forbids it.
-async fn open_another(
-    pool: &Arc<Inner>,
-    to: &Arc<Address>,
-    connector: &Arc<Connector>,
-) -> Option<bool> {
-    let connect = {
-        let mut opening = pool.opening.lock();
-        if opening.in_progress >= CONNECTS_MAX {
-            return None;
-        }
-        pool.open(&mut opening, to, connector)?
-    };
-    connect.await.ok()
 }
