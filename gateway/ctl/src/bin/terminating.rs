@@ -1,7 +1,6 @@
 //! Searches the cluster for custom resources that wait for an operator, whatever the bin has saved.
 //!
-//! It lists the metadata of every custom kind, and keeps only the objects that are being deleted, or
-//! that the garbage collector has yet to reach.
+//! It lists the metadata of every custom kind, and keeps only the objects that are being deleted.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -19,7 +18,7 @@ use super::batch::{Entry, Key};
 use super::dependents::Dependents;
 use super::finalizers::{Pending, removal_command, starts_workload, to_create};
 use super::owners::PAGE_ITEMS;
-use super::plan::{CRD, Plan, is_custom};
+use super::plan::{Plan, is_custom};
 use super::prepare::is_terminating;
 use super::report::{Failure, Report};
 use super::session::Session;
@@ -36,41 +35,6 @@ pub(super) struct Found {
     pub(super) objects: Terminating,
     /// By API group, a resource that could not be listed.
     pub(super) unread: BTreeMap<String, String>,
-}
-
-/// What a search looks for.
-pub(super) struct Scope<'a> {
-    /// Empty for the whole cluster.
-    pub(super) namespace: &'a str,
-    /// The old UIDs of the objects that get new ones.
-    replaced: HashSet<String>,
-    plan: &'a Plan,
-}
-
-impl<'a> Scope<'a> {
-    pub(super) fn new(plan: &'a Plan, report: &Report) -> Self {
-        // Dependents are in their owner's namespace, but an operator works anywhere.
-        let mut namespaces = plan.keys.iter().map(|key| key.namespace.as_str());
-        let first = namespaces.next().unwrap_or_default();
-        let is_local = namespaces.all(|other| other == first) && !starts_workload(plan, report);
-        // What has outlived a CRD is adopted instead.
-        let replaced = to_create(plan, report)
-            .filter(|step| step.needs.iter().all(|need| need.group_kind() != CRD))
-            .filter_map(|step| Some(uid(&step.entry.object()?).to_owned()));
-        Scope {
-            namespace: if is_local { first } else { "" },
-            replaced: replaced.collect(),
-            plan,
-        }
-    }
-
-    /// Whether an object is being deleted, or will be because the restore gives it no new owner.
-    pub(super) fn includes(&self, key: &Key, live: &Value) -> bool {
-        let owners = items(live, "/metadata/ownerReferences");
-        let is_gone = |owner| self.replaced.contains(text(owner, "/uid"));
-        is_terminating(live)
-            || (!owners.is_empty() && owners.iter().all(is_gone) && !self.plan.keys.contains(key))
-    }
 }
 
 /// The search for one restore.
@@ -115,8 +79,12 @@ impl FinalizerSearch {
         let groups = document.and_then(|document| Ok(ApiGroup::all_in(&document)?));
         let mut groups = groups.map_err(BinError::Discovery)?;
         groups.retain(|group| is_custom(&group.name) && !is_metrics_group(&group.name));
-        let (scope, mut found) = (Scope::new(plan, report), Found::default());
-        let reads = stream::iter(&groups).map(|group| read_group(session, group, &scope));
+        // Dependents are in their owner's namespace, but an operator works anywhere.
+        let mut namespaces = plan.keys.iter().map(|key| key.namespace.as_str());
+        let first = namespaces.next().unwrap_or_default();
+        let is_local = namespaces.all(|other| other == first) && !starts_workload(plan, report);
+        let (namespace, mut found) = (if is_local { first } else { "" }, Found::default());
+        let reads = stream::iter(&groups).map(|group| read_group(session, group, namespace));
         let mut reads = reads.buffer_unordered(CONCURRENCY);
         while let Some(part) = reads.next().await {
             found.objects.extend(part.objects);
@@ -168,7 +136,7 @@ impl FinalizerSearch {
 }
 
 /// Tries each version of a kind until one works, because the deleted operator may have converted them.
-async fn read_group(session: &Session<'_>, group: &ApiGroup, scope: &Scope<'_>) -> Found {
+async fn read_group(session: &Session<'_>, group: &ApiGroup, namespace: &str) -> Found {
     let mut found = Found::default();
     let mut results: BTreeMap<String, Result<(), Error>> = BTreeMap::new();
     for served in &group.versions {
@@ -178,21 +146,18 @@ async fn read_group(session: &Session<'_>, group: &ApiGroup, scope: &Scope<'_>) 
         for resource in resources.iter().flatten() {
             let name = format!("{}.{}", resource.name, group.name);
             let is_stored = resource.supports("list") && resource.supports("delete");
-            let is_in_scope = resource.namespaced || scope.namespace.is_empty();
-            let visit = |live: &Value| {
-                let namespace = text(live, "/metadata/namespace");
-                let name = text(live, "/metadata/name");
-                let key = Key::new(&group.name, &resource.kind, namespace, name);
-                if scope.includes(&key, live) {
-                    found
-                        .objects
-                        .insert(key, (resource.name.clone(), live.clone()));
-                }
-            };
+            let is_in_scope = resource.namespaced || namespace.is_empty();
+            let mut objects = Vec::new();
             if is_stored && is_in_scope && !results.get(&name).is_some_and(Result::is_ok) {
                 let listed = Resource::new(&group.name, &served.version, &resource.name);
-                let path = listed.collection(scope.namespace);
-                results.insert(name, list(session, path, visit).await);
+                let path = listed.collection(namespace);
+                results.insert(name, list(session, path, &mut objects).await);
+            }
+            for live in objects {
+                let namespace = text(&live, "/metadata/namespace");
+                let name = text(&live, "/metadata/name");
+                let key = Key::new(&group.name, &resource.kind, namespace, name);
+                found.objects.insert(key, (resource.name.clone(), live));
             }
         }
         results.insert(api.to_string(), resources.map(drop));
@@ -210,18 +175,15 @@ async fn read_group(session: &Session<'_>, group: &ApiGroup, scope: &Scope<'_>) 
     found
 }
 
-/// Visits the metadata of each object of a collection.
-async fn list(
-    session: &Session<'_>,
-    path: Path,
-    mut visit: impl FnMut(&Value),
-) -> Result<(), Error> {
+/// Adds the objects of a collection that are being deleted to `found`.
+async fn list(session: &Session<'_>, path: Path, found: &mut Vec<Value>) -> Result<(), Error> {
     let list = Request::get(path).accept(METADATA_LIST);
     let mut request = list.param("limit", PAGE_ITEMS);
     loop {
         let page = session.send(request.clone()).await?;
         session.made_progress();
-        items(&page, "/items").iter().for_each(&mut visit);
+        let objects = items(&page, "/items").iter();
+        found.extend(objects.filter(|live| is_terminating(live)).cloned());
         match text(&page, "/metadata/continue") {
             "" => return Ok(()),
             token => request = request.param("continue", token),

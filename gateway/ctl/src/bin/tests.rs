@@ -9,7 +9,7 @@ use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
-use super::terminating::{FinalizerSearch, Found, Scope, Terminating};
+use super::terminating::{FinalizerSearch, Found, Terminating};
 use super::{BinError, controllers, finalizers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
@@ -577,26 +577,5 @@ fn waiting_dependents_stop_their_owner_and_the_flag_lifts_only_that() {
             .items
             .insert(Key::new("a.io", "Pool", "", "pool"), item);
         assert_eq!(stopped_by(&[pool()], &preview, false).len(), stops);
-    }
-}
-
-#[test]
-fn the_search_includes_dependents_that_the_collector_has_yet_to_delete() {
-    let lines = [
-        line("a.io/Server/n/db", &[], json!({"metadata": {"uid": "old"}})),
-        line("a.io/Database/n/saved", &[], json!({})),
-    ];
-    let plan = plan(&lines, &[]);
-    let scope = Scope::new(&plan, &Report::default());
-    assert_eq!(scope.namespace, "n");
-    for (name, owners, expected) in [
-        ("unsaved", json!([{"uid": "old"}]), true),
-        ("saved", json!([{"uid": "old"}]), false),
-        ("shared", json!([{"uid": "old"}, {"uid": "other"}]), false),
-        ("free", json!([]), false),
-    ] {
-        let key = Key::new("a.io", "Database", "n", name);
-        let live = json!({"metadata": {"ownerReferences": owners}});
-        assert_eq!(scope.includes(&key, &live), expected, "{name}");
     }
 }

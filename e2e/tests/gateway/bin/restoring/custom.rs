@@ -254,6 +254,9 @@ pub(super) async fn an_owner_of_waiting_dependents_needs_a_flag(cluster: &Cluste
     // Like the dependents of what a program deletes, this one is not in the batch.
     disk["metadata"]["name"] = json!("unsaved");
     create(cluster, "Disk", disk).await;
+    cluster
+        .until("the collector", &format!("{disks}/unsaved"), is_draining)
+        .await;
     let flag = "--despite-finalizers";
     for option in ["--only=Machine/pool", "--ignore-unrelated-finalizers"] {
         let (steps, report) = operator.fail_to_restore(&[option]).await;
