@@ -50,12 +50,14 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         let signed = span.to_duration(SpanRelativeTo::days_are_24_hours());
         Duration::try_from(signed.ok()?).ok()
     };
-    // jiff wants each unit once and the largest first, but `30s1m` is valid too.
+    // jiff wants each unit once and the largest first, and no fraction of a day, but `30s1m` and
+    // `1.5d` are valid too.
     let sum_of_terms = || {
         let (mut total, mut rest) = (Duration::ZERO, text);
         loop {
             let (number, unit, after) = split_quantity(rest)?;
-            total = total.checked_add(parse(&format!("{number}{unit}"))?)?;
+            let nanos = scale(number, parse(&format!("1{unit}"))?.as_nanos())?;
+            total = total.checked_add(Duration::from_nanos(nanos))?;
             if after.is_empty() {
                 return Some(total);
             }
@@ -197,14 +199,14 @@ impl Parse for Count {
 }
 
 /// Splits off a leading number and its unit, and returns them with the rest.
-fn split_quantity(text: &str) -> Option<(u64, &str, &str)> {
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
+fn split_quantity(text: &str) -> Option<(&str, &str, &str)> {
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
     let (number, rest) = text.split_at_checked(digits)?;
     let letters = rest
         .find(|c: char| !c.is_ascii_alphabetic())
         .unwrap_or(rest.len());
     let (unit, after) = rest.split_at_checked(letters)?;
-    Some((number.parse().ok()?, unit, after))
+    Some((number, unit, after))
 }
 
 struct FromText<T> {
@@ -255,6 +257,9 @@ mod tests {
             ("PT2M", 120_000),
             ("2d", 172_800_000),
             ("1w", 604_800_000),
+            ("1.5d", 129_600_000),
+            ("0.5w", 302_400_000),
+            ("1w0.5d", 648_000_000),
             ("1us", 1),
         ] {
             let span: TimeSpan = text.parse().unwrap();
@@ -265,6 +270,9 @@ mod tests {
             "1",
             "s",
             "1mo",
+            "1.5mo",
+            "1.5.5d",
+            ".d",
             "-1s",
             "1h30",
             "1h-1m",
