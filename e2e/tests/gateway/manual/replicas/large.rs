@@ -54,6 +54,8 @@ async fn check_log(hosts: &Hosts, n: usize, log: &str) {
         (&proxy, "GET", "/api/v1/services", "omitted"),
         (&node, "GET", "/api/v1/namespaces/a/secrets/b", "logged"),
         (&node, "DELETE", "/api/v1/namespaces/a/pods/b", "logged"),
+        (&node, "GET", "/api/v1/namespaces/a/pods/b/exec", "logged"),
+        (&node, "GET", "/api/v1/nodes/n1/proxy/exec", "logged"),
         (admin, "GET", PODS, "logged"),
     ] {
         let path = format!("{path}?{mark}");
@@ -64,7 +66,7 @@ async fn check_log(hosts: &Hosts, n: usize, log: &str) {
             .unwrap();
     }
     let read = format!("grep ResponseComplete {log} || true");
-    let has_all = |text: &str| text.matches("?logged").count() == 3;
+    let has_all = |text: &str| text.matches("?logged").count() == 5;
     hosts.reader.until(&read, has_all).await;
     assert!(!hosts.reader.output(&read).contains("?omitted"));
     let top = format!("sluice top --once --server https://10.0.0.{n}:9443");
