@@ -333,6 +333,8 @@ fn nodes_whose_reads_are_not_in_the_log_get_no_limit() {
     let dir = tempfile::tempdir().unwrap();
     let secrets = ("list", "/api/v1/namespaces/a/secrets");
     let log = requests("system:node:a", secrets, MINUTE, 0..10, 2);
+    let as_node = r#""impersonatedUser":{"username":"system:node:a"},"user":"#;
+    let log = log + &requests("admin", LIST, MINUTE, 10..11, 1).replace(r#""user":"#, as_node);
     let log = write(dir.path(), "audit.log", &log);
     let rules = sluice(&["rules", "suggest", "--cluster", "*", "--audit", &log]);
     write(dir.path(), "rules/suggested.yaml", &rules);

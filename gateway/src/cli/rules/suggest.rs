@@ -175,7 +175,11 @@ fn observe_log(paths: &[PathBuf]) -> Result<Observed, Box<dyn Error>> {
     let mut unlogged = BTreeSet::from(NODE_AGENTS);
     let log = audit_files::replay(paths, |request| {
         let info = &request.info;
-        if matches!(info.verb_name(), "list" | "watch") && info.resource() != "secrets" {
+        let is_routine = matches!(info.verb_name(), "list" | "watch")
+            && info.resource() != "secrets"
+            && info.subresource().is_empty();
+        // A policy goes by the real caller, so it logs a read with `--as` even if it omits the nodes'.
+        if is_routine && !request.is_impersonated {
             unlogged.remove(pattern_of(&request.user.name));
         }
         profiles.record(&request.sample());
