@@ -81,7 +81,8 @@ impl HealthChecks {
         });
     }
 
-    /// Adds the check of `/readyz?strict`, which gets the value of `&cluster=`.
+    /// Adds the check of `/readyz?strict`, which gets the value of `&cluster=`, or `*` for
+    /// `&allClusters`.
     pub(crate) fn register_strict(
         &self,
         run: impl Fn(Option<&str>) -> Result<(), String> + Send + Sync + 'static,
@@ -179,9 +180,14 @@ pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
 }
 
 fn named_cluster(query: Option<&str>) -> Option<&str> {
+    // Not `cluster=*`, which an older release would fail as an unknown name.
     query?
         .split('&')
-        .find_map(|pair| pair.strip_prefix("cluster="))
+        .find_map(|pair| match pair.split_once('=').unwrap_or((pair, "")) {
+            ("cluster", name) => Some(name),
+            ("allClusters", _) => Some("*"),
+            _ => None,
+        })
 }
 
 fn all(

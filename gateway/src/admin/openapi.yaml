@@ -34,6 +34,7 @@ paths:
       - *exclude
       - { name: strict, in: query, schema: { type: string }, description: "Also require a ready apiserver of the default cluster, or without one, of each." }
       - { name: cluster, in: query, schema: { type: string }, description: Require one of this cluster instead. }
+      - { name: allClusters, in: query, schema: { type: string }, description: Require one of every cluster instead. }
       responses: *healthy
   /readyz/{check}:
     get: { operationId: getReadinessCheck, summary: One readiness check, security: [], parameters: *check, responses: *healthy }
@@ -336,7 +337,7 @@ components:
         lastError: { type: string, description: Why the last reload failed. }
         loadedAt: { type: integer, description: Unix time at which this generation was applied. }
         version: { type: string, description: The release of this process. }
-        restartNeeded: { type: boolean, description: The configuration file has changed since the start. }
+        restartNeeded: { type: boolean, description: The configuration file or the audit policy has changed since the start. }
         warnings: { type: array, items: *string, description: "After a reload, those of `sluice check`." }
     UpstreamErrorList:
       type: object

@@ -15,7 +15,7 @@ use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
 use sluice_policy::rules::LiveState;
-use sluice_proxy::upstream::{EjectionState, EndpointUse, EndpointView, ProbeState};
+use sluice_proxy::upstream::{self, EjectionState, EndpointUse, EndpointView, ProbeState};
 use tokio_util::sync::CancellationToken;
 
 use super::breakers::Breakers;
@@ -155,7 +155,7 @@ fn health(sources: &Sources<'_>) -> HealthChecks {
 }
 
 /// Fails unless a cluster has a ready apiserver, since another replica may reach one. That is the
-/// named cluster, else the default one, else each.
+/// named cluster, else the default one, else each. With `*`, each must also accept the gateway.
 fn check_apiservers(snapshot: &RoutingSnapshot, named: Option<&str>) -> Result<(), String> {
     let check = |destination: &Destination| match destination.route().map(|route| &route.target) {
         Some(Target::Api(_)) => Ok(()),
@@ -164,6 +164,14 @@ fn check_apiservers(snapshot: &RoutingSnapshot, named: Option<&str>) -> Result<(
     };
     let mut clusters = snapshot.destinations();
     match (named, snapshot.destination(None, None)) {
+        (Some("*"), _) => {
+            for cluster in gauges::clusters(snapshot) {
+                if let Some(upstream::Access::Rejected(_)) = cluster.access() {
+                    return Err(format!("{} does not accept the gateway", cluster.name()));
+                }
+            }
+            clusters.try_for_each(check)
+        }
         (Some(name), _) => {
             let found = clusters.find(|cluster| &**cluster.name() == name);
             check(found.ok_or_else(|| format!("there is no cluster {name:?}"))?)

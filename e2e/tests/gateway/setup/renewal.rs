@@ -187,15 +187,18 @@ async fn added_replicas_keep_the_operators_edits() {
     let edited = home.read("site/haproxy.cfg").replace("leastconn", "source")
         + "\n# Added by hand.\nlisten stats\n    bind :1936\n";
     contains(&edited, &["bind :::7444 v4v6", "default-server port 7443"]);
+    contains(&edited, &["(complete) ge 1 }", "?strict&allClusters"]);
     home.write("site/haproxy.cfg", &edited);
 
     home.init("--renew --replica Gateway-3.example. --replica 10.0.0.1", 0);
     let second = "    server fd00::2 [fd00::2]:8443\n";
     let third = format!("{second}    server gateway-3.example gateway-3.example:8443\n");
-    assert_eq!(edited.matches(second).count(), 3);
+    assert_eq!(edited.matches(second).count(), 4);
     assert_eq!(
         home.read("site/haproxy.cfg"),
-        edited.replace(second, &third)
+        edited
+            .replace(second, &third)
+            .replace("(complete) ge 1 }", "(complete) ge 2 }")
     );
     let kubeconfig = home.read("site/admin.kubeconfig");
     contains(
@@ -347,6 +350,7 @@ fn a_renewal_accepts_repeated_options_and_refuses_changed_ones() {
     let certificate = home.read("site/tls/server.crt");
     for option in [
         "--listen=:1",
+        "--listen=127.0.0.1:8443",
         "--admin-listen=127.0.0.1:9443",
         "--apiserver=http://127.0.0.1:2",
         "--name=b",
@@ -360,6 +364,7 @@ fn a_renewal_accepts_repeated_options_and_refuses_changed_ones() {
         "--renew --listen=:8443 --admin-listen=:7443 --apiserver=http://127.0.0.1:1 --name=a",
         0,
     );
+    home.init("--renew --listen=0.0.0.0:8443 --admin-listen=[::]:7443", 0);
     assert!(!home.0.path().join("site/.pushed").exists());
 }
 

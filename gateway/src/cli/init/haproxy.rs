@@ -8,6 +8,9 @@ pub(super) const FILE: &str = "haproxy.cfg";
 /// Neither an apiserver's nor a replica's, so that all three can share a host.
 const FIRST_PORT: u16 = 7443;
 
+/// Followed by half the number of replicas, rounded up.
+const USE_COMPLETE: &str = "use_backend complete if { nbsrv(complete) ge ";
+
 pub(super) fn port(ports: Ports) -> u16 {
     let is_free = |port: &u16| ![ports.client, ports.admin].contains(port);
     (FIRST_PORT..u16::MAX).find(is_free).unwrap_or(FIRST_PORT)
@@ -57,12 +60,19 @@ defaults
 
 frontend kubernetes
     bind {bind}
+    # At least half of the replicas, so that one cluster cannot crowd all clients onto a few.
+    {USE_COMPLETE}1 }}
     use_backend preferred if {{ nbsrv(preferred) gt 0 }}
     use_backend ready if {{ nbsrv(ready) gt 0 }}
     default_backend alive
 
-# Replicas that reach a ready apiserver.
+# Replicas that serve every cluster.
 # Checks the admin listener. The client port forwards /readyz and /healthz to an apiserver.
+backend complete
+    option httpchk GET /readyz?strict&allClusters
+    default-server port {admin}
+
+# Replicas that reach a ready apiserver of the default cluster.
 backend preferred
     option httpchk GET /readyz?strict
     default-server port {admin}
@@ -87,10 +97,10 @@ backend alive
 /// backend is gone.
 pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<String> {
     let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
-    for backend in ["preferred", "ready", "alive"] {
+    for backend in ["complete", "preferred", "ready", "alive"] {
         let is_header = |line: &String| words(line).eq(["backend", backend]);
-        // The files of earlier releases lack it.
-        if backend == "preferred" && !lines.iter().any(is_header) {
+        // The files of earlier releases lack these.
+        if matches!(backend, "complete" | "preferred") && !lines.iter().any(is_header) {
             continue;
         }
         let start = lines.iter().position(is_header)? + 1;
@@ -106,9 +116,25 @@ pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<
             (!is_listed).then(|| format!("    server {host} {address}"))
         });
         let added: Vec<_> = added.collect();
+        if backend == "complete" && !added.is_empty() {
+            let servers = section
+                .iter()
+                .filter(|words| words.first() == Some(&"server"));
+            let count = servers.count() + added.len();
+            require_half(&mut lines, count);
+        }
         lines.splice(end..end, added);
     }
     Some(lines.join("\n") + "\n")
+}
+
+fn require_half(lines: &mut [String], replicas: usize) {
+    for line in lines {
+        if let Some((indent, rest)) = line.split_once(USE_COMPLETE) {
+            let rest = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+            *line = format!("{indent}{USE_COMPLETE}{}{rest}", replicas.div_ceil(2));
+        }
+    }
 }
 
 /// Turns on the PROXY protocol. `None` if the line for that is gone.

@@ -126,7 +126,8 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
 }
 
 fn next_steps(args: &InitArgs) -> String {
-    let copy = replicas::push_command(&args.out);
+    let linking = linking_site(&args.out).filter(|_| args.replica.is_empty());
+    let copy = replicas::push_command(linking.as_ref().unwrap_or(&args.out));
     if args.replica.is_empty() {
         return format!(
             "A gateway that runs from this directory loads the new files by itself. Copy them to each replica that is installed, or on another host:\n  {copy}\n"
@@ -136,6 +137,21 @@ fn next_steps(args: &InitArgs) -> String {
         "Copy the site to each replica:\n  {copy} --allow-stopped\nThen start the new ones, and reload HAProxy with {}.\n",
         args.out.join(haproxy::FILE).display()
     )
+}
+
+/// The site beside `out` that serves it as a further cluster, through a link in its `tls/`.
+fn linking_site(out: &Path) -> Option<PathBuf> {
+    let entries = |dir: &Path| {
+        let listed = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        listed.map(|entry| entry.path())
+    };
+    let tls = out.join("tls").canonicalize().ok()?;
+    let is_link = |path: PathBuf| path.canonicalize().is_ok_and(|target| target == tls);
+    let siblings = entries(out.canonicalize().ok()?.parent()?);
+    // `site` comes before a backup such as `site.old`.
+    siblings
+        .filter(|site| entries(&site.join("tls")).any(is_link))
+        .min()
 }
 
 /// Empty if the file is missing.

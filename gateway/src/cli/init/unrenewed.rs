@@ -28,16 +28,17 @@ pub(super) fn refuse_changed_options(args: &InitArgs) -> Result<(), InitError> {
     let changed = |option, setting| Err(RenewError::ChangedOption { option, setting }.into());
     if args
         .listen
-        .is_some_and(|given| given != process.listen.address)
+        .is_some_and(|given| !is_same_address(given, process.listen.address))
     {
         return changed("--listen", "listen.address in sluice.yaml");
     }
     let is_admin_address = |given: ListenAddress| {
         // `--replica` opens the port to other hosts.
-        let is_opened = !args.replica.is_empty() && given.is_port_only();
+        let is_opened = !args.replica.is_empty() && given.get().ip().is_unspecified();
         let current = process.admin.as_ref().map(|admin| admin.address);
         current.is_some_and(|current| {
-            current == given || (is_opened && current.get().port() == given.get().port())
+            is_same_address(current, given)
+                || (is_opened && current.get().port() == given.get().port())
         })
     };
     if !args.admin_listen.is_none_or(is_admin_address) {
@@ -64,6 +65,14 @@ pub(super) fn refuse_changed_options(args: &InitArgs) -> Result<(), InitError> {
         return changed("--apiserver", "spec.endpoints in rules/cluster.yaml");
     }
     Ok(())
+}
+
+/// `:8443`, `0.0.0.0:8443` and `[::]:8443` all stand for every address of the host.
+fn is_same_address(one: ListenAddress, other: ListenAddress) -> bool {
+    let ip = |address: ListenAddress| {
+        Some(address.get().ip().to_canonical()).filter(|ip| !ip.is_unspecified())
+    };
+    ip(one) == ip(other) && one.get().port() == other.get().port()
 }
 
 /// A note for each certificate below `tls/` or in the configuration, other than the `handled` ones.
