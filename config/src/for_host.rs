@@ -15,7 +15,7 @@ use crate::process::GatewayConfig;
 pub struct NamedPath {
     pub key: String,
     pub path: PathBuf,
-    /// Whether a start fails without it.
+    /// Whether a start fails without it, or lacks its audit policy.
     pub is_required: bool,
 }
 
@@ -74,6 +74,6 @@ fn named(key: &str, path: &FilePath, is_required: bool) -> Option<NamedPath> {
     path.as_inline().is_none().then(|| NamedPath {
         key: key.to_owned(),
         path: path.as_path().to_owned(),
-        is_required,
+        is_required: is_required || key == "audit.policyFile",
     })
 }

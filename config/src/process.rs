@@ -527,7 +527,8 @@ impl GatewayConfig {
                 visit("audit.path", &mut audit.path, false);
             }
             if let Some(path) = &mut audit.policy_file {
-                visit("audit.policyFile", path, true);
+                // With `lastGoodFile`, a start falls back on the saved policy.
+                visit("audit.policyFile", path, self.last_good_file.is_none());
             }
         }
         if let Some(path) = self.tracing.as_mut().and_then(|it| it.ca_file.as_mut()) {

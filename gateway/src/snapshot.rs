@@ -6,6 +6,7 @@
 
 mod certificate;
 mod destination;
+mod misdirected;
 mod rules;
 
 use std::collections::{BTreeMap, HashMap};
@@ -56,6 +57,7 @@ pub struct RoutingSnapshot {
     /// Whether any host is a wildcard.
     has_patterns: bool,
     default: Option<Destination>,
+    pub(crate) misdirected: misdirected::Misdirected,
     certificates: Vec<Certificate>,
     /// The cache of each upstream cluster, by name.
     caches: BTreeMap<String, Arc<Cache>>,

@@ -620,6 +620,10 @@ async fn host_names_select_a_cluster_or_get_421() {
         421,
         &["b.test"],
     );
+    for _ in 0..10 {
+        named("c.test").once("GET", CONFIGMAPS, "").await.unwrap();
+    }
+    gateway.assert_problem("requests got 421").await;
     // With a default cluster, unknown host names go there.
     site.cluster(
         "a",

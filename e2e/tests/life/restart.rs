@@ -89,3 +89,52 @@ async fn missing_rules_directory_falls_back_to_last_known_good() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_audit_policy_falls_back_to_its_copy_and_then_to_logging_everything() {
+    let settings =
+        "lastGoodFile: good.json\naudit: {path: audit.log, policyFile: rules/audit.policy}\n";
+    let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\n\
+        rules: [{level: None, users: [quiet]}, {level: Metadata}]\n";
+    let fixture = Fixture::of(settings).await;
+    let site = &fixture.site;
+    site.write("rules/audit.policy", policy);
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    gateway.kill();
+    site.write("rules/audit.policy", "");
+    let output = site.fails(&["check", "--config", "sluice.yaml"]);
+    assert!(output.contains("audit.policyFile"), "{output}");
+    site.write("rules/audit.policy", policy);
+
+    for (has_copy, problem) in [
+        (true, "last good policy"),
+        (false, "every request is logged"),
+    ] {
+        std::fs::rename(site.path("rules"), site.path("away")).unwrap();
+        if !has_copy {
+            std::fs::remove_file(site.path("good.json.audit-policy")).unwrap();
+        }
+        site.write("audit.log", "");
+        gateway.start();
+        gateway.ready().await;
+        gateway.assert_problem(problem).await;
+        for name in ["quiet", "loud"] {
+            let client = site.client(Some(&site.users.issue(name, &[], &[])));
+            assert_eq!(client.once("GET", QUICK, "").await.unwrap().status, 200);
+        }
+        eventually("the audit events", Duration::from_secs(60), || async {
+            let log = std::fs::read_to_string(site.path("audit.log")).unwrap();
+            (log.contains("loud") && log.contains("quiet") != has_copy)
+                .then_some(())
+                .ok_or(log)
+        })
+        .await;
+
+        std::fs::rename(site.path("away"), site.path("rules")).unwrap();
+        let reloaded = gateway.admin.once("POST", "/admin/v1/reload", "").await;
+        assert_eq!(reloaded.unwrap().json()["restartNeeded"], !has_copy);
+        gateway.kill();
+    }
+}

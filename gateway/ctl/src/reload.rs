@@ -58,7 +58,7 @@ pub async fn run(args: ReloadArgs) -> Result<(), Box<dyn Error>> {
                 }
                 if active.restart_needed {
                     warn(&format!(
-                        "{name} must restart to apply its changed configuration file"
+                        "{name} must restart to apply its changed configuration file or audit policy"
                     ));
                 }
             }

@@ -37,7 +37,7 @@ pub(super) async fn serve(
         return Ok(());
     };
     let live = LiveState::new(clock::now(), 0);
-    let control = open_control(&without_rules(loaded), &live, api).await?;
+    let control = open_control(&without_rules(loaded), &live, api, false).await?;
     let (recorder, metrics) = (audit::spawn(Vec::new())?, Telemetry::new()?.requests());
     let handler = Gateway::new(control.snapshot(), recorder, metrics).handler();
     for address in addresses {

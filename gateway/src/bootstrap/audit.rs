@@ -1,8 +1,6 @@
 //! Starts the audit writer with its sinks: the client profiles, the live request stream
 //! (`/admin/v1/tap`), the report and the log file.
 
-use std::path::Path;
-
 use sluice_config::{Audit, AuditFailure, GatewayConfig};
 use sluice_observe::audit::{self, FileOptions, FileSink, Policy, Recorder, Sink};
 use sluice_observe::profile::Profiles;
@@ -10,6 +8,7 @@ use sluice_observe::report::Collector;
 
 use super::BootstrapError;
 use crate::admin::tap::Tap;
+use crate::control::audit_policy;
 
 pub(super) fn start(
     config: &GatewayConfig,
@@ -30,16 +29,13 @@ pub(super) fn start(
     if let Some(audit) = &config.audit {
         let Audit {
             path,
-            policy_file,
+            policy_file: _,
             max_size,
             max_backups,
             on_failure,
         } = audit;
         let blocks = *on_failure == AuditFailure::Block;
-        let policy = policy_file
-            .as_ref()
-            .map(|it| read_policy(it.as_path()))
-            .transpose()?;
+        let policy = read_policy(config)?;
         let options = FileOptions {
             path: path.as_path().to_owned(),
             bytes_max: max_size.value.bytes(),
@@ -60,15 +56,14 @@ pub(super) fn start(
     Ok(recorder)
 }
 
-pub(super) fn read_policy(path: &Path) -> Result<Policy, BootstrapError> {
-    let policy = std::fs::read_to_string(path).and_then(|text| {
-        let policy: Policy = serde_saphyr::from_str(&text).map_err(std::io::Error::other)?;
-        policy.validate().map_err(std::io::Error::other)?;
-        Ok(policy)
-    });
-    policy.map_err(|source| BootstrapError::File {
+fn read_policy(config: &GatewayConfig) -> Result<Option<Policy>, BootstrapError> {
+    let file = audit_policy::for_start(config).map_err(|error| BootstrapError::File {
         what: "cannot use the audit policy",
-        path: path.to_owned(),
-        source,
-    })
+        path: error.path,
+        source: error.source,
+    })?;
+    if let Err(error) = audit_policy::configured(config) {
+        tracing::error!(has_last_good_copy = file.is_some(), "{error}");
+    }
+    Ok(file.map(|file| file.policy))
 }

@@ -15,6 +15,10 @@ use sluice_metastore::etcd::ListenError;
 use sluice_replica::ReplicaError;
 
 use super::BootstrapError;
+use crate::control::audit_policy;
+
+/// Only a note: a gateway works without a limit, and no default fits every cluster.
+pub(crate) const NO_MEMORY_LIMIT: &str = "no memory limit is known, so no load is shed; set MemoryMax= in the unit, a container limit, or memoryLimit";
 
 /// A problem with one configuration key.
 #[derive(Debug, thiserror::Error)]
@@ -46,10 +50,17 @@ enum PreflightError {
 
 /// One message for each problem that would make a start fail.
 pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
-    [content_errors(config), path_errors(config)].concat()
+    let mut errors = [content_errors(config), path_errors(config)].concat();
+    errors.extend(
+        audit_policy::for_start(config)
+            .err()
+            .map(|error| error.to_string()),
+    );
+    errors
 }
 
-/// The problems in what the gateway reads, which are the same on every machine.
+/// The problems in what the gateway reads, which are the same on every machine. The audit policy is
+/// not among them, since a host may have a copy to fall back on.
 pub(crate) fn content_errors(config: &GatewayConfig) -> Vec<String> {
     let mut results = vec![("tracing", check_tracing(config))];
     if let Some(replica) = super::store::replica_options(config) {
@@ -68,18 +79,7 @@ pub(crate) fn content_errors(config: &GatewayConfig) -> Vec<String> {
             tls.validate().map_err(PreflightError::from),
         ));
     }
-    let mut errors = messages(results);
-    let policy = config
-        .audit
-        .as_ref()
-        .and_then(|audit| audit.policy_file.as_ref());
-    errors.extend(policy.and_then(|file| audit_policy_error(file.as_path())));
-    errors
-}
-
-pub(crate) fn audit_policy_error(file: &Path) -> Option<String> {
-    let error = super::audit::read_policy(file).err()?;
-    Some(format!("audit.policyFile: {error}"))
+    messages(results)
 }
 
 /// The problems with the places where the gateway would write on this machine.

@@ -43,6 +43,7 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 pub(super) struct Sources {
     pub(super) config_file: PathBuf,
     pub(super) reloads: ConfigState,
+    pub(super) has_audit_policy: bool,
     pub(super) config: GatewayConfig,
     pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     pub(super) checks: Arc<Statuses>,
@@ -65,6 +66,14 @@ impl Sources {
         self.access(&snapshot, &mut found);
         self.host(&mut found);
         bounds::find(&mut found);
+        if self.memory.limit().is_none() {
+            found.note(Section::Host, preflight::NO_MEMORY_LIMIT.to_owned());
+        }
+        if snapshot.misdirected.is_frequent(clock::now()) {
+            let text = "over a quarter of the latest requests got 421, because their host selects no cluster";
+            let fix = "add the name or address that clients use to a cluster's spec.hosts, or set spec.default";
+            found.add(Section::Errors, text, fix);
+        }
         deletions(&snapshot, names_objects, &mut found);
         if let Some(store) = &self.store {
             metastore(store, &mut found);
@@ -210,6 +219,14 @@ impl Sources {
             let fix =
                 "check the disk of audit.path; this clears with the next event that is written";
             found.add(Section::Host, format!("audit events are lost: {why}"), fix);
+        }
+        if control::audit_policy::configured(&self.config).is_err() {
+            let text = match self.has_audit_policy {
+                true => "audit.policyFile is unusable, so the last good policy is active",
+                false => "audit.policyFile is unusable, so every request is logged",
+            };
+            let fix = "correct it; `sluice check` on that host shows the error";
+            found.add(Section::Host, text, fix);
         }
         if self.memory.level() != Level::Calm {
             let limit = BinaryBytes(self.memory.limit().unwrap_or_default());

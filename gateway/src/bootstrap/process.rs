@@ -106,7 +106,7 @@ impl Process {
         let early_control = if serves_api {
             None
         } else {
-            Some(open_control(&loaded, live, None).await?)
+            Some(open_control(&loaded, live, None, takes_over).await?)
         };
         let (mut preloaded, mut warm_up) = (None, None);
         if let Some(takeover) = &mut takeover {
@@ -141,7 +141,7 @@ impl Process {
                 let api = start_api(store.as_ref()).await?;
                 let stop = base.stop_background.child_token();
                 apiservers::serve(&loaded, api.clone(), api_sockets, stop).await?;
-                let control = open_control(&loaded, live, api).await?;
+                let control = open_control(&loaded, live, api, takes_over).await?;
                 apiservers::until_checked(&control).await;
                 control
             }
@@ -312,6 +312,7 @@ impl<'a> BaseComponents<'a> {
         let problems = super::problems::Sources {
             config_file: control.config_file().to_owned(),
             reloads: control.state(),
+            has_audit_policy: control.has_audit_policy(),
             config: config.clone(),
             snapshot: Arc::clone(&snapshot),
             checks: control.check_statuses(),
@@ -438,6 +439,7 @@ pub(super) async fn open_control(
     loaded: &Loaded,
     live: &Arc<LiveState>,
     api: Option<Target>,
+    takes_over: bool,
 ) -> Result<Control, BootstrapError> {
     let (loaded, live) = (loaded.clone(), Arc::clone(live));
     let handle = tokio::runtime::Handle::current();
@@ -446,7 +448,11 @@ pub(super) async fn open_control(
         let _guard = handle.enter();
         Control::open(loaded, &live, api.as_ref(), ControlOptions::default())
     });
-    Ok(opened.await??)
+    let control = opened.await??;
+    if takes_over {
+        super::handover::require_all_clusters(&control.snapshot().load())?;
+    }
+    Ok(control)
 }
 
 /// Starts the embedded API server on the store.

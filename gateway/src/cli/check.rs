@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use sluice_config::{Diagnostics, Loaded};
-use sluice_core::runtime::clock;
+use sluice_core::runtime::{clock, memory};
 
 use super::rules::summary;
 use crate::bootstrap::preflight;
@@ -65,6 +65,12 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
     let Loaded { process, rules } = &loaded;
     let mut unusable = control::unusable(process, rules);
     unusable.extend(preflight::errors(process));
+    // As with invalid rules, a last good copy does not make the check pass.
+    if process.last_good_file.is_some()
+        && let Err(error) = control::audit_policy::configured(process)
+    {
+        unusable.push(error.to_string());
+    }
     if !unusable.is_empty() {
         return Err(CheckError::Unusable { errors: unusable });
     }
@@ -76,11 +82,13 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         let policy = policy.ok_or_else(|| CheckError::NoGuard(cluster.clone()))?;
         return Ok(crate::live::admission::manifest(policy.denies));
     }
+    let has_limit = process.memory_limit.is_some() || memory::Source::cgroup().is_some();
     let notes: String = control::expired(process, clock::wall())
         .into_iter()
         // The live check reports these as errors.
         .filter(|_| !args.live)
         .chain(control::looping(process, rules))
+        .chain((!has_limit).then(|| format!("for this process, {}", preflight::NO_MEMORY_LIMIT)))
         .map(|note| format!("note: {note}\n"))
         .chain(
             preflight::warnings(process, rules)
@@ -183,7 +191,9 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
                 print_admission: None,
             })
         };
-        check(valid).unwrap();
+        let has_note = |text: &str| check(text).unwrap().contains("no memory limit");
+        assert_eq!(has_note(valid), memory::Source::cgroup().is_none());
+        assert!(!has_note(&format!("{valid}memoryLimit: 4Gi\n")));
         assert!(!at("new").exists(), "a check writes nothing");
         for (old, new, key) in [
             ("./ca.crt", "token", "listener: "),

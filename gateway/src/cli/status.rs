@@ -110,7 +110,7 @@ async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientEr
     let is_pending = pending.is_some_and(|flag| std::mem::replace(flag, json!(false)) == true);
     let mut health = Box::pin(status::collect(fleet, config, readiness)).await;
     if is_pending {
-        let text = "a changed configuration file still needs a restart";
+        let text = "a changed configuration file or audit policy still needs a restart";
         health.add(SectionName::Reload, Line::new(false, text));
     }
     if let Some(line) = super::push::compare::unpushed(&args.connection, fleet).await {

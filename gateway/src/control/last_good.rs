@@ -5,6 +5,7 @@
 //! format may contain private keys. A failed write is logged and does not fail the reload.
 
 use std::fs;
+use std::path::Path;
 use std::sync::LazyLock;
 
 use sluice_config::{GatewayConfig, LastGoodError, RuleSet, Sourced};
@@ -51,6 +52,11 @@ pub(super) fn save(config: &GatewayConfig, rules: &RuleSet) {
         );
         return;
     };
+    write(path, bytes, "rules");
+}
+
+/// `what` names the contents in the log. Blocking.
+pub(super) fn write(path: &Path, bytes: Vec<u8>, what: &str) {
     let file = path.to_owned();
     let write = move || match fs::read(&file) {
         // Most starts and many reloads have nothing new to write.
@@ -59,6 +65,6 @@ pub(super) fn save(config: &GatewayConfig, rules: &RuleSet) {
     };
     if let Err(error) = DISK.run(write) {
         let file = path.display();
-        tracing::error!(%error, %file, "cannot save the active rules as last known good");
+        tracing::error!(%error, %file, "cannot save the active {what} as last known good");
     }
 }

@@ -9,6 +9,7 @@
 
 pub(crate) mod active_rules;
 mod assemble;
+pub(crate) mod audit_policy;
 mod authenticator;
 mod cache_memory;
 mod certificates;
@@ -124,6 +125,8 @@ enum ReloadError {
 pub struct Control {
     config: Sourced<GatewayConfig>,
     config_digest: Digest,
+    /// The text of the audit policy, which is read only at startup too.
+    audit_policy: Option<String>,
     /// The rule files, and every file that the active configuration refers to.
     files: Vec<PathBuf>,
     /// The digest of the files that the active generation was built from.
@@ -235,6 +238,8 @@ impl Control {
         let snapshot = assembler.assemble(1, &config, rules, &tls)?;
         let snapshot = snapshot.with_rules(active_rules::of(rules));
         last_good::save(&config, rules);
+        let audit_policy = audit_policy::text_for_start(&config);
+        audit_policy::save(&config, audit_policy.as_deref());
         log_warnings(&config, rules);
         let state = ConfigState::default();
         state.record_applied(1, active_digest.short(), clock::wall());
@@ -243,6 +248,7 @@ impl Control {
         let control = Control {
             nulls: rules.check_nulls().err(),
             live_checks,
+            audit_policy,
             resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
             config_digest: Digest::of([config.file()]),
             config,
@@ -279,6 +285,10 @@ impl Control {
 
     pub(crate) fn config_file(&self) -> &Path {
         self.config.file()
+    }
+
+    pub(crate) fn has_audit_policy(&self) -> bool {
+        self.audit_policy.is_some()
     }
 
     /// The active snapshot. Each request loads it once.
@@ -353,14 +363,12 @@ impl Control {
     /// Reads the files, and applies them if they have changed and are valid. Blocking.
     fn reload(&mut self) -> Reloaded {
         let wall = clock::wall();
-        let config_digest_now = Digest::of([self.config.file()]);
-        if self
-            .state
-            .set_restart_needed(config_digest_now != self.config_digest)
-        {
+        let has_changed = Digest::of([self.config.file()]) != self.config_digest
+            || audit_policy::text_for_start(&self.config) != self.audit_policy;
+        if self.state.set_restart_needed(has_changed) {
             tracing::warn!(
                 file = %self.config.file().display(),
-                "the configuration file has changed; restart to apply it"
+                "the configuration file or its audit policy has changed; restart to apply it"
             );
         }
         let now = digest_files(&self.config, &self.files);

@@ -26,7 +26,7 @@ pub struct ConfigView {
     pub refused: u64,
     /// Why the files on disk are not active, or `None` if they are.
     pub fault: Option<ConfigError>,
-    /// Whether the configuration file has changed since startup, which requires a restart.
+    /// Whether the configuration file or its audit policy has changed since startup.
     pub restart_needed: bool,
 }
 

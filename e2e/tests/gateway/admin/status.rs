@@ -107,7 +107,11 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     let _gateway = start(&site, "stateDir: state\n").await;
     let status = Status::of(&site);
-    status.is_healthy().await;
+    // The tests may run in a cgroup with a limit.
+    let log = || std::fs::read_to_string(site.path("sluice.log")).unwrap();
+    let has_note = status.until(0, &[]).await.contains("no memory limit");
+    assert_ne!(has_note, log().contains("memory limit applies"));
+    assert!(!log().contains("no memory limit"));
 
     let expired =
         |params: &mut rcgen::CertificateParams| params.not_after = rcgen::date_time_ymd(2020, 1, 1);

@@ -76,7 +76,8 @@ async fn two_sites_share_a_gateway_and_fail_apart() {
          kubectl --kubeconfig staging-admin.conf create namespace only-staging
          sluice init --kubeconfig admin.conf --ca-cert pki/ca.crt --ca-key pki/ca.key \
            --listen 127.0.0.1:{port} --admin-listen 127.0.0.1:{admin}
-         kubectl --kubeconfig admin.conf apply -f site/rbac.yaml -f site/admission.yaml"
+         kubectl --kubeconfig admin.conf apply -f site/rbac.yaml -f site/admission.yaml
+         echo 'upgradeSocket: upgrade.sock' >>site/sluice.yaml"
     ));
     let admin = Client::new(admin, &dir.join("site/tls/admin-ca.crt"), None);
     let gateway = reader.start_gateway();
@@ -90,22 +91,31 @@ async fn two_sites_share_a_gateway_and_fail_apart() {
     until_readiness(&admin, "&cluster=staging", 200).await;
     reader.until_both_are_served().await;
     reader.run("auth whoami", &["system:masters"]);
-    reader.run(
+    let renewed = reader.run(
         "--renew",
         &[
             "Renewed site/tls/server.crt",
             "Renewed staging/tls/server.crt",
         ],
     );
+    let push = renewed.lines().rfind(|line| line.contains("sluice push"));
+    reader.expect(push.unwrap(), 0, &["runs rules"]);
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
     reader.until_both_are_served().await;
     commands_name_the_cluster(&reader).await;
 
+    until_readiness(&admin, "&allClusters", 200).await;
+    reader.output("mv staging/tls/bin.key .");
+    let upgrade = "timeout 90 sluice run --config site/sluice.yaml --upgrade";
+    reader.expect(upgrade, 1, &["staging cannot be served", "bin.key"]);
+    reader.until_both_are_served().await;
+
     drop(gateway);
-    reader.output("mv staging/tls/{gateway,bin}.key .");
+    reader.output("mv staging/tls/gateway.key .");
     let _gateway = reader.start_gateway();
     until_readiness(&admin, "", 200).await;
     until_readiness(&admin, "&cluster=staging", 500).await;
+    until_readiness(&admin, "&allClusters", 500).await;
     reader.output("prod get namespace default");
     reader.expect("staging get --raw /version", 1, &["ServiceUnavailable"]);
     reader.expect("sluice status", 1, &["staging is not served", ".key"]);
@@ -113,6 +123,7 @@ async fn two_sites_share_a_gateway_and_fail_apart() {
     reader.until_both_are_served().await;
 
     drop(staging);
+    until_readiness(&admin, "&allClusters", 500).await;
     until_readiness(&admin, "&cluster=staging", 500).await;
     until_readiness(&admin, "", 200).await;
 }

@@ -147,7 +147,10 @@ pub(super) fn reload(config: Config, may_restart: bool) -> Vec<Line> {
         } else {
             "do not restart until this section has no other problem"
         };
-        lines.push(Line::problem("the configuration file has changed", fix));
+        lines.push(Line::problem(
+            "the configuration file or its audit policy has changed",
+            fix,
+        ));
     }
     lines
 }

@@ -30,6 +30,8 @@ mod server;
 use std::net::TcpListener;
 use std::path::PathBuf;
 
+use crate::snapshot::{Destination, RoutingSnapshot};
+
 pub(super) use client::HandoverClient;
 pub(super) use server::{HandoverRequest, HandoverServer, spawn_successor};
 
@@ -87,6 +89,11 @@ pub enum HandoverError {
     /// The connection between the processes failed.
     #[error("the connection to the other process failed: {0}")]
     Line(#[from] std::io::Error),
+    /// The new process would turn away the clients of this cluster, for this reason.
+    #[error(
+        "cluster {0} cannot be served, so the running process stays; put its file back, or remove the cluster from the rules: {1}"
+    )]
+    UnavailableCluster(String, String),
     /// The new process did not become ready in time.
     #[error("not ready within {after:?}, so the running process keeps serving: {why}")]
     NotReady {
@@ -95,6 +102,17 @@ pub enum HandoverError {
         /// The reason why it is not ready.
         why: String,
     },
+}
+
+/// A start does without a cluster whose files are unusable, but the running process may still serve it.
+pub(super) fn require_all_clusters(snapshot: &RoutingSnapshot) -> Result<(), HandoverError> {
+    for destination in snapshot.destinations() {
+        if let Destination::Unavailable(cluster) = destination {
+            let (name, reason) = (cluster.name.to_string(), cluster.reason.clone());
+            return Err(HandoverError::UnavailableCluster(name, reason));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

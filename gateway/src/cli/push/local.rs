@@ -51,14 +51,12 @@ pub(super) fn check(dir: PathBuf, is_rules_only: bool) -> Result<LocalSite, Chec
     if has_all_files {
         errors.extend(control::unusable(&config, &rules));
         errors.extend(preflight::content_errors(&config));
-    } else if let Some(policy) = config
-        .audit
-        .as_ref()
-        .and_then(|audit| audit.policy_file.as_ref())
-        && policy.as_path().exists()
+    }
+    // A replica would not reject it. One that is missing here was dealt with above.
+    if let Err(error) = control::audit_policy::configured(&config)
+        && error.path.exists()
     {
-        // A replica would not notice before its next start.
-        errors.extend(preflight::audit_policy_error(policy.as_path()));
+        errors.push(error.to_string());
     }
     if !errors.is_empty() {
         return Err(CheckError::Unusable { errors });

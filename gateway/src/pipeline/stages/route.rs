@@ -8,6 +8,7 @@ use http::header::HOST;
 use http::uri::Authority;
 use sluice_core::mode::Mode;
 use sluice_core::net::via;
+use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use sluice_proxy::upstream::APISERVERS_ONLY;
 
@@ -33,7 +34,14 @@ impl RequestStage for Route {
         let snapshot = self.snapshot.load();
         let destination = snapshot
             .destination(exchange.connection.server_name.as_deref(), host)
-            .map_err(|misrouted| misdirected(misrouted, host.unwrap_or_default()))?;
+            .map_err(|misrouted| {
+                // Health checks by address are normal without a default cluster.
+                if request.uri().path().starts_with("/api") {
+                    snapshot.misdirected.count(clock::now());
+                }
+                misdirected(misrouted, host.unwrap_or_default())
+            })?;
+        snapshot.misdirected.count_routed();
         exchange.trace.set_cluster(destination.name());
         let route = destination.route().ok_or_else(|| {
             let message = "the gateway cannot use this cluster's certificates or keys; `sluice status` names the file";
