@@ -48,6 +48,8 @@ pub(super) enum ReplicaError {
     Stopped,
     #[error("has the files, but did not confirm them: {0}")]
     Unconfirmed(AdminClientError),
+    #[error("has the files, but not the list of replicas: {0}")]
+    ListNotSaved(TransferError),
     #[error("the reload failed: {0}")]
     Rejected(AdminClientError),
     #[error("does not serve with these files: {0}")]
@@ -268,7 +270,9 @@ fn print_warnings(replica: &Replica, active: &Value) {
         warn(&format!("{name}: {warning}"));
     }
     if needs_restart(active) {
-        warn(&format!("{name} must restart to apply its {CONFIG}"));
+        warn(&format!(
+            "{name} must restart to apply its {CONFIG} or audit policy"
+        ));
     }
 }
 

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use tempfile::TempDir;
+use super::temporary::PrivateDir;
 
 const PRIVATE: u32 = 0o600;
 const OTHERS: u32 = 0o007;
@@ -42,8 +42,8 @@ impl Files {
     }
 
     /// Writes them to a temporary directory.
-    pub(super) fn stage(&self) -> io::Result<TempDir> {
-        let dir = private_dir()?;
+    pub(super) fn stage(&self) -> io::Result<PrivateDir> {
+        let dir = PrivateDir::new()?;
         for name in ["rules", "tls"] {
             fs::create_dir(dir.path().join(name))?;
         }
@@ -120,14 +120,6 @@ pub(super) fn is_rule_file(name: &str) -> bool {
     let path = Path::new(name);
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     path.parent() == Some(Path::new("rules")) && (extension == "yaml" || extension == "yml")
-}
-
-pub(super) fn private_dir() -> io::Result<TempDir> {
-    let permissions = Permissions::from_mode(0o700);
-    tempfile::Builder::new()
-        .prefix("sluice-push-")
-        .permissions(permissions)
-        .tempdir()
 }
 
 /// The name of `path` in the site at `dir`, if a push copies it.

@@ -2,6 +2,7 @@
 //!
 //! Files travel only through the operator's ssh. The admin API just reloads, and confirms the result.
 
+mod access;
 mod apply;
 mod certificates;
 pub(super) mod compare;
@@ -11,6 +12,8 @@ mod objections;
 mod plan;
 mod probe;
 pub(super) mod record;
+mod replica_list;
+mod temporary;
 mod transfer;
 
 use std::cmp::Reverse;
@@ -23,8 +26,10 @@ use std::time::Duration;
 
 use self::apply::ReplicaError;
 use self::local::LocalSite;
+use self::objections::Force;
 use self::plan::{Plan, PlanError};
 use self::record::Record;
+use self::replica_list::KnownReplicas;
 use self::transfer::Transfer;
 use super::fleet::Replica;
 use super::output::{note, print, printable};
@@ -43,9 +48,10 @@ pub(super) struct PushArgs {
     /// Copy only rules/, which needs none of the gateway's keys
     #[arg(long, conflicts_with = "replace_config")]
     rules_only: bool,
-    /// Also overwrite what others have changed on the hosts, or another site in --dir
-    #[arg(long)]
-    force: bool,
+    /// Lift these kinds of refusal, or without a value all of them
+    #[arg(long, value_enum, value_name = "KIND", value_delimiter = ',')]
+    #[arg(num_args = 0..=1, default_missing_value = "all")]
+    force: Vec<Force>,
     /// Also replace each host's sluice.yaml, which takes effect at the next restart
     #[arg(long)]
     replace_config: bool,
@@ -95,6 +101,7 @@ fn check_and_push(args: &PushArgs) -> Result<ExitCode, Box<dyn Error>> {
         PushError::Invalid
     })?;
     print(&rules::summary(&site.rules))?;
+    temporary::handle_signals()?;
     Ok(call_admin(Box::pin(async {
         let replicas = connection.open_all()?.replicas().await;
         let is_single = !found.lists_replicas && replicas.len() == 1;
@@ -137,6 +144,7 @@ async fn push(
 ) -> Result<Vec<String>, Box<dyn Error>> {
     let mut record = Record::open(&site.dir)?;
     let files = Transfer::local(args, site.dir.clone()).read()?;
+    let known = KnownReplicas::new(&site.dir, replicas);
     let (mut plans, mut failures, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
     for replica in replicas {
         let planned = Plan::new(args, &files, replica, plan::host_of(replica, is_single)).await;
@@ -147,7 +155,8 @@ async fn push(
         match checked {
             Ok((plan, mut objections)) => {
                 report(replica, &plan.describe(&files))?;
-                objections.retain(|objection| !(args.force && objection.yields_to_force()));
+                objections.extend(known.objection(&plan.transfer.replicas));
+                objections.retain(|objection| !objection.yields_to(&args.force));
                 refusals.extend(objections.iter().map(|objection| named(replica, objection)));
                 plans.push(plan);
             }
@@ -165,6 +174,12 @@ async fn push(
     for plan in plans.by_ref() {
         let result = Box::pin(apply::apply(plan, site, record.as_mut())).await;
         failures.extend(conclude(args, site, plan.replica, &result)?);
+        if matches!(result, Ok(()) | Err(ReplicaError::Stopped))
+            && let Some(list) = known.update(&plan.transfer.replicas)
+            && let Err(error) = plan.transfer.write_replicas(&list)
+        {
+            failures.push(named(plan.replica, &ReplicaError::ListNotSaved(error)));
+        }
         if result.is_err_and(|error| error.stops_the_push()) {
             break;
         }

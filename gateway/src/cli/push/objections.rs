@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 
 use sluice_config::{GatewayConfig, Mode, TotalBan, for_host, total_bans};
 
-use super::CONFIG;
 use super::certificates::{has_expired, lost_name, replaces_all_cas};
 use super::files::name_in;
 use super::local::LocalSite;
-use super::plan::Plan;
+use super::plan::{Plan, active_texts};
 use super::record::{Record, is_expected};
 use super::transfer::TransferError;
+use super::{CONFIG, access};
 use crate::control::live::distrust;
-use crate::direct_api::{items, text};
 
 /// These print nothing if a start could use the path.
 const TEST_READ: &str = r#"[ -r "$1" ] || echo no"#;
@@ -35,35 +34,77 @@ pub(super) enum Objection {
     #[error("it could not restart without {}, which is its {}; put that file on the host, or keep it in the site's tls/", .1.display(), .0)]
     MissingFile(String, PathBuf),
     #[error(
-        "{0} is not as this copy left it; fetch it with `{1}`, merge it into the site, and push again, with --force if it still differs"
+        "{0} is not as this copy left it; fetch it with `{1}`, merge it into the site, and push again, with --force=changed if it still differs"
     )]
     Changed(String, String),
     #[error(
-        "{0} was deleted there since this copy's last push; delete it here too, or pass --force"
+        "{0} was deleted there since this copy's last push; put it back with --force=deleted, unless a colleague removed it on purpose, and your copy should lose it too"
     )]
     Deleted(String),
-    #[error("{0} has another site's admin CA; to replace that site and its keys, pass --force")]
+    #[error(
+        "{0} has another site's admin CA; to replace that site and its keys, pass --force=site"
+    )]
     OtherSite(String),
     #[error(
-        "{0} keeps none of the CAs that clients use now; rotate a CA in stages, or pass --force"
+        "{0} keeps none of the CAs that clients use now; rotate a CA in stages, or pass --force=certificates"
     )]
     OtherCas(String),
     #[error(
-        "{0} has another key, and lacks the name {1}; add it with `sluice init --renew --san`, or pass --force"
+        "{0} has another key, and lacks the name {1}; add it with `sluice init --renew --san`, or pass --force=certificates"
     )]
     LostName(String, String),
-    #[error("{0}; correct that, or pass --force")]
+    #[error("{0}; correct that, or pass --force=certificates")]
     Distrusted(String),
-    #[error("it may not serve after a restart with {0} {1}; correct {CONFIG}, or pass --force")]
+    #[error(
+        "it may not serve after a restart with {0} {1}; correct {CONFIG}, or pass --force=config"
+    )]
     UnusableSetting(String, String),
+    #[error("cluster {0} would lose {1}; if no client needs that, pass --force=clients")]
+    LostAccess(String, String),
+    #[error(
+        "this copy would miss the replica {0}; get the current admin.kubeconfig and haproxy.cfg, or pass --force=replicas if it was removed"
+    )]
+    UnknownReplicas(String),
+    #[error(
+        "cannot read its .replicas.json: {0}; use the newest sluice, or replace that list with --force=replicas"
+    )]
+    UnreadableReplicas(serde_json::Error),
+}
+
+/// The kinds of refusal that `--force` lifts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Force {
+    /// Overwrite or delete files that others have changed on a host
+    Changed,
+    /// Put back files that a host has lost
+    Deleted,
+    /// Remove a cluster, or its default, a host or a way to authenticate
+    Clients,
+    /// Replace all CAs, or use a serving certificate that clients may reject
+    Certificates,
+    /// Accept a path or address in sluice.yaml that a host may not have
+    Config,
+    /// Forget the replicas that this copy does not list
+    Replicas,
+    /// Replace another site in --dir
+    Site,
+    /// All of these
+    All,
 }
 
 impl Objection {
-    pub(super) fn yields_to_force(&self) -> bool {
-        !matches!(
-            self,
-            Self::Expired(_) | Self::BansEverybody(..) | Self::MissingFile(..)
-        )
+    pub(super) fn yields_to(&self, forced: &[Force]) -> bool {
+        let kind = match self {
+            Self::Expired(_) | Self::BansEverybody(..) | Self::MissingFile(..) => return false,
+            Self::Changed(..) => Force::Changed,
+            Self::Deleted(_) => Force::Deleted,
+            Self::LostAccess(..) => Force::Clients,
+            Self::OtherCas(_) | Self::LostName(..) | Self::Distrusted(_) => Force::Certificates,
+            Self::UnusableSetting(..) => Force::Config,
+            Self::UnknownReplicas(_) | Self::UnreadableReplicas(_) => Force::Replicas,
+            Self::OtherSite(_) => Force::Site,
+        };
+        forced.contains(&kind) || forced.contains(&Force::All)
     }
 }
 
@@ -87,6 +128,8 @@ pub(super) fn of_host(
     if let Some(record) = record {
         found.extend(conflicts(plan, record));
     }
+    let running = plan.other_rules.as_ref().unwrap_or(&plan.old_rules);
+    found.extend(access::losses(running, &site.rules));
     if plan.served > 0 {
         found.extend(lost_clients(plan, site));
     }
@@ -243,15 +286,10 @@ pub(super) async fn new_bans(plans: &[Plan<'_>], site: &LocalSite) -> Vec<Object
     // A new host, or one that is stopped, follows those that run.
     let mut active = Vec::new();
     for plan in plans.iter().filter(|plan| plan.was_responding) {
-        let rules = plan
-            .replica
-            .get("/admin/v1/rules")
-            .await
-            .unwrap_or_default();
-        let texts = items(&rules, "/items")
-            .iter()
-            .map(|file| text(file, "/text"));
-        active.push(Vec::from_iter(texts.flat_map(total_bans)));
+        let texts = active_texts(plan.replica).await.unwrap_or_default();
+        active.push(Vec::from_iter(
+            texts.iter().flat_map(|text| total_bans(text)),
+        ));
     }
     if active.is_empty() {
         for plan in plans.iter().filter(|plan| !plan.before.0.is_empty()) {

@@ -11,6 +11,7 @@ use sluice_config::{GatewayConfig, RuleSet, for_host};
 use super::compare::{CONFIG_ROUTE, active_digest};
 use super::files::{Files, is_rule_file};
 use super::local::LocalSite;
+use super::temporary::PrivateDir;
 use super::transfer::{Transfer, TransferError};
 use super::{CONFIG, PushArgs, probe};
 use crate::cli::fleet::Replica;
@@ -42,6 +43,8 @@ pub(super) struct Plan<'a> {
     pub(super) after: Files,
     /// Empty if those in `before` are invalid.
     pub(super) old_rules: RuleSet,
+    /// The rules that it runs instead, as after a failed reload.
+    pub(super) other_rules: Option<RuleSet>,
     pub(super) was_responding: bool,
     pub(super) needs_probe: bool,
     /// How many clusters it serves; counted only for a probe.
@@ -96,6 +99,7 @@ impl<'a> Plan<'a> {
             transfer,
             copies_config: args.replace_config || config.is_empty() || config == local.text(CONFIG),
             old_rules: rules_of(&before)?,
+            other_rules: None,
             before,
             after: Files::default(),
             was_responding: active.is_some(),
@@ -108,6 +112,11 @@ impl<'a> Plan<'a> {
         let old_digest = active_rules::of(&plan.old_rules).digest.clone();
         let runs_other_rules =
             active.is_some_and(|config| active_digest(&config) != Some(&old_digest));
+        if runs_other_rules {
+            plan.other_rules = active_texts(replica)
+                .await
+                .and_then(|texts| parse_rules(&texts));
+        }
         plan.needs_probe = runs_other_rules || plan.changes_connections();
         if plan.was_responding && plan.needs_probe {
             let served = probe::served(replica, &plan.old_rules).await;
@@ -139,7 +148,8 @@ impl<'a> Plan<'a> {
             .into_iter()
             .any(|name| match is_rule_file(name) {
                 true => clusters(self.before.text(name)) != clusters(self.after.text(name)),
-                false => name != CONFIG,
+                // A reload applies neither of these.
+                false => name != CONFIG && name != "rules/audit.policy",
             })
     }
 
@@ -172,6 +182,21 @@ impl<'a> Plan<'a> {
 fn rules_of(files: &Files) -> Result<RuleSet, TransferError> {
     let staged = files.stage()?;
     Ok(for_host::rules(&staged.path().join("rules")).unwrap_or_default())
+}
+
+/// The rule files that a replica runs, without their secrets.
+pub(super) async fn active_texts(replica: &Replica) -> Option<Vec<String>> {
+    let rules = replica.get("/admin/v1/rules").await.ok()?;
+    let files = items(&rules, "/items").iter();
+    Some(files.map(|file| text(file, "/text").to_owned()).collect())
+}
+
+fn parse_rules(texts: &[String]) -> Option<RuleSet> {
+    let dir = PrivateDir::new().ok()?;
+    for (index, text) in texts.iter().enumerate() {
+        fs::write(dir.path().join(format!("{index:04}.yaml")), text).ok()?;
+    }
+    for_host::rules(dir.path()).ok()
 }
 
 /// The cluster definitions in a rule file, or all its text if they cannot be told apart.

@@ -142,8 +142,7 @@ pub(super) fn updated(
 mod tests {
     use super::*;
 
-    const V1: &str = r#"{"format": "sluice.io/pushed/v1", "written": [], "hosts": {"a:/etc/sluice":
-        [{"rules/a.yaml": "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"}]}}"#;
+    const V1: &str = include_str!("digests-v1.json");
 
     #[test]
     fn version_1_is_read_and_a_later_one_is_an_error() {
@@ -157,6 +156,20 @@ mod tests {
         assert!(is_expected(&versions, "rules/a.yaml", Some(b"abc")));
         assert!(!is_expected(&versions, "rules/a.yaml", Some(b"other")));
         assert!(!is_expected(&versions, "rules/a.yaml", None));
+        for (place, bytes) in [
+            ("interrupted:/root/site", "abc"),
+            ("interrupted:/root/site", "new"),
+            ("unknown:/etc/sluice", "first"),
+        ] {
+            let versions = record.expected(place);
+            assert!(is_expected(
+                &versions,
+                "rules/a.yaml",
+                Some(bytes.as_bytes())
+            ));
+        }
+        record.save().unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), V1.trim_end());
         fs::write(&file, V1.replace("/v1", "/v2")).unwrap();
         assert!(Record::open(site.path()).is_err());
     }

@@ -6,7 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::files::{Files, private_dir};
+use super::files::Files;
+use super::temporary::PrivateDir;
 use super::{CONFIG, PushArgs};
 use crate::control::live::shell_word;
 
@@ -14,7 +15,8 @@ use crate::control::live::shell_word;
 const SSH_OPTIONS: [&str; 2] = ["-oConnectTimeout=10", "-oServerAliveInterval=5"];
 
 /// Prints a line with the site's directory, a line with the owner that root must give to new files,
-/// and a third if the directory exists. Whoever owns the serving key is able to run the gateway.
+/// a third if the directory exists, and then its list of replicas.
+/// Whoever owns the serving key is able to run the gateway.
 const INSPECT: &str = r#"dir=$1
 if [ -z "$dir" ]; then dir=site; if [ -d /etc/sluice ]; then dir=/etc/sluice; fi; fi
 case $dir in /*) ;; *) dir=$PWD/$dir ;; esac
@@ -26,7 +28,13 @@ for path in "$(dirname "$dir")" "$dir" "$dir/tls/server.key"; do
   if [ "$(id -u)" = 0 ] && [ -e "$path" ]; then owner=$(stat -Lc %u:%g "$path"); fi
 done
 printf "%s\n" "$dir" "$owner"
-if [ -e "$dir" ]; then echo exists; fi"#;
+if [ -e "$dir" ]; then echo exists; fi
+if [ -e "$dir/.replicas.json" ]; then cat "$dir/.replicas.json"; fi"#;
+
+/// Takes the directory and the text. Every operator's login must be able to read the file.
+const WRITE_REPLICAS: &str = r#"cd "$1"; umask 022; set -C
+printf "%s\n" "$2" >.replicas.$$
+mv -f .replicas.$$ .replicas.json"#;
 
 /// Takes pairs of a mode and a file.
 const CHMOD: &str = r#"while [ $# != 0 ]; do chmod "$1" "$2"; shift 2; done"#;
@@ -56,6 +64,8 @@ pub(super) struct Transfer {
     /// `None` for this machine.
     pub(super) host: Option<String>,
     pub(super) dir: PathBuf,
+    /// The text of the host's list of replicas; empty if it has none.
+    pub(super) replicas: String,
     owner: String,
     exists: bool,
     uses_sudo: bool,
@@ -68,6 +78,7 @@ impl Transfer {
         Transfer {
             host: None,
             dir,
+            replicas: String::new(),
             owner: String::new(),
             exists: true,
             uses_sudo: false,
@@ -92,6 +103,7 @@ impl Transfer {
         }
         transfer.owner = lines.next().unwrap_or_default().to_owned();
         transfer.exists = lines.next().is_some();
+        transfer.replicas = lines.collect();
         Ok(transfer)
     }
 
@@ -118,7 +130,7 @@ impl Transfer {
         if !self.exists {
             return Ok(Files::default());
         }
-        let private = private_dir()?;
+        let private = PrivateDir::new()?;
         // rsync gives this directory the mode of the site.
         let copy = private.path().join("site");
         let mut rsync = self.rsync(READ_OPTIONS);
@@ -153,6 +165,11 @@ impl Transfer {
             rsync.arg(CONFIG);
         }
         output(rsync.arg(self.place() + "/")).map(drop)
+    }
+
+    pub(super) fn write_replicas(&self, text: &str) -> Result<(), TransferError> {
+        self.shell(WRITE_REPLICAS, &[self.dir.clone(), text.into()])
+            .map(drop)
     }
 
     fn rsync(&self, options: &str) -> Command {

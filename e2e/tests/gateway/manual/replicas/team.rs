@@ -27,11 +27,19 @@ async fn copies_of_a_site_do_not_undo_each_other() {
     let mut site = Running::start(3).await;
     fs::write(site.hosts.reader.dir.join("ban.yaml"), BAN).unwrap();
     a_stale_copy_changes_nothing(&site);
+    clients_are_turned_away_only_on_request(&site);
+    the_hosts_know_all_replicas(&site);
+    an_interrupted_push_leaves_no_keys(&site);
     a_ban_of_everybody_must_be_explicit(&site);
     a_context_does_not_redirect_the_push(&site);
     a_checkout_without_keys_pushes_rules(&site);
     paths_are_checked_on_the_hosts(&site);
     site.restart().await;
+
+    let policy = "echo >>site/rules/audit.policy; sluice push";
+    site.hosts
+        .reader
+        .expect(policy, 0, &["must restart", "audit policy"]);
 
     site.hosts.apiserver.kill();
     let reader = &site.hosts.reader;
@@ -64,8 +72,58 @@ fn a_stale_copy_changes_nothing(site: &Running) {
         fetch.unwrap()
     ));
     reader.output("cd second; echo >>site/rules/ban.yaml; sluice push");
-    site.is_refused("sluice push", &["--force"]);
-    reader.output("sluice push --force; diff -r {.,hosts/10.0.0.3}/site/rules");
+    reader.output("rm hosts/10.0.0.2/site/rules/overload.yaml");
+    site.is_refused("sluice push --force=deleted", &["--force=changed"]);
+    site.is_refused(
+        "sluice push --force=changed",
+        &["put it back with --force=deleted"],
+    );
+    reader.output("sluice push --force=changed,deleted; diff -r {.,hosts/10.0.0.2}/site/rules");
+}
+
+fn clients_are_turned_away_only_on_request(site: &Running) {
+    let reader = &site.hosts.reader;
+    let push = "sluice push --server https://10.0.0.1:9443 --force=changed";
+    reader.output("cp site/rules/cluster.yaml .");
+    for (edit, lost) in [
+        ("s/default: true/hosts: [a.test]/", "lose `default: true`"),
+        ("/clientCA/d", "lose clients.clientCAFile"),
+    ] {
+        reader.output(&format!(
+            "sed '{edit}' cluster.yaml >site/rules/cluster.yaml"
+        ));
+        site.is_refused(push, &[lost, "--force=clients"]);
+        // With invalid files on the host, the rules that it runs count.
+        reader.output("touch hosts/10.0.0.1/site/rules/empty.yaml");
+    }
+    reader.output(&format!(
+        "{push},clients --dry-run; cp cluster.yaml site/rules; rm hosts/*/site/rules/empty.yaml"
+    ));
+}
+
+fn the_hosts_know_all_replicas(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader.output("sed -i.all /10.0.0.[23]:9443/d site/admin.kubeconfig");
+    site.is_refused(
+        "sluice push --rules-only",
+        &["miss the replica 10.0.0.2:9443, 10.0.0.3:9443"],
+    );
+    reader.output(
+        "sluice push --force=replicas; sluice push --dry-run; mv site/admin.kubeconfig{.all,}",
+    );
+}
+
+/// The signal comes when rsync has just fetched the keys.
+fn an_interrupted_push_leaves_no_keys(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader.output(
+        r#"mkdir scratch interrupting
+        printf '#!/bin/sh\n%s "$@" && kill -INT $PPID\n' "$(command -v rsync)" >interrupting/rsync
+        chmod +x interrupting/rsync"#,
+    );
+    let push = "TMPDIR=$PWD/scratch PATH=$PWD/interrupting:$PATH sluice push --dry-run";
+    reader.expect(push, 130, &[]);
+    assert_eq!(reader.output("ls -A scratch"), "");
 }
 
 fn a_ban_of_everybody_must_be_explicit(site: &Running) {
