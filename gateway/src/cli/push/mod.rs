@@ -50,7 +50,7 @@ pub(super) struct PushArgs {
     rules_only: bool,
     /// Lift these kinds of refusal, or without a value all of them
     #[arg(long, value_enum, value_name = "KIND", value_delimiter = ',')]
-    #[arg(num_args = 0..=1, default_missing_value = "all")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     force: Vec<Force>,
     /// Also replace each host's sluice.yaml, which takes effect at the next restart
     #[arg(long)]

@@ -157,8 +157,8 @@ mod tests {
         assert!(!is_expected(&versions, "rules/a.yaml", Some(b"other")));
         assert!(!is_expected(&versions, "rules/a.yaml", None));
         for (place, bytes) in [
-            ("interrupted:/root/site", "abc"),
-            ("interrupted:/root/site", "new"),
+            ("interrupted:/etc/sluice", "abc"),
+            ("interrupted:/etc/sluice", "new"),
             ("unknown:/etc/sluice", "first"),
         ] {
             let versions = record.expected(place);

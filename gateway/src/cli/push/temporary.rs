@@ -1,17 +1,17 @@
-//! Temporary directories for keys, which SIGINT and SIGTERM do not leave behind.
+//! Temporary directories for keys, which a signal does not leave behind.
 //!
 //! A signal ends the process only while there is none. Removing one under a running rsync instead
-//! could delete the host's files. Ctrl-C stops rsync too, so the wait is short.
+//! could delete the host's files. Ctrl-C stops rsync too, so the wait is short. Repeating the signal
+//! ends the wait.
 
 use std::fs::Permissions;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use tempfile::TempDir;
-
-use crate::bootstrap::ShutdownSignals;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// A waiting writer keeps new readers out, so a thread must not have two directories at once.
 static IN_USE: RwLock<()> = RwLock::new(());
@@ -42,11 +42,22 @@ pub(super) fn handle_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let mut signals = runtime.block_on(async { ShutdownSignals::listen() })?;
-    std::thread::spawn(move || {
-        let signal = runtime.block_on(signals.next());
-        let _unused = IN_USE.write();
-        std::process::exit(128 + i32::from(signal));
-    });
+    let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
+    // A handler would defeat nohup, which redirects the output.
+    kinds.extend(io::stdout().is_terminal().then(SignalKind::hangup));
+    for kind in kinds {
+        let mut signals = runtime.block_on(async { signal(kind) })?;
+        let code = 128 + kind.as_raw_value();
+        runtime.spawn(async move {
+            signals.recv().await;
+            std::thread::spawn(move || {
+                let _unused = IN_USE.write();
+                std::process::exit(code);
+            });
+            signals.recv().await;
+            std::process::exit(code);
+        });
+    }
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
     Ok(())
 }
