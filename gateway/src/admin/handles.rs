@@ -8,26 +8,26 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
 
-/// Something that can be asked for its present value, without waiting.
+/// Returns a current value without blocking.
 pub type Source<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
-/// The configuration in force.
+/// The active configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigView {
-    /// Grows with each configuration that is put in force.
+    /// Increases each time a configuration is applied.
     pub generation: u64,
-    /// Why the last attempt was not, if so; the one before stays in force.
+    /// The error of the last reload, if it failed. The previous configuration then stays active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
 }
 
-/// The process, as far as operators move it.
+/// The operations on the process that the admin API offers.
 pub trait Control: Send + Sync {
-    /// The configuration in force.
+    /// The active configuration.
     fn config(&self) -> ConfigView;
 
-    /// Reads the files again and puts them in force. Called where blocking is allowed.
+    /// Reads the files again and applies them. Called where blocking is allowed.
     ///
     /// # Errors
     /// What is wrong with them, with file, line and column; nothing has changed then.
@@ -67,30 +67,30 @@ pub trait Control: Send + Sync {
     /// Begins to drain, and returns at once.
     fn drain(&self);
 
-    /// The names of the upstream clusters, to tell a typing error from a trip.
+    /// The names of the upstream clusters, so that a trip with a mistyped name is rejected.
     fn clusters(&self) -> Vec<String>;
 }
 
-/// A change that somebody asked for by the admin API.
+/// A change requested through the admin API.
 #[derive(Clone, Debug)]
 pub struct AdminChange {
-    /// Who.
+    /// The caller.
     pub who: Arc<UserInfo>,
-    /// From where.
+    /// The caller's address.
     pub from: SocketAddr,
-    /// What: `breaker.trip`, `breaker.reset`, `breaker.ramp`, `reload`, `drain`.
+    /// The action: `breaker.trip`, `breaker.reset`, `breaker.ramp`, `reload`, `drain`.
     pub action: &'static str,
-    /// To what: `cluster/prod`; empty for the whole process.
+    /// The target, such as `cluster/prod`; empty for the whole process.
     pub target: String,
-    /// How: `for 10m`, `from 5% over 10m`.
+    /// The parameters: `for 10m`, `from 5% over 10m`.
     pub how: String,
-    /// Why, in the operator's words.
+    /// The reason that the operator gave.
     pub reason: String,
-    /// What came of it.
+    /// The result.
     pub outcome: Result<(), String>,
 }
 
-/// Where changes by the admin API are written down.
+/// Records the changes requested through the admin API.
 pub trait AuditSink: Send + Sync {
     /// Called once for each attempt, before it is answered. Must not wait.
     fn record(&self, change: &AdminChange);

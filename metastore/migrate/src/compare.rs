@@ -1,9 +1,9 @@
-//! Reads two sides to the end, side by side, and says whether they hold the same.
+//! Compares the source with the target, key by key.
 //!
-//! Of each side one SHA-256 is made, over every key in order: the lengths of key and value (4 bytes
-//! each, little-endian), key, value, and where all of it must be the same also create revision, mod
-//! revision, version and lease (8 bytes each). Keys on a lease may end on one side before the other
-//! where both sides are alive: such keys are compared and not counted in.
+//! Each side gets one SHA-256 over its keys in order: the lengths of key and value (4 bytes each,
+//! little-endian), the key and the value. An exact comparison adds create revision, mod revision,
+//! version and lease (8 bytes each). Otherwise a lease can expire on one side first, so leased keys
+//! are compared but left out of the digest.
 
 use sha2::{Digest as _, Sha256};
 
@@ -13,17 +13,17 @@ use super::report::Report;
 use super::side::Item;
 use super::walk::{Walk, weight};
 
-/// How many keys on a lease may be missing before each is a difference: they are kept by name.
+/// Limits the missing leased keys that are held in memory. Any more count as differences.
 const LEASED_MOST: usize = 100_000;
 /// Keys between two reports.
 const REPORT_EVERY: u64 = 1000;
 
-/// What two sides hold, when it is the same.
+/// The result of a comparison that found no difference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Equal {
-    /// SHA-256, hexadecimal, the same of both.
+    /// The SHA-256 of either side, in hexadecimal.
     pub digest: String,
-    /// How many keys it is over.
+    /// The number of keys in the digest.
     pub keys: u64,
     /// Keys and values, in bytes.
     pub bytes: u64,
@@ -40,7 +40,7 @@ pub(super) enum Strict {
     Values,
 }
 
-/// A comparison that is going on.
+/// A comparison in progress.
 pub(super) struct Compare<'a> {
     strict: Strict,
     report: &'a dyn Report,
@@ -69,8 +69,8 @@ impl<'a> Compare<'a> {
         }
     }
 
-    /// Reads both to the end. The leases of keys that only the source has, if that may be, are
-    /// answered: whether they live on the other side decides.
+    /// Reads both sides to the end, and returns the leases of keys that the target lacks. Such a
+    /// key is a difference only if its lease still exists in the target.
     pub(super) async fn run(&mut self, left: Walk, right: Walk) -> Result<Vec<i64>, MigrateError> {
         let (mut left, mut right) = (left, right);
         let (mut source, mut other) = (left.next().await?, right.next().await?);
@@ -110,7 +110,7 @@ impl<'a> Compare<'a> {
                     self.missing.push((one.key.to_vec(), one.lease));
                     return;
                 }
-                // It ended at the source after the copy: the other side's lease ends by itself.
+                // It expired at the source after the copy, and will expire in the target too.
                 (None, Some(_)) => return,
                 _ => {}
             }
@@ -133,7 +133,7 @@ impl<'a> Compare<'a> {
         self.first.get_or_insert_with(|| (shown(key), how));
     }
 
-    /// The verdict; `lives` says whether a lease lives on the other side.
+    /// The result. `lives` tells whether a lease still exists in the target.
     ///
     /// # Errors
     /// `Differs` with the first key.
@@ -167,7 +167,7 @@ impl<'a> Compare<'a> {
 
 fn add(sum: &mut Sha256, item: &Item, strict: Strict) {
     for part in [&item.key, &item.value] {
-        // A message that held it has lengths of 32 bits.
+        // It came in a gRPC message, whose length fits in 32 bits.
         let length = u32::try_from(part.len()).unwrap_or(u32::MAX);
         sum.update(length.to_le_bytes());
     }

@@ -1,14 +1,14 @@
-//! Into a live etcd, by its API: makes the target's prefixes equal to the source's.
+//! Copies into a live etcd through its API, until the chosen prefixes equal the source's.
 //!
 //! ```text
-//! marker -> raise the revision -> walk both sides, write what differs -> compare -> marker goes
+//! set marker -> raise the revision -> walk both sides, write differences -> compare -> unmark
 //! ```
 //!
-//! It looks before it writes, so beginning again after a kill costs reads only, a source that
-//! compacted its revision away is read again at a newer one, and a second run just before the
-//! cut-over writes what changed since the first.
+//! Only differences are written. So a restart after a kill repeats only reads, a compacted source
+//! can be read again at a newer revision, and a second run just before the cut-over writes only
+//! what has changed since the first.
 //!
-//! A key on a lease that has ended at the source is left out: it is gone there by now.
+//! Keys whose lease has expired at the source are skipped, because the source has deleted them.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ use super::{Access, Done, MigrateError, exact, pad};
 
 /// etcd's default limit of a transaction is 128 operations.
 const OPS: usize = 100;
-/// And of a request 1.5 MiB; a larger value goes alone.
+/// etcd's default limit of a request is 1.5 MiB. A larger value than this is sent alone.
 const OPS_BYTES: usize = 1 << 20;
 /// Transactions in flight.
 const AT_ONCE: usize = 8;
@@ -44,7 +44,7 @@ const PASSES: u32 = 5;
 pub enum Origin {
     /// A live etcd or Sluice.
     Live(Access),
-    /// A data directory that nobody serves.
+    /// A data directory that is not in use.
     Directory(PathBuf),
 }
 
@@ -63,15 +63,15 @@ pub struct IntoLive {
     pub overwrite: bool,
     /// Whether both sides are read and compared at the end.
     pub compare: bool,
-    /// Refuse to begin one: only go on.
+    /// Only resume an unfinished copy; never start a new one.
     pub resume_only: bool,
 }
 
 impl IntoLive {
-    /// Does it. `stop` ends it between two steps.
+    /// Runs the copy. `stop` cancels it between two steps.
     ///
     /// # Errors
-    /// See [`MigrateError`]; what was written stays, and the next try goes on from it.
+    /// See [`MigrateError`]. Keys already written stay, and the next run resumes from there.
     pub async fn run(
         self,
         stop: CancellationToken,
@@ -94,7 +94,7 @@ impl IntoLive {
         let prefixes = self.prefixes.iter().map(|prefix| shown(prefix)).collect();
         let marker = Marker::new(name, prefixes);
         let found = target::marker(&target).await?;
-        // Where nothing was copied the mark must not stay: it lets a later run overwrite unasked.
+        // If nothing was copied, remove the marker: it would let a later run overwrite keys.
         let leave_as_found = async || match &found {
             Some(earlier) => target::mark(&target, earlier).await,
             None => target::unmark(&target).await.map(drop),
@@ -162,7 +162,7 @@ impl IntoLive {
         }
     }
 
-    /// Sees that the target may be written to, and marks it.
+    /// Checks that the target may be written to, and sets the marker.
     async fn begin(
         &self,
         target: &Remote,
@@ -282,7 +282,7 @@ struct Counts {
 struct Batch {
     ops: Vec<pb::RequestOp>,
     bytes: usize,
-    /// The first key in it, for whoever must be told that it was refused.
+    /// The first key, for the error message if the transaction is rejected.
     first: Bytes,
 }
 
@@ -290,7 +290,7 @@ struct Copying<'a> {
     source: &'a Side,
     target: &'a Remote,
     report: &'a dyn Report,
-    /// Leases seen, and whether they live: those are granted in the target then.
+    /// Whether each lease seen still exists. Those that do have been granted in the target.
     leases: HashMap<i64, bool>,
     batch: Batch,
     writes: JoinSet<Result<(), MigrateError>>,
@@ -329,7 +329,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Makes the target's key what the source's is.
+    /// Makes the target's key equal to the source's.
     async fn sync_key(
         &mut self,
         wanted: Option<Item>,
@@ -373,7 +373,7 @@ impl Copying<'_> {
         }
     }
 
-    /// Whether a key on this lease is still there; the lease is then granted in the target.
+    /// Whether the lease still exists at the source. If so, grants it in the target.
     async fn lives(&mut self, lease: i64) -> Result<bool, MigrateError> {
         if lease == 0 {
             return Ok(true);
@@ -409,7 +409,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Sends what is filled; waits while too much is in flight.
+    /// Sends the current batch. Waits while too many are in flight.
     async fn flush(&mut self) -> Result<(), MigrateError> {
         let batch = std::mem::take(&mut self.batch);
         if batch.ops.is_empty() {

@@ -1,18 +1,18 @@
-//! Why a move cannot go on, and what to do about it.
+//! The errors of a migration.
 
 use std::path::{Path, PathBuf};
 
-/// A move that ended early; begun again it goes on, unless its text says otherwise.
+/// Why a migration stopped. Running it again resumes it, unless the message says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrateError {
-    /// A prefix cannot be understood, or flags do not fit together.
+    /// A prefix is invalid, or flags conflict.
     #[error("{0}")]
     Usage(String),
     /// An address or a certificate cannot be used.
     #[error(transparent)]
     Access(#[from] crate::etcd::AccessError),
-    /// Nobody answers.
+    /// No endpoint responds.
     #[error("cannot reach the {role} at {endpoint}: {reason}")]
     Unreachable {
         /// Source or target.
@@ -22,16 +22,16 @@ pub enum MigrateError {
         /// What happened, and for how long it was tried.
         reason: String,
     },
-    /// It answered no.
+    /// The server rejected a request.
     #[error("the {role} at {endpoint} refused to {call}: {reason}")]
     Refused {
         /// Source or target.
         role: &'static str,
         /// Its address.
         endpoint: String,
-        /// What was asked.
+        /// The request.
         call: &'static str,
-        /// Its words.
+        /// The server's message.
         reason: String,
     },
     /// The revision being read was compacted away.
@@ -45,7 +45,7 @@ pub enum MigrateError {
         /// The revision that was needed.
         revision: i64,
     },
-    /// What is to be filled holds something else.
+    /// The target already holds other data.
     #[error("{0}")]
     NotEmpty(String),
     /// The target's revisions are too far behind.
@@ -56,14 +56,14 @@ pub enum MigrateError {
          --bump-revision)"
     )]
     Behind {
-        /// Where the target stands.
+        /// The target's revision.
         target: i64,
-        /// Where the source stands.
+        /// The source's revision.
         source_revision: i64,
         /// How many writes it takes.
         needed: i64,
     },
-    /// Both sides were read to the end, and are not the same.
+    /// The comparison found differences.
     #[error(
         "{count} keys differ, the first is {key}: {how} (source {left}, other side {right}); \
          nothing was rolled back: restart the migration"
@@ -73,30 +73,30 @@ pub enum MigrateError {
         count: u64,
         /// The first of them.
         key: String,
-        /// In what.
+        /// How that key differs.
         how: String,
         /// The source's digest.
         left: String,
-        /// The other side's.
+        /// The target's digest.
         right: String,
     },
-    /// The source did something that cannot be carried over one revision at a time.
+    /// The source's changes cannot be replayed one revision at a time.
     #[error("{0}")]
     Unfit(String),
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot {action} {path}: {source}", path = path.display())]
     Io {
-        /// What was being done.
+        /// The operation.
         action: &'static str,
-        /// To what.
+        /// The file or directory.
         path: PathBuf,
-        /// The refusal.
+        /// The cause.
         source: std::io::Error,
     },
-    /// The store refused.
+    /// The store returned an error.
     #[error(transparent)]
     Store(#[from] sluice_metastore::Error),
-    /// The operator asked to end before it was done.
+    /// The operator cancelled the migration.
     #[error("interrupted; run the same command again to resume")]
     Interrupted,
 }
@@ -111,7 +111,7 @@ impl MigrateError {
     }
 }
 
-/// A key as people can read it: printable as it is, everything else escaped.
+/// Formats a key for messages, with unprintable bytes escaped.
 pub(super) fn shown(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }

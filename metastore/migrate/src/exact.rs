@@ -1,12 +1,12 @@
-//! From a live etcd into a data directory, revisions and all.
+//! Migrates a live etcd into a data directory, and preserves its revisions.
 //!
 //! ```text
-//! scan (R, into the folder) -> import (all or nothing) -> follow (R+1 ..) -> compare -> folder goes
+//! scan (R, into the folder) -> import (all or nothing) -> follow (R+1 ..) -> compare -> clean up
 //! ```
 //!
-//! Each phase is noted before it begins, so a kill finds the phase to go on with. A source that
-//! compacts R away before it is read makes the scan begin anew at its newest revision: what was read
-//! of R is of no use then.
+//! Each phase is recorded before it starts, so that it can resume after a kill. If the source
+//! compacts R during the scan, the keys read so far are useless, and the scan restarts at the
+//! newest revision.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -39,10 +39,10 @@ const SCANS: u32 = 5;
 /// Keys between two reports of an import.
 const REPORT_EVERY: u64 = 1000;
 
-/// Whether and how the source's writes are carried over after the scan.
+/// How to follow the source's writes after the scan.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Follow {
-    /// End once nothing was written for this long; else only when told to.
+    /// Stop after this long without a write. With `None`, follow until cancelled.
     pub until_idle: Option<Duration>,
 }
 
@@ -53,19 +53,19 @@ pub struct IntoDirectory {
     pub from: Access,
     /// The data directory to make.
     pub dir: PathBuf,
-    /// Whether the source's writes are carried over until it is stopped.
+    /// Whether to follow the source's writes after the scan.
     pub follow: Option<Follow>,
     /// Whether both sides are read and compared at the end.
     pub compare: bool,
-    /// Refuse to begin one: only go on.
+    /// Only resume an unfinished migration; never start a new one.
     pub resume_only: bool,
 }
 
 impl IntoDirectory {
-    /// Does it. `stop` ends following, or anything before that.
+    /// Runs the migration. `stop` ends following, or cancels an earlier phase.
     ///
     /// # Errors
-    /// See [`MigrateError`]; what was done so far is kept for the next try.
+    /// See [`MigrateError`]. Progress is kept for the next run.
     pub async fn run(
         self,
         stop: CancellationToken,
@@ -102,7 +102,7 @@ impl IntoDirectory {
         })
     }
 
-    /// Goes on with what was noted, or notes a beginning.
+    /// Loads the saved state, or saves the initial one.
     fn begin(
         &self,
         work: &Work,
@@ -221,7 +221,7 @@ impl Filling<'_> {
         }
         self.state.revision = follower.revision().to_wire();
         drop(follower);
-        // For the comparison alone: nothing is lost when this is not noted.
+        // Only the comparison needs this, so it need not be saved.
         self.work.note(&self.state)
     }
 
@@ -269,7 +269,7 @@ impl Filling<'_> {
         Ok(())
     }
 
-    /// Whether an earlier process was killed between the import's end and its note.
+    /// Whether an earlier process finished the import, but was killed before recording that.
     fn is_imported(&self) -> Result<bool, MigrateError> {
         let dir = &self.job.dir;
         if is_empty(dir)? {
@@ -286,7 +286,7 @@ impl Filling<'_> {
                 "{} was modified by another process: remove it and {0}.migrate and start again",
                 dir.display()
             ))),
-            // It was being filled: the next import begins anew in the same place.
+            // An unfinished import, which the next one overwrites.
             Err(MigrateError::Store(Error::Import { .. })) => Ok(false),
             Err(error) => Err(error),
         }
@@ -325,7 +325,7 @@ impl Filling<'_> {
     }
 }
 
-/// Opens a data directory to read it: its clock stands still, so no lease ends in it.
+/// Opens a data directory for reading. Its clock is stopped, so that no lease expires.
 pub(super) async fn open(dir: PathBuf) -> Result<Store, MigrateError> {
     let opening = tokio::task::spawn_blocking(move || {
         let engine: Arc<dyn Engine> = Embedded::open(EmbeddedOptions::new(&dir))?;
@@ -345,7 +345,7 @@ fn remove(dir: &Path) -> Result<(), MigrateError> {
     std::fs::remove_dir_all(dir).map_err(|e| MigrateError::io("remove", dir, e))
 }
 
-/// Makes the data directory of what was read; blocks.
+/// Builds the data directory from the spool. Blocking.
 fn import(
     dir: &Path,
     revision: i64,

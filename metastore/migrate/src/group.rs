@@ -1,10 +1,10 @@
-//! Makes whole revisions of a watch's answers.
+//! Groups a watch's events into complete revisions.
 //!
-//! A large revision may come in parts; all but the last are marked. A revision is handed on when it
-//! is complete, and it must be the one after the revision before: a gap would be a write lost.
+//! A large revision may come in fragments, of which all but the last are marked. A revision is
+//! returned once it is complete. Revisions must be consecutive, because a gap means a lost write.
 //!
-//! Where a revision changes a key more than once (etcd lets two shapes of transactions do that) the
-//! last change is the one that counts: nobody could ever read the others.
+//! etcd lets two kinds of transaction change a key more than once in a revision. Only the last
+//! change is kept, because no client could ever read the others.
 
 use std::collections::HashMap;
 
@@ -26,8 +26,8 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Takes an answer; hands on the changes of all revisions that are whole now, which follow
-    /// `last`.
+    /// Adds a response, and returns the changes of the revisions after `last` that are now
+    /// complete.
     pub(super) fn take(
         &mut self,
         answer: WatchResponse,
@@ -63,14 +63,14 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Appends what one revision came to.
+/// Appends the net changes of one revision.
 fn put_changes(changes: &mut Vec<Change>, events: &[Event], at: i64) -> Result<(), MigrateError> {
     let mut newest: HashMap<&Bytes, usize> = HashMap::new();
     let mut born: HashMap<&Bytes, bool> = HashMap::new();
     for (place, event) in events.iter().enumerate() {
         if let Some(kv) = &event.kv {
             newest.insert(&kv.key, place);
-            // Whether the key was there before is told by its first change.
+            // The key's first change shows whether it existed before.
             born.entry(&kv.key).or_insert(kv.create_revision == at);
         }
     }

@@ -1,8 +1,8 @@
-//! Leases of a source, with what is left of them.
+//! Reads the source's leases and their remaining TTLs.
 //!
-//! A time to live counts down at the source while it is carried over; the other side counts on from
-//! what was left, so that a key ends when it would have ended. A lease that ended meanwhile is given
-//! the least there is, and its keys go as they went at the source.
+//! The target counts down from the remaining TTL, so that a key expires when it would have expired
+//! at the source. A lease that has expired during the migration gets the minimum TTL, so that its
+//! keys are deleted in the target too.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use sluice_metastore::LeaseId;
 use super::MigrateError;
 use super::remote::Remote;
 
-/// Questions in flight: a source with many leases answers each from memory.
+/// Concurrent requests. They are cheap, because the source answers from memory.
 const AT_ONCE: usize = 32;
-/// What is left of a lease that ended while its keys were carried over.
+/// The TTL for a lease that expired while its keys were being copied.
 pub(super) const ENDED: Duration = Duration::from_secs(1);
 
-/// All leases of a source now.
+/// The source's current leases.
 pub(super) async fn all(source: &Remote) -> Result<Vec<(LeaseId, Duration)>, MigrateError> {
     let ids = source.leases().await?;
     some(source, ids).await
 }
 
-/// What is left of these, whether they ended or not.
+/// The remaining TTLs of these leases, including expired ones.
 pub(super) async fn some(
     source: &Remote,
     ids: Vec<i64>,

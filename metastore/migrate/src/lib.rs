@@ -1,21 +1,21 @@
-//! Moving a store from and to a live etcd, or another Sluice.
+//! Migrates a store from or to a live etcd, or another Sluice.
 //!
 //! ```text
 //! etcd -> data directory   exact:  scan at one revision -> import -> follow -> compare   (exact)
 //! any  -> live etcd        by key: pad the revision -> leases -> make equal -> compare   (copy)
 //! ```
 //!
-//! Into a data directory everything keeps its revisions, versions and leases, so that nobody who
-//! knew a revision of the source is told a lower one. Into a live etcd there is only its API: keys
-//! and values are the same, revisions are higher than any of the source's.
+//! A migration into a data directory preserves revisions, versions and leases, so no client sees a
+//! revision go back. A live etcd can only be written through its API: keys and values are
+//! preserved, and revisions are higher than any of the source's.
 //!
-//! Both can be killed at any moment and begun again: the first keeps its place in a folder beside
-//! the data directory (`work`), the second looks at what is there and writes what is missing.
-//! Memory is bounded by pages (`walk`), whatever the size of the store.
+//! Both can resume after a kill. The first saves its progress in a folder beside the data directory
+//! (`work`); the second reads the target and writes what is missing. Reads are paged (`walk`), so
+//! memory does not grow with the store.
 //!
 //! A KubeBrain store is read from TiKV's rows instead (`kubebrain`).
 //!
-//! It knows the wire of etcd and the handle of a store, and no configuration file.
+//! This crate uses etcd's protocol and the store's API. It reads no configuration file.
 
 mod compare;
 mod compat;
@@ -47,15 +47,15 @@ pub use report::Report;
 pub use sluice_metastore_client::tikv;
 pub use snapshot::fetch_snapshot;
 
-/// What was done, for whoever asked for it.
+/// The result of a migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     /// The source's revision that was moved.
     pub source_revision: i64,
-    /// Where a live source stood at the end, if it was seen to have been written to since.
+    /// A live source's final revision, if later writes to it were seen.
     pub source_ahead: Option<i64>,
-    /// The revision the other side stands at now.
+    /// The target's current revision.
     pub revision: i64,
-    /// What both sides hold; `None` when they were not compared.
+    /// The result of the comparison; `None` if it was skipped.
     pub compared: Option<Equal>,
 }

@@ -1,8 +1,8 @@
-//! Raises a live etcd's revision by writing a key of ours again and again.
+//! Raises a live etcd's revision by repeatedly writing a reserved key.
 //!
-//! A client of kube-apiserver holds resource versions, which are revisions: were they to go back, it
-//! would take old objects for new ones. So the target's revision is raised above the source's before
-//! the first key is copied, and every copied key is younger than whatever a client knew.
+//! Clients of kube-apiserver hold resource versions, which are revisions. If those went back, a
+//! client would mistake old objects for new ones. So the target's revision is raised above the
+//! source's before the first key is copied.
 //!
 //! Each write leaves about 100 bytes of history in etcd, so millions of them would exhaust its
 //! quota. With `--pad` the target is therefore compacted along the way. Without it, the writes take
@@ -16,14 +16,14 @@ use super::remote::Remote;
 use super::report::Report;
 use super::target;
 
-/// Writes that are made without asking: seconds on a fast disk, a few minutes on a slow one.
+/// Writes allowed without `--pad`. They take seconds on a fast disk, and minutes on a slow one.
 pub(super) const UNASKED: i64 = 100_000;
 /// Writes in flight; a server groups those that wait for the same sync.
 const AT_ONCE: usize = 64;
-/// Writes between two looks at where the target stands.
+/// Writes between two checks of the target's revision.
 const ROUND: i64 = 4096;
 
-/// Writes until the target stands at `goal` or above.
+/// Writes until the target's revision is at least `goal`.
 ///
 /// # Errors
 /// `Behind` when that takes more writes than are allowed.

@@ -1,8 +1,8 @@
 //! One etcd, reached through whichever of its endpoints answers.
 //!
-//! A call that fails for a passing reason (no connection, no leader, too many requests) is made
-//! again, at the next endpoint, for two minutes; each try is said. So only calls that may be made
-//! twice go through here: reads, and writes that set a value.
+//! After a transient failure (no connection, no leader, too many requests), a call is retried at
+//! the next endpoint for two minutes, and each retry is reported. So all calls must be idempotent:
+//! reads, and writes that set a value.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +23,15 @@ use tonic::{Code, Response, Status, Streaming};
 use super::MigrateError;
 use super::report::Report;
 
-/// A page of one value as large as an etcd was ever set to take, or of many small ones.
+/// Fits a page of many small values, or the largest value that etcd is configured for in practice.
 const MESSAGE_BYTES: usize = 64 << 20;
-/// A page of [`MESSAGE_BYTES`] over a line of 10 Mbit/s.
+/// Enough for a page of [`MESSAGE_BYTES`] at 10 Mbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A member that is restarted is back by then.
+/// Long enough for a member to restart.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MOST: Duration = Duration::from_secs(5);
-/// A revision of 1.5 MiB asked for in parts, and what its server adds.
+/// Fits a watch fragment of 1.5 MiB and the server's overhead.
 const EVENTS_BYTES: usize = MESSAGE_BYTES;
 
 /// Why there is no connection.
@@ -43,7 +43,7 @@ enum ChannelError {
     Connect(#[from] ConnectError),
 }
 
-/// What a revision was asked of, and where it stands.
+/// A cluster's identity and current revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemoteStatus {
     /// Which cluster answered.
@@ -52,7 +52,7 @@ pub(super) struct RemoteStatus {
     pub(super) revision: i64,
 }
 
-/// See the module.
+/// An etcd client that retries across endpoints.
 #[derive(Clone)]
 pub(super) struct Remote(Arc<Inner>);
 
@@ -72,10 +72,10 @@ struct Connection {
 }
 
 impl Remote {
-    /// Connects to the first endpoint that answers. `role` is what the operator calls it.
+    /// Connects to the first endpoint that responds. `role` names the server in messages.
     ///
     /// # Errors
-    /// When none does: there is no waiting for one that was never there.
+    /// When none responds. The first connection is not retried.
     pub(super) async fn connect(
         access: &Access,
         role: &'static str,
@@ -119,7 +119,7 @@ impl Remote {
         self.0.role
     }
 
-    /// Its revision, if that is above this one; one that is stopped by now is not waited for.
+    /// The server's revision, if it is above the given one. Does not wait for a stopped server.
     pub(super) async fn revision_beyond(&self, revision: i64) -> Option<i64> {
         const TIMEOUT: Duration = Duration::from_secs(10);
         let status = tokio::time::timeout(TIMEOUT, self.status())
@@ -144,7 +144,7 @@ impl Remote {
         read.map_err(late)?.map(drop)
     }
 
-    /// Where it stands now.
+    /// The cluster's identity and current revision.
     pub(super) async fn status(&self) -> Result<RemoteStatus, MigrateError> {
         let request = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
@@ -173,7 +173,7 @@ impl Remote {
         .await
     }
 
-    /// A transaction that sets values, and so may be made twice.
+    /// Runs a transaction that only sets values, and so is safe to retry.
     pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<i64, MigrateError> {
         let request = &request;
         let answer = self.call("write", |channel| async move {
@@ -209,7 +209,7 @@ impl Remote {
         Ok(answer.await?.leases.iter().map(|lease| lease.id).collect())
     }
 
-    /// What is left of a lease, in seconds; `None` when it has ended.
+    /// A lease's remaining TTL in seconds; `None` if it has expired.
     pub(super) async fn lease_left(&self, id: i64) -> Result<Option<i64>, MigrateError> {
         let answer = self.call("report a lease's remaining TTL", |channel| async move {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
@@ -218,7 +218,7 @@ impl Remote {
         Ok(Some(answer.await?.ttl).filter(|left| *left > 0))
     }
 
-    /// Grants a lease under an id; one that is there already stays as it is.
+    /// Grants a lease with this ID. An existing lease is left unchanged.
     pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<(), MigrateError> {
         let granted = self.call("grant a lease", |channel| async move {
             let request = pb::LeaseGrantRequest { id, ttl };
@@ -233,7 +233,7 @@ impl Remote {
         granted.await.map(drop)
     }
 
-    /// Begins a watch of everything from a revision on.
+    /// Watches all keys from a revision.
     pub(super) async fn watch(
         &self,
         start: i64,
@@ -263,12 +263,12 @@ impl Remote {
         .await
     }
 
-    /// What an answer that broke off is called.
+    /// The error for an interrupted response stream.
     pub(super) async fn broke_off(&self, call: &'static str, status: &Status) -> MigrateError {
         self.refused(call, status).await
     }
 
-    /// Asks until there is an answer that is not a passing failure.
+    /// Makes a call, and retries it after transient failures.
     async fn call<T, F>(
         &self,
         call: &'static str,
@@ -304,7 +304,7 @@ impl Remote {
         }
     }
 
-    /// The connection there is, or a new one.
+    /// The current connection, or a new one.
     async fn channel(&self) -> Result<Channel, ChannelError> {
         let mut connection = self.0.connection.lock().await;
         if let Some(channel) = &connection.channel {
@@ -317,7 +317,7 @@ impl Remote {
         Ok(channel)
     }
 
-    /// Gives the connection up; the next endpoint is tried.
+    /// Drops the connection, so that the next call tries the next endpoint.
     pub(super) async fn leave(&self) {
         let mut connection = self.0.connection.lock().await;
         connection.channel = None;
@@ -348,12 +348,12 @@ impl Remote {
     }
 }
 
-/// Whether the same question may get another answer soon.
+/// Whether the failure is transient.
 pub(super) fn is_passing(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Aborted => true,
         Code::ResourceExhausted => status.message().contains("too many requests"),
-        // What the transport says of a broken connection; etcd's own texts begin with its name.
+        // A transport error. etcd's own messages begin with its name.
         Code::Unknown | Code::Internal => !status.message().starts_with("etcdserver"),
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! What is read: a live etcd over the wire, or a data directory through a store.
+//! Reads from a live etcd or from a data directory.
 
 use bytes::Bytes;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
@@ -9,15 +9,15 @@ use sluice_metastore::{KeyRange, LeaseId, Record, Revision, Store};
 use super::MigrateError;
 use super::remote::Remote;
 
-/// One key at one revision, as the wire has it.
+/// One key at one revision, in etcd's wire format.
 pub(super) type Item = KeyValue;
 
-/// What lies between two keys.
+/// A range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
-    /// The first key; empty for the first of all.
+    /// The inclusive start; empty for no lower bound.
     pub(super) start: Bytes,
-    /// The first key past it; `None` when it has no end.
+    /// The exclusive end; `None` for no upper bound.
     pub(super) end: Option<Bytes>,
 }
 
@@ -30,7 +30,7 @@ impl Span {
         }
     }
 
-    /// All keys that begin like this.
+    /// All keys with this prefix.
     pub(super) fn prefix(prefix: &[u8]) -> Span {
         let range = KeyRange::prefix(prefix);
         Span {
@@ -39,7 +39,7 @@ impl Span {
         }
     }
 
-    /// What of it comes after a key.
+    /// The part of the span after a key.
     pub(super) fn after(&self, key: &[u8]) -> Span {
         let next = Bytes::from([key, b"\0"].concat());
         Span {
@@ -49,7 +49,7 @@ impl Span {
     }
 
     fn wire(&self) -> (Bytes, Bytes) {
-        // To the wire, a zero byte is the first key there can be, and as an end it is none.
+        // In etcd's API, a zero byte is the lowest key, and as a range end it means no bound.
         let zero = Bytes::from_static(b"\0");
         let start = Some(self.start.clone()).filter(|start| !start.is_empty());
         let end = self.end.clone();
@@ -83,7 +83,7 @@ pub(super) fn merged(mut spans: Vec<Span>) -> Vec<Span> {
     out
 }
 
-/// Keys of a span, no more than were asked for.
+/// One page of a span's keys.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     pub(super) items: Vec<Item>,
@@ -92,12 +92,12 @@ pub(super) struct Page {
     pub(super) count: u64,
 }
 
-/// Something that can be read.
+/// A source or target to read from.
 #[derive(Clone)]
 pub(super) enum Side {
-    /// Over the wire.
+    /// A live server.
     Live(Remote),
-    /// In this process; its clock stands still, so that no lease ends while it is read.
+    /// A store in this process. Its clock is stopped, so that no lease expires during the read.
     Dir(Store),
 }
 
@@ -131,7 +131,7 @@ impl Side {
         Ok(count)
     }
 
-    /// What is left of a lease, in seconds; `None` when it has ended.
+    /// A lease's remaining TTL in seconds; `None` if it has expired.
     pub(super) async fn lease_left(&self, id: i64) -> Result<Option<i64>, MigrateError> {
         match self {
             Side::Live(remote) => remote.lease_left(id).await,

@@ -1,4 +1,4 @@
-//! A snapshot out of a live etcd or Sluice, piece by piece.
+//! Streams a snapshot from a live etcd or Sluice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use super::remote::{Remote, is_passing};
 use super::report::Report;
 use super::{Access, MigrateError};
 
-/// How long no piece may come before the server counts as gone.
+/// The longest wait for the next chunk.
 const STALL: Duration = Duration::from_secs(60);
 /// How long the server may take to get up to date first.
 const CATCH_UP: Duration = Duration::from_secs(5);
 const CALL: &str = "send a snapshot";
 
-/// Fetches a snapshot of now; `each` gets the pieces in order, with how many bytes of the database
-/// are still to come, and may end it.
+/// Fetches a current snapshot. `each` gets the chunks in order, with the number of bytes that
+/// remain, and can abort by returning an error.
 ///
 /// # Errors
-/// When the server cannot be reached or ends early; what `each` answered.
+/// When the server is unreachable, the stream ends early, or `each` fails.
 pub async fn fetch_snapshot<E: From<MigrateError>>(
     access: &Access,
     report: Arc<dyn Report>,

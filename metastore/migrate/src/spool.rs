@@ -1,4 +1,4 @@
-//! What was read of a source so far, in a file that survives a kill.
+//! A file of the keys scanned so far, which lets a scan resume after a kill.
 //!
 //! | bytes | field | |
 //! | ---: | --- | --- |
@@ -22,28 +22,28 @@ use super::side::Item;
 
 /// How much may have to be read again after a power cut.
 const SYNC_BYTES: u64 = 64 << 20;
-/// Larger than any page a walk hands out.
+/// Larger than any page that a walk returns.
 const PAGE_MOST: usize = 1 << 30;
 const HEAD: usize = 8;
 /// Four numbers and two lengths.
 const FIXED: usize = 4 * 8 + 2 * 4;
 
-/// The file, open for more.
+/// A spool that is open for appending.
 #[derive(Debug)]
 pub(super) struct Spool {
     path: PathBuf,
     file: File,
     unsynced: u64,
-    /// Keys in it.
+    /// The number of keys.
     pub(super) keys: u64,
-    /// Bytes of it.
+    /// The file's size.
     pub(super) bytes: u64,
     /// The last key in it.
     pub(super) last: Option<Bytes>,
 }
 
 impl Spool {
-    /// Opens the file, made when missing, and cuts off what was not written whole.
+    /// Opens or creates the file, and truncates an incomplete last page.
     pub(super) fn open(path: &Path) -> Result<Spool, MigrateError> {
         let fault = |source| MigrateError::io("open", path, source);
         let mut options = File::options();
@@ -93,7 +93,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Makes all of it survive a power cut.
+    /// Syncs the file to disk.
     pub(super) fn sync(&mut self) -> Result<(), MigrateError> {
         self.unsynced = 0;
         let synced = self.file.sync_data();
@@ -110,7 +110,7 @@ fn put_item(out: &mut Vec<u8>, item: &Item) {
     out.put_i64_le(item.mod_revision);
     out.put_i64_le(item.version);
     out.put_i64_le(item.lease);
-    // A message that held them has lengths of 32 bits.
+    // They came in a gRPC message, whose length fits in 32 bits.
     out.put_u32_le(u32::try_from(item.key.len()).unwrap_or(u32::MAX));
     out.put_u32_le(u32::try_from(item.value.len()).unwrap_or(u32::MAX));
     out.put_slice(&item.key);
@@ -157,7 +157,7 @@ impl Pages {
         })
     }
 
-    /// The next page; `None` where nothing whole follows.
+    /// The next page; `None` if no complete page follows.
     pub(super) fn next_page(&mut self) -> Result<Option<Vec<Item>>, MigrateError> {
         let read = self.read_page();
         read.map_err(|source| MigrateError::io("read", &self.path, source))
@@ -185,7 +185,7 @@ impl Pages {
     }
 }
 
-/// Fills a buffer; false when the file ends before.
+/// Fills a buffer. Returns false if the file ends first.
 fn fill(file: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<bool> {
     match file.read_exact(buffer) {
         Ok(()) => Ok(true),

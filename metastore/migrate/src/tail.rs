@@ -1,13 +1,13 @@
-//! Carries a source's writes over as they happen, each under its own revision.
+//! Follows the source's writes, and applies each at its original revision.
 //!
 //! ```text
 //! watch from R+1 -> whole revisions -> leases they need -> append, durable
 //! ```
 //!
-//! It ends when the operator says so or the source has been idle for as long as was asked: from then
-//! on there is a goal, the source's newest revision at that moment, and what is beyond it is not
-//! waited for. A stream that breaks is opened again from the revision after the last one appended,
-//! so nothing is lost or doubled. A source that compacted what is still needed ends it.
+//! After a stop signal or the idle timeout, it catches up with the source's revision at that moment
+//! (the goal), and does not wait for later writes. A broken watch resumes after the last appended
+//! revision, so nothing is lost or applied twice. Following fails if the source compacts a revision
+//! that is still needed.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -26,31 +26,31 @@ use super::lease;
 use super::remote::{Remote, is_passing};
 use super::report::Report;
 
-/// Between two looks at where the source stands.
+/// The interval between checks of the source's revision.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Before a broken stream is opened again.
+/// The pause before a broken watch is reopened.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The newest revision of a store whose history was not cut is answered at once.
+/// A store with intact history sends its newest revision's events at once.
 const NEWEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// When to stop following.
 #[derive(Clone, Debug)]
 pub(super) struct Until {
-    /// The operator's word.
+    /// The stop signal.
     pub(super) stop: CancellationToken,
-    /// How long nothing must have been written.
+    /// Stop after this long without a write.
     pub(super) idle: Option<Duration>,
 }
 
-/// See the module.
+/// Applies the source's writes to the local store.
 pub(super) struct Tail<'a> {
     source: &'a Remote,
     follower: &'a mut Follower,
     report: &'a dyn Report,
     group: Group,
-    /// Leases whose time was asked for already.
+    /// Leases whose TTL has already been read.
     known: HashSet<i64>,
-    /// Revisions and bytes carried over.
+    /// Revisions and bytes applied.
     done: (u64, u64),
     last_write: Instant,
     is_caught_up: bool,
@@ -76,7 +76,7 @@ impl<'a> Tail<'a> {
         }
     }
 
-    /// Follows until it is told to stop; all up to the goal is then durable here.
+    /// Follows until stopped. On return, all revisions up to the goal are durable.
     pub(super) async fn run(mut self, until: &Until) -> Result<(), MigrateError> {
         self.report.begin("following the source", "revisions", None);
         let mut look = interval(LOOK_EVERY);
@@ -87,7 +87,7 @@ impl<'a> Tail<'a> {
             while !self.is_over() {
                 tokio::select! {
                     biased;
-                    // First: a source that never pauses must not put the operator's word off.
+                    // First, so that a busy source cannot delay the stop signal.
                     () = until.stop.cancelled(), if self.goal.is_none() => self.end_here().await?,
                     _ = look.tick() => self.look(until).await?,
                     answer = answers.message() => {
@@ -98,7 +98,7 @@ impl<'a> Tail<'a> {
                 }
             }
         }
-        // What is left of each at the moment of the cut: the other side counts on from there.
+        // Refresh the TTLs at the cut-over, because the target counts down from them.
         let leases = lease::all(self.source).await?;
         self.follower.append(&leases, &[]).await?;
         self.report.end();
@@ -118,7 +118,7 @@ impl<'a> Tail<'a> {
         Ok(())
     }
 
-    /// Sees how far behind it is.
+    /// Checks how far the target lags behind the source.
     async fn look(&mut self, until: &Until) -> Result<(), MigrateError> {
         let (source, here) = (
             self.source.status().await?.revision,
@@ -147,7 +147,7 @@ impl<'a> Tail<'a> {
         Ok(())
     }
 
-    /// Takes what the stream said; false when it is over and another is to be opened.
+    /// Handles a watch message. Returns false if the watch must be reopened.
     async fn take(
         &mut self,
         answer: Result<Option<WatchResponse>, Status>,
@@ -191,7 +191,7 @@ fn weight(change: &Change) -> u64 {
     bytes as u64
 }
 
-/// An answer that is not the end of its watch; `None` when the stream broke.
+/// The response, unless it cancels the watch; `None` if the stream broke.
 fn open_answer(
     source: &Remote,
     here: Revision,
@@ -216,8 +216,8 @@ fn open_answer(
     }
 }
 
-/// What the source changed at exactly one revision, its newest when the move began. A store that
-/// stands there shows those changes, deletions too, to whoever watches from it.
+/// The source's changes at the scanned revision, including deletions. The new store needs them to
+/// serve a watch that starts at that revision.
 pub(super) async fn changes_at(
     source: &Remote,
     revision: i64,

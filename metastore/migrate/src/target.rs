@@ -1,7 +1,7 @@
-//! What is written to a live etcd: transactions that set keys, and the two keys of our own.
+//! Writes to a live etcd: transactions that set keys, and the two reserved keys.
 //!
-//! The marker says that a copy is going on, from where and of what, so that the same command finds
-//! its own unfinished work and another's is left alone. Both keys go at the end.
+//! The marker records the source and prefixes of a running copy, so that a command resumes only its
+//! own unfinished work. Both reserved keys are deleted at the end.
 
 use bytes::Bytes;
 use pb::request_op::Request;
@@ -12,14 +12,14 @@ use super::MigrateError;
 use super::remote::Remote;
 use super::side::Span;
 
-/// What our own keys begin with; never copied and never compared.
+/// The prefix of the reserved keys, which are never copied or compared.
 pub(super) const OWN: &[u8] = b"sluice.migrate/";
-/// Says what is going on.
+/// Marks a copy in progress.
 const MARKER: &[u8] = b"sluice.migrate/marker";
 /// Written to raise the revision.
 pub(super) const PAD: &[u8] = b"sluice.migrate/pad";
 
-/// What the marker says.
+/// The marker's value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Marker {
@@ -27,7 +27,7 @@ pub(super) struct Marker {
     pub(super) source: String,
     /// Prefixes, escaped.
     pub(super) prefixes: Vec<String>,
-    /// Drawn for each marker, so that a target is told from a source that is marked the same way.
+    /// Random, to distinguish the target from a source with an otherwise equal marker.
     pub(super) nonce: String,
 }
 
@@ -40,13 +40,13 @@ impl Marker {
         }
     }
 
-    /// Whether it speaks of the same work.
+    /// Whether both markers describe the same copy.
     pub(super) fn is_of(&self, other: &Marker) -> bool {
         self.source == other.source && self.prefixes == other.prefixes
     }
 }
 
-/// The marker in the target; an unreadable one is another's.
+/// The target's marker. An unreadable one counts as that of another copy.
 pub(super) async fn marker(target: &Remote) -> Result<Option<Marker>, MigrateError> {
     let request = pb::RangeRequest {
         key: Bytes::from_static(MARKER),
@@ -61,13 +61,13 @@ pub(super) async fn marker(target: &Remote) -> Result<Option<Marker>, MigrateErr
 
 /// Writes the marker.
 pub(super) async fn mark(target: &Remote, marker: &Marker) -> Result<(), MigrateError> {
-    // A value of plain fields has a form in JSON.
+    // Serializing plain fields cannot fail.
     let text = serde_json::to_vec(marker).unwrap_or_default();
     target.txn(puts(vec![(MARKER, Bytes::from(text))])).await?;
     Ok(())
 }
 
-/// Removes what is ours; answers the revision after it.
+/// Deletes the reserved keys, and returns the resulting revision.
 pub(super) async fn unmark(target: &Remote) -> Result<i64, MigrateError> {
     let own = Span::prefix(OWN);
     let delete = pb::DeleteRangeRequest {
@@ -80,7 +80,7 @@ pub(super) async fn unmark(target: &Remote) -> Result<i64, MigrateError> {
         .await
 }
 
-/// A transaction that puts these, come what may.
+/// An unconditional transaction that puts these keys.
 pub(super) fn puts(pairs: Vec<(&'static [u8], Bytes)>) -> pb::TxnRequest {
     let ops = pairs.into_iter().map(|(key, value)| {
         op(Request::RequestPut(pb::PutRequest {
@@ -92,7 +92,7 @@ pub(super) fn puts(pairs: Vec<(&'static [u8], Bytes)>) -> pb::TxnRequest {
     all(ops.collect())
 }
 
-/// A transaction of these operations, come what may.
+/// An unconditional transaction of these operations.
 pub(super) fn all(ops: Vec<pb::RequestOp>) -> pb::TxnRequest {
     pb::TxnRequest {
         success: ops,

@@ -1,34 +1,34 @@
-//! Reads every key of some spans, in order, one page ahead of whoever asks.
+//! Reads every key of some spans in order, and prefetches one page.
 //!
-//! Pages are sized in bytes, not keys: the limit follows from the size of the keys seen so far. At
-//! most three pages are in memory: one being read, one waiting, one being looked at. A run of
-//! values far larger than those before is met with a smaller limit.
+//! Pages have a target size in bytes, so the key limit follows from the sizes seen so far. At most
+//! three pages are in memory: one being read, one queued and one in use. If values suddenly get
+//! much larger, the read is retried with a smaller limit.
 
 use tokio::sync::mpsc;
 
 use super::MigrateError;
 use super::side::{Item, Side, Span};
 
-/// What a page should weigh.
+/// The target size of a page.
 const PAGE_BYTES: usize = 4 << 20;
 /// As many keys as kube-apiserver asks for at once.
 const PAGE_KEYS: usize = 10_000;
-/// Before anything is known of their size.
+/// The first page's limit, when sizes are still unknown.
 const PAGE_KEYS_FIRST: usize = 50;
-/// What a key weighs beside its bytes, in a message and in memory.
+/// The overhead of a key, in a message and in memory.
 const KEY_OVERHEAD: usize = 64;
-/// What the client says of a message above its limit.
+/// The gRPC client's error text for an oversized message.
 const TOO_LARGE: &str = "message length too large";
 
-/// A walk that is going on; dropping it ends it.
+/// A running walk. Dropping it cancels it.
 pub(super) struct Walk {
     pages: mpsc::Receiver<Result<Vec<Item>, MigrateError>>,
     items: std::vec::IntoIter<Item>,
 }
 
 impl Walk {
-    /// Begins one over spans that are sorted and do not overlap; keys that begin with `but` are left
-    /// out.
+    /// Starts a walk over sorted spans that do not overlap. It skips the keys that have the prefix
+    /// `but`.
     pub(super) fn begin(
         side: Side,
         spans: Vec<Span>,
@@ -38,7 +38,7 @@ impl Walk {
         let (sender, walk) = Walk::channel();
         tokio::spawn(async move {
             if let Err(error) = read(&side, spans, at, but, &sender).await {
-                // Nobody is there to be told when the walk was dropped.
+                // Sending fails only if the walk was dropped.
                 let _ = sender.send(Err(error)).await;
             }
         });
@@ -52,7 +52,7 @@ impl Walk {
         (sender, Walk { pages, items })
     }
 
-    /// The next page, which has keys; `None` at the end.
+    /// The next page, which is never empty; `None` at the end.
     pub(super) async fn page(&mut self) -> Result<Option<Vec<Item>>, MigrateError> {
         self.pages.recv().await.transpose()
     }
@@ -118,7 +118,7 @@ fn limit_after(items: &[Item], limit: usize) -> usize {
     (PAGE_BYTES / each.max(1)).clamp(1, PAGE_KEYS.min(limit * 4))
 }
 
-/// What a key weighs in a page.
+/// The bytes that a key counts for in a page.
 pub(super) fn weight(item: &Item) -> usize {
     item.key.len() + item.value.len() + KEY_OVERHEAD
 }

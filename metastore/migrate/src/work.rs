@@ -1,13 +1,13 @@
-//! The folder beside a data directory that says how far its filling is.
+//! The folder beside a data directory that records a migration's progress.
 //!
 //! ```text
-//! DIR.migrate/lock         held while somebody works on it
+//! DIR.migrate/lock         held by the running migration
 //! DIR.migrate/state.json   from where, at which revision, which phase
 //! DIR.migrate/scan         what was read so far (spool)
 //! ```
 //!
-//! The state is replaced as a whole and durable before the phase it names begins, so a kill finds
-//! either the phase before or this one. The folder goes when the move is over.
+//! The state is replaced atomically and synced before its phase starts, so after a kill it names
+//! either that phase or the previous one. The folder is removed when the migration ends.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -18,22 +18,22 @@ use serde::{Deserialize, Serialize};
 use super::MigrateError;
 use super::spool::{Pages, Spool};
 
-/// The only one there is so far.
+/// The version of the state file's format.
 const FORMAT: u32 = 1;
 
-/// How far it is.
+/// The phase of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Phase {
     /// Keys are being read from the source.
     Scan,
-    /// All were read; the data directory is being made.
+    /// The scan is complete, and the data directory is being built.
     Import,
-    /// The data directory is there; the source's writes are carried over.
+    /// The data directory exists, and follows the source's writes.
     Follow,
 }
 
-/// What must be known to go on.
+/// The state needed to resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct State {
@@ -56,7 +56,7 @@ impl State {
     }
 }
 
-/// The folder, held.
+/// The locked folder.
 #[derive(Debug)]
 pub(super) struct Work {
     folder: PathBuf,
@@ -64,10 +64,10 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// Takes the folder of a data directory, made when missing.
+    /// Locks a data directory's work folder, and creates it if necessary.
     ///
     /// # Errors
-    /// `NotEmpty` when somebody else works on it.
+    /// `NotEmpty` if another process holds the lock.
     pub(super) fn take(dir: &Path) -> Result<Work, MigrateError> {
         let folder = folder_of(dir)?;
         fs::create_dir_all(&folder).map_err(|e| MigrateError::io("make", &folder, e))?;
@@ -86,7 +86,7 @@ impl Work {
         }
     }
 
-    /// What was noted; `None` when nothing was begun.
+    /// The saved state; `None` if no migration has started.
     pub(super) fn state(&self) -> Result<Option<State>, MigrateError> {
         let path = self.folder.join("state.json");
         let text = match fs::read(&path) {
@@ -105,13 +105,13 @@ impl Work {
         }
     }
 
-    /// Notes it, durably.
+    /// Saves the state durably.
     pub(super) fn note(&self, state: &State) -> Result<(), MigrateError> {
         let (path, new) = (
             self.folder.join("state.json"),
             self.folder.join("state.tmp"),
         );
-        // A value of plain fields has a form in JSON.
+        // Serializing plain fields cannot fail.
         let text = serde_json::to_vec_pretty(state).unwrap_or_default();
         let written = File::create(&new).and_then(|mut file| {
             file.write_all(&text)?;
@@ -122,17 +122,17 @@ impl Work {
         written.map_err(|e| MigrateError::io("write", &path, e))
     }
 
-    /// What was read so far, to go on.
+    /// Opens the spool for appending.
     pub(super) fn spool(&self) -> Result<Spool, MigrateError> {
         Spool::open(&self.folder.join("scan"))
     }
 
-    /// What was read, from the beginning.
+    /// Opens the spool for reading from the start.
     pub(super) fn pages(&self) -> Result<Pages, MigrateError> {
         Pages::open(&self.folder.join("scan"))
     }
 
-    /// Lets what was read go.
+    /// Deletes the spool.
     pub(super) fn forget_spool(&self) -> Result<(), MigrateError> {
         let path = self.folder.join("scan");
         match fs::remove_file(&path) {
@@ -143,7 +143,7 @@ impl Work {
         }
     }
 
-    /// The move is over, or was never begun.
+    /// Removes the folder, after the migration has ended or failed to start.
     pub(super) fn remove(self) -> Result<(), MigrateError> {
         let removed = fs::remove_dir_all(&self.folder);
         removed.map_err(|e| MigrateError::io("remove", &self.folder, e))

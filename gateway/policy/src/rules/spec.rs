@@ -1,4 +1,4 @@
-//! What operators write about limits, as plain values that no file format shows through.
+//! Rate rules as plain values, independent of any file format.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -12,32 +12,32 @@ pub use sluice_core::mode::Mode;
 /// All rules, in the order in which they are tried.
 #[derive(Clone, Debug, Default)]
 pub struct FlowSpec {
-    /// The first enforced rule that matches decides; without any, a request is not limited.
+    /// The first enforced match without `continue` ends the search. No match means no limit.
     pub rules: Vec<RuleSpec>,
 }
 
-/// One rule: whom it is about, and how much they may do.
+/// One rule: the requests that it matches, and their limits.
 #[derive(Clone, Debug)]
 pub struct RuleSpec {
-    /// Stable over reloads, unique, and what people call it: `<rules object>/<rule>`. Live state
-    /// is found by it, so a renamed rule starts anew.
+    /// The unique name, `<rules object>/<rule>`. It identifies live state across reloads, so a
+    /// renamed rule starts with fresh counters.
     pub id: String,
     /// The upstream cluster it is for; `None` for each, with separate buckets.
     pub cluster: Option<String>,
-    /// Which requests it is about.
+    /// The requests that it matches.
     pub matches: MatchSpec,
-    /// Whether it refuses.
+    /// Whether it is enforced.
     pub mode: Mode,
-    /// Refuses whatever it matches, as this; it then has no limit.
+    /// Rejects every matching request with this response. Such a rule has no limits.
     pub refuse: Option<Refuse>,
     /// The id under which its limits are counted, where several rules count together; they have
     /// equal limits. `None` for its own.
     pub share: Option<String>,
-    /// How often; `None` without limit.
+    /// The rate limit, if any.
     pub rate: Option<RateSpec>,
-    /// How many at once, of requests that are not long-running; `None` without limit.
+    /// The concurrency limit for requests that are not long-running, if any.
     pub in_flight: Option<InFlightSpec>,
-    /// How many at once, of watches, logs and tunnels; `None` without limit.
+    /// The concurrency limit for watches, logs and tunnels, if any.
     pub long_running: Option<InFlightSpec>,
     /// To which subsets of the cluster's endpoints its requests go, by weight; empty for any
     /// endpoint.
@@ -54,7 +54,7 @@ pub struct SendSpec {
 }
 
 impl RuleSpec {
-    /// A rule of that id about everything, that limits nothing.
+    /// A rule that matches every request and has no limits.
     #[must_use]
     pub fn new(id: impl Into<String>) -> Self {
         RuleSpec {
@@ -72,17 +72,17 @@ impl RuleSpec {
     }
 }
 
-/// As what a rule refuses everything it matches.
+/// The response of a rule that rejects every matching request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refuse {
-    /// 429 with a wait: not now.
+    /// 429 with `Retry-After`.
     Busy,
-    /// 403: never.
+    /// 403, which clients do not retry.
     Forbidden,
 }
 
 impl Refuse {
-    /// The word for it.
+    /// The name in lower case.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -92,10 +92,10 @@ impl Refuse {
     }
 }
 
-/// A rate, and by what it is counted.
+/// A rate limit and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RateSpec {
-    /// How often.
+    /// The rate and burst.
     pub quota: Quota,
     /// Whether it holds for all replicas together.
     pub is_global: bool,
@@ -103,27 +103,27 @@ pub struct RateSpec {
     pub key: Vec<KeyField>,
 }
 
-/// A number at once, and by what it is counted.
+/// A concurrency limit and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InFlightSpec {
-    /// How many; zero refuses all.
+    /// The most concurrent requests; zero rejects all.
     pub max: u32,
     /// One count for each combination of these; empty for one count.
     pub key: Vec<KeyField>,
-    /// Those who may wait for their turn; `None` refuses at once.
+    /// The queue for requests over the limit; `None` rejects them at once.
     pub queue: Option<QueueSpec>,
 }
 
-/// A line before a limit; one for each count.
+/// The queue of a concurrency limit. Each key has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueSpec {
-    /// How many may wait.
+    /// The most requests that may wait.
     pub max: u32,
-    /// For how long.
+    /// The longest wait.
     pub wait: Duration,
 }
 
-/// By what a limit is counted.
+/// A request attribute that is part of a limit's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum KeyField {
     /// The user's name.
@@ -137,7 +137,7 @@ pub enum KeyField {
 }
 
 impl KeyField {
-    /// The field's word.
+    /// The field's name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

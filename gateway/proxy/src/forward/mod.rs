@@ -10,6 +10,7 @@
 //! | broke before any response data, update of a Lease | retried once; 504 unless that succeeds |
 //! | broke before any response data, other methods | 504, since the outcome is unknown |
 //! | is a read that got 500, 502, 503 or 504 | retried once, within the budget; see `retry_500` |
+//! | is a read that an overloaded endpoint answered with 429 | retried, within the budget |
 //! | got a 401 or 403 that is not the caller's | a read is retried once, else 503; see `denial` |
 //! | is a read waiting at an unready endpoint | retried once, within the budget |
 //! | broke after response data | the body is reset; a watch ends between two events |
