@@ -193,7 +193,7 @@ impl Connector {
         // Tunnels are many, and carry little.
         let tcp = BufReader::with_capacity(if is_http2 { READ_BUFFER_BYTES } else { 1024 }, tcp);
         if !to.is_tls {
-            return Ok(Stream::Plain(tcp));
+            return Ok(Stream::Left(tcp));
         }
         let Some(tls) = &self.tls else {
             return Err(ConnectError::Http(
@@ -214,7 +214,7 @@ impl Connector {
             let message = "the endpoint does not speak HTTP/2 (by ALPN)";
             return Err(ConnectError::Http(message.into()));
         }
-        Ok(Stream::Tls(Box::new(stream)))
+        Ok(Stream::Right(Box::new(stream)))
     }
 }
 

@@ -225,7 +225,7 @@ mod tests {
         let near = TcpStream::connect(listener.local_addr().unwrap()).await;
         let (mut endpoint, _) = listener.accept().await.unwrap();
         endpoint.write_all(SETTINGS).await.unwrap();
-        let stream = Stream::Plain(BufReader::new(near.unwrap()));
+        let stream = Stream::Left(BufReader::new(near.unwrap()));
         let (http2, mut driver) = handshake(stream, PingSpec::default(), Window::Narrow)
             .await
             .unwrap();
