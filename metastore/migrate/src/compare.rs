@@ -146,7 +146,7 @@ impl<'a> Compare<'a> {
                 );
             }
         }
-        let [left, right] = self.sums.map(|sum| hex(&sum.finalize()));
+        let [left, right] = self.sums.map(|sum| format!("{:x}", sum.finalize()));
         match self.first {
             None => Ok(Equal {
                 digest: left,
@@ -206,13 +206,4 @@ fn difference(source: Option<&Item>, other: Option<&Item>, strict: Strict) -> Op
     let fields = fields.iter().filter(|_| strict == Strict::Exact);
     let (name, was, is) = fields.copied().find(|(_, was, is)| was != is)?;
     Some(format!("its {name} is {was} at the source and {is} here"))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        use std::fmt::Write as _;
-        // Writing into a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

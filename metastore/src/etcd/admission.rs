@@ -7,16 +7,13 @@
 //!
 //! Streamed lists need no permit, because they are produced as the client reads them.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
@@ -145,36 +142,12 @@ pub(crate) async fn hold(mut response: Response) -> Response {
     match response.extensions_mut().remove::<ResponsePermit>() {
         None => response,
         Some(taken) => response.map(|body| {
-            Body::new(BodyWithPermit {
-                body,
-                _taken: taken,
-            })
+            // The closure owns the permits, so they are dropped with the body.
+            Body::new(body.map_err(move |error| {
+                let _held = &taken;
+                error
+            }))
         }),
-    }
-}
-
-struct BodyWithPermit {
-    body: Body,
-    _taken: ResponsePermit,
-}
-
-impl http_body::Body for BodyWithPermit {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -85,7 +85,7 @@ where
     };
     let outcome = match detected {
         Ok(Ok(true)) => http2::serve(io, ahead, context).await,
-        Ok(Ok(false)) => http1(sniff::Rewound::new(ahead, io), context).await,
+        Ok(Ok(false)) => http1(sniff::rewind(ahead, io), context).await,
         Ok(Err(error)) => Err(error.into()),
         Err(_elapsed) => Err(ConnectionError::Silent),
     };

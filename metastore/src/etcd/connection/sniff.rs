@@ -1,11 +1,9 @@
 //! Detects HTTP/2 or HTTP/1.1 from a connection's first bytes.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 /// What every HTTP/2 connection begins with.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -31,61 +29,12 @@ pub(super) async fn is_http2<S: AsyncRead + Unpin>(
 }
 
 /// A stream that replays the bytes already read.
-pub(super) struct Rewound<S> {
+pub(super) fn rewind<S: AsyncRead + AsyncWrite>(
     ahead: BytesMut,
-    io: S,
-}
-
-impl<S> Rewound<S> {
-    pub(super) fn new(ahead: BytesMut, io: S) -> Self {
-        Rewound { ahead, io }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
-            return Pin::new(&mut self.io).poll_read(cx, buf);
-        }
-        let count = self.ahead.len().min(buf.remaining());
-        buf.put_slice(self.ahead.get(..count).unwrap_or_default());
-        self.ahead.advance(count);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Rewound<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
+    stream: S,
+) -> impl AsyncRead + AsyncWrite {
+    let (reader, writer) = tokio::io::split(stream);
+    tokio::io::join(io::Cursor::new(ahead).chain(reader), writer)
 }
 
 #[cfg(test)]
@@ -97,7 +46,7 @@ mod tests {
         let mut io = first;
         let is_http2 = is_http2(&mut io, &mut ahead).await.unwrap();
         let mut all = Vec::new();
-        Rewound::new(ahead.clone(), io)
+        rewind(ahead.clone(), io::Cursor::new(io.to_vec()))
             .read_to_end(&mut all)
             .await
             .unwrap();
