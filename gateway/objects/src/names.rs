@@ -85,10 +85,7 @@ fn is_word(word: &str) -> bool {
 /// A name from a base and 64 random bits; the base is cut so that the whole stays a DNS label.
 #[must_use]
 pub fn generate(base: &str, mut random: u64) -> String {
-    let mut end = base.len().min(LABEL_MAX - SUFFIX_LEN);
-    while !base.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = base.floor_char_boundary(LABEL_MAX - SUFFIX_LEN);
     let mut name = base.get(..end).unwrap_or_default().to_owned();
     for _ in 0..SUFFIX_LEN {
         let letters = SUFFIX_ALPHABET.len() as u64;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::Value;
+pub(super) use sluice_objects::table::cells::{at, list, text};
 
 use super::schema::Structural;
 use crate::builtin;
@@ -22,24 +23,6 @@ pub struct Definition {
     /// One kind per served version. Empty until the CRD is established.
     pub kinds: Vec<Arc<ResourceKind>>,
     schemas: HashMap<String, Value>,
-}
-
-/// The string at a dotted path, or `""`.
-pub(super) fn text<'v>(value: &'v Value, path: &str) -> &'v str {
-    at(value, path).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// The value at a dotted path.
-pub(super) fn at<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
-    path.split('.')
-        .try_fold(value, |value, field| value.get(field))
-}
-
-/// The entries of the list at a dotted path.
-pub(super) fn list<'v>(value: &'v Value, path: &str) -> &'v [Value] {
-    at(value, path)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
 }
 
 /// The strings in the list at a dotted path.

@@ -8,7 +8,8 @@
 mod error;
 mod path;
 mod query;
-mod selector;
+#[doc(hidden)]
+pub mod selector;
 mod shape;
 mod text;
 mod verb;

@@ -1,4 +1,4 @@
-//! Extracts the object name that a field selector requires, which is a request attribute.
+//! Splits field selectors, and extracts the required object name, which is a request attribute.
 
 /// The required `metadata.name`, if the selector is valid and the name is a valid path segment.
 ///
@@ -9,10 +9,9 @@ pub(super) fn required_name(selector: &str) -> Option<String> {
         if term.is_empty() {
             continue;
         }
-        let (field, is_equal, value) = split_term(term)?;
-        let value = unescape(value)?;
+        let (field, value, is_negated) = split_term(term)?;
         if field == "metadata.name"
-            && is_equal
+            && !is_negated
             && first.as_ref().is_none_or(|(lowest, _)| term < *lowest)
         {
             first = Some((term, value));
@@ -24,7 +23,7 @@ pub(super) fn required_name(selector: &str) -> Option<String> {
 }
 
 /// Splits at unescaped commas.
-fn terms(selector: &str) -> impl Iterator<Item = &str> {
+pub fn terms(selector: &str) -> impl Iterator<Item = &str> {
     let mut escaped = false;
     selector.split(move |c| {
         let splits = !escaped && c == ',';
@@ -33,15 +32,15 @@ fn terms(selector: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Splits a term into its field, whether it tests equality, and its still escaped value.
-fn split_term(term: &str) -> Option<(&str, bool, &str)> {
+/// Splits a term into its field, its unescaped value, and whether it is negated.
+pub fn split_term(term: &str) -> Option<(&str, String, bool)> {
     let equals = term.find('=')?;
     let (field, rest) = term.split_at_checked(equals)?;
     if let Some(field) = field.strip_suffix('!') {
-        return Some((field, false, rest.strip_prefix('=')?));
+        return Some((field, unescape(rest.strip_prefix('=')?)?, true));
     }
     let value = rest.strip_prefix("==").or_else(|| rest.strip_prefix('='))?;
-    Some((field, true, value))
+    Some((field, unescape(value)?, false))
 }
 
 fn unescape(value: &str) -> Option<String> {

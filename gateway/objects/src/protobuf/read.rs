@@ -13,7 +13,7 @@ use sluice_core::json::Budget;
 use super::table::{Field, Form, MessageId, Occurrence, Table};
 use super::wire::{self, Content, Fields};
 use super::{Fault, TOO_LARGE};
-use crate::object::Object;
+use crate::object::{self, Object};
 
 const TOO_DEEP: &str = "the object has too many levels";
 /// The seconds of the years that RFC 3339 can write, 0 to 9999.
@@ -271,19 +271,10 @@ fn raw(message: &[u8], depth: usize, budget: &Budget) -> Result<Value, Fault> {
             false => "raw content is not JSON: send the object as JSON",
         })
     })?;
-    if levels(&value) > depth {
+    if object::depth(&value) > depth {
         return Err(Fault::message(TOO_DEEP));
     }
     Ok(value)
-}
-
-fn levels(value: &Value) -> usize {
-    let deepest = match value {
-        Value::Array(list) => list.iter().map(levels).max(),
-        Value::Object(object) => object.values().map(levels).max(),
-        _ => return 0,
-    };
-    1 + deepest.unwrap_or(0)
 }
 
 /// The one field that counts: a list before a message, a message before a flag.

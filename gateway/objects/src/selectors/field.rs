@@ -1,6 +1,8 @@
 //! Field selectors: `path=value` and `path!=value`, joined by commas; which paths there are
 //! depends on the kind. A field that is not there reads as empty.
 
+use sluice_core::request::selector::{self, split_term};
+
 use super::super::json_path;
 use super::super::resource::ResourceKind;
 
@@ -52,7 +54,7 @@ impl FieldSelector {
 
     fn read(kind: &ResourceKind, text: &str) -> Result<Self, FieldError> {
         let mut terms = Vec::new();
-        for term in split_terms(text) {
+        for term in selector::terms(text) {
             if !term.is_empty() {
                 terms.push(read_term(kind, text, term)?);
             }
@@ -70,7 +72,7 @@ impl FieldSelector {
     /// the syntax is invalid.
     #[must_use]
     pub fn terms(text: &str) -> Option<Vec<(&str, String, bool)>> {
-        split_terms(text)
+        selector::terms(text)
             .filter(|it| !it.is_empty())
             .map(split_term)
             .collect()
@@ -104,16 +106,6 @@ impl FieldSelector {
     }
 }
 
-/// Splits at commas that no backslash precedes.
-fn split_terms(text: &str) -> impl Iterator<Item = &str> {
-    let mut is_escaped = false;
-    text.split(move |c| {
-        let splits = c == ',' && !is_escaped;
-        is_escaped = c == '\\' && !is_escaped;
-        splits
-    })
-}
-
 fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, FieldError> {
     let invalid = || FieldError::Syntax {
         selector: whole.to_owned(),
@@ -125,18 +117,6 @@ fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, Field
         source: source_of(kind, label)?,
         value,
         is_negated,
-    })
-}
-
-fn split_term(term: &str) -> Option<(&str, String, bool)> {
-    let (left, right) = term.split_once('=')?;
-    Some(match left.strip_suffix('!') {
-        Some(label) => (label, unescape(right)?, true),
-        None => (
-            left,
-            unescape(right.strip_prefix('=').unwrap_or(right))?,
-            false,
-        ),
     })
 }
 
@@ -156,19 +136,6 @@ fn source_of(kind: &ResourceKind, label: &str) -> Result<FieldSource, FieldError
             kind: kind.kind.to_string(),
         }),
     }
-}
-
-fn unescape(value: &str) -> Option<String> {
-    let mut out = String::with_capacity(value.len());
-    let mut chars = value.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            '\\' => out.push(chars.next().filter(|c| matches!(c, '\\' | ',' | '='))?),
-            ',' | '=' => return None,
-            other => out.push(other),
-        }
-    }
-    Some(out)
 }
 
 #[cfg(test)]

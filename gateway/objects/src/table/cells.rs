@@ -10,20 +10,20 @@ const SHOWN_MAX: usize = 3;
 const NONE: &str = "<none>";
 
 /// The value at a dotted path.
-pub(super) fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
+pub fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.')
         .try_fold(object, |value, field| value.get(field))
 }
 
 /// The entries of the list at a dotted path.
-pub(super) fn list<'v>(object: &'v Value, path: &str) -> &'v [Value] {
+pub fn list<'v>(object: &'v Value, path: &str) -> &'v [Value] {
     at(object, path)
         .and_then(Value::as_array)
         .map_or(&[], Vec::as_slice)
 }
 
 /// The text at a dotted path, or nothing.
-pub(super) fn text<'v>(object: &'v Value, path: &str) -> &'v str {
+pub fn text<'v>(object: &'v Value, path: &str) -> &'v str {
     at(object, path).and_then(Value::as_str).unwrap_or_default()
 }
 

@@ -7,7 +7,8 @@
 //! at the moment given. Nothing is kept.
 
 mod age;
-mod cells;
+#[doc(hidden)]
+pub mod cells;
 pub mod columns;
 pub mod jsonpath;
 pub mod negotiate;
