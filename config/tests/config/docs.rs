@@ -5,10 +5,30 @@
 use std::fs;
 use std::path::Path;
 
+use serde_json::Value;
 use sluice_config::{lint_rules, load_process};
 
 /// API groups that Sluice reads. Documents of other groups are meant for kubectl.
 const GROUPS: [&str; 2] = ["sluice.io/", "proxy.kubegateway.io/"];
+
+/// The first line of an example that shows only the keys to add to the configuration file.
+const FRAGMENT: &str = "# In sluice.yaml\n";
+
+/// The file to which a reader adds them.
+const SITE: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: GatewayConfig
+listen:
+  address: ':8443'
+  tls: {certFile: tls/server.crt, keyFile: tls/server.key}
+admin:
+  address: 127.0.0.1:9443
+  tls: {certFile: tls/admin-server.crt, keyFile: tls/admin-server.key, clientCAFile: tls/admin-ca.crt}
+  allowedGroups: [sluice-admins]
+rulesDir: rules
+stateDir: state
+audit: {path: state/audit.log}
+";
 
 /// The YAML blocks of a page, each with the number of its opening line.
 fn examples(page: &str) -> Vec<(usize, String)> {
@@ -38,7 +58,7 @@ fn values<'a>(document: &'a str, suffix: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// A document without an `apiVersion` is a fragment, and goes to the loader to be rejected.
+/// A document without an `apiVersion` goes to the loader, which rejects it.
 fn is_foreign(document: &str) -> bool {
     let version = values(document, "apiVersion:").first().copied();
     version.is_some_and(|version| !GROUPS.iter().any(|group| version.starts_with(group)))
@@ -55,6 +75,31 @@ fn install(document: &str, path: &Path, root: &Path) {
     fs::write(path, text).unwrap();
 }
 
+/// Adds the keys of `fragment` at every depth. Its lists and scalars replace those of `base`.
+fn merge(base: &mut Value, fragment: Value) {
+    match (base, fragment) {
+        (Value::Object(base), Value::Object(fragment)) => {
+            for (key, value) in fragment {
+                merge(base.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (base, fragment) => *base = fragment,
+    }
+}
+
+fn load_fragment(fragment: &str, root: &Path) -> Result<(), String> {
+    let (path, mut merged) = (root.join("sluice.yaml"), Value::Null);
+    for part in [SITE, fragment] {
+        install(part, &path, root);
+        let text = fs::read_to_string(&path).unwrap();
+        let keys = serde_saphyr::from_str(&text).map_err(|error| error.to_string())?;
+        merge(&mut merged, keys);
+    }
+    fs::write(&path, format!("{merged:#}")).unwrap();
+    load_process(&path).map_err(|errors| errors.render())?;
+    Ok(())
+}
+
 /// Loads one example, and returns how many of its documents are Sluice's.
 fn load(example: &str) -> Result<usize, String> {
     let dir = tempfile::tempdir().unwrap();
@@ -65,7 +110,9 @@ fn load(example: &str) -> Result<usize, String> {
         .filter(|it| !is_foreign(it))
         .collect();
     for (n, document) in documents.iter().enumerate() {
-        if values(document, "kind:").first() == Some(&"GatewayConfig") {
+        if document.starts_with(FRAGMENT) {
+            load_fragment(document, root)?;
+        } else if values(document, "kind:").first() == Some(&"GatewayConfig") {
             let path = root.join("gateway.yaml");
             install(document, &path, root);
             load_process(&path).map_err(|errors| errors.render())?;
@@ -108,7 +155,8 @@ fn the_rules_of_all_pages_load_together_in_either_order() {
     let mut objects = std::collections::BTreeMap::new();
     for page in pages {
         for (_, example) in examples(&fs::read_to_string(page).unwrap()) {
-            for document in example.split("\n---\n").filter(|text| !is_foreign(text)) {
+            let is_object = |text: &&str| !is_foreign(text) && !text.starts_with(FRAGMENT);
+            for document in example.split("\n---\n").filter(is_object) {
                 let first = |key| values(document, key).first().map(|text| (*text).to_owned());
                 // Pages that show the same object describe edits of one file.
                 objects.insert((first("kind:"), first("name:")), document.to_owned());
@@ -131,7 +179,15 @@ fn the_rules_of_all_pages_load_together_in_either_order() {
 }
 
 #[test]
-fn fragments_and_unknown_keys_fail_and_only_foreign_groups_are_skipped() {
+fn a_fragment_is_merged_into_a_complete_file() {
+    let add = |keys: &str| load(&format!("{FRAGMENT}{keys}\n"));
+    assert_eq!(add("listen: {proxyProtocolFrom: [10.0.0.1]}"), Ok(1));
+    assert!(add("listen: {port2: 1}").unwrap_err().contains("port2"));
+    assert!(add("listen: {address: nowhere}").is_err());
+}
+
+#[test]
+fn unmarked_fragments_and_unknown_keys_fail_and_only_foreign_groups_are_skipped() {
     assert!(load("rulesDir: rules\n").is_err());
     let unknown = load("apiVersion: sluice.io/v1alpha1\nkind: GatewayConfig\nlisten2: {}\n");
     assert!(unknown.unwrap_err().contains("listen2"));
