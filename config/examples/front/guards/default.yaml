@@ -9,5 +9,7 @@ spec:
   - { name: replicas, explicitReplicas: { allowIncrease: true, exemptAutoscalers: true } }
   - { name: workloads, scaleBeforeDelete: {} }
   - { name: pods, explicitPodDeletion: {} }
+  # Only warns, because autoscalers delete nodes. Remove `mode` once the numbers fit your cluster.
   - name: nodes
+    mode: observe
     deletionLimit: { resources: [nodes], max: 5, per: 10m, keepPercent: 80, countCascades: true }

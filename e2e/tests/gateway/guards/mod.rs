@@ -64,7 +64,9 @@ impl Rig {
     async fn start(entrance: Entrance, more_parts: &[&str], more_guards: &str) -> Rig {
         let parts = Parts::require(&[&["kube-apiserver", "kubectl"], more_parts].concat());
         let dir = tempfile::tempdir().unwrap();
-        let rules = format!("{}---\n{more_guards}", documented("name: roots"));
+        // The manual's limit on node deletions only warns.
+        let enforcing = documented("name: roots").replace("mode: observe", "mode: enforce");
+        let rules = format!("{enforcing}---\n{more_guards}");
         let admission = dir.path().join("admission.yaml");
         let options = StackOptions {
             apiservers: 1,
