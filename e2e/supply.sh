@@ -31,7 +31,7 @@ archive() {
     [ -n "$SLUICE" ] || cp "$out/sluice.cdx.json" "$name/"
     cp -r config/deploy config/examples config/REFERENCE.md "$name/config/"
     # What the manual links to.
-    find CHANGELOG.md gateway metastore \( -name CHANGELOG.md -o -name DESIGN.md -o -name METRICS.md \) -exec cp --parents -t "$name" {} +
+    find CHANGELOG.md gateway metastore \( -name CHANGELOG.md -o -name DESIGN.md -o -name METRICS.md -o -name openapi.yaml \) -exec cp --parents -t "$name" {} +
     "$out/sluice" schema --out "$name/config/deploy/schemas"
     tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
         -c "$name" | gzip -n >"$out/$name.tar.gz"
