@@ -159,7 +159,9 @@ if [ "$scope" = needs ]; then
 fi
 
 case $scope in all | e2e | replicas) require_parts ;; esac
-read -ra build <<<"${TEST_BUILD:?run this through make test-e2e}"
+read -ra cargo_build <<<"${TEST_BUILD:?run this through make test-e2e}"
+# nextest has profiles of its own.
+build=("${cargo_build[@]/#--profile/--cargo-profile}")
 tool=$(.ci/tool.sh cargo-nextest)
 nextest=("$tool" nextest run "${build[@]}" --test-threads "${TEST_THREADS:-$((3 * $(nproc)))}")
 
@@ -180,7 +182,7 @@ faults)
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(balance|discovery|faults)::/))'
     targets='test-e2e faults'
-    build=(--locked --profile e2e --workspace --config profile.e2e.package.sluice-e2e.opt-level=2)
+    build=(--locked --cargo-profile e2e --workspace --config profile.e2e.package.sluice-e2e.opt-level=2)
     nextest=("$tool" nextest run "${build[@]}" --profile faults)
     ;;
 *)
@@ -206,7 +208,7 @@ rm -f "$report"
 [ ! -f "$report" ] || print_times
 # nextest runs no doc-tests. For a single crate, cargo would rebuild dependencies with other features.
 if has_doc_tests; then
-    "${CARGO:-cargo}" test "${build[@]}" --doc --quiet || { echo "doc-tests FAILED" && status=1; }
+    "${CARGO:-cargo}" test "${cargo_build[@]}" --doc --quiet || { echo "doc-tests FAILED" && status=1; }
 fi
 print_summary
 [ ${#unlisted[@]} = 0 ] || status=1
