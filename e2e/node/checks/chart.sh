@@ -7,7 +7,7 @@ deploy() {
         --wait --timeout "${TIMEOUT}s" -n "$@"
 }
 
-# create_secret SITE: "Helm" of docs/deployment.md.
+# create_secret SITE: the first command of docs/helm.md.
 create_secret() {
     kubectl -n kube-system delete secret sluice-tls --ignore-not-found >/dev/null
     kubectl -n kube-system create secret generic sluice-tls --from-file="$1"/tls/{cluster,client,admin}-ca.crt \

@@ -1,4 +1,4 @@
-# Guards for stateful services. Copy this file into rules/ to enable them; see docs/guards.md.
+# Guards for stateful services. Copy this file into rules/ to enable them; see docs/guard-recipes.md.
 apiVersion: sluice.io/v1alpha1
 kind: Guards
 metadata: { name: stateful }

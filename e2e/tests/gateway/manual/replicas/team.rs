@@ -149,7 +149,7 @@ fn a_context_does_not_redirect_the_push(site: &Running) {
 
 fn a_checkout_without_keys_pushes_rules(site: &Running) {
     let reader = &site.hosts.reader;
-    let commit = blocks("replicas.md")
+    let commit = blocks("push.md")
         .into_iter()
         .find(|block| block.contains("git add"));
     reader.output(&format!(
