@@ -1,4 +1,4 @@
-//! How the responses of each admin route are merged. `docs/replicas.md` has the same for users.
+//! How the responses of each admin route are merged. `docs/cli.md` has the same for users.
 //!
 //! Counts and rates are summed. Peaks and distinct counts cannot be, and get the highest value,
 //! which is a lower bound. For percentiles the highest value is an upper bound.
