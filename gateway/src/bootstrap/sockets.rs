@@ -61,34 +61,12 @@ impl Role {
     }
 }
 
-/// A listening socket, and whether it came from the supervisor.
-struct BoundSocket {
-    socket: TcpListener,
-    is_from_supervisor: bool,
-}
-
-impl BoundSocket {
-    fn try_clone(&self) -> std::io::Result<Self> {
-        Ok(BoundSocket {
-            socket: self.socket.try_clone()?,
-            is_from_supervisor: self.is_from_supervisor,
-        })
-    }
-
-    fn into_passed(self, role: Role) -> PassedSocket {
-        PassedSocket {
-            name: self.is_from_supervisor.then(|| role.name().to_owned()),
-            socket: self.socket,
-        }
-    }
-}
-
 /// Bound sockets. Connections wait in the backlog until the listeners accept them.
 pub(super) struct Sockets {
-    gateway: BoundSocket,
-    admin: Option<BoundSocket>,
-    etcd: Option<BoundSocket>,
-    webhook: Option<BoundSocket>,
+    gateway: PassedSocket,
+    admin: Option<PassedSocket>,
+    etcd: Option<PassedSocket>,
+    webhook: Option<PassedSocket>,
 }
 
 /// The listeners, ready to accept connections.
@@ -130,7 +108,7 @@ impl Sockets {
     /// Duplicates the sockets. Each keeps listening until its last duplicate is closed.
     pub(super) fn try_clone(&self) -> std::io::Result<Self> {
         let clone =
-            |bound: &Option<BoundSocket>| bound.as_ref().map(BoundSocket::try_clone).transpose();
+            |bound: &Option<PassedSocket>| bound.as_ref().map(PassedSocket::try_clone).transpose();
         Ok(Sockets {
             gateway: self.gateway.try_clone()?,
             admin: clone(&self.admin)?,
@@ -146,17 +124,7 @@ impl Sockets {
 
     /// Converts the sockets for a handover to a new process.
     pub(super) fn into_passed(self) -> Vec<PassedSocket> {
-        let Sockets {
-            gateway,
-            admin,
-            etcd,
-            webhook,
-        } = self;
-        let gateway = Some(gateway.into_passed(Role::Gateway));
-        let admin = admin.map(|bound| bound.into_passed(Role::Admin));
-        let etcd = etcd.map(|bound| bound.into_passed(Role::Etcd));
-        let webhook = webhook.map(|bound| bound.into_passed(Role::Webhook));
-        [gateway, admin, etcd, webhook]
+        [Some(self.gateway), self.admin, self.etcd, self.webhook]
             .into_iter()
             .flatten()
             .collect()
@@ -224,17 +192,13 @@ fn acquire(
     address: SocketAddr,
     inherited: &mut Vec<PassedSocket>,
     activated: &mut Vec<(Role, TcpListener)>,
-) -> Result<BoundSocket, BindError> {
+) -> Result<PassedSocket, BindError> {
     let is_match = |passed: &PassedSocket| match &passed.name {
         Some(name) => name == role.name(),
         None => passed.socket.local_addr().is_ok_and(|at| at == address),
     };
     if let Some(index) = inherited.iter().position(is_match) {
-        let PassedSocket { name, socket } = inherited.swap_remove(index);
-        return Ok(BoundSocket {
-            socket,
-            is_from_supervisor: name.is_some(),
-        });
+        return Ok(inherited.swap_remove(index));
     }
     if let Some(index) = activated.iter().position(|(other, _)| *other == role) {
         let (_, socket) = activated.swap_remove(index);
@@ -247,16 +211,11 @@ fn acquire(
                 "using the supervisor's socket instead of the address in the configuration file"
             );
         }
-        return Ok(BoundSocket {
-            socket,
-            is_from_supervisor: true,
-        });
+        let name = Some(role.name().to_owned());
+        return Ok(PassedSocket { name, socket });
     }
     let socket = listen(address)?;
-    Ok(BoundSocket {
-        socket,
-        is_from_supervisor: false,
-    })
+    Ok(PassedSocket { name: None, socket })
 }
 
 /// `:6443` includes IPv6 if the host has dual-stack sockets.

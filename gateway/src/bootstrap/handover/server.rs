@@ -173,7 +173,8 @@ async fn serve_peer(
         ?successor,
         "handing the listening sockets over to the new process"
     );
-    let sockets = duplicate(&sockets.lock())?;
+    let copies: Result<Vec<_>, _> = sockets.lock().iter().map(PassedSocket::try_clone).collect();
+    let sockets = copies?;
     let borrowed: Vec<_> = sockets.iter().map(|it| it.socket.as_fd()).collect();
     channel.send(&sockets_message(&sockets), &borrowed).await?;
     // Otherwise these duplicates would keep a withdrawn socket listening.
@@ -214,14 +215,13 @@ async fn serve_peer(
 }
 
 /// Duplicates the sockets, so that the lock is not held while they are sent.
-fn duplicate(sockets: &[PassedSocket]) -> std::io::Result<Vec<PassedSocket>> {
-    let copy = |it: &PassedSocket| {
+impl PassedSocket {
+    pub(in crate::bootstrap) fn try_clone(&self) -> std::io::Result<Self> {
         Ok(PassedSocket {
-            name: it.name.clone(),
-            socket: it.socket.try_clone()?,
+            name: self.name.clone(),
+            socket: self.socket.try_clone()?,
         })
-    };
-    sockets.iter().map(copy).collect()
+    }
 }
 
 /// The message that accompanies the sockets.
