@@ -142,15 +142,13 @@ async fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
         }
     };
     let client = args.connection.open_all()?;
-    let response = match &change {
-        Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await?,
-        None => client.get(GUARDS).await?,
-    };
-    if change.is_some() {
+    if let Some((verb, body)) = &change {
+        let response = client.post(&format!("{GUARDS}/{verb}"), body).await?;
         fleet::print_change(&response, args.output, &mut Stdout)?;
         fleet::ensure_complete(&response)?;
         return Ok(String::new());
     }
+    let response = client.get(GUARDS).await?;
     let errors = response.get("sharedErrors").and_then(Value::as_object);
     for (cluster, error) in errors.into_iter().flatten() {
         let error = error.as_str().unwrap_or_default();

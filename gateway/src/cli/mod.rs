@@ -178,15 +178,15 @@ fn fail(why: impl std::fmt::Display) -> ExitCode {
 
 /// Runs a client of the admin API, which needs a runtime and nothing else.
 fn call_admin(command: impl Future<Output = Result<(), impl std::fmt::Display>>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let done = match runtime {
-        Ok(runtime) => runtime.block_on(command),
-        Err(e) => return fail(e),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
+    match runtime().map(|runtime| runtime.block_on(command)) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(e)) => fail(e),
         Err(e) => fail(e),
     }
+}
+
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
 }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::builder::PossibleValuesParser;
-use serde_json::Value;
 use sluice_config::{schema, schema_kinds, schema_of_any_kind};
 
 #[derive(Debug, clap::Args)]
@@ -45,12 +44,9 @@ fn write_all(dir: &Path) -> Result<(), SchemaError> {
     fs::create_dir_all(dir).map_err(|error| SchemaError::CreateDir(dir.to_owned(), error))?;
     let kinds = schema_kinds().filter_map(|kind| Some((kind, schema(kind)?)));
     for (name, schema) in kinds.chain([("sluice", schema_of_any_kind())]) {
-        write(&dir.join(format!("{name}.json")), &schema)?;
+        let path = dir.join(format!("{name}.json"));
+        fs::write(&path, format!("{schema:#}\n"))
+            .map_err(|error| SchemaError::Write(path, error))?;
     }
     Ok(())
-}
-
-fn write(path: &Path, schema: &Value) -> Result<(), SchemaError> {
-    fs::write(path, format!("{schema:#}\n"))
-        .map_err(|error| SchemaError::Write(path.to_owned(), error))
 }

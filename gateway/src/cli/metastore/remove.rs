@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::engine::EngineFlags;
-use crate::cli::fail;
+use crate::cli::{fail, runtime};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RemoveArgs {
@@ -31,10 +31,7 @@ pub(super) fn run(args: RemoveArgs) -> ExitCode {
             "this deletes all data of the store {store} for good: add --yes"
         ));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let removed = match runtime {
+    let removed = match runtime() {
         Ok(runtime) => runtime.block_on(Box::pin(sluice_replica::remove(&engine))),
         Err(error) => return fail(error),
     };

@@ -13,9 +13,9 @@ use sluice_migrate::{Access, MigrateError, Report, TlsFiles, fetch_snapshot};
 use sluice_replica::ReplicaError;
 
 use super::engine::{EngineError, EngineFlags};
-use crate::cli::fail;
 use crate::cli::output::table;
 use crate::cli::progress::Progress;
+use crate::cli::{fail, runtime};
 
 /// The length of a file with its checksum at the end, modulo a sector.
 const WITH_CHECKSUM: u64 = 32;
@@ -128,20 +128,13 @@ enum Failure {
     #[error(transparent)]
     Import(#[from] ReplicaError),
     #[error(transparent)]
-    Runtime(std::io::Error),
+    Runtime(#[from] std::io::Error),
     #[error("{} is not empty: name an empty directory or a new one", .0.display())]
     NotEmpty(PathBuf),
     #[error("--endpoint {0}: a snapshot is taken from one server: name one")]
     SeveralEndpoints(String),
     #[error("the server closed the stream after {bytes} bytes, without a checksum: try again")]
     Truncated { bytes: u64 },
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.map_err(Failure::Runtime)
 }
 
 /// A directory that holds a restored snapshot on its way to an engine, and is removed afterwards.
