@@ -57,13 +57,9 @@ pub async fn serve(
                     break;
                 };
                 let acceptor = TlsAcceptor::from(tls());
-                let connection = Connection {
-                    stream,
-                    address,
-                    router: router.clone(),
-                    slot,
-                };
-                tokio::spawn(connection.run(acceptor, graceful.watcher()));
+                let (router, watcher) = (router.clone(), graceful.watcher());
+                let serving = serve_connection(stream, address, router, slot, acceptor, watcher);
+                tokio::spawn(serving);
             }
             Err(fault) => {
                 tracing::warn!(error = %fault, "admin listener cannot accept a connection");
@@ -74,47 +70,39 @@ pub async fn serve(
     let _ = tokio::time::timeout(DRAIN_MAX, graceful.shutdown()).await;
 }
 
-struct Connection {
+async fn serve_connection(
     stream: TcpStream,
     address: std::net::SocketAddr,
     router: Router,
-    slot: ConnectionSlot,
-}
-
-impl Connection {
-    async fn run(self, acceptor: TlsAcceptor, watcher: Watcher) {
-        let Connection {
-            stream,
-            address,
-            router,
-            mut slot,
-        } = self;
-        let handshake = tokio::time::timeout(HEADERS_TIMEOUT, acceptor.accept(stream));
-        let Some(Ok(Ok(stream))) = slot.while_held(handshake).await else {
-            tracing::debug!(peer = %address, "admin handshake failed");
-            return;
-        };
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if !chain.is_empty() {
-            slot.keep();
-        }
-        let peer = Peer::of_verified_chain(address, chain);
-        let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-            request.extensions_mut().insert(peer.clone());
-            router.clone().oneshot(request)
-        });
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADERS_TIMEOUT);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(32);
-        let serving = builder.serve_connection(TokioIo::new(stream), service);
-        if let Some(Err(fault)) = slot.while_held(watcher.watch(serving)).await {
-            tracing::debug!(peer = %address, error = fault, "admin connection failed");
-        }
+    mut slot: ConnectionSlot,
+    acceptor: TlsAcceptor,
+    watcher: Watcher,
+) {
+    let handshake = tokio::time::timeout(HEADERS_TIMEOUT, acceptor.accept(stream));
+    let Some(Ok(Ok(stream))) = slot.while_held(handshake).await else {
+        tracing::debug!(peer = %address, "admin handshake failed");
+        return;
+    };
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    if !chain.is_empty() {
+        slot.keep();
+    }
+    let peer = Peer::of_verified_chain(address, chain);
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        router.clone().oneshot(request)
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADERS_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(32);
+    let serving = builder.serve_connection(TokioIo::new(stream), service);
+    if let Some(Err(fault)) = slot.while_held(watcher.watch(serving)).await {
+        tracing::debug!(peer = %address, error = fault, "admin connection failed");
     }
 }

@@ -7,8 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use sluice_cache::{
-    AuthorizationStatus, Comparisons, FeedStatus, Metastore, ObservingStatus, PrefixChanges,
-    StoredValue,
+    AuthorizationStatus, Comparisons, FeedStatus, Metastore, PrefixChanges, StoredValue,
 };
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{Projection, Range};
@@ -155,10 +154,11 @@ impl Metastore for LocalStore {
 pub(super) fn admin_status(snapshot: &RoutingSnapshot) -> Status {
     let caches = snapshot.caches();
     let reads = caches.flat_map(|(name, it)| ResourceReads::of(name, &it.request_counts()));
+    let observing = snapshot.caches().filter_map(|(_, it)| it.observing());
     Status {
         items: status(snapshot),
         authorization: authorization(snapshot),
-        observing: observing(snapshot),
+        observing: observing.collect(),
         reads: reads.collect(),
     }
 }
@@ -178,10 +178,6 @@ fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStatus> {
 }
 
 /// The caches that are in observe mode.
-fn observing(snapshot: &RoutingSnapshot) -> Vec<ObservingStatus> {
-    let caches = snapshot.caches();
-    caches.filter_map(|(_, it)| it.observing()).collect()
-}
 
 pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
     telemetry.observe_cache(Arc::new(move |metric| readings(&snapshot.load(), metric)));

@@ -240,25 +240,20 @@ fn engine_and_options(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions
 /// # Errors
 /// If the address cannot be bound or the store cannot be opened.
 pub fn serve_store(spec: ServeSpec) -> Result<Ended, BootstrapError> {
-    serve(spec, None)
+    spec.serve(None)
 }
 
 impl ServeSpec {
     /// As [`serve_store`], as a replica if `replica` is set.
     pub(crate) fn serve(self, replica: Option<ReplicaOptions>) -> Result<Ended, BootstrapError> {
-        serve(self, replica)
-    }
-}
-
-fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, BootstrapError> {
-    let ServeSpec {
-        store: spec,
-        etcd: options,
-        snapshots,
-        retention,
-    } = spec;
-    let runtime = runtime()?;
-    let served = runtime.block_on(async {
+        let ServeSpec {
+            store: spec,
+            etcd: options,
+            snapshots,
+            retention,
+        } = self;
+        let runtime = runtime()?;
+        let served = runtime.block_on(async {
         // Bind first, so that a port conflict is reported before a long recovery.
         let listener = Listener::bind(options).await?;
         let listener = listener.with_access_log(Arc::new(ProcessAccessLog));
@@ -293,8 +288,9 @@ fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, Boot
         store.close().await;
         Ok(Ended::Drained)
     });
-    shutdown::shut_down(runtime, &served);
-    served
+        shutdown::shut_down(runtime, &served);
+        served
+    }
 }
 
 #[cfg(test)]

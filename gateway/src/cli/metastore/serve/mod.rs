@@ -23,7 +23,7 @@ use self::flags::{
     AccessFlags, MemberFlags, PROGRESS_INTERVAL_OF_ZERO, QUOTA_BYTES, SecurityFlags,
 };
 use self::values::Url;
-use crate::bootstrap::{ServeSpec, StoreSpec, descriptors, serve_store};
+use crate::bootstrap::{ServeSpec, StoreSpec, descriptors};
 use crate::cli::{fail, succeed};
 
 pub(in crate::cli) use self::flags::ServeArgs;
@@ -83,7 +83,6 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
     let shares = descriptors::Shares::of_process(true);
     spec.etcd.connections_max = spec.etcd.connections_max.min(shares.etcd_clients);
     match replica.lower(engine, &spec) {
-        Ok(None) => crate::cli::ended(serve_store(spec)),
         Ok(replica) => crate::cli::ended(spec.serve(replica)),
         Err(e) => fail(e),
     }
