@@ -19,16 +19,8 @@ impl<T: Copy + Default> Steps<T> {
         let number = second / STEP_SECONDS;
         if self.0.back().is_none_or(|(last, _)| *last != number) {
             // Steps are only in the future after the clock was set back.
-            while self.0.back().is_some_and(|(last, _)| *last >= number) {
-                self.0.pop_back();
-            }
-            while self
-                .0
-                .front()
-                .is_some_and(|(first, _)| first + STEPS < number)
-            {
-                self.0.pop_front();
-            }
+            while self.0.pop_back_if(|it| it.0 >= number).is_some() {}
+            while self.0.pop_front_if(|it| it.0 + STEPS < number).is_some() {}
             self.0.push_back((number, T::default()));
         }
         if let Some((_, value)) = self.0.back_mut() {
