@@ -10,17 +10,18 @@ use std::sync::Arc;
 use sluice_metastore::events::{Change, Watch, Watcher};
 use sluice_metastore::read::Range;
 use sluice_metastore::store::Store;
-use sluice_metastore::{Error, KeyRange, Record, Revision};
+use sluice_metastore::{Error, KeyRange, Revision};
 use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
-/// The state that a [`Follower`] maintains. Both methods must publish their result before
-/// returning.
+/// The state that a [`Follower`] maintains.
 pub(crate) trait View: Send + 'static {
-    /// Replaces the contents with `records`.
-    fn reset(&mut self, records: &[Record]);
-    /// Applies `changes` in order.
-    fn apply(&mut self, changes: &[Change]);
+    /// Removes all objects.
+    fn clear(&mut self);
+    /// Stores an object, or removes it if `value` is `None`.
+    fn set(&mut self, key: &[u8], value: Option<&[u8]>);
+    /// Makes the changes so far visible before it returns.
+    fn publish(&mut self);
 }
 
 /// A handle to the task that updates a view. The task stops when this is dropped or the store
@@ -29,13 +30,7 @@ pub(crate) trait View: Send + 'static {
 pub(crate) struct Follower {
     reached: watch::Receiver<Revision>,
     wake: Arc<Notify>,
-    task: AbortHandle,
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Follower {
@@ -58,11 +53,10 @@ impl Follower {
             progress,
             wake: Arc::clone(&wake),
         };
-        let task = tokio::spawn(follow_task.run(view)).abort_handle();
         Ok(Follower {
             reached,
             wake,
-            task,
+            _task: AbortOnDropHandle::new(tokio::spawn(follow_task.run(view))),
         })
     }
 
@@ -90,7 +84,11 @@ fn load(
         start: Some(result.revision.next()),
         want_previous: false,
     })?;
-    view.reset(&result.records);
+    view.clear();
+    for record in &result.records {
+        view.set(record.key(), Some(record.value()));
+    }
+    view.publish();
     Ok((watcher, result.revision))
 }
 
@@ -116,8 +114,14 @@ impl FollowTask {
                 Ok(batch) => {
                     let events = batch.into_iter().flat_map(|batch| batch.events);
                     let changes: Vec<Change> = events.map(|event| event.change).collect();
+                    for change in &changes {
+                        match change {
+                            Change::Put(record) => view.set(record.key(), Some(record.value())),
+                            Change::Delete { key, .. } => view.set(key, None),
+                        }
+                    }
                     if !changes.is_empty() {
-                        view.apply(&changes);
+                        view.publish();
                     }
                     self.progress.send_replace(self.watcher.through());
                 }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use serde_json::Value;
-use sluice_metastore::events::Change;
-use sluice_metastore::{Error, Record, Revision};
+use sluice_metastore::{Error, Revision};
 
 use super::admit::admit;
 use super::definition::{has_condition, text, texts};
@@ -148,24 +147,27 @@ struct CrdView {
     terminating: Vec<String>,
 }
 
-impl CrdView {
-    fn put(&mut self, record: &Record) {
-        match serde_json::from_slice::<Value>(record.value()) {
-            Ok(object) => {
+impl View for CrdView {
+    fn clear(&mut self) {
+        self.now.clear();
+    }
+
+    fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
+        match value.map(serde_json::from_slice::<Value>) {
+            Some(Ok(object)) => {
                 let name = text(&object, "metadata.name").to_owned();
                 self.now.insert(name, Arc::new(Definition::read(object)));
             }
-            Err(error) => tracing::warn!(%error, "stored definition cannot be read"),
-        }
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        let key = std::str::from_utf8(key).unwrap_or_default();
-        if let Some((_, name)) = key.rsplit_once('/')
-            && let Some(gone) = self.now.remove(name)
-        {
-            let uid = text(&gone.object, "metadata.uid");
-            self.terminating.retain(|terminating| terminating != uid);
+            Some(Err(error)) => tracing::warn!(%error, "stored definition cannot be read"),
+            None => {
+                let key = std::str::from_utf8(key).unwrap_or_default();
+                if let Some((_, name)) = key.rsplit_once('/')
+                    && let Some(gone) = self.now.remove(name)
+                {
+                    let uid = text(&gone.object, "metadata.uid");
+                    self.terminating.retain(|terminating| terminating != uid);
+                }
+            }
         }
     }
 
@@ -184,23 +186,5 @@ impl CrdView {
                 cleanup::spawn(self.storage.clone(), Arc::clone(definition));
             }
         }
-    }
-}
-
-impl View for CrdView {
-    fn reset(&mut self, records: &[Record]) {
-        self.now.clear();
-        records.iter().for_each(|record| self.put(record));
-        self.publish();
-    }
-
-    fn apply(&mut self, changes: &[Change]) {
-        for change in changes {
-            match change {
-                Change::Put(record) => self.put(record),
-                Change::Delete { key, .. } => self.remove(key),
-            }
-        }
-        self.publish();
     }
 }

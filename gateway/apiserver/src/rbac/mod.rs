@@ -23,8 +23,6 @@ mod tests;
 pub use sluice_objects::rbac::{Attributes, GROUP};
 pub use view::Authorizer;
 
-use sluice_core::identity::{MASTERS, UserInfo};
-
 /// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
@@ -32,14 +30,4 @@ pub struct Decision {
     pub allowed: bool,
     /// The binding that allowed the request, in kube-apiserver's format. Empty if none did.
     pub reason: String,
-}
-
-impl Decision {
-    /// Allows members of `system:masters` without evaluating rules.
-    fn of_masters(user: &UserInfo) -> Option<Decision> {
-        user.is_member(MASTERS).then(|| Decision {
-            allowed: true,
-            reason: String::new(),
-        })
-    }
 }

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
-use sluice_core::identity::UserInfo;
+use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::status::Refusal;
-use sluice_metastore::events::Change;
 use sluice_metastore::store::Store;
-use sluice_metastore::{Error, Record, Revision};
+use sluice_metastore::{Error, Revision};
 
 use super::index::{Index, Objects};
 use super::rule::Rule;
@@ -45,7 +44,13 @@ impl Authorizer {
     /// Decides whether `user` may make the request.
     #[must_use]
     pub fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Decision {
-        Decision::of_masters(user).unwrap_or_else(|| self.index.load().decide(user, attributes))
+        if user.is_member(MASTERS) {
+            return Decision {
+                allowed: true,
+                reason: String::new(),
+            };
+        }
+        self.index.load().decide(user, attributes)
     }
 
     /// As [`Authorizer::authorize`], with a 403 for a denial.
@@ -99,9 +104,12 @@ struct Rbac {
     index: Arc<ArcSwap<Index>>,
 }
 
-impl Rbac {
-    /// Stores an object, or removes it if `value` is `None`. An object that cannot be parsed grants
-    /// nothing.
+impl View for Rbac {
+    fn clear(&mut self) {
+        self.objects = Objects::default();
+    }
+
+    /// An object that cannot be parsed grants nothing.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((plural, id)) = parse_key(key) else {
             return;
@@ -115,28 +123,8 @@ impl Rbac {
         }
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
         self.index.store(Arc::new(Index::compile(&self.objects)));
-    }
-}
-
-impl View for Rbac {
-    fn reset(&mut self, records: &[Record]) {
-        self.objects = Objects::default();
-        for record in records {
-            self.set(record.key(), Some(record.value()));
-        }
-        self.publish();
-    }
-
-    fn apply(&mut self, changes: &[Change]) {
-        for change in changes {
-            match change {
-                Change::Put(record) => self.set(record.key(), Some(record.value())),
-                Change::Delete { key, .. } => self.set(key, None),
-            }
-        }
-        self.publish();
     }
 }
 
