@@ -71,7 +71,8 @@ pub(crate) fn object(
     let raw = raw.ok_or_else(|| errors::internal("stored value is not an object of this API"))?;
     let mut bytes = format.object(Head::Named, raw)?;
     if matches!(format, ResponseFormat::Plain) {
-        bytes = with_newline(bytes);
+        // A newline makes the output readable in curl.
+        bytes = Bytes::from([&bytes[..], b"\n"].concat());
     }
     Ok(json(code, Body::from(bytes)))
 }
@@ -95,12 +96,4 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
             response.headers_mut().append(WARNING, value);
         }
     }
-}
-
-/// Appends a newline, for readable output in curl.
-fn with_newline(bytes: Bytes) -> Bytes {
-    let mut out = Vec::with_capacity(bytes.len() + 1);
-    out.extend_from_slice(&bytes);
-    out.push(b'\n');
-    Bytes::from(out)
 }

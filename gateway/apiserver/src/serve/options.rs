@@ -130,12 +130,7 @@ pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
     let text = info.resource_version();
     let Ok(version) = parse_version(text) else {
         causes.push(Cause::invalid("resourceVersion", text, "must be a number"));
-        return Err(errors::invalid_as(
-            "meta.k8s.io",
-            "ListOptions",
-            "",
-            &causes,
-        ));
+        return Err(invalid("ListOptions", &causes));
     };
     refuse(&causes)?;
     let version = version.filter(|v| *v != Revision::ZERO);
@@ -174,8 +169,13 @@ fn refuse(causes: &[Cause]) -> Result<(), Refusal> {
     if causes.is_empty() {
         Ok(())
     } else {
-        Err(errors::invalid_as("meta.k8s.io", "ListOptions", "", causes))
+        Err(invalid("ListOptions", causes))
     }
+}
+
+/// A 422 for options of this kind.
+pub(super) fn invalid(kind: &str, causes: &[Cause]) -> Refusal {
+    errors::invalid_as("meta.k8s.io", kind, "", causes)
 }
 
 #[cfg(test)]

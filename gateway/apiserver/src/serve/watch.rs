@@ -21,7 +21,7 @@ use serde_json::json;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::status::Refusal;
 use sluice_metastore::Watcher;
-use sluice_metastore::events::{Event, EventBatch, Watch};
+use sluice_metastore::events::{Event, Watch};
 use sluice_metastore::read::Range;
 use sluice_metastore::{Error, Record, Revision};
 use tokio::time::Instant;
@@ -93,13 +93,6 @@ pub(super) struct WatchStream {
     bookmark_at: Instant,
     ends_at: Instant,
     drain: CancellationToken,
-}
-
-/// Why the wait for events ended.
-enum Wakeup {
-    Events(Result<EventBatch, Error>),
-    Bookmark,
-    End,
 }
 
 impl WatchStream {
@@ -195,31 +188,30 @@ impl WatchStream {
             if self.failed.is_some() {
                 continue;
             }
-            match self.wait().await {
-                Wakeup::Events(Ok(batch)) => self.pending.extend(batch.events),
-                Wakeup::Events(Err(error)) => self.handle_error(&error),
-                Wakeup::Bookmark => {
-                    if let Some(bookmark) = self.bookmark() {
-                        return Some(bookmark);
-                    }
-                }
-                Wakeup::End => self.is_closed = true,
+            if let Some(bookmark) = self.wait().await {
+                return Some(bookmark);
             }
         }
     }
 
-    async fn wait(&mut self) -> Wakeup {
+    /// Waits for events or the end of the watch. Returns a bookmark if one is due first.
+    async fn wait(&mut self) -> Option<Bytes> {
         let Some(watcher) = &mut self.watcher else {
-            return Wakeup::End;
+            self.is_closed = true;
+            return None;
         };
         tokio::select! {
             // Biased, so that a steady stream of events cannot starve timeouts and bookmarks.
             biased;
-            () = self.drain.cancelled() => Wakeup::End,
-            () = tokio::time::sleep_until(self.ends_at) => Wakeup::End,
-            () = tokio::time::sleep_until(self.bookmark_at) => Wakeup::Bookmark,
-            batch = watcher.next() => Wakeup::Events(batch),
+            () = self.drain.cancelled() => self.is_closed = true,
+            () = tokio::time::sleep_until(self.ends_at) => self.is_closed = true,
+            () = tokio::time::sleep_until(self.bookmark_at) => return self.bookmark(),
+            batch = watcher.next() => match batch {
+                Ok(batch) => self.pending.extend(batch.events),
+                Err(error) => self.handle_error(&error),
+            },
         }
+        None
     }
 
     /// Appends the available events, up to the batch size.

@@ -151,25 +151,17 @@ fn unknown_fields(call: &Call<'_>, validation: FieldValidation, object: &Object)
 /// Returns 400 if the object's type, name or namespace differs from the URL's.
 fn check_identity(call: &Call<'_>, object: &Object, name: &str) -> Result<(), Refusal> {
     let kind = call.kind;
-    let text = |field: &str| {
-        object
-            .get(field)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
     let version = kind.api_version();
-    if !matches!(text("apiVersion"), "") && text("apiVersion") != version {
-        return Err(errors::bad_request(format!(
-            "the API version in the data ({}) does not match the expected API version ({version})",
-            text("apiVersion")
-        )));
-    }
-    if !text("kind").is_empty() && text("kind") != kind.kind {
-        return Err(errors::bad_request(format!(
-            "the kind in the data ({}) does not match the expected kind ({})",
-            text("kind"),
-            kind.kind
-        )));
+    for (field, what, expected) in [
+        ("apiVersion", "API version", &version),
+        ("kind", "kind", &kind.kind),
+    ] {
+        let given = object.get(field).and_then(Value::as_str).unwrap_or("");
+        if !given.is_empty() && given != expected {
+            return Err(errors::bad_request(format!(
+                "the {what} in the data ({given}) does not match the expected {what} ({expected})"
+            )));
+        }
     }
     let own = meta::text(object, "name");
     if !name.is_empty() && !own.is_empty() && own != name {
@@ -228,13 +220,7 @@ async fn delete_options(call: &Call<'_>, body: Body) -> Result<DeleteOptions, Re
         if !matches!(policy, "" | "Background" | "Foreground" | "Orphan") {
             let why = "use Background, Foreground or Orphan";
             let cause = Cause::invalid("propagationPolicy", policy, why);
-            let causes = [cause];
-            return Err(errors::invalid_as(
-                "meta.k8s.io",
-                "DeleteOptions",
-                "",
-                &causes,
-            ));
+            return Err(options::invalid("DeleteOptions", &[cause]));
         }
     }
     let preconditions = given.preconditions.unwrap_or_default();
