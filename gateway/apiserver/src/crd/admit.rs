@@ -163,23 +163,14 @@ fn check_length(entries: &[Value], field: &str, causes: &mut Vec<Cause>) {
 }
 
 fn check_names(object: &Value, causes: &mut Vec<Cause>) {
+    let mut labels = Vec::new();
+    for field in ["spec.names.plural", "spec.names.singular"] {
+        labels.push((field, text(object, field).to_owned()));
+    }
     for field in ["spec.names.shortNames", "spec.names.categories"] {
         check_length(list(object, field), field, causes);
+        labels.extend(texts(object, field).into_iter().map(|name| (field, name)));
     }
-    let mut labels = vec![
-        (
-            "spec.names.plural",
-            text(object, "spec.names.plural").to_owned(),
-        ),
-        (
-            "spec.names.singular",
-            text(object, "spec.names.singular").to_owned(),
-        ),
-    ];
-    let short = texts(object, "spec.names.shortNames").into_iter();
-    labels.extend(short.map(|name| ("spec.names.shortNames", name)));
-    let categories = texts(object, "spec.names.categories").into_iter();
-    labels.extend(categories.map(|name| ("spec.names.categories", name)));
     for (field, name) in labels {
         if causes.len() >= CAUSES_MAX {
             return;
@@ -201,13 +192,10 @@ fn check_names(object: &Value, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(field, kind, why));
         }
     }
-    if text(object, "spec.names.kind") == text(object, "spec.names.listKind") {
+    let list_kind = text(object, "spec.names.listKind");
+    if text(object, "spec.names.kind") == list_kind {
         let why = "kind and listKind may not be the same";
-        causes.push(Cause::invalid(
-            "spec.names.listKind",
-            text(object, "spec.names.listKind"),
-            why,
-        ));
+        causes.push(Cause::invalid("spec.names.listKind", list_kind, why));
     }
 }
 
@@ -323,23 +311,19 @@ fn status(object: &Value, others: &ByName, timestamp: &str) -> Value {
     let conflict = conflict(others, object);
     let (accepted, established) = match &conflict {
         None => (
-            ("True", "NoConflicts", "no conflicts found".to_owned()),
+            ("True", "NoConflicts", "no conflicts found"),
             (
                 "True",
                 "InitialNamesAccepted",
-                "the initial names have been accepted".to_owned(),
+                "the initial names have been accepted",
             ),
         ),
         Some(conflict) => (
-            ("False", conflict.reason, conflict.message.clone()),
-            (
-                "False",
-                "NotAccepted",
-                "not all names are accepted".to_owned(),
-            ),
+            ("False", conflict.reason, conflict.message.as_str()),
+            ("False", "NotAccepted", "not all names are accepted"),
         ),
     };
-    let condition = |kind: &str, (status, reason, message): (&str, &str, String)| {
+    let condition = |kind: &str, (status, reason, message): (&str, &str, &str)| {
         // Keep `lastTransitionTime` unless the condition's status changes.
         let was = list(old_status, "conditions").iter();
         let mut was = was.filter(|c| text(c, "type") == kind && text(c, "status") == status);
@@ -360,7 +344,7 @@ fn status(object: &Value, others: &ByName, timestamp: &str) -> Value {
         condition("Established", established),
     ];
     if !text(object, "metadata.deletionTimestamp").is_empty() {
-        let message = "instances are being deleted".to_owned();
+        let message = "instances are being deleted";
         conditions.push(condition(
             "Terminating",
             ("True", "InstanceDeletionInProgress", message),

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use sluice_core::status::Refusal;
 
-use super::definition::{text, texts};
+use super::definition::text;
 use super::{CLEANUP_FINALIZER, Definition, GROUP, PLURAL};
 use crate::resource::{Registry, ResourceKind};
 use crate::storage::{Object, Part, Storage, Target, WriteOptions};
@@ -74,9 +73,8 @@ async fn remove_finalizer(storage: &Storage, definition: &Definition) -> Result<
         let mut new = old.clone();
         // Leave a re-created CRD of the same name alone.
         if meta::text(old, "uid") == uid {
-            let whole = Value::Object(old.clone());
-            let mut finalizers = texts(&whole, "metadata.finalizers");
-            finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
+            let mut finalizers = meta::finalizers(old);
+            finalizers.retain(|finalizer| *finalizer != CLEANUP_FINALIZER);
             meta::set(&mut new, "finalizers", finalizers);
         }
         Ok(new)

@@ -40,37 +40,24 @@ pub(super) fn add(kind: &ResourceKind, root: &str, into: &mut Map<String, Value>
     ];
     into.insert(collection_path.clone(), item(&path_parameters, collection));
     path_parameters.push("name");
-    let object = vec![
+    let object_path = format!("{collection_path}/{{name}}");
+    let mut operations = vec![
         ("get", plain(kind, "get")),
         ("put", write(kind, "put")),
         ("patch", patch(kind)),
-        ("delete", plain(kind, "delete")),
     ];
-    into.insert(
-        format!("{collection_path}/{{name}}"),
-        item(&path_parameters, object),
-    );
     if kind.has_status {
-        let status = vec![
-            ("get", plain(kind, "get")),
-            ("put", write(kind, "put")),
-            ("patch", patch(kind)),
-        ];
-        into.insert(
-            format!("{collection_path}/{{name}}/status"),
-            item(&path_parameters, status),
-        );
+        let status = item(&path_parameters, operations.clone());
+        into.insert(format!("{object_path}/status"), status);
     }
+    operations.push(("delete", plain(kind, "delete")));
+    into.insert(object_path, item(&path_parameters, operations));
 }
 
-fn item(parameters: &[&str], operations: Vec<(&str, Value)>) -> Value {
-    let mut path = Map::new();
-    for (method, operation) in operations {
-        path.insert(method.to_owned(), operation);
-    }
-    let parameters: Vec<Value> = parameters.iter().map(|name| in_path(name)).collect();
-    path.insert("parameters".to_owned(), parameters.into());
-    Value::Object(path)
+fn item(parameters: &[&str], mut operations: Vec<(&str, Value)>) -> Value {
+    let parameters = parameters.iter().map(|name| in_path(name));
+    operations.push(("parameters", parameters.collect()));
+    Value::from_iter(operations)
 }
 
 fn operation(

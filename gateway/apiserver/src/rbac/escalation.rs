@@ -45,10 +45,14 @@ impl Authorizer {
                 let role: Role = read(object)?;
                 let meta = &role.metadata;
                 let attributes = on_role("escalate", resource, &meta.namespace, &meta.name);
+                if self.authorize(user, &attributes).allowed {
+                    return Ok(());
+                }
                 // An aggregated role can later select any rule, so it requires all permissions.
                 let everything = role.aggregation_rule.as_ref().map(|_| all_rules());
                 let wanted = everything.as_ref().unwrap_or(&role.rules);
-                self.check_verb_or_permissions(user, &attributes, &meta.namespace, wanted)
+                let lacking = missing(&self.index(), user, &meta.namespace, wanted)?;
+                refuse_missing(user, &attributes, &lacking)
             }
             "rolebindings" | "clusterrolebindings" => {
                 let binding: Binding = read(object)?;
@@ -61,9 +65,9 @@ impl Authorizer {
     fn check_binding(&self, user: &UserInfo, binding: &Binding) -> Result<(), Refusal> {
         let RoleRef { kind, name, .. } = &binding.role_ref;
         let namespace = &binding.metadata.namespace;
-        let (resource, role_namespace) = match kind.as_str() {
-            "Role" => ("roles", namespace.as_str()),
-            _ => ("clusterroles", ""),
+        let resource = match kind.as_str() {
+            "Role" => "roles",
+            _ => "clusterroles",
         };
         // Having `bind` on a ClusterRole in just the binding's namespace is enough.
         let attributes = on_role("bind", resource, namespace, name);
@@ -76,25 +80,8 @@ impl Authorizer {
             let (stage, code) = (Stage::Authz, StatusCode::NOT_FOUND);
             return Err(Refusal::new(stage, code, "NotFound", message));
         };
-        let on = on_role("bind", resource, role_namespace, name);
-        refuse_missing(user, &on, &missing(&index, user, namespace, &rules)?)
-    }
-
-    fn check_verb_or_permissions(
-        &self,
-        user: &UserInfo,
-        attributes: &Attributes<'_>,
-        namespace: &str,
-        wanted: &[Rule],
-    ) -> Result<(), Refusal> {
-        if self.authorize(user, attributes).allowed {
-            return Ok(());
-        }
-        refuse_missing(
-            user,
-            attributes,
-            &missing(&self.index(), user, namespace, wanted)?,
-        )
+        let lacking = missing(&index, user, namespace, &rules)?;
+        refuse_missing(user, &attributes, &lacking)
     }
 }
 
