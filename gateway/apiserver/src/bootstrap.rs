@@ -9,9 +9,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sluice_core::status::Refusal;
 
-use super::errors;
 use super::resource::{Registry, ResourceKind};
 use super::storage::{Object, Storage, Target, WriteOptions};
+use super::{errors, meta};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
@@ -59,10 +59,7 @@ async fn create(
         Err(refusal) => return Err(refusal),
     }
     let mut object: Object = body.as_object().cloned().unwrap_or_default();
-    let metadata = object.entry("metadata").or_insert_with(|| json!({}));
-    if let Some(metadata) = metadata.as_object_mut() {
-        metadata.insert("name".to_owned(), json!(name));
-    }
+    meta::set(&mut object, "name", name);
     match storage
         .create(target, object, WriteOptions::internal())
         .await

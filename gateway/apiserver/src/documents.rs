@@ -4,7 +4,6 @@
 //! hash, which is the ETag for conditional requests.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
@@ -37,11 +36,7 @@ impl Document {
     }
 
     fn new(body: Bytes) -> Document {
-        let mut hash = String::with_capacity(128);
-        for byte in Sha512::digest(&body) {
-            // Writing into a String cannot fail.
-            let _ok = write!(hash, "{byte:02X}");
-        }
+        let hash = format!("{:X}", Sha512::digest(&body));
         Document { body, hash }
     }
 }
@@ -99,7 +94,7 @@ impl Documents {
                     response.headers_mut().insert(CONTENT_TYPE, media);
                     response
                 }
-                None => not_acceptable(),
+                None => empty(StatusCode::NOT_ACCEPTABLE),
             });
         }
         if path.starts_with("openapi/v3/") {
@@ -158,9 +153,9 @@ fn v2_encoding(headers: &HeaderMap) -> Option<Encoding> {
     best.map(|(encoding, _)| encoding)
 }
 
-fn not_acceptable() -> Response<Body> {
+fn empty(code: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::Empty);
-    *response.status_mut() = StatusCode::NOT_ACCEPTABLE;
+    *response.status_mut() = code;
     response
 }
 
@@ -170,9 +165,7 @@ fn respond(document: &Document, headers: &HeaderMap) -> Response<Body> {
         .get(IF_NONE_MATCH)
         .is_some_and(|v| v.as_bytes() == etag.as_bytes());
     let mut response = if is_cached {
-        let mut response = Response::new(Body::Empty);
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response
+        empty(StatusCode::NOT_MODIFIED)
     } else {
         Response::new(Body::from(document.body.clone()))
     };
@@ -194,14 +187,11 @@ fn respond_by_hash(
     document: &Document,
     headers: &HeaderMap,
 ) -> Response<Body> {
-    let pairs = query.into_iter().flat_map(|query| query.split('&'));
-    let requested_hash = pairs
-        .into_iter()
-        .find_map(|pair| pair.strip_prefix("hash="));
+    let mut pairs = query.into_iter().flat_map(|query| query.split('&'));
+    let requested_hash = pairs.find_map(|pair| pair.strip_prefix("hash="));
     let mut response = match requested_hash {
         Some(hash) if hash != document.hash => {
-            let mut moved = Response::new(Body::Empty);
-            *moved.status_mut() = StatusCode::MOVED_PERMANENTLY;
+            let mut moved = empty(StatusCode::MOVED_PERMANENTLY);
             let location = format!("/{path}?hash={}", document.hash);
             if let Ok(location) = HeaderValue::from_str(&location) {
                 moved.headers_mut().insert(LOCATION, location);

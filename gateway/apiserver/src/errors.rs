@@ -10,31 +10,22 @@ pub use sluice_objects::errors::*;
 #[must_use]
 pub fn from_store(error: &metastore::Error) -> Refusal {
     use metastore::Error as E;
+    let refuse = |code, reason| Refusal::new(Stage::Api, code, reason, error.to_string());
     match error {
         E::Compacted { requested, .. } => expired(format!(
             "The resourceVersion for the provided list is too old. asked={requested}"
         )),
         E::Future { requested, current } => too_new(requested.get(), current.get()),
         E::TooLarge { limit, .. } => too_large(*limit),
-        E::NoSpace => {
-            let code = StatusCode::INSUFFICIENT_STORAGE;
-            Refusal::new(Stage::Api, code, "InternalError", error.to_string())
-        }
+        E::NoSpace => refuse(StatusCode::INSUFFICIENT_STORAGE, "InternalError"),
         E::Overloaded => {
-            let code = StatusCode::TOO_MANY_REQUESTS;
-            let mut refusal = Refusal::new(Stage::Api, code, "TooManyRequests", error.to_string());
+            let mut refusal = refuse(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests");
             refusal.retry_after = Some(1);
             refusal
         }
-        E::Uncertain { .. } => Refusal::new(
-            Stage::Api,
-            StatusCode::GATEWAY_TIMEOUT,
-            "Timeout",
-            error.to_string(),
-        ),
+        E::Uncertain { .. } => refuse(StatusCode::GATEWAY_TIMEOUT, "Timeout"),
         E::Stopped { .. } | E::Io { .. } => {
-            let code = StatusCode::SERVICE_UNAVAILABLE;
-            Refusal::new(Stage::Api, code, "ServiceUnavailable", error.to_string())
+            refuse(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
         }
         _ => internal(error.to_string()),
     }

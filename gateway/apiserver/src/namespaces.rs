@@ -98,20 +98,15 @@ fn terminating(storage: &Storage, kind: &ResourceKind) -> Vec<String> {
     };
     let names = page.records.iter().filter_map(|record| {
         let peek = Peek::of(record.value())?;
-        let is_terminating =
-            peek.deletion_timestamp.is_some() && stored_has_finalizer(record.value());
+        let is_terminating = peek.deletion_timestamp.is_some() && has_finalizer(record.value());
         is_terminating.then(|| peek.name.into_owned())
     });
     names.collect()
 }
 
-fn stored_has_finalizer(stored: &[u8]) -> bool {
-    let object: Option<Object> = serde_json::from_slice(stored).ok();
-    object.is_some_and(|object| has_finalizer(&object))
-}
-
-fn has_finalizer(object: &Object) -> bool {
-    let list = json_path::value(object, "spec.finalizers").and_then(Value::as_array);
+fn has_finalizer(stored: &[u8]) -> bool {
+    let object: Object = serde_json::from_slice(stored).unwrap_or_default();
+    let list = json_path::value(&object, "spec.finalizers").and_then(Value::as_array);
     list.is_some_and(|list| list.iter().any(|f| f == NAMESPACE_FINALIZER))
 }
 

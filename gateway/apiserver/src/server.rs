@@ -25,7 +25,7 @@ use super::rbac::{self, Authorizer};
 use super::resource::{Registry, ResourceKind};
 use super::reviews::{self, Review};
 use super::serve::{self, Call};
-use super::storage::{ClockAndRandom, Part, Storage};
+use super::storage::{ClockAndRandom, Part, Storage, is_namespace};
 use super::view::Views;
 
 /// Options for [`ApiServer::open`].
@@ -222,7 +222,7 @@ impl ApiServer {
             .resolve(info.group(), info.version(), info.resource());
         let kind = kind.ok_or_else(|| not_served(info))?;
         check_scope(&kind, info)?;
-        let call = Call {
+        let mut call = Call {
             server: self,
             ctx,
             info,
@@ -237,24 +237,12 @@ impl ApiServer {
             "" => serve_resource(call, body).await,
             "scale" => serve::scale(call, body).await,
             "status" if kind.has_status => {
-                serve_subresource(
-                    Call {
-                        part: Part::Status,
-                        ..call
-                    },
-                    body,
-                )
-                .await
+                call.part = Part::Status;
+                serve_subresource(call, body).await
             }
-            "finalize" if is_namespaces(&kind) && info.verb() == Verb::Update => {
-                serve::update(
-                    Call {
-                        part: Part::Finalizers,
-                        ..call
-                    },
-                    body,
-                )
-                .await
+            "finalize" if is_namespace(&kind) && info.verb() == Verb::Update => {
+                call.part = Part::Finalizers;
+                serve::update(call, body).await
             }
             _ => Err(not_served(info)),
         }
@@ -333,7 +321,7 @@ async fn serve_resource(call: Call<'_>, body: Body) -> Result<Response<Body>, Re
         Verb::Update if is_named => serve::update(call, body).await,
         Verb::Patch if is_named => serve::patch(call, body).await,
         Verb::Delete => serve::delete(call, body).await,
-        Verb::DeleteCollection if !is_namespaces(call.kind) => {
+        Verb::DeleteCollection if !is_namespace(call.kind) => {
             serve::delete_collection(call, body).await
         }
         _ => Err(errors::method_not_allowed(call.kind, call.info.verb_name())),
@@ -349,15 +337,11 @@ async fn serve_subresource(call: Call<'_>, body: Body) -> Result<Response<Body>,
     }
 }
 
-fn is_namespaces(kind: &ResourceKind) -> bool {
-    kind.group.is_empty() && kind.plural == "namespaces"
-}
-
 /// Checks that the path has a namespace if and only if the kind and verb need one.
 fn check_scope(kind: &ResourceKind, info: &RequestInfo) -> Result<(), Refusal> {
     // Request info gives a Namespace its own name as its namespace, so check the path instead.
     // Otherwise the roles of `a` would authorize `namespaces/a/namespaces/b`.
-    let has_namespace = if is_namespaces(kind) {
+    let has_namespace = if is_namespace(kind) {
         info.path().split('/').nth(5) == Some("namespaces")
     } else {
         !info.namespace().is_empty()

@@ -32,20 +32,15 @@ impl Views {
     #[must_use]
     pub fn of(&self, kind: &ResourceKind) -> Arc<View> {
         let at = (kind.api_version(), kind.plural.clone());
-        let entry = self
+        let mut entry = self
             .views
             .entry(at)
             .or_insert_with(|| Arc::new(View::new(kind)));
-        if entry.is_of(kind) {
-            return Arc::clone(&entry);
+        if entry.kind != kind.kind {
+            // The CRD was re-created with another kind at the same path.
+            *entry = Arc::new(View::new(kind));
         }
-        // The CRD was re-created with another kind at the same path. Release the entry's lock
-        // before inserting.
-        drop(entry);
-        let view = Arc::new(View::new(kind));
-        self.views
-            .insert((kind.api_version(), kind.plural.clone()), Arc::clone(&view));
-        view
+        Arc::clone(&entry)
     }
 }
 
@@ -78,10 +73,6 @@ impl View {
             standalone: JsonPrefix::standalone(kind),
             frames: Mutex::default(),
         }
-    }
-
-    fn is_of(&self, kind: &ResourceKind) -> bool {
-        self.kind == kind.kind
     }
 
     /// Encodes a standalone object. Returns `None` if this server did not write the value.

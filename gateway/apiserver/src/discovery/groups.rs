@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use crate::resource::{ResourceKind, Scope, Table, VERBS};
 use crate::reviews::Review;
+use crate::storage::is_namespace;
 
 /// A group with its versions, the preferred one first.
 #[derive(Debug)]
@@ -77,18 +78,12 @@ pub(super) fn groups(table: &Table) -> Vec<Group> {
 }
 
 fn push(groups: &mut Vec<Group>, group: &str, version: &str, resource: Resource) {
-    let at = groups
-        .iter()
-        .position(|g| g.name == group)
-        .unwrap_or_else(|| {
-            groups.push(Group {
-                name: group.to_owned(),
-                versions: Vec::new(),
-            });
-            groups.len() - 1
-        });
-    let Some(group) = groups.get_mut(at) else {
-        return;
+    let group = match groups.iter_mut().find(|known| known.name == group) {
+        Some(known) => known,
+        None => groups.push_mut(Group {
+            name: group.to_owned(),
+            versions: Vec::new(),
+        }),
     };
     match group.versions.iter_mut().find(|v| v.version == version) {
         Some(known) => known.resources.push(resource),
@@ -101,7 +96,7 @@ fn push(groups: &mut Vec<Group>, group: &str, version: &str, resource: Resource)
 
 fn resource(kind: &ResourceKind) -> Resource {
     let mut subresources = Vec::new();
-    if kind.group.is_empty() && kind.plural == "namespaces" {
+    if is_namespace(kind) {
         subresources.push(Subresource {
             name: "finalize",
             response_kind: None,

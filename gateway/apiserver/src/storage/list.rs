@@ -174,13 +174,12 @@ impl Storage {
                 At::Latest => result.revision,
                 At::Exactly(revision) => revision,
             };
-            let wanted = cursor.limit.map(|limit| limit - records.len());
             let mut unread = remaining(&result);
             let last_read = result.records.last().map(Record::key_bytes);
             if selectors.is_empty() {
                 records = result.records;
             } else {
-                unread += take(&mut records, result.records, wanted, is_selected);
+                unread += take(&mut records, result.records, cursor.limit, is_selected);
             }
             let is_full = cursor.limit.is_some_and(|limit| records.len() >= limit);
             let Some(last_read) = last_read.filter(|_| unread > 0 && !is_full) else {
@@ -194,16 +193,15 @@ impl Storage {
     }
 }
 
-/// Appends up to `wanted` matching records, and returns how many were not examined.
+/// Appends matching records until there are `limit`, and returns how many were not examined.
 fn take(
     records: &mut Vec<Record>,
     read: Vec<Record>,
-    wanted: Option<usize>,
+    limit: Option<usize>,
     is_selected: impl Fn(&Record) -> bool,
 ) -> u64 {
-    let full_at = wanted.map(|wanted| records.len() + wanted);
     let mut rest = read.into_iter();
-    while full_at.is_none_or(|full| records.len() < full) {
+    while limit.is_none_or(|limit| records.len() < limit) {
         match rest.next() {
             Some(record) if is_selected(&record) => records.push(record),
             Some(_) => {}

@@ -17,7 +17,7 @@ pub mod watch;
 
 pub use delete::{DeleteOptions, Deleted};
 pub use list::{ListOptions, Listed, VersionMatch};
-pub(crate) use prepare::NAMESPACE_FINALIZER;
+pub(crate) use prepare::{NAMESPACE_FINALIZER, is_namespace};
 pub use update::Part;
 
 pub use crate::compat::Sources;

@@ -39,7 +39,7 @@ pub(crate) fn is_resource(kind: &ResourceKind, group: &str, plural: &str) -> boo
     kind.group == group && kind.plural == plural
 }
 
-fn is_namespace(kind: &ResourceKind) -> bool {
+pub(crate) fn is_namespace(kind: &ResourceKind) -> bool {
     is_resource(kind, "", "namespaces")
 }
 
@@ -192,17 +192,12 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
             }
         }
         Part::Status => {
-            let status = new.remove("status");
-            let metadata = new.remove("metadata");
-            *new = old.clone();
+            let mut sent = std::mem::replace(new, old.clone());
             // Controllers of core kinds update labels and annotations together with the status.
-            if let (true, Some(metadata)) = (kind.group.is_empty(), metadata) {
+            if let (true, Some(metadata)) = (kind.group.is_empty(), sent.remove("metadata")) {
                 new.insert("metadata".into(), metadata);
             }
-            match status {
-                Some(status) => new.insert("status".into(), status),
-                None => new.remove("status"),
-            };
+            copy_field(Some(&sent), new, "status");
         }
         Part::Finalizers => {
             let finalizers = json_path::value(new, "spec.finalizers").cloned();
