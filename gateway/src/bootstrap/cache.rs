@@ -177,8 +177,6 @@ fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStatus> {
     caches.map(|(_, cache)| cache.authorization()).collect()
 }
 
-/// The caches that are in observe mode.
-
 pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
     telemetry.observe_cache(Arc::new(move |metric| readings(&snapshot.load(), metric)));
 }

@@ -254,40 +254,41 @@ impl ServeSpec {
         } = self;
         let runtime = runtime()?;
         let served = runtime.block_on(async {
-        // Bind first, so that a port conflict is reported before a long recovery.
-        let listener = Listener::bind(options).await?;
-        let listener = listener.with_access_log(Arc::new(ProcessAccessLog));
-        let store = match replica {
-            Some(replica) => open_replica(&spec, replica).await?,
-            None => tokio::task::spawn_blocking(move || open(&spec)).await??,
-        };
-        let addresses = listener.local_addrs();
-        tracing::info!(?addresses, revision = %store.revision(), "ready to serve client requests");
-        tokio::spawn(memory::reclaim_periodically());
-        let shutdown = CancellationToken::new();
-        if let Some(retention) = retention {
-            let stop = shutdown.child_token();
-            tokio::spawn(compactor::run(store.clone(), retention, stop));
-        }
-        if let Some(snapshots) = snapshots {
-            let stop = shutdown.child_token();
-            tokio::spawn(schedule::run(store.clone(), snapshots, stop));
-        }
-        let mut signals = ShutdownSignals::listen()?;
-        let serving = tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
-        // etcd's stock systemd unit is `Type=notify`.
-        notify("READY=1");
-        signals.next().await;
-        notify("STOPPING=1");
-        shutdown.cancel();
-        tokio::select! {
-            biased; // a second signal interrupts the drain
-            signal = signals.next() => return Ok(Ended::Cut(signal)),
-            served = serving => served?,
-        }
-        store.close().await;
-        Ok(Ended::Drained)
-    });
+            // Bind first, so that a port conflict is reported before a long recovery.
+            let listener = Listener::bind(options).await?;
+            let listener = listener.with_access_log(Arc::new(ProcessAccessLog));
+            let store = match replica {
+                Some(replica) => open_replica(&spec, replica).await?,
+                None => tokio::task::spawn_blocking(move || open(&spec)).await??,
+            };
+            let addresses = listener.local_addrs();
+            let revision = store.revision();
+            tracing::info!(?addresses, %revision, "ready to serve client requests");
+            tokio::spawn(memory::reclaim_periodically());
+            let shutdown = CancellationToken::new();
+            if let Some(retention) = retention {
+                let stop = shutdown.child_token();
+                tokio::spawn(compactor::run(store.clone(), retention, stop));
+            }
+            if let Some(snapshots) = snapshots {
+                let stop = shutdown.child_token();
+                tokio::spawn(schedule::run(store.clone(), snapshots, stop));
+            }
+            let mut signals = ShutdownSignals::listen()?;
+            let serving = tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
+            // etcd's stock systemd unit is `Type=notify`.
+            notify("READY=1");
+            signals.next().await;
+            notify("STOPPING=1");
+            shutdown.cancel();
+            tokio::select! {
+                biased; // a second signal interrupts the drain
+                signal = signals.next() => return Ok(Ended::Cut(signal)),
+                served = serving => served?,
+            }
+            store.close().await;
+            Ok(Ended::Drained)
+        });
         shutdown::shut_down(runtime, &served);
         served
     }

@@ -173,6 +173,7 @@ async fn serve_peer(
         ?successor,
         "handing the listening sockets over to the new process"
     );
+    // Duplicate the sockets, so that the lock is not held while they are sent.
     let copies: Result<Vec<_>, _> = sockets.lock().iter().map(PassedSocket::try_clone).collect();
     let sockets = copies?;
     let borrowed: Vec<_> = sockets.iter().map(|it| it.socket.as_fd()).collect();
@@ -214,7 +215,6 @@ async fn serve_peer(
     Ok(false)
 }
 
-/// Duplicates the sockets, so that the lock is not held while they are sent.
 impl PassedSocket {
     pub(in crate::bootstrap) fn try_clone(&self) -> std::io::Result<Self> {
         Ok(PassedSocket {
