@@ -13,11 +13,8 @@ pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const EMPTY_KEY: &str = "etcdserver: key is not provided";
 const KEY_NOT_FOUND: &str = "etcdserver: key not found";
-const VALUE_PROVIDED: &str = "etcdserver: value is provided";
-const LEASE_PROVIDED: &str = "etcdserver: lease is provided";
 const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";
 const DUPLICATE_KEY: &str = "etcdserver: duplicate key given in txn request";
-const INVALID_SORT: &str = "etcdserver: invalid sort option";
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -27,24 +24,6 @@ const LEASE_TTL_TOO_LARGE: &str = "etcdserver: too large lease TTL";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const STOPPED: &str = "etcdserver: server stopped";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
-const MEMBER_NOT_LEARNER: &str = "etcdserver: can only promote a learner member";
-const MEMBER_BAD_URLS: &str = "etcdserver: given member URLs are invalid";
-const MEMBERS_TOO_FEW: &str =
-    "etcdserver: re-configuration failed due to not enough started members";
-const BAD_TRANSFEREE: &str = "etcdserver: bad leader transferee";
-const DOWNGRADE_FORMAT: &str = "etcdserver: wrong downgrade target version format";
-const DOWNGRADE_TARGET: &str = "etcdserver: invalid downgrade target version";
-const NOT_CAPABLE: &str = "etcdserver: not capable";
-const NO_LEADER: &str = "etcdserver: no leader";
-const CLIENT_VERSION: &str = "etcdserver: invalid client api version";
-const PERMISSION_DENIED: &str = "etcdserver: permission denied";
-const ROOT_USER_NOT_FOUND: &str = "etcdserver: root user does not exist";
-const USER_EMPTY: &str = "etcdserver: user name is empty";
-const USER_NOT_FOUND: &str = "etcdserver: user name not found";
-const ROLE_EMPTY: &str = "etcdserver: role name is empty";
-const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
 /// etcd's client sends a write to its next endpoint after this message, so it is only for a request
 /// that was certainly not executed. See `isSafeRetryMutableRPC` there.
 const NOT_SENT: &str = "there is no connection available";
@@ -95,11 +74,11 @@ pub(crate) fn key_not_found() -> Status {
 }
 
 pub(crate) fn value_provided() -> Status {
-    Status::invalid_argument(VALUE_PROVIDED)
+    Status::invalid_argument("etcdserver: value is provided")
 }
 
 pub(crate) fn lease_provided() -> Status {
-    Status::invalid_argument(LEASE_PROVIDED)
+    Status::invalid_argument("etcdserver: lease is provided")
 }
 
 pub(crate) fn too_many_ops() -> Status {
@@ -107,7 +86,7 @@ pub(crate) fn too_many_ops() -> Status {
 }
 
 pub(crate) fn invalid_sort() -> Status {
-    Status::invalid_argument(INVALID_SORT)
+    Status::invalid_argument("etcdserver: invalid sort option")
 }
 
 pub(crate) fn too_large() -> Status {
@@ -141,40 +120,40 @@ pub(crate) fn stopped() -> Status {
 }
 
 pub(crate) fn auth_not_enabled() -> Status {
-    Status::failed_precondition(AUTH_NOT_ENABLED)
+    Status::failed_precondition("etcdserver: authentication is not enabled")
 }
 
 pub(crate) fn member_not_found() -> Status {
-    Status::not_found(MEMBER_NOT_FOUND)
+    Status::not_found("etcdserver: member not found")
 }
 
 pub(crate) fn bad_transferee() -> Status {
-    Status::failed_precondition(BAD_TRANSFEREE)
+    Status::failed_precondition("etcdserver: bad leader transferee")
 }
 
 pub(crate) fn member_not_learner() -> Status {
-    Status::failed_precondition(MEMBER_NOT_LEARNER)
+    Status::failed_precondition("etcdserver: can only promote a learner member")
 }
 
 pub(crate) fn member_bad_urls() -> Status {
-    Status::invalid_argument(MEMBER_BAD_URLS)
+    Status::invalid_argument("etcdserver: given member URLs are invalid")
 }
 
 /// etcd's error for a membership change that would lose the quorum. etcd sends it as `Unknown`.
 pub(crate) fn members_too_few() -> Status {
-    Status::unknown(MEMBERS_TOO_FEW)
+    Status::unknown("etcdserver: re-configuration failed due to not enough started members")
 }
 
 pub(crate) fn downgrade_format() -> Status {
-    Status::invalid_argument(DOWNGRADE_FORMAT)
+    Status::invalid_argument("etcdserver: wrong downgrade target version format")
 }
 
 pub(crate) fn downgrade_target() -> Status {
-    Status::invalid_argument(DOWNGRADE_TARGET)
+    Status::invalid_argument("etcdserver: invalid downgrade target version")
 }
 
 pub(crate) fn no_leader() -> Status {
-    Status::unavailable(NO_LEADER)
+    Status::unavailable("etcdserver: no leader")
 }
 
 pub(crate) fn corrupt() -> Status {
@@ -182,38 +161,38 @@ pub(crate) fn corrupt() -> Status {
 }
 
 pub(crate) fn invalid_client_version() -> Status {
-    Status::invalid_argument(CLIENT_VERSION)
+    Status::invalid_argument("etcdserver: invalid client api version")
 }
 
 pub(crate) fn permission_denied() -> Status {
-    Status::permission_denied(PERMISSION_DENIED)
+    Status::permission_denied("etcdserver: permission denied")
 }
 
 pub(crate) fn root_user_not_found() -> Status {
-    Status::failed_precondition(ROOT_USER_NOT_FOUND)
+    Status::failed_precondition("etcdserver: root user does not exist")
 }
 
 pub(crate) fn user_empty() -> Status {
-    Status::invalid_argument(USER_EMPTY)
+    Status::invalid_argument("etcdserver: user name is empty")
 }
 
 pub(crate) fn user_not_found() -> Status {
-    Status::failed_precondition(USER_NOT_FOUND)
+    Status::failed_precondition("etcdserver: user name not found")
 }
 
 pub(crate) fn role_empty() -> Status {
-    Status::invalid_argument(ROLE_EMPTY)
+    Status::invalid_argument("etcdserver: role name is empty")
 }
 
 pub(crate) fn role_not_found() -> Status {
-    Status::failed_precondition(ROLE_NOT_FOUND)
+    Status::failed_precondition("etcdserver: role name not found")
 }
 
 /// An etcd call that this store does not support. Clients recognize only etcd's message, so the
 /// reason goes to the log.
 pub(crate) fn not_capable(why: &str) -> Status {
     tracing::info!(why, "rejected an unsupported call");
-    Status::failed_precondition(NOT_CAPABLE)
+    Status::failed_precondition("etcdserver: not capable")
 }
 
 /// etcd's errors for options that streamed lists do not support.
