@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
 use tonic::Status;
 
 use super::errors;
 use super::proto::etcdserverpb as pb;
+use super::range_stream::after;
 use super::shared::Shared;
 use crate::digest::Digest;
 use crate::read::{At, Range};
@@ -25,11 +25,7 @@ const PAGE_RECORDS: usize = 10_000;
 pub(crate) async fn at(shared: &Arc<Shared>, revision: i64) -> Result<pb::HashKvResponse, Status> {
     let task = Arc::clone(shared);
     let hashed = tokio::task::spawn_blocking(move || hashed(&task, Revision::from_wire(revision)));
-    let outcome = hashed.await.unwrap_or_else(|lost| {
-        Err(Error::Stopped {
-            reason: lost.to_string(),
-        })
-    });
+    let outcome = hashed.await.map_err(|_lost| errors::stopped())?;
     let (hash, at) = outcome.map_err(|error| errors::status(&error))?;
     Ok(pb::HashKvResponse {
         header: shared.header_now(),
@@ -68,10 +64,6 @@ fn hashed(shared: &Shared, wanted: Option<Revision>) -> Result<(u32, Revision), 
         let Some(last) = page.records.last().filter(|_| page.more) else {
             return Ok((digest.get(), at));
         };
-        // The smallest key after the last one.
-        let mut next = BytesMut::with_capacity(last.key().len() + 1);
-        next.put_slice(last.key());
-        next.put_u8(0);
-        query.range = KeyRange::From(next.freeze());
+        query.range = KeyRange::From(after(last.key()));
     }
 }

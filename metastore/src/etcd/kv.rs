@@ -15,7 +15,7 @@ use super::shared::Shared;
 use super::{access, convert, errors, response};
 use crate::read::{At, Projection, Range, RangeResult};
 use crate::txn::{OpResult, TxnResult};
-use crate::{Error, KeyRange, Revision};
+use crate::{KeyRange, Revision};
 
 /// etcd's default `--max-request-bytes`, on which kube-apiserver's object size limit is based.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1536 * 1024;
@@ -41,11 +41,7 @@ impl KvService {
         } else {
             let store = self.0.store.clone();
             let gathered = tokio::task::spawn_blocking(move || store.range(&query)).await;
-            gathered.unwrap_or_else(|lost| {
-                Err(Error::Stopped {
-                    reason: lost.to_string(),
-                })
-            })
+            gathered.map_err(|_lost| errors::stopped())?
         };
         outcome.map_err(|error| errors::status(&error))
     }

@@ -19,7 +19,7 @@ use super::proto::etcdserverpb::range_request::SortOrder;
 use super::shared::Shared;
 use super::{convert, errors, response};
 use crate::read::{At, Projection, Range, RangeResult};
-use crate::{Error, KeyRange, Revision};
+use crate::{KeyRange, Revision};
 
 /// The size of etcd's first chunk. It is small, so that the response starts quickly.
 const CHUNK_RECORDS_FIRST: usize = 10;
@@ -70,13 +70,13 @@ pub(crate) fn chunks(
 
 /// Reads and sorts the whole list on a blocking thread.
 async fn sorted(mut progress: Progress) -> Result<pb::RangeStreamResponse, Status> {
-    let gathered = tokio::task::spawn_blocking(move || progress.only_chunk()).await;
-    match gathered {
-        Ok(outcome) => outcome.map(|(chunk, _last)| chunk),
-        Err(lost) => Err(errors::status(&Error::Stopped {
-            reason: lost.to_string(),
-        })),
-    }
+    progress.limit();
+    let gathered = tokio::task::spawn_blocking(move || {
+        let answer = progress.shared.store.range(&progress.query);
+        answer.map(|answer| progress.build_chunk(answer).0)
+    });
+    let outcome = gathered.await.map_err(|_lost| errors::stopped())?;
+    outcome.map_err(|error| errors::status(&error))
 }
 
 struct Progress {
@@ -95,24 +95,14 @@ impl Progress {
     async fn next_chunk(&mut self) -> Result<(pb::RangeStreamResponse, bool), Status> {
         self.limit();
         let answer = self.shared.store.read(&self.query).await;
-        self.build_chunk(answer.map_err(|error| errors::status(&error))?)
-    }
-
-    /// Like `next_chunk`, but blocks.
-    fn only_chunk(&mut self) -> Result<(pb::RangeStreamResponse, bool), Status> {
-        self.limit();
-        let answer = self.shared.store.range(&self.query);
-        self.build_chunk(answer.map_err(|error| errors::status(&error))?)
+        Ok(self.build_chunk(answer.map_err(|error| errors::status(&error))?))
     }
 
     fn limit(&mut self) {
         self.query.limit = Some(self.left.map_or(self.chunk, |left| left.min(self.chunk)));
     }
 
-    fn build_chunk(
-        &mut self,
-        answer: RangeResult,
-    ) -> Result<(pb::RangeStreamResponse, bool), Status> {
+    fn build_chunk(&mut self, answer: RangeResult) -> (pb::RangeStreamResponse, bool) {
         let began = *self.began.get_or_insert(answer.revision);
         if self.query.at == At::Latest {
             self.query.at = At::Exactly(began);
@@ -134,12 +124,8 @@ impl Progress {
             body.count = 0;
             self.streamed += records as u64;
         }
-        Ok((
-            pb::RangeStreamResponse {
-                range_response: Some(body),
-            },
-            last,
-        ))
+        let range_response = Some(body);
+        (pb::RangeStreamResponse { range_response }, last)
     }
 
     /// Moves the query past these records, and sizes the next chunk. Returns false if nothing can
@@ -176,7 +162,7 @@ fn next_chunk_records(records: usize, bytes: usize) -> usize {
 }
 
 /// The least key greater than `key`.
-fn after(key: &[u8]) -> Bytes {
+pub(super) fn after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
