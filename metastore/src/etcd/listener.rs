@@ -18,7 +18,7 @@ use super::calls::Calls;
 use super::connection::{self, ConnectionContext, HANDSHAKE_TIMEOUT};
 use super::counters::Counters;
 use super::options::{EtcdOptions, ListenError, PROGRESS_INTERVAL_MIN};
-use super::routes::{http_routes, routes};
+use super::routes::routes;
 use super::session::ClientSession;
 use super::shared::{Member, Shared, replica_id};
 use super::tls::Certificates;
@@ -132,13 +132,13 @@ impl Listener {
         let shared = Arc::new(self.shared(store, stopping));
         let glass = self.options.access.as_ref();
         if let Some(glass) = glass.and_then(|access| access.break_glass.as_ref()) {
-            self.log_access(&AccessEvent::Broken { glass });
+            log_access(self.access_log.as_ref(), &AccessEvent::Broken { glass });
         }
         let connections = TaskTracker::new();
         let accepting = TaskTracker::new();
         let slots = Arc::new(Semaphore::new(self.options.connections_max));
         let all = routes(&shared);
-        let http = http_routes(&shared);
+        let http = super::http::routes(Arc::clone(&shared));
         let Listener {
             bound,
             certificates,
@@ -179,10 +179,6 @@ impl Listener {
                 "drain timed out with etcd connections still open"
             );
         }
-    }
-
-    fn log_access(&self, event: &AccessEvent<'_>) {
-        log_access(self.access_log.as_ref(), event);
     }
 
     fn shared(&self, store: Store, stopping: CancellationToken) -> Shared {

@@ -39,10 +39,5 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> axum::Router {
         .prepare()
         .into_axum_router()
         .layer(axum::middleware::map_response(admission::hold))
-        .merge(http_routes(shared))
-}
-
-/// The routes that need no gRPC, which can also have their own port.
-pub(crate) fn http_routes(shared: &Arc<Shared>) -> axum::Router {
-    http::routes(Arc::clone(shared))
+        .merge(http::routes(Arc::clone(shared)))
 }
