@@ -10,13 +10,6 @@ use prometheus::proto::{
 
 use crate::stats::Timings;
 
-/// The type of a metric family.
-#[derive(Clone, Copy)]
-pub(crate) enum Kind {
-    Counter,
-    Gauge,
-}
-
 /// A number that can be a sample.
 pub(crate) trait Value {
     fn to_f64(self) -> f64;
@@ -47,29 +40,20 @@ impl Value for i64 {
 pub(crate) struct Page(Vec<MetricFamily>);
 
 impl Page {
-    /// Adds a family with one sample and no labels.
-    pub(crate) fn one(&mut self, name: &str, kind: Kind, value: impl Value) {
-        self.labelled(name, kind, &[], value);
+    /// Adds a counter without labels.
+    pub(crate) fn counter(&mut self, name: &str, value: impl Value) {
+        self.family(name, MetricType::COUNTER);
+        self.sample(&[], value);
     }
 
-    /// Adds a family with one sample.
-    pub(crate) fn labelled(
-        &mut self,
-        name: &str,
-        kind: Kind,
-        labels: &[(&str, &str)],
-        value: impl Value,
-    ) {
-        self.family(name, kind);
-        self.sample(labels, value);
+    /// Adds a gauge without labels.
+    pub(crate) fn gauge(&mut self, name: &str, value: impl Value) {
+        self.family(name, MetricType::GAUGE);
+        self.sample(&[], value);
     }
 
-    /// Starts a family.
-    pub(crate) fn family(&mut self, name: &str, kind: Kind) {
-        let kind = match kind {
-            Kind::Counter => MetricType::COUNTER,
-            Kind::Gauge => MetricType::GAUGE,
-        };
+    /// Starts a family of counters or gauges.
+    pub(crate) fn family(&mut self, name: &str, kind: MetricType) {
         self.push(name, kind, Vec::new());
     }
 
@@ -145,9 +129,10 @@ mod tests {
     #[test]
     fn a_page_reads_as_prometheus_reads() {
         let mut page = Page::default();
-        page.one("a_total", Kind::Counter, 3_u64);
-        page.labelled("b", Kind::Gauge, &[("x", "1\"\\\n"), ("y", "")], -5_i64);
-        page.family("empty", Kind::Gauge);
+        page.counter("a_total", 3_u64);
+        page.family("b", MetricType::GAUGE);
+        page.sample(&[("x", "1\"\\\n"), ("y", "")], -5_i64);
+        page.family("empty", MetricType::GAUGE);
         let mut timings = Timings::default();
         timings.add(Duration::from_micros(900));
         timings.add(Duration::from_millis(3));
