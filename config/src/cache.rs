@@ -72,21 +72,13 @@ pub struct CachePolicySpec {
 }
 
 /// Who writes the renewals of node Leases. By default, the apiservers write all of them.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct NodeLeases {
     /// Lets the gateway write most renewals directly to its metastore. These bypass the apiservers'
     /// audit log, and any admission control that is configured outside the API.
     pub local: Located<bool>,
-}
-
-impl Default for NodeLeases {
-    fn default() -> Self {
-        NodeLeases {
-            local: Located::without_position(false),
-        }
-    }
 }
 
 /// How cached reads are authorized. By default, each needs a `SubjectAccessReview`.

@@ -95,34 +95,30 @@ pub struct FrontProxy {
 
 /// Which tokens are sent for review, at what rate, and how long results are cached.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct TokenReview {
     /// How long an accepted token is cached. By default, 4 s where the gateway acts for the caller,
     /// and 2 min for open streams and for tokens that are passed on.
     #[serde(rename = "cacheTTL")]
     pub configured_cache_ttl: Option<TimeSpan>,
     /// The configured `cacheTTL`, or the default for open streams.
-    #[serde(skip, default = "default_cache_ttl")]
+    #[serde(skip)]
     pub cache_ttl: TimeSpan,
     /// How long a rejected token is cached.
-    #[serde(rename = "negativeTTL", default = "default_negative_ttl")]
+    #[serde(rename = "negativeTTL")]
     pub negative_ttl: TimeSpan,
     /// How long past `cacheTTL` an accepted token stays valid while no apiserver is reachable. It
     /// never outlives its own expiry.
-    #[serde(rename = "staleTTL", default = "default_stale_ttl")]
+    #[serde(rename = "staleTTL")]
     pub stale_ttl: TimeSpan,
     /// Whether tokens that are not JWTs are reviewed.
-    #[serde(default = "default_opaque_tokens")]
     pub opaque_tokens: bool,
     /// The issuers whose JWTs are reviewed, without wildcards or negation. An empty list allows
     /// any.
-    #[serde(default)]
     pub issuers: Vec<String>,
     /// The most reviews per second of tokens that have not been accepted before.
-    #[serde(default = "default_max_per_second")]
     pub max_per_second: Count,
     /// The most rejected tokens per second from one client address.
-    #[serde(default = "default_max_failures_per_second")]
     pub max_failures_per_second: Count,
 }
 
@@ -197,43 +193,23 @@ impl Default for TokenReview {
     fn default() -> Self {
         TokenReview {
             configured_cache_ttl: None,
-            cache_ttl: default_cache_ttl(),
-            negative_ttl: default_negative_ttl(),
-            stale_ttl: default_stale_ttl(),
-            opaque_tokens: default_opaque_tokens(),
+            // kube-apiserver's default for webhook token results.
+            cache_ttl: TimeSpan::from_secs(120),
+            negative_ttl: TimeSpan::from_secs(10),
+            // Long enough to cover an apiserver restart, and short enough to limit the use of a revoked token.
+            stale_ttl: TimeSpan::from_secs(300),
+            opaque_tokens: true,
             issuers: Vec::new(),
             max_per_second: default_max_per_second(),
-            max_failures_per_second: default_max_failures_per_second(),
+            // Many clients can share one address, and some of them have expired tokens.
+            max_failures_per_second: const { Count::of(10) },
         }
     }
-}
-
-/// kube-apiserver's default for webhook token results.
-fn default_cache_ttl() -> TimeSpan {
-    TimeSpan::from_secs(120)
-}
-
-fn default_negative_ttl() -> TimeSpan {
-    TimeSpan::from_secs(10)
-}
-
-/// Long enough to cover an apiserver restart, and short enough to limit the use of a revoked token.
-fn default_stale_ttl() -> TimeSpan {
-    TimeSpan::from_secs(300)
-}
-
-fn default_opaque_tokens() -> bool {
-    true
 }
 
 /// About the rate at which pods start in a large cluster.
 fn default_max_per_second() -> Count {
     const { Count::of(200) }
-}
-
-/// Many clients can share one address, and some of them have expired tokens.
-fn default_max_failures_per_second() -> Count {
-    const { Count::of(10) }
 }
 
 fn default_confirm() -> Located<bool> {
