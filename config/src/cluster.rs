@@ -320,22 +320,14 @@ impl UpstreamCluster {
             visit("spec.tls.caFile", &mut tls.ca_file, true);
         }
         if let Some(credentials) = &mut spec.credentials {
+            let files = &mut credentials.value;
             for (key, path) in [
-                (
-                    "spec.credentials.clientCertFile",
-                    &mut credentials.value.client_cert_file,
-                ),
-                (
-                    "spec.credentials.clientKeyFile",
-                    &mut credentials.value.client_key_file,
-                ),
-                (
-                    "spec.credentials.tokenFile",
-                    &mut credentials.value.token_file,
-                ),
+                ("clientCertFile", &mut files.client_cert_file),
+                ("clientKeyFile", &mut files.client_key_file),
+                ("tokenFile", &mut files.token_file),
             ] {
                 if let Some(path) = path {
-                    visit(key, path, true);
+                    visit(&format!("spec.credentials.{key}"), path, true);
                 }
             }
         }

@@ -127,20 +127,17 @@ pub struct Diagnostics(Vec<Diagnostic>);
 
 impl Diagnostics {
     /// Sorts the errors by position, or returns `Ok` if there are none.
-    pub(crate) fn into_result(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostics> {
+    pub(crate) fn into_result(errors: Vec<Diagnostic>) -> Result<(), Diagnostics> {
         if errors.is_empty() {
             return Ok(());
         }
-        errors.sort_by(|a, b| (&a.file, a.at).cmp(&(&b.file, b.at)));
-        Err(Diagnostics(errors))
+        Err(Diagnostics::of(errors))
     }
 
     /// Wraps a list that the caller knows is not empty.
-    pub(crate) fn of(errors: Vec<Diagnostic>) -> Self {
-        match Diagnostics::into_result(errors) {
-            Err(errors) => errors,
-            Ok(()) => Diagnostics(Vec::new()),
-        }
+    pub(crate) fn of(mut errors: Vec<Diagnostic>) -> Self {
+        errors.sort_by(|a, b| (&a.file, a.at).cmp(&(&b.file, b.at)));
+        Diagnostics(errors)
     }
 
     /// The errors, sorted by file and position.
