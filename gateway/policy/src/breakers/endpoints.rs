@@ -148,17 +148,7 @@ fn plain_terms(reason: &str, by: &str) -> BreakerTerms {
 
 impl EndpointBreakers for Endpoints {
     fn list(&self) -> Vec<BreakerRow> {
-        let drained = self.manual.drained().into_iter().map(|it| BreakerRow {
-            scope: "endpoint".to_owned(),
-            name: it.url,
-            phase: it.phase.to_owned(),
-            admitting_percent: it.percent,
-            reason: it.reason,
-            by: it.by,
-            since_seconds: it.since.as_secs(),
-            remaining_seconds: it.remaining.map(|it| it.as_secs()),
-            refused: 0,
-        });
+        let drained = self.manual.drained().into_iter().map(|it| it.row);
         let mut rows: Vec<_> = drained.collect();
         let mut ejected = self.ejected();
         ejected.retain(|it| rows.iter().all(|drained| drained.name != it.name));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use sluice_core::runtime::clock;
 
 use super::{Action, Manual, Target, log};
-use crate::breakers::{BreakerFilter, BreakerTerms, Heartbeats, Targets};
+use crate::breakers::{BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Targets};
 
 /// How long a breaker outlives its rule or cluster. The file may be partly written, or another
 /// replica may be ahead in a rollout.
@@ -20,11 +20,7 @@ pub struct Drained {
     pub url: String,
     /// `open` or `ramp`, for display.
     pub phase: &'static str,
-    pub(crate) percent: u8,
-    pub(crate) since: Duration,
-    pub(crate) remaining: Option<Duration>,
-    pub(crate) reason: String,
-    pub(crate) by: String,
+    pub(crate) row: BreakerRow,
 }
 
 impl Manual {
@@ -40,11 +36,17 @@ impl Manual {
                 Some(Drained {
                     url: record.name.clone(),
                     phase: phase.name,
-                    percent: phase.percent,
-                    since: phase.since,
-                    remaining: phase.remaining,
-                    reason: record.reason.clone(),
-                    by: record.by.clone(),
+                    row: BreakerRow {
+                        scope: "endpoint".to_owned(),
+                        name: record.name.clone(),
+                        phase: phase.name.to_owned(),
+                        admitting_percent: phase.percent,
+                        reason: record.reason.clone(),
+                        by: record.by.clone(),
+                        since_seconds: phase.since.as_secs(),
+                        remaining_seconds: phase.remaining.map(|it| it.as_secs()),
+                        refused: 0,
+                    },
                 })
             });
         drained.collect()
@@ -53,7 +55,8 @@ impl Manual {
     /// Applies the records to `targets`, which must be the active configuration.
     pub(in crate::breakers) fn reconcile(&self, targets: &dyn Targets) {
         let drained = self.drained().into_iter();
-        targets.limit_endpoints(&drained.map(|it| (it.url, it.percent)).collect());
+        let percents = drained.map(|it| (it.url, it.row.admitting_percent));
+        targets.limit_endpoints(&percents.collect());
         let mut rules = None;
         self.close_orphans(clock::now(), |scope, name| match scope {
             Target::Rule => rules.get_or_insert_with(|| targets.rules()).contains(name),
