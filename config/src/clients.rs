@@ -196,7 +196,8 @@ impl Default for TokenReview {
             // kube-apiserver's default for webhook token results.
             cache_ttl: TimeSpan::from_secs(120),
             negative_ttl: TimeSpan::from_secs(10),
-            // Long enough to cover an apiserver restart, and short enough to limit the use of a revoked token.
+            // Long enough to cover an apiserver restart, and short enough to limit the use of a
+            // revoked token.
             stale_ttl: TimeSpan::from_secs(300),
             opaque_tokens: true,
             issuers: Vec::new(),
