@@ -230,7 +230,9 @@ impl Cache {
     /// The state of each feed, by resource.
     #[must_use]
     pub fn status(&self) -> Vec<FeedStatus> {
-        let mut all: Vec<_> = self.feeds.load().iter().map(|it| it.status()).collect();
+        // A stopped feed stays listed until the next sweep, and would look like a failed one.
+        let running = |feed: &Arc<Feed>| Some(feed.status()).filter(|_| !feed.stop.is_cancelled());
+        let mut all: Vec<_> = self.feeds.load().iter().filter_map(running).collect();
         all.sort_by_cached_key(|it| (it.resource.clone(), it.version.clone(), it.encoding.clone()));
         all
     }
