@@ -242,20 +242,25 @@ async fn drain_an_apiserver(reader: &mut Reader, greeting: &str) {
         panic!("{urls:?}");
     };
     let block = reader.next("trip endpoint https://127.0.0.1:6451");
-    let (tap, trip) = block.split_once('\n').unwrap();
+    let block = block.replace("https://127.0.0.1:6451", drained);
+    let [tap, trip, tap_again, reset] = *Vec::from_iter(block.lines()) else {
+        panic!("{block}");
+    };
     let mut seen = String::new();
     for url in &urls {
         if !seen.contains(url) {
             seen += &reader.until_shown(tap, url).await;
         }
     }
-    reader.output(&trip.replace("https://127.0.0.1:6451", drained));
+    reader.output(trip);
     // The first request may have started before the trip.
-    let after = reader.output(tap);
+    let after = reader.output(tap_again);
     let later = after.lines().filter(|it| it.contains("endpoint")).skip(1);
     let later = Vec::from_iter(later);
     assert!(later.len() > 5, "{after}");
     assert!(later.iter().all(|it| !it.contains(drained)), "{after}");
+    reader.output(reset);
+    assert!(!reader.output("sluice breaker list").contains(drained));
 }
 
 async fn see_the_cache(reader: &mut Reader) {

@@ -38,8 +38,9 @@ pub(super) async fn serve(
     };
     let live = LiveState::new(clock::now(), 0);
     let control = open_control(&without_rules(loaded), &live, api, false).await?;
-    let (recorder, metrics) = (audit::spawn(Vec::new())?, Telemetry::new()?.requests());
-    let handler = Gateway::new(control.snapshot(), recorder, metrics).handler();
+    let (recorder, telemetry) = (audit::spawn(Vec::new())?, Telemetry::new()?);
+    let handler = Gateway::new(control.snapshot(), recorder, telemetry.requests()).handler();
+    telemetry.close();
     for address in addresses {
         let is_at_address = |socket: &TcpListener| socket.local_addr().ok() == Some(address);
         let listener = match bound.iter().position(is_at_address) {

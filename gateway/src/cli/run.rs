@@ -16,7 +16,7 @@ pub(super) struct RunArgs {
     #[arg(
         long,
         value_name = "FILE",
-        required_unless_present = "dev",
+        required_unless_present_any = ["dev", "apiservers"],
         conflicts_with = "dev"
     )]
     config: Option<PathBuf>,

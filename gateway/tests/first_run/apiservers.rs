@@ -108,7 +108,7 @@ async fn a_deeply_nested_condition_does_not_abort_the_process() {
     let refusal = shell.output("! sluice reload");
     assert!(refusal.contains("the expression is invalid"), "{refusal}");
     write_guard(30);
-    shell.output("sluice reload");
+    shell.output("rm .sluice/upstream/policies.yaml && sluice reload");
     let object = r#"{"metadata": {"name": "a", "labels": {"sluice.io/critical": "true"}}}"#;
     shell.output(&format!("api -f $API/{CONFIGMAPS} -d '{object}'"));
     let denial = shell.output(&format!("api -X DELETE $API/{CONFIGMAPS}/a"));

@@ -1,5 +1,6 @@
 # The policies that `sluice init` gives a cluster, written once by `sluice run --dev --apiservers`.
-# Edit this file, or add others beside it; changes apply within seconds.
+# Edit this file, or add others beside it; changes apply within seconds. To get this file back,
+# delete its directory and restart.
 
 # Serves lists and watches from memory.
 apiVersion: sluice.io/v1alpha1
