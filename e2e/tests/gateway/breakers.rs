@@ -237,8 +237,9 @@ async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_survives_a_rewrit
     one.site.write("rules/limits.yaml", RULES);
     assert_eq!(one.admin("POST", "reload").await["rulesDigest"], before);
     assert_eq!(one.status("alice", "/api/v1/secrets").await, 429);
+    let path = &one.gateway.process().unwrap().log;
     eventually("the same digest in the log", LIMIT, || async {
-        let log = std::fs::read_to_string(one.site.path("sluice.log")).unwrap();
+        let log = std::fs::read_to_string(path).unwrap();
         let is_logged = log.contains(&format!("rules={before}"));
         is_logged.then_some(()).ok_or(log)
     })
