@@ -32,7 +32,7 @@ fn a_limit_that_overlaps_a_later_ban_gets_a_warning() {
         ("users: ['a*']", "users: ['b*']", false),
         ("groups: [g]", "groups: [h]", true),
         ("groups: [g]", "groups: [h, -g]", false),
-        ("verbs: [get]", "verbs: [delete]", false),
+        ("verbs: [get]", "verbs: [patch]", false),
         ("resources: ['*.apps']", "resources: [deployments]", true),
         ("resources: [pods]", "resources: [pods/exec]", false),
         ("nonResourcePaths: [/x]", "resources: [pods]", false),

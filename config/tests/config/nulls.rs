@@ -22,7 +22,7 @@ const NOT_SELECTING: &str = "
 
     rules.continue rules.refuse rules.message rules.share rules.rate rules.rate.burst rules.cost
     rules.cost.burst rules.bytes rules.bytes.burst rules.storedBytes rules.storedBytes.burst
-    rules.inFlight rules.inFlight.queue rules.longRunning
+    rules.inFlight rules.inFlight.queue rules.longRunning rules.rate.wait
 
     staleFor batchEvents metastorePrefix
 
