@@ -31,7 +31,7 @@ def measure(plane: Plane, rounds: int, seconds: int) -> bool:
         (plane.dir / "site/rules/limits.yaml").write_text(json.dumps({
             "apiVersion": "sluice.io/v1alpha1", "kind": "RateRules", "metadata": {"name": "limits"}, "spec": {"cluster": "*", "rules": [rule]}}))
         plane.run(plane.sluice, "reload")
-        row = json.loads(plane.run("./rate", f"--kubeconfig={plane.kubeconfig(port, user)}", f"--workers={workers}",
+        row = json.loads(plane.run("./rate", f"--server=https://127.0.0.1:{port}", f"--user={user}", f"--workers={workers}",
                                    f"--ignore-429={ignores}", f"--duration={seconds}s"))
         row["ok"] = least <= row["rate"] <= RATE_MAX
         is_ok &= row["ok"]

@@ -11,23 +11,24 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	core "k8s.io/client-go/kubernetes/typed/core/v1"
-	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/client-go/rest"
 )
 
 // The bucket's first burst is spent by then, and does not count.
 const warmUp = 2 * time.Second
 
 func main() {
-	kubeconfig := flag.String("kubeconfig", "", "file")
+	server := flag.String("server", "", "URL, whose CA is ca.crt")
+	user := flag.String("user", "", "NAME of NAME.crt and NAME.key")
 	workers := flag.Int("workers", 1, "concurrent requests")
 	length := flag.Duration("duration", 10*time.Second, "length of the measurement")
 	ignores := flag.Bool("ignore-429", false, "send the next request at once after a 429")
 	flag.Parse()
-	config, err := clientcmd.BuildConfigFromFlags("", *kubeconfig)
-	if err != nil {
-		log.Fatal(err)
+	config := &rest.Config{
+		Host:            *server,
+		TLSClientConfig: rest.TLSClientConfig{CAFile: "ca.crt", CertFile: *user + ".crt", KeyFile: *user + ".key"},
+		QPS:             -1, // no limit of its own
 	}
-	config.QPS = -1 // no limit of its own
 	client := core.NewForConfigOrDie(config).RESTClient()
 	var served, rejected atomic.Int64
 	for range *workers {
