@@ -122,8 +122,8 @@ async fn a_process_that_runs_short_of_memory_frees_the_feed_at_once() {
     let memory = Memory::of(100);
     gateway.cache.use_memory(&memory);
     gateway.apiserver.write("b", Some("red"));
-    sleep(SECOND / 20).await;
-    assert_eq!(count_ended(&watches), 50);
+    sleep(SECOND * 15 / 100).await;
+    assert_eq!(count_ended(&watches), 100);
     memory.record_sample(80, Level::Tight);
     sleep(SECOND * 3 / 2).await;
     assert_eq!(count_ended(&watches), 1500);
