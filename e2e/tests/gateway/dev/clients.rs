@@ -58,6 +58,7 @@ async fn a_websocket_watch_works_through_three_embedded_apiservers() {
     watch_by_websocket(Some(3)).await;
 }
 
+#[expect(clippy::indexing_slicing, reason = "tests fail loudly")]
 async fn watch_by_websocket(apiservers: Option<u8>) {
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path()).with_apiservers(apiservers);
