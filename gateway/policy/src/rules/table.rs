@@ -216,7 +216,9 @@ struct RuleInput<'a> {
 
 impl<'a> RuleInput<'a> {
     fn new(request: &ClientRequest<'a>, live: &'a LiveState, now: Instant) -> Self {
-        let is_essential = priority::is_essential(request.info, request.user, request.impersonator);
+        // Without health checks, or a client that polls them would starve its own Lease.
+        let is_essential = request.info.is_resource()
+            && priority::is_essential(request.info, request.user, request.impersonator);
         let at = live.moment(now);
         RuleInput {
             subject: request.subject(),
