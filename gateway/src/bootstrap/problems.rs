@@ -66,7 +66,8 @@ impl Sources {
         self.access(&snapshot, &mut found);
         self.host(&mut found);
         bounds::find(&mut found);
-        if self.memory.limit().is_none() {
+        // `--apiservers` has no unit, and rewrites its configuration file at each start.
+        if self.memory.limit().is_none() && self.config.upstream_dir().is_none() {
             found.note(Section::Host, preflight::NO_MEMORY_LIMIT.to_owned());
         }
         if snapshot.misdirected.is_frequent(clock::now()) {
