@@ -111,6 +111,7 @@ async fn a_deeply_nested_condition_does_not_abort_the_process() {
     shell.output("rm .sluice/upstream/policies.yaml && sluice reload");
     let object = r#"{"metadata": {"name": "a", "labels": {"sluice.io/critical": "true"}}}"#;
     shell.output(&format!("api -f $API/{CONFIGMAPS} -d '{object}'"));
-    let denial = shell.output(&format!("api -X DELETE $API/{CONFIGMAPS}/a"));
+    let changed = object.replacen('{', r#"{"data": {"a": "b"}, "#, 1);
+    let denial = shell.output(&format!("api -X PUT $API/{CONFIGMAPS}/a -d '{changed}'"));
     assert!(denial.contains("the condition is false"), "{denial}");
 }

@@ -23,8 +23,8 @@ const SOURCE_BYTES_MAX: usize = 4096;
 /// Parsing and evaluation are recursive.
 const DEPTH_MAX: u16 = 32;
 
-/// Without optimization, the parser needs between 2 and 8 MiB at that depth.
-const PARSER_STACK_BYTES: usize = 32 << 20;
+/// Without optimization, each needs between 2 and 8 MiB at that depth.
+const STACK_BYTES: usize = 32 << 20;
 
 /// Loop iterations of one evaluation, on small objects.
 const ITERATIONS_MAX: i64 = 10_000;
@@ -67,7 +67,8 @@ impl Condition {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(Invalid::TooLong(SOURCE_BYTES_MAX));
         }
-        let mut expression = parse_on_large_stack(source)?;
+        let parsed = on_large_stack(|| parse(source));
+        let mut expression = parsed.map_err(|error| Invalid::NoThread(error.kind()))??;
         meter(&mut expression, &mut NAMES.map(str::to_owned).into())?;
         let one_line = || source.split_whitespace().collect::<Vec<_>>().join(" ");
         Ok(Condition {
@@ -79,6 +80,22 @@ impl Condition {
 
     /// Why the operation is not allowed. An evaluation that fails does not allow it.
     pub(super) fn check(
+        &self,
+        op: &Operation<'_>,
+        options: Option<&Value>,
+        old: &Value,
+        new: Option<&Value>,
+    ) -> Option<String> {
+        let evaluate = || self.evaluate(op, options, old, new);
+        // An optimized interpreter fits the request's own stack.
+        if !cfg!(debug_assertions) {
+            return evaluate();
+        }
+        on_large_stack(evaluate)
+            .unwrap_or_else(|error| Some(format!("the condition cannot be evaluated: {error}")))
+    }
+
+    fn evaluate(
         &self,
         op: &Operation<'_>,
         options: Option<&Value>,
@@ -127,13 +144,12 @@ impl Condition {
     }
 }
 
-/// A stack overflow would abort the process, and a reload runs on a thread with 2 MiB.
-fn parse_on_large_stack(source: &str) -> Result<IdedExpr, Invalid> {
+/// A stack overflow would abort the process, and the runtime's threads have 2 MiB.
+fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
-        let parsing = thread.spawn_scoped(scope, || parse(source));
-        let parsing = parsing.map_err(|error| Invalid::NoThread(error.kind()))?;
-        parsing.join().unwrap_or_else(|panic| resume_unwind(panic))
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let result = thread.spawn_scoped(scope, work)?.join();
+        Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
     })
 }
 

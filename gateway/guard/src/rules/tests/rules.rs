@@ -230,7 +230,7 @@ fn a_condition_sees_both_objects_and_the_request_and_fails_closed() {
 }
 
 #[test]
-fn the_deepest_valid_conditions_fit_an_ordinary_stack() {
+fn the_deepest_valid_conditions_overflow_no_stack() {
     for (open, close) in [
         ("(", ")"),
         ("dyn(", ")"),
