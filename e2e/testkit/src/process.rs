@@ -179,6 +179,28 @@ impl Drop for Process {
     }
 }
 
+/// Runs the calling test again in a process of its own, and returns true only there. This is for a
+/// test of process-wide state, which `cargo test` shares between tests.
+///
+/// # Panics
+/// When the test fails there.
+#[doc(hidden)]
+#[must_use]
+pub fn in_own_process() -> bool {
+    const IS_ALONE: &str = "SLUICE_TEST_ALONE";
+    if std::env::var_os(IS_ALONE).is_some() {
+        return true;
+    }
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread has its name");
+    let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
+    let output = command.args(["--exact", test]).env(IS_ALONE, "1").output();
+    let output = output.expect("the test starts again");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+    false
+}
+
 /// The path of a process's log, and the file opened for appending.
 fn log(name: &str, dir: &Path) -> (PathBuf, File) {
     let log = dir.join(format!("{name}.log"));

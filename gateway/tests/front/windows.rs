@@ -85,6 +85,10 @@ impl IdleWatches {
 
 #[tokio::test]
 async fn wide_windows_go_to_own_reads_and_a_budget_of_large_responses() {
+    // The budget belongs to the process.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     let fake = reporting_windows().await;
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
