@@ -36,12 +36,13 @@ function kinds(batch) {
   return [...shown, ...(all.length > KINDS_SHOWN ? ['…'] : [])].join(', ');
 }
 
-/** @param {{ id: string }} props */
-function Command({ id }) {
+/** @param {{ id: string, cluster: string }} props */
+function Command({ id, cluster }) {
   const [label, setLabel] = useState('Copy');
   // The text goes into a shell.
   if (!/^[\w-]+$/.test(id)) return null;
-  const command = `sluice bin restore ${id} --target ~/.kube/config`;
+  const kubeconfig = cluster === 'local' ? '.sluice/kubeconfig' : '~/.kube/config';
+  const command = `sluice bin restore ${id} --target ${kubeconfig}`;
   const copy = async () => {
     try {
       await navigator.clipboard.writeText(command);
@@ -94,7 +95,7 @@ function batches(items) {
         { title: 'What', cell: (it) => twoLines(kinds(it), names(it)) },
         { title: 'Objects', numeric: true, cell: (it) => exact(it.objects), sort: (it) => it.objects },
         { title: 'Not saved', numeric: true, cell: (it) => alarming(it.notSaved, exact(it.notSaved)), sort: (it) => it.notSaved },
-        { title: 'Restore', cell: (it) => html`<${Command} id=${it.id} />` },
+        { title: 'Restore', cell: (it) => html`<${Command} id=${it.id} cluster=${it.cluster} />` },
       ])}
     <//>`;
 }
