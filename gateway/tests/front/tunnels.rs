@@ -290,9 +290,10 @@ async fn tunnels_beyond_their_number_are_refused() {
 async fn unreachable_endpoint_is_passed_over() {
     let head = "HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     let fake = upstream(head, true).await;
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let nowhere = format!("http://{}", gone.local_addr().unwrap());
-    drop(gone);
+    // Bound without listening: it refuses connections, and no other test can take its port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let nowhere = format!("http://{}", closed.local_addr().unwrap());
     let rig = Rig::of([nowhere, fake.url()]).await;
     for _ in 0..4 {
         let request = bare(asking("GET", EXEC, "websocket"));
