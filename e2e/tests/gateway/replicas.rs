@@ -184,7 +184,9 @@ async fn one_replica_has_the_whole_rate(all: &[Replica]) {
     let dave = offer(&all[..1], "dave", 500, 4).await;
     dave.assert_limited_to(100.0);
     let one_share = 100.0 / 3.0 * (dave.took.as_secs_f64() + 1.0);
-    assert!(f64::from(dave.admitted) > one_share, "{dave:?}");
+    // On a busy machine, the client may send less than one share.
+    let is_held_to_one_share = dave.refused > 0 && f64::from(dave.admitted) <= one_share;
+    assert!(!is_held_to_one_share, "{dave:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
