@@ -53,17 +53,26 @@ enum Kind {
     Temporary,
 }
 
+pub(super) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is starting shares the descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
 pub(super) struct Files(pub(super) PathBuf);
 
 impl Files {
     /// Held while files are changed. `None` if another process has it.
-    pub(super) fn lock(&self) -> io::Result<Option<File>> {
+    pub(super) fn lock(&self) -> io::Result<Option<Lock>> {
         fs::create_dir_all(&self.0)?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(self.0.join("lock"))?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(file)),
+            Ok(()) => Ok(Some(Lock(file))),
             Err(fs::TryLockError::WouldBlock) => Ok(None),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }
