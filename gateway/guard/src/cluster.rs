@@ -24,6 +24,9 @@ pub type Clusters = Arc<dyn Fn() -> BTreeMap<String, Arc<ClusterGuards>> + Send 
 /// are saved at once.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 
+/// The pause between lists that count a resource without a feed.
+const RECOUNT_PAUSE: Duration = Duration::from_mins(1);
+
 /// Resource versions that updates are checked against the cache for. A large cluster has hundreds.
 const FEEDS_MAX: usize = 2048;
 
@@ -123,6 +126,7 @@ impl ClusterGuards {
             cache: &self.cache,
             queue,
             share,
+            is_background: false,
         }
     }
 
@@ -182,5 +186,18 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
             tokio::time::sleep(MAINTAIN_EVERY).await;
         }
     };
-    stop.run_until_cancelled(forever).await;
+    // Apart from the above, which a slow list must not delay.
+    let recount = async {
+        loop {
+            tokio::time::sleep(RECOUNT_PAUSE).await;
+            for guards in clusters().into_values() {
+                let share = Share::default();
+                let mut reader = guards.reader(None, &share);
+                reader.is_background = true;
+                Box::pin(guards.table.recount(&reader, || guards.now())).await;
+            }
+        }
+    };
+    stop.run_until_cancelled(futures_util::future::join(forever, recount))
+        .await;
 }

@@ -45,6 +45,8 @@ pub(crate) struct LiveReader<'a> {
     pub(crate) queue: Option<&'a dyn ReadQueue>,
     /// Pays for all that this reader decodes.
     pub(crate) share: &'a Share,
+    /// Whether each page has its own share instead, so that no request waits for a whole list.
+    pub(crate) is_background: bool,
 }
 
 impl LiveReader<'_> {
@@ -135,10 +137,14 @@ impl Reader for LiveReader<'_> {
         let Some(Some(page)) = read.finish(list.path.clone(), result)? else {
             return Ok(Page::default());
         };
+        let (own_share, mut reader) = (Share::default(), *self);
+        if self.is_background {
+            reader.share = &own_share;
+        }
         // Item by item, because a budget is made for one object.
         let mut items = Vec::new();
         for item in &page.list.items {
-            items.push(self.decode(list.path.clone(), item).await?);
+            items.push(reader.decode(list.path.clone(), item).await?);
         }
         Ok(Page {
             items,

@@ -458,23 +458,43 @@ impl Guards {
             _ => None,
         });
         self.ledger.lock().set_periods(periods.collect());
-        for guard in self.active() {
-            match &guard.rule {
-                Rule::DisruptionBudget => budget::refresh(&self.budgets, reader),
-                Rule::DeletionLimit(spec) if spec.keep_percent.is_some() => {
-                    let resources = COUNTED_EARLY.into_iter().map(Resource::core);
-                    for resource in resources.filter(|it| guard.scope.has_resource(*it)) {
-                        if let Some(population) = limit::cached(guard, resource, reader) {
-                            let mut book = self.ledger.lock();
-                            book.limit_of(guard)
-                                .sample(spec, resource, &population, now);
-                        }
-                    }
-                }
-                _ => {}
+        if (self.active()).any(|guard| matches!(guard.rule, Rule::DisruptionBudget)) {
+            budget::refresh(&self.budgets, reader);
+        }
+        for (guard, spec, resource) in self.counted_early() {
+            if let Some(population) = limit::cached(guard, resource, reader) {
+                let mut book = self.ledger.lock();
+                book.limit_of(guard)
+                    .sample(spec, resource, &population, now);
             }
         }
         self.ledger.lock().expire(now);
+    }
+
+    /// Samples peaks also where the cache has no room for the resource, by listing its metadata.
+    pub(crate) async fn recount(&self, reader: &impl Reader, now: impl Fn() -> Duration) {
+        for (guard, spec, resource) in self.counted_early() {
+            if let Ok(population) = limit::population(guard, resource, reader).await {
+                let mut book = self.ledger.lock();
+                book.limit_of(guard)
+                    .sample(spec, resource, &population, millis(now()));
+            }
+        }
+    }
+
+    /// The limits and resources whose peaks are sampled between deletions.
+    fn counted_early(&self) -> Vec<(&Guard, &LimitSpec, Resource<'static>)> {
+        let mut counted = Vec::new();
+        for guard in self.active() {
+            if let Rule::DeletionLimit(spec) = &guard.rule
+                && spec.keep_percent.is_some()
+            {
+                let resources = COUNTED_EARLY.into_iter().map(Resource::core);
+                let covered = resources.filter(|it| guard.scope.has_resource(*it));
+                counted.extend(covered.map(|resource| (guard, spec, resource)));
+            }
+        }
+        counted
     }
 
     /// The IDs of the deletion limits.

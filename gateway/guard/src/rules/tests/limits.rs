@@ -104,6 +104,17 @@ fn the_peak_includes_objects_that_were_deleted_unseen_until_it_ages() {
 }
 
 #[test]
+fn the_peak_is_counted_by_a_list_while_the_cache_lacks_the_resource() {
+    let nodes: Vec<Value> = (0..10).map(node).collect();
+    let mut rig = Rig::new(&[limit(100, Some(80))]);
+    rig.cluster.list("/api/v1/nodes", &nodes);
+    let recount = rig.guards.recount(&rig.cluster, || rig.now);
+    futures_util::FutureExt::now_or_never(recount).unwrap();
+    rig.cluster.list("/api/v1/nodes", &nodes[..8]);
+    denied(rig.delete(NODES, &node(0)), "peak of 10");
+}
+
+#[test]
 fn observe_mode_reports_and_never_latches() {
     let rig = Rig::new(&[GuardSpec {
         mode: Mode::Observe,
