@@ -14,6 +14,7 @@
 #        nodelet (a kubelet's streams, from e2e/nodelet)
 #        fleet (the API traffic of many nodes, from e2e/bench/fleet)
 #        light-nodes (the watches of thousands of nodes, from e2e/bench/light-nodes)
+#        store-load (kube-apiserver's requests to a store, from e2e/bench/store-load)
 #        robustness (etcd's robustness traffic, from e2e/conformance/etcd-robustness)
 #        tikv-standin (a test double of TiKV and PD, from e2e/tikv-standin)
 # Another Kubernetes: SLUICE_K8S_VERSION=1.37.2 build.sh kube-apiserver
@@ -240,6 +241,7 @@ for part in "$@"; do
     loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) local_part "$part" nodelet ;;
     fleet) local_part "$part" bench/fleet ;;
+    store-load) local_part "$part" bench/store-load ;;
     light-nodes) local_part "$part" bench/light-nodes ;;
     robustness) local_part "$part" conformance/etcd-robustness ;;
     tikv-standin) local_part "$part" tikv-standin ;;

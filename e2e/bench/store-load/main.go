@@ -26,7 +26,7 @@ import (
 
 var (
 	endpoint    = flag.String("endpoint", "http://127.0.0.1:2379", "client URL of the store")
-	shape       = flag.String("shape", "create", "create|update|delete|get|put|list|count|watch|mixed|preload|versions|sync")
+	shape       = flag.String("shape", "create", "create|update|delete|get|put|list|count|watch|mixed|preload|versions|sync|sustain")
 	clients     = flag.Int("clients", 100, "concurrent callers")
 	connections = flag.Int("connections", 1, "gRPC connections the callers share")
 	seconds     = flag.Float64("seconds", 10, "length of the measured part")
@@ -470,6 +470,10 @@ func main() {
 		}
 		defer c.Close()
 		conns[i] = c
+	}
+	if *shape == "sustain" {
+		sustain(conns)
+		return
 	}
 	ws := make([]*worker, *clients)
 	for i := range ws {
