@@ -273,6 +273,13 @@ struct LockedFile {
     path: PathBuf,
 }
 
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is starting shares the descriptor.
+        let _ = self.file.unlock();
+    }
+}
+
 impl File for LockedFile {
     fn len(&self) -> io::Result<u64> {
         File::len(&self.file)
@@ -306,5 +313,27 @@ impl Lock for LockedFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_released_although_its_descriptor_is_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let (files, path) = (open(dir.path()).unwrap(), dir.path().join("lock"));
+        let file = fs::File::create(&path).unwrap();
+        rustix::fs::flock(&file, FlockOperation::LockExclusive).unwrap();
+        let _inherited = file.try_clone().unwrap();
+        let lock = LockedFile {
+            file,
+            identity: (0, 0),
+            path,
+        };
+        assert!(files.lock("lock").unwrap().is_none());
+        drop(lock);
+        assert!(files.lock("lock").unwrap().is_some());
     }
 }
