@@ -314,6 +314,10 @@ tests:
     values: 30x10 80x4 30x14
   - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd",instance="etcd"}'
     values: 99x30
+  - series: 'sluice_store_checkpoints_failed_total{job="sluice",instance="bad"}'
+    values: 0x20 1x9
+  - series: 'sluice_store_checkpoints_failed_total{job="sluice",instance="good"}'
+    values: 3x30
   - series: 'sluice_store_full{job="sluice",instance="bad"}'
     values: 0x27 1x2
   - series: 'sluice_store_full{job="sluice",instance="good"}'
@@ -322,5 +326,6 @@ tests:
   - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[30m]))
     eval_time: 30m
     exp_samples:
+    - { labels: '{alertname="SluiceStoreCheckpointsFailing",instance="bad"}', value: 1 }
     - { labels: '{alertname="SluiceStoreFillingUp",instance="bad"}', value: 1 }
     - { labels: '{alertname="SluiceStoreFull",instance="bad"}', value: 1 }

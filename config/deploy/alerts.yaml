@@ -291,6 +291,13 @@ groups:
       summary: "{{ $labels.instance }} could not save a snapshot of the metastore."
       runbook_url: docs/troubleshooting.md#sluicesnapshotsfailing
 
+  - alert: SluiceStoreCheckpointsFailing
+    expr: increase(sluice_store_checkpoints_failed_total[1h]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "The metastore on {{ $labels.instance }} could not write a checkpoint, so its log grows."
+      runbook_url: docs/troubleshooting.md#sluicestorecheckpointsfailing
+
   # The size on disk rises and falls with checkpoints, and the size in use with compactions.
   - alert: SluiceStoreFillingUp
     expr: avg_over_time(etcd_mvcc_db_total_size_in_use_in_bytes[10m]) / sluice_store_quota_bytes > 0.6

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// This much log replays in about a second.
+const CHECKPOINT_BYTES: u64 = 256 << 20;
+
 /// A store's limits and settings.
 #[derive(Clone)]
 pub struct StoreOptions {
@@ -21,7 +24,8 @@ pub struct StoreOptions {
     pub quota_bytes: u64,
     /// The shortest time to live of a lease; shorter ones are raised to it.
     pub lease_ttl_min: Duration,
-    /// Bytes of log after which a checkpoint is written, which bounds the time to recover.
+    /// Bytes of log after which a checkpoint is written, which bounds the time to recover. The
+    /// default grows with the store; any other value is fixed.
     pub checkpoint_every_bytes: u64,
     /// The limit on a transaction's operations, along one path through its branches.
     pub txn_ops_max: usize,
@@ -29,6 +33,18 @@ pub struct StoreOptions {
     pub request_bytes_max: usize,
     /// The clock for leases.
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
+}
+
+impl StoreOptions {
+    /// The bytes of log at which a checkpoint is due. Waiting until the log is as large as the last
+    /// checkpoint keeps the cost per write constant, but must not use up the quota or the disk.
+    pub(crate) fn checkpoint_threshold(&self, checkpoint: u64, spare_disk: u64) -> u64 {
+        if self.checkpoint_every_bytes != CHECKPOINT_BYTES {
+            return self.checkpoint_every_bytes;
+        }
+        let room = spare_disk.min(self.quota_bytes.saturating_sub(checkpoint) / 2);
+        checkpoint.min(room).max(CHECKPOINT_BYTES)
+    }
 }
 
 impl Default for StoreOptions {
@@ -44,8 +60,7 @@ impl Default for StoreOptions {
             quota_bytes: 8 << 30,
             // etcd's minimum with its default election timeout.
             lease_ttl_min: Duration::from_secs(2),
-            // Replays in about a second.
-            checkpoint_every_bytes: 256 << 20,
+            checkpoint_every_bytes: CHECKPOINT_BYTES,
             // etcd's defaults.
             txn_ops_max: 128,
             request_bytes_max: 3 << 19,
@@ -60,5 +75,30 @@ impl std::fmt::Debug for StoreOptions {
             .field("holder", &self.holder)
             .field("quota_bytes", &self.quota_bytes)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_threshold_grows_and_stays_within_quota_and_disk() {
+        const GIB: u64 = 1 << 30;
+        let mut options = StoreOptions::default();
+        for (checkpoint, spare_disk, expected) in [
+            (0, u64::MAX, CHECKPOINT_BYTES),
+            (2 * GIB, u64::MAX, 2 * GIB),
+            (6 * GIB, u64::MAX, GIB),
+            (9 * GIB, u64::MAX, CHECKPOINT_BYTES),
+            (2 * GIB, GIB, GIB),
+        ] {
+            assert_eq!(
+                options.checkpoint_threshold(checkpoint, spare_disk),
+                expected
+            );
+        }
+        options.checkpoint_every_bytes = 500;
+        assert_eq!(options.checkpoint_threshold(2 * GIB, u64::MAX), 500);
     }
 }

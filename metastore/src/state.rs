@@ -239,6 +239,11 @@ impl State {
         ids.collect()
     }
 
+    /// Estimates the size of a checkpoint, with a sixteenth for framing, tombstones and leases.
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        self.bytes + self.bytes / 16
+    }
+
     pub(crate) fn lease_count(&self) -> u64 {
         self.leases.count(b"", None, u64::MAX)
     }

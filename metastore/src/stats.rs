@@ -84,6 +84,7 @@ pub(crate) struct Counters {
     pub(crate) undone: AtomicU64,
     pub(crate) checkpoints: AtomicU64,
     pub(crate) checkpoints_failed: AtomicU64,
+    pub(crate) checkpoint_error: parking_lot::Mutex<Option<String>>,
     pub(crate) expired: AtomicU64,
     pub(crate) commits: SharedTimings,
     pub(crate) snapshots: AtomicU64,

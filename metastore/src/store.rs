@@ -111,6 +111,7 @@ impl Store {
             refuses_puts: AtomicBool::new(false),
             has_corrupt_alarm: AtomicBool::new(false),
             refused_bytes: AtomicU64::new(0),
+            lacks_room: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             is_leading: AtomicBool::new(role.is_none()),
             replication,
@@ -362,6 +363,20 @@ impl Store {
     pub fn is_full(&self) -> bool {
         let leader_alarm = || self.replica_status()?.leader_alarm;
         self.shared().is_full() || leader_alarm().is_some()
+    }
+
+    /// Whether puts are rejected because of the disk, whatever the quota.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        self.shared().is_disk_full()
+    }
+
+    /// Why the last checkpoint failed, if it did.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checkpoint_error(&self) -> Option<String> {
+        self.shared().counters.checkpoint_error.lock().clone()
     }
 
     /// Why the last scheduled snapshot failed, if it did.

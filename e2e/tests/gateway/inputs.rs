@@ -819,6 +819,8 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
     assert_eq!(list.json()["items"].as_array().unwrap().len(), written);
     let (status, text) = admin_get(&gateway.admin, "/livez?verbose").await;
     println!("livez of a full disk: {status} {text}");
+    let (_, text) = admin_get(&gateway.admin, "/admin/v1/status").await;
+    assert!(text.contains("the metastore's disk is too full"), "{text}");
     std::fs::remove_file(&filler).unwrap();
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}});
     eventually("writes after the disk has room again", LIMIT, || async {

@@ -327,6 +327,16 @@ fn metastore(store: &Store, found: &mut Problems) {
         let fix = "check that it is compacted, find the writer with `sluice top`, or raise metastore.quotaBytes";
         found.add(Section::Etcd, text, fix);
     }
+    if store.is_disk_full() {
+        let text = "the metastore's disk is too full for more data and a checkpoint, so puts fail";
+        let fix = "free up space on the disk of metastore.dataDir, or delete objects and compact";
+        found.add(Section::Etcd, text, fix);
+    }
+    if let Some(error) = store.checkpoint_error() {
+        let text = format!("the metastore's last checkpoint failed, so its log grows: {error}");
+        let fix = "check its disk or engine; `etcdctl defrag` tries again at once";
+        found.add(Section::Etcd, text, fix);
+    }
     if let Some(error) = store.snapshot_error() {
         let fix = "check space and permissions in metastore.snapshots.dir";
         let text = format!("the last snapshot was not saved: {error}");

@@ -209,6 +209,8 @@ pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
     gauge("sluice_store_quota_bytes", Store::quota_bytes);
     gauge("sluice_store_full", |store| u64::from(store.is_full()));
     gauge("sluice_store_memory_bytes", Store::memory_bytes);
+    let failed = |store: &Store| store.stats().checkpoints_failed;
+    gauge("sluice_store_checkpoints_failed_total", failed);
     let metrics = store.replica_status().map(|it| it.metrics());
     for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
         let store = store.clone();

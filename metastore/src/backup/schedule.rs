@@ -4,7 +4,7 @@
 //! one. Old files are removed only after the new one is complete. A failure is logged, counted and
 //! retried, and does not affect the store.
 //!
-//! Free space is checked first. On the store's own file system, some is left for its log.
+//! Free space is checked first. On the store's own file system, some is left for the store.
 
 use std::fs;
 use std::io;
@@ -107,7 +107,11 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
     private::make_folder(dir).map_err(|source| failed("make", dir, source))?;
     remove_parts(dir)?;
     let snapshot = Snapshot::take(store)?;
-    check_free_space(dir, data_dir, snapshot.bytes())?;
+    let shared = store.shared();
+    // Room for a checkpoint, and as much for the history and log that build up before it.
+    let room = |_| 2 * shared.view().checkpoint_bytes();
+    let room = shared.engine.disk_space().map_or(0, room);
+    check_free_space(dir, data_dir, snapshot.bytes(), room)?;
     let path = dir.join(name(SystemTime::now(), snapshot.revision().get()));
     let mut file = PartFile::create(&path)?;
     snapshot.write(&mut |piece, _left| {
@@ -131,13 +135,13 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
 }
 
 /// Fails if the snapshot would not fit, or would leave the store too little space.
-fn check_free_space(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
+fn check_free_space(dir: &Path, data_dir: &Path, bytes: u64, room: u64) -> Result<(), Error> {
     let file_system =
         rustix::fs::statvfs(dir).map_err(|errno| failed("inspect", dir, errno.into()))?;
     let free = file_system.f_bavail.saturating_mul(file_system.f_frsize);
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     let is_shared = device(dir).is_some() && device(dir) == device(data_dir);
-    let reserve = if is_shared { RESERVE_BYTES } else { 0 };
+    let reserve = if is_shared { RESERVE_BYTES + room } else { 0 };
     if free >= bytes.saturating_add(reserve) {
         return Ok(());
     }
@@ -235,13 +239,13 @@ mod tests {
     #[test]
     fn snapshot_requires_free_space() {
         let dir = tempfile::tempdir().unwrap();
-        check_free_space(dir.path(), Path::new("/proc"), 1).unwrap();
-        let failure = check_free_space(dir.path(), Path::new("/proc"), u64::MAX).unwrap_err();
+        check_free_space(dir.path(), Path::new("/proc"), 1, 1 << 62).unwrap();
+        let failure = check_free_space(dir.path(), Path::new("/proc"), u64::MAX, 0).unwrap_err();
         assert!(
             failure.to_string().contains("are free: free up space"),
             "{failure}"
         );
-        let failure = check_free_space(dir.path(), dir.path(), u64::MAX).unwrap_err();
+        let failure = check_free_space(dir.path(), dir.path(), 1, 1 << 62).unwrap_err();
         assert!(failure.to_string().contains("another disk"), "{failure}");
     }
 }

@@ -80,6 +80,14 @@ pub enum Recovered {
     Batch(Batch),
 }
 
+/// The free space on an engine's disk, and the steps in which the log takes it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub(crate) free_bytes: u64,
+    pub(crate) segment_bytes: u64,
+}
+
 /// An ordered, durable log of batches with one writer at a time.
 ///
 /// A method whose name ends in `_placed` also reports the [`Location`] of the data on disk, from
@@ -231,6 +239,12 @@ pub trait Engine: Send + Sync + 'static {
     /// requests that free space.
     fn is_short(&self) -> bool {
         false
+    }
+
+    /// Measures the local disk that holds the checkpoints, if there is one.
+    #[doc(hidden)]
+    fn disk_space(&self) -> Option<DiskSpace> {
+        None
     }
 
     /// The size of the batches and checkpoints on disk, without preallocated space.

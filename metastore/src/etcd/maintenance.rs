@@ -45,6 +45,9 @@ impl Maintenance for MaintenanceService {
             let (id, name) = (alarm.member_id, alarms::name(&alarm));
             problems.push(format!("memberID:{id}  alarm:{name}"));
         }
+        if self.0.store.is_disk_full() {
+            problems.push("the disk is too full for more data and a checkpoint".to_owned());
+        }
         Ok(Response::new(pb::StatusResponse {
             header: self.0.header(revision),
             version: VERSION.to_owned(),

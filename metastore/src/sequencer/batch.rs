@@ -114,14 +114,14 @@ impl Evaluation {
 impl Sequencer {
     /// Turns queued requests into batches while more may be in flight.
     pub(super) fn evaluate(&mut self) {
-        if self.queue.is_empty() || !self.window.has_capacity() || self.requests_missing() > 0 {
+        if !self.can_start_batch() || self.requests_missing() > 0 {
             return;
         }
         self.delay = None;
         let free_bytes = self.shared.refresh_free_bytes();
         let refuses_puts = self.shared.refuses_puts.load(Ordering::Relaxed);
         let mut free_bytes = if refuses_puts { 0 } else { free_bytes };
-        while self.window.has_capacity() && !self.queue.is_empty() {
+        while self.can_start_batch() {
             let mut open = OpenBatch::new(self.state.revision, self.spares.take());
             while !open.is_full()
                 && let Some(waiting) = self.queue.pop_front()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Sequencer, panic_message};
+use super::{Room, Sequencer, panic_message};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
 use crate::inbox::request::{Request, Waiting};
@@ -48,7 +48,8 @@ impl Sequencer {
     /// The time until the sweep continues. It does not pause while a defragment or a full disk
     /// waits.
     pub(super) fn sweep_pause(&self) -> Duration {
-        if self.defragment_next.is_empty() && !self.was_short_of_space {
+        if self.defragment_next.is_empty() && !self.was_short_of_space && self.room != Room::Awaited
+        {
             self.sweep_pace.pause_left(Instant::now())
         } else {
             Duration::ZERO
@@ -140,6 +141,14 @@ impl Sequencer {
         }
     }
 
+    fn has_log_grown(&self) -> bool {
+        let (log, spare) = (self.bytes_since_checkpoint, self.spare_disk_bytes());
+        let checkpoint = self.shared.engine.size().saturating_sub(log);
+        let threshold = |bytes| self.shared.options.checkpoint_threshold(bytes, spare);
+        // A store that has shrunk since its last checkpoint need not wait as long.
+        log >= threshold(checkpoint).min(threshold(self.state.bytes))
+    }
+
     /// Starts a background checkpoint if the log has grown enough, one was requested, or space is
     /// short and the sweep has freed data that only a checkpoint removes from disk.
     ///
@@ -148,12 +157,11 @@ impl Sequencer {
     /// The engine trims whatever was in the log when the previous checkpoint ended. A new one must
     /// include all of that, so it does not start while a batch from that time is still in flight.
     pub(super) fn checkpoint(&mut self) {
-        let options = &self.shared.options;
         let is_idle = !self.is_checkpointing && self.closing.is_none();
         let is_idle = is_idle && !self.window.has_marked() && !self.is_follower();
         let has_grown = match &self.shared.replication {
             Some(replication) => replication.is_checkpoint_due(),
-            None => self.bytes_since_checkpoint >= options.checkpoint_every_bytes,
+            None => self.has_log_grown() || self.disk_needs_checkpoint(),
         };
         let can_shrink = || {
             let is_swept = self.has_swept_since_checkpoint && !self.has_sweep();
@@ -219,6 +227,10 @@ impl Sequencer {
     pub(super) fn checkpointed(&mut self, result: Result<(), Error>) {
         self.is_checkpointing = false;
         self.window.mark();
+        self.checkpointed_at = Some(Instant::now());
+        self.disk = None;
+        let failure = result.as_ref().err().filter(|_| !self.is_follower());
+        *self.shared.counters.checkpoint_error.lock() = failure.map(ToString::to_string);
         for done in self.defragment_now.drain(..) {
             let reply = match &result {
                 Ok(()) => Ok(()),

@@ -20,6 +20,7 @@ mod housekeeping;
 mod outcome;
 mod pace;
 mod replica;
+mod room;
 mod spares;
 mod window;
 
@@ -35,9 +36,10 @@ use tokio::sync::oneshot;
 use self::delay::Delay;
 use self::pace::Pace;
 pub(crate) use self::replica::{Command, Role};
+use self::room::{ROOM_TICK, Room};
 use self::spares::Spares;
 use self::window::Window;
-use crate::engine::Epoch;
+use crate::engine::{DiskSpace, Epoch};
 use crate::inbox::Message;
 use crate::inbox::mailbox::WakeList;
 use crate::inbox::request::Waiting;
@@ -82,6 +84,12 @@ pub(crate) struct Sequencer {
     /// Whether the disk has been full since the last checkpoint.
     was_short_of_space: bool,
     is_checkpointing: bool,
+    /// When the last checkpoint ended, even if it failed.
+    checkpointed_at: Option<Instant>,
+    disk: Option<DiskSpace>,
+    /// When `disk` was measured, and `bytes_since_checkpoint` then.
+    measured: (Instant, u64),
+    room: Room,
     /// Callers that wait for the next checkpoint. `defragment_now` has those of the current one.
     defragment_next: Vec<oneshot::Sender<Result<(), Error>>>,
     defragment_now: Vec<oneshot::Sender<Result<(), Error>>>,
@@ -133,6 +141,10 @@ impl Sequencer {
             has_swept_since_checkpoint: false,
             was_short_of_space: false,
             is_checkpointing: false,
+            checkpointed_at: None,
+            disk: None,
+            measured: (Instant::now(), 0),
+            room: Room::Unmeasured,
             defragment_next: Vec::new(),
             defragment_now: Vec::new(),
             checkpoint_after: None,
@@ -152,6 +164,7 @@ impl Sequencer {
     /// requests. In a release build, it aborts the process instead.
     fn run(mut self) {
         let mut messages = Vec::new();
+        self.check_room();
         while !self.is_finished() {
             // `stop` discards whatever state a panic leaves behind.
             let turn = catch_unwind(AssertUnwindSafe(|| self.turn(&mut messages)));
@@ -180,6 +193,7 @@ impl Sequencer {
             self.return_queued();
         } else if !self.shared.has_failed() {
             self.expire();
+            self.check_room();
             self.evaluate();
         }
         // A small batch may have been synced on this thread.
@@ -245,7 +259,7 @@ impl Sequencer {
             return None;
         }
         // Undone requests return to the queue without a message.
-        if !self.queue.is_empty() && self.window.has_capacity() {
+        if self.can_start_batch() {
             let left = |delay: &Delay| delay.deadline.saturating_duration_since(Instant::now());
             return Some(self.delay.as_ref().map_or(Duration::ZERO, left));
         }
@@ -260,8 +274,13 @@ impl Sequencer {
             let left = at.saturating_duration_since(self.shared.now());
             left.clamp(Duration::from_millis(1), LEASE_TICK)
         });
-        let waits = [sweep, resend, checkpoint, expiry];
+        let room = matches!(self.room, Room::Awaited | Room::Exhausted).then_some(ROOM_TICK);
+        let waits = [sweep, resend, checkpoint, expiry, room];
         waits.into_iter().flatten().min()
+    }
+
+    fn can_start_batch(&self) -> bool {
+        !self.queue.is_empty() && self.window.has_capacity() && self.room != Room::Awaited
     }
 
     fn is_finished(&self) -> bool {

@@ -125,6 +125,8 @@ impl Sequencer {
                 }
             }
         }
+        // A follower writes no checkpoint that would clear this.
+        *self.shared.counters.checkpoint_error.lock() = None;
         self.shared.is_leading.store(is_leading, Ordering::Release);
         if let Some(role) = &mut self.role {
             role.is_leading = is_leading;

@@ -39,6 +39,8 @@ pub(crate) struct Shared {
     pub(crate) has_corrupt_alarm: AtomicBool,
     /// The largest put that was rejected for lack of space and still would be, or zero.
     pub(crate) refused_bytes: AtomicU64,
+    /// More puts would take the room that a checkpoint needs on the disk.
+    pub(crate) lacks_room: AtomicBool,
     pub(crate) engine: Arc<dyn Engine>,
     /// Set in a replicated store.
     pub(crate) replication: Option<Arc<dyn Replication>>,

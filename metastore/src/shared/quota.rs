@@ -15,9 +15,13 @@ use super::Shared;
 const NEAR_SHARE: u64 = 8;
 
 impl Shared {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.engine.is_short() || self.lacks_room.load(Ordering::Relaxed)
+    }
+
     /// The bytes that puts may still add, or zero if the disk is full.
     pub(crate) fn free_bytes(&self) -> u64 {
-        if self.engine.is_short() {
+        if self.is_disk_full() {
             return 0;
         }
         self.options.quota_bytes.saturating_sub(self.engine.size())

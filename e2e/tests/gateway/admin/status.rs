@@ -12,9 +12,11 @@ use sluice_e2e::client::Client;
 use sluice_e2e::fake::{Fake, answer};
 use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
+use sluice_e2e::robust::replicas::channel;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 use sluice_e2e::store::Store;
+use sluice_metastore::etcd::client::etcdserverpb as pb;
 
 use super::{LIMIT, Rig, kubeconfig, run, sluice};
 
@@ -457,6 +459,23 @@ async fn a_filling_metastore_failing_snapshots_and_few_descriptors_are_named() {
         .names(&["! etcd:", "the last snapshot was not saved: "])
         .await;
     std::fs::remove_file(site.path("snapshots")).unwrap();
+    status.is_healthy().await;
+
+    let etcd = channel(&format!("http://127.0.0.1:{}", site.ports[2]));
+    let mut etcd = pb::maintenance_client::MaintenanceClient::new(etcd);
+    std::fs::create_dir(site.path("data/checkpoint.tmp")).unwrap();
+    etcd.defragment(pb::DefragmentRequest {}).await.unwrap_err();
+    status
+        .names(&["! etcd:", "last checkpoint failed", "Is a directory"])
+        .await;
+    assert!(
+        gateway
+            .metric("sluice_store_checkpoints_failed_total")
+            .await
+            > 0.0
+    );
+    std::fs::remove_dir(site.path("data/checkpoint.tmp")).unwrap();
+    etcd.defragment(pb::DefragmentRequest {}).await.unwrap();
     status.is_healthy().await;
 
     let connect = |port| std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();

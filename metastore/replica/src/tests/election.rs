@@ -94,3 +94,16 @@ async fn a_follower_that_returns_from_an_outage_deposes_nobody() {
     assert!(until(|| follower.follows(&leader)).await <= SECOND + SLACK);
     assert_eq!(engine.head().epoch, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_checkpoint_is_reported_while_the_replica_leads() {
+    let engine = Engine::default();
+    let leader = leader(&engine).await;
+    let mut journal = crate::journal::Journal::bulk(&engine.options(&[Fault::None]));
+    journal.delete("log/".into().."log0".into()).await.unwrap();
+    leader.store.defragment().await.unwrap_err();
+    assert!(leader.store.checkpoint_error().unwrap().contains("missing"));
+    leader.set_fault(Fault::Refusing);
+    until(|| leader.store.checkpoint_error().is_none()).await;
+    assert_eq!(leader.store.stats().checkpoints_failed, 1);
+}

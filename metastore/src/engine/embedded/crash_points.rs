@@ -72,6 +72,10 @@ impl Files for CrashPointFiles {
         self.files.place()
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.files.free_bytes()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         self.files.list()
     }

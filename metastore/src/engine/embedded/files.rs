@@ -64,6 +64,11 @@ pub trait Files: Send + Sync + 'static {
 
     /// A random number that the store's clients cannot guess.
     fn salt(&self) -> u32;
+
+    /// The free bytes of the file system, if it reports them.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// One open file.
@@ -207,6 +212,11 @@ impl Files for Directory {
         // The standard hasher's keys provide randomness without another dependency.
         let random = RandomState::new().hash_one(std::process::id());
         u32::try_from(random >> 32).unwrap_or_default()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(&self.path).ok()?;
+        (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 

@@ -54,8 +54,8 @@ use self::spare::Spares;
 use super::queue::Queue;
 use super::timings::{SharedTimings, Timings};
 use super::{
-    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered, Source,
-    misplaced_checkpoint,
+    AppendDoneWithLocation, AppendOutcome, Batch, DiskSpace, Engine, Epoch, Location, Recovered,
+    Source, misplaced_checkpoint,
 };
 use crate::{Error, Revision};
 
@@ -434,6 +434,13 @@ impl Engine for Embedded {
 
     fn is_short(&self) -> bool {
         self.shared.spares.is_disk_full()
+    }
+
+    fn disk_space(&self) -> Option<DiskSpace> {
+        Some(DiskSpace {
+            free_bytes: self.shared.files.free_bytes()?,
+            segment_bytes: self.shared.segment_bytes,
+        })
     }
 
     fn close(&self) {

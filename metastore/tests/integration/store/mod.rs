@@ -13,5 +13,6 @@ mod model;
 mod outcomes;
 mod quota;
 mod retention;
+mod room;
 mod space;
 mod watch_guarantees;
