@@ -170,7 +170,9 @@ impl Loading {
                         _,
                     ) => self.orders.learn(revision, positions),
                     (entry, Some(sorted)) => {
-                        if let Some((revision, key)) = entry.change() {
+                        if let Some((revision, key)) = entry.change()
+                            && revision >= self.state.compact_revision
+                        {
                             self.changes.note(revision, key);
                         }
                         sorted.take(&mut self.state, entry, at(offset))?;
@@ -189,6 +191,7 @@ impl Loading {
                 self.check_follows(&batch)?;
                 self.previous = Some(batch.last);
                 self.replayed += batch.payload.len() as u64;
+                let old = self.state.compact_revision;
                 codec::decode(&batch.payload, |entry, offset| {
                     let change = entry.change();
                     if self.state.replay(entry, at(offset), seen)?
@@ -197,7 +200,14 @@ impl Loading {
                         self.changes.note(revision, key);
                     }
                     Ok(())
-                })
+                })?;
+                // Otherwise a start would need memory for the whole log.
+                let new = self.state.compact_revision;
+                if new > old {
+                    let sweep = |key: &[u8]| self.state.sweep_key(key, new);
+                    self.changes.compact(old, new, sweep);
+                }
+                Ok(())
             }
         }
     }
@@ -217,21 +227,14 @@ impl Loading {
         })
     }
 
+    /// Completes the checkpoint's index, and frees what had not been swept when it was written.
     fn end_keys(&mut self) {
-        if let Some(sorted) = self.sorted.take() {
-            sorted.finish(&mut self.state);
-        }
-    }
-
-    pub(crate) fn finish(mut self) -> RecoveredState {
-        self.end_keys();
-        let Loading {
-            mut state,
-            mut changes,
-            orders,
-            replayed,
-            ..
-        } = self;
+        let Some(sorted) = self.sorted.take() else {
+            return;
+        };
+        let state = &mut self.state;
+        sorted.finish(state);
+        self.changes.trim_and_sort(state.compact_revision);
         let mut obsolete: Vec<Bytes> = Vec::new();
         let mut walk = state.index.iter();
         while let Some(history) = walk.next_value() {
@@ -242,16 +245,18 @@ impl Loading {
         for key in obsolete {
             state.sweep_key(&key, state.compact_revision);
         }
-        state.swept = SweepMark {
-            revision: state.compact_revision,
-            done: 0,
-        };
-        changes.trim_and_sort(state.compact_revision);
+    }
+
+    pub(crate) fn finish(mut self) -> RecoveredState {
+        self.end_keys();
+        let revision = self.state.compact_revision;
+        self.state.swept = SweepMark { revision, done: 0 };
+        self.changes.trim_and_sort(revision);
         RecoveredState {
-            state,
-            changes,
-            orders,
-            replayed,
+            state: self.state,
+            changes: self.changes,
+            orders: self.orders,
+            replayed: self.replayed,
         }
     }
 }
@@ -480,6 +485,59 @@ mod tests {
         let loaded = loading.finish().state;
         let [before, after] = [&state, &loaded].map(|state| state.index.get(b"/k").unwrap());
         assert!(before.versions().eq(after.versions()));
+    }
+
+    #[test]
+    fn replay_frees_versions_at_each_compaction() {
+        let versions = |state: &State| -> Vec<Version> {
+            let all = state
+                .index
+                .iter()
+                .flat_map(|(_, history)| history.versions());
+            all.cloned().collect()
+        };
+        let keys: Vec<String> = (0..23).map(|number| format!("/k/{number}")).collect();
+        let (mut state, mut loading) = (State::new(), Loading::new(State::new()));
+        for number in 2..400_usize {
+            let (previous, at) = (state.revision, state.revision.next());
+            let (key, mut payload) = (keys[number * number % 23].as_bytes(), codec::payload(0));
+            state.revision = at;
+            if number % 3 == 0 && state.delete(key, at).is_some() {
+                encode_delete(&mut payload, key, at);
+            } else {
+                let record = Record::new(key, b"value", at, at, 1, LeaseId::NONE);
+                state.set(&Fields::of(record.encoded()).unwrap(), None);
+                encode_put(&mut payload, &record);
+            }
+            if number > 30 && number % 7 == 0 {
+                state.raise_compact_revision(Revision::new(at.get() - 30));
+                Entry::CompactRevision(state.compact_revision).encode(&mut payload);
+            }
+            if number == 100 {
+                // Nothing has been swept yet.
+                for chunk in Checkpoint::of(&state, &Log::new(0)) {
+                    loading
+                        .take(Recovered::Chunk(chunk.unwrap()), None)
+                        .unwrap();
+                }
+            } else if number > 100 {
+                let batch = Batch {
+                    previous,
+                    last: at,
+                    payload: payload.freeze(),
+                };
+                loading.take(Recovered::Batch(batch), None).unwrap();
+                for key in &keys {
+                    state.sweep_key(key.as_bytes(), state.compact_revision);
+                }
+                assert_eq!(versions(&loading.state), versions(&state), "at {at}");
+                assert!(loading.changes.by_revision().count() < 80, "at {at}");
+            }
+        }
+        let found = loading.finish();
+        assert_eq!(found.state.bytes, state.bytes);
+        let changes = found.changes.by_revision().flat_map(|(_, keys)| keys);
+        assert!(changes.eq((369..400).map(|number| keys[number * number % 23].as_bytes())));
     }
 
     #[test]

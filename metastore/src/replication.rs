@@ -42,7 +42,8 @@ pub trait Replication: Send + Sync + 'static {
     /// Whether the log has grown enough for a checkpoint.
     fn is_checkpoint_due(&self) -> bool;
 
-    /// Stores the state after the batch at `position`, and trims the log. Blocks.
+    /// Stores the state after the batch at `position`, and trims the log. Blocks, but may leave
+    /// the work after the last chunk to [`Replication::finish_checkpoint`].
     ///
     /// # Errors
     /// When the checkpoint was not stored; the previous one then stays in use.
@@ -52,6 +53,14 @@ pub trait Replication: Send + Sync + 'static {
         position: u64,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
     ) -> Result<(), Error>;
+
+    /// Blocks until the checkpoint is stored and the log is trimmed.
+    ///
+    /// # Errors
+    /// As for [`Replication::checkpoint`].
+    fn finish_checkpoint(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Bytes of the checkpoint and the log after it.
     fn size(&self) -> u64;

@@ -7,6 +7,7 @@ use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::channel;
 use sluice_e2e::site::Site;
+use sluice_e2e::sluice::Gateway;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 
 const LIMIT_MIB: u32 = 160;
@@ -46,4 +47,25 @@ async fn a_store_as_large_as_the_memory_limit_sheds_no_request() {
             .ok_or(format!("level {level} at {used} bytes"))
     })
     .await;
+    probes_get_responses_during_the_load(&mut gateway).await;
+}
+
+/// Nothing can hold a load up, so this restarts the gateway until a probe arrives during one.
+async fn probes_get_responses_during_the_load(gateway: &mut Gateway) {
+    let probing = async {
+        loop {
+            match gateway.admin.once("GET", "/readyz", "").await {
+                Ok(response) if String::from_utf8_lossy(&response.body).contains("or loading") => {
+                    return;
+                }
+                Ok(_) => {
+                    gateway.kill();
+                    gateway.start();
+                }
+                Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
+            }
+        }
+    };
+    let probed = tokio::time::timeout(Duration::from_secs(120), probing).await;
+    probed.expect("a response during the load");
 }

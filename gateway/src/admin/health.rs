@@ -161,7 +161,7 @@ pub(super) async fn one_check(
     )
 }
 
-/// The response of a process whose metastore replica has not started yet. `None` unless `uri` is
+/// The response of a process whose metastore has not started yet. `None` unless `uri` is
 /// that of a probe.
 pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
     let mut segments = uri.path().splitn(3, '/').skip(1);
@@ -171,7 +171,7 @@ pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
         ("livez", Some(name)) => Some(one(&health, HealthPath::Live, name, None, false)),
         // Nothing is served yet, so neither an exclusion nor a single check can pass.
         ("readyz", _) => {
-            let reason = "the replica is waiting for its engine, or loading from it";
+            let reason = "the metastore is waiting for its engine, or loading from it";
             health.register("metastore", Probe::Ready, || Err(reason.to_owned()));
             Some(all(&health, HealthPath::Ready, None, true))
         }

@@ -266,6 +266,7 @@ async fn open_store(
     let Some(spec) = store_spec(config) else {
         return Ok(None);
     };
+    let _reporting = notify::report_loading();
     if let Some(replica) = store::replica_options(config) {
         return Ok(Some(store::open_replica(&spec, replica).await?));
     }

@@ -236,7 +236,7 @@ impl<'a> BaseComponents<'a> {
         })
     }
 
-    /// Serves the probes at once if the start depends on an engine. In an upgrade, the socket is
+    /// Serves the probes at once if the start has to load a store. In an upgrade, the socket is
     /// shared, and a load balancer must not be told that it is unready.
     fn start_admin(
         &self,
@@ -244,9 +244,8 @@ impl<'a> BaseComponents<'a> {
         control: Option<&Control>,
         takes_over: bool,
     ) -> StartingListener {
-        let has_engine = super::store::replica_options(self.config).is_some();
         match control.and_then(Control::admin_tls) {
-            Some(tls) if has_engine && !takes_over => {
+            Some(tls) if self.config.metastore.is_some() && !takes_over => {
                 let tls = Arc::new(move || tls.current());
                 StartingListener::probing(socket, tls, self.stop_admin.clone())
             }

@@ -17,7 +17,7 @@ use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
 
 use super::etcd_access::ProcessAccessLog;
-use super::notify::notify;
+use super::notify::{notify, report_loading};
 use super::shutdown::{self, Ended};
 use super::{BootstrapError, ShutdownSignals, runtime};
 
@@ -259,10 +259,12 @@ impl ServeSpec {
             // Bind first, so that a port conflict is reported before a long recovery.
             let listener = Listener::bind(options).await?;
             let listener = listener.with_access_log(Arc::new(ProcessAccessLog));
+            let reporting = report_loading();
             let store = match replica {
                 Some(replica) => open_replica(&spec, replica).await?,
                 None => tokio::task::spawn_blocking(move || open(&spec)).await??,
             };
+            drop(reporting);
             let addresses = listener.local_addrs();
             let revision = store.revision();
             tracing::info!(?addresses, %revision, "ready to serve client requests");

@@ -16,7 +16,7 @@ use crate::format::{
     Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, only, piece_key,
 };
 use crate::history::ELECTIONS_KEPT;
-use crate::journal::Journal;
+use crate::journal::{Journal, Row};
 use crate::node::Node;
 use crate::pace::Pace;
 use crate::trim::Trim;
@@ -24,6 +24,10 @@ use crate::{ReplicaError, log};
 
 /// Pieces per read.
 const PAGE: u64 = 8;
+/// Twice a full batch, so that an upload outpaces the log however long a commit takes.
+const COMMIT_PIECES: usize = 4;
+/// etcd accepts requests of 1.5 MiB by default.
+const COMMIT_BYTES: usize = 1280 << 10;
 /// Lets followers read the last entries before they are trimmed.
 const TRIM_DELAY: Duration = Duration::from_secs(1);
 
@@ -135,26 +139,32 @@ pub(crate) async fn write(
         ..Checkpoint::default()
     };
     let abandoned = || ReplicaError::Fatal("the checkpoint was abandoned".to_owned());
+    let (mut rows, mut rows_max) = (Vec::<Row>::new(), 1);
     while let Some(chunk) = chunks.recv().await.ok_or_else(abandoned)? {
-        let values: Vec<Bytes> = log::split(&chunk).collect();
-        let count = values.len();
-        for (index, data) in values.into_iter().enumerate() {
+        let mut values = log::split(&chunk);
+        while let Some(data) = values.next() {
+            let bytes: usize = rows.iter().map(|(_, value)| value.len()).sum();
+            if rows.len() == rows_max || bytes + data.len() > COMMIT_BYTES {
+                let started = Instant::now();
+                journal.put_all(&std::mem::take(&mut rows)).await?;
+                let pause = pause_after(started.elapsed(), checkpoint.bytes);
+                // Appends wait behind a commit, so it grows only while there is no time to pause.
+                if pause.is_zero() {
+                    rows_max = COMMIT_PIECES.min(rows_max + 1);
+                } else {
+                    rows_max = 1;
+                    tokio::time::sleep(pause).await;
+                }
+            }
+            let key = piece_key(&checkpoint.id, checkpoint.pieces);
+            checkpoint.pieces += 1;
             checkpoint.bytes += data.len() as u64;
             checkpoint.digest = crc32c::crc32c_append(checkpoint.digest, &data);
-            let continues = index + 1 < count;
-            let key = piece_key(&checkpoint.id, checkpoint.pieces);
-            let started = Instant::now();
-            journal
-                .put_retrying((key, encode(&Piece { data, continues })))
-                .await?;
-            checkpoint.pieces += 1;
-            let pause = pause_after(started.elapsed(), checkpoint.bytes);
-            // Even an empty sleep waits for the timer's next tick.
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
-            }
+            let continues = values.len() > 0;
+            rows.push((key, encode(&Piece { data, continues })));
         }
     }
+    journal.put_all(&rows).await?;
     Ok(checkpoint)
 }
 

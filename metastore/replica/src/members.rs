@@ -1,5 +1,6 @@
 //! A replica's background chores: the member list, the marker file, and compaction of the engine.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -11,10 +12,10 @@ use crate::journal::Journal;
 use crate::node::{Node, Route};
 
 const TICK: Duration = Duration::from_secs(2);
-/// A replica rewrites its record when it is this old, in seconds.
-const REFRESH: u64 = 10;
-/// A record of this age, in seconds, belongs to a replica that has stopped.
-const EXPIRY: u64 = 60;
+/// A replica rewrites its record when it has seen it unchanged for this long.
+const REFRESH: Duration = Duration::from_secs(10);
+/// A record that stays unchanged for this long belongs to a replica that has stopped.
+const EXPIRY: Duration = Duration::from_secs(60);
 /// The longest time between two compactions of the engine.
 const RECLAIM_EVERY: Duration = Duration::from_secs(300);
 /// etcd keeps every heartbeat until it is compacted, and the store's size does not count them. At
@@ -22,15 +23,19 @@ const RECLAIM_EVERY: Duration = Duration::from_secs(300);
 const QUOTA_PER_HEARTBEAT: u64 = 16 << 10;
 const HEARTBEATS_KEPT_MAX: u64 = 1024;
 
+/// When each URL's current heartbeat was first read. Its own time is from another host's clock.
+type FirstRead = HashMap<(String, u64), Instant>;
+
 pub(crate) async fn run(node: Arc<Node>) {
     let mut journal = Journal::bulk(&node.options.engine);
     let mut reclaimed = Instant::now();
     // The count is the store's, so leaders that never last until the timer ends compact too.
     let heartbeats_kept = (node.quota / QUOTA_PER_HEARTBEAT).clamp(1, HEARTBEATS_KEPT_MAX);
     let mut reclaimed_round = node.view.lock().heartbeats / heartbeats_kept;
+    let mut first_read = FirstRead::new();
     loop {
         // The driver reports an engine that is unavailable.
-        if let Err(error) = refresh(&node, &mut journal).await {
+        if let Err(error) = refresh(&node, &mut journal, &mut first_read).await {
             tracing::debug!(%error, "cannot refresh the member list");
         }
         let is_leader = *node.route.borrow() == Route::Local;
@@ -48,20 +53,30 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn refresh(node: &Node, journal: &mut Journal) -> Result<(), ReplicaError> {
+async fn refresh(
+    node: &Node,
+    journal: &mut Journal,
+    first_read: &mut FirstRead,
+) -> Result<(), ReplicaError> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let own = Member {
+    let mut own = Member {
         name: node.options.name.clone(),
         url: node.options.url.clone(),
         seen: now.map_or(0, |since| since.as_secs()),
     };
     let mut members = vec![(own.name.clone(), own.url.clone())];
-    let mut is_current = false;
+    let (mut is_current, mut listed) = (false, FirstRead::new());
     for (key, value) in journal.read(Some(member_keys())).await?.rows {
         let member: Member = decode(&key, value)?;
-        let age = own.seen.abs_diff(member.seen);
+        let heartbeat = (member.url.clone(), member.seen);
+        let since = first_read.get(&heartbeat).copied();
+        let age = since.map_or(Duration::ZERO, |since| since.elapsed());
+        listed.insert(heartbeat, since.unwrap_or_else(Instant::now));
         if member.url == own.url {
-            is_current = age < REFRESH && member.name == own.name;
+            // At the first read, the record is an earlier process's, and may be about to expire.
+            is_current = age < REFRESH && member.name == own.name && !first_read.is_empty();
+            // It must change even if the clock was set back.
+            own.seen += u64::from(own.seen == member.seen);
         } else if age < EXPIRY {
             members.push((member.name, member.url));
         } else if !node.is_engine_full() {
@@ -69,6 +84,7 @@ async fn refresh(node: &Node, journal: &mut Journal) -> Result<(), ReplicaError>
             journal.delete(only(key)).await?;
         }
     }
+    *first_read = listed;
     members.sort();
     node.view.lock().is_only_member = members.len() == 1;
     node.view.lock().members = members;

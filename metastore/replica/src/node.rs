@@ -115,6 +115,7 @@ pub(crate) struct Node {
     pub(crate) untrimmed: AtomicU64,
     checkpoint_size: AtomicU64,
     log_size: AtomicU64,
+    checkpoint_result: Mutex<Option<oneshot::Receiver<Result<(), ReplicaError>>>>,
     checkpoint_failed: Mutex<Option<Instant>>,
     saved: tokio::sync::Mutex<Marker>,
     runtime: Handle,
@@ -154,6 +155,7 @@ impl Node {
             untrimmed: AtomicU64::new(0),
             checkpoint_size: AtomicU64::new(0),
             log_size: AtomicU64::new(0),
+            checkpoint_result: Mutex::new(None),
             checkpoint_failed: Mutex::new(None),
             saved: tokio::sync::Mutex::default(),
             runtime: Handle::current(),
@@ -276,29 +278,6 @@ impl Node {
         }
         Ok(())
     }
-
-    /// Passes the chunks to a task, because this runs on a thread outside the runtime.
-    fn upload(
-        &self,
-        epoch: u64,
-        position: u64,
-        chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
-    ) -> Result<(), Error> {
-        let node = self.this.upgrade().ok_or_else(|| stopped("closed"))?;
-        let (sender, receiver) = mpsc::channel(2);
-        let (reply, result) = oneshot::channel();
-        let leaving = self.leaving.clone();
-        self.runtime
-            .spawn(leaving.run_until_cancelled_owned(async move {
-                drop(reply.send(checkpoint::take(node, epoch, position, receiver).await));
-            }));
-        for chunk in chunks.map(|chunk| chunk.map(Some)).chain([Ok(None)]) {
-            if sender.blocking_send(chunk?).is_err() {
-                break;
-            }
-        }
-        result.blocking_recv().map_err(stopped)?.map_err(stopped)
-    }
 }
 
 /// The size of the log at which the next checkpoint is due. Waiting until the log is as large as
@@ -332,15 +311,37 @@ impl Replication for Node {
                 .is_none_or(|at| at.elapsed() > CHECKPOINT_PAUSE)
     }
 
+    /// Passes the chunks to a task, because this runs on a thread outside the runtime.
     fn checkpoint(
         &self,
         epoch: Epoch,
         position: u64,
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
     ) -> Result<(), Error> {
-        let result = self.upload(epoch.0, position, chunks);
-        *self.checkpoint_failed.lock() = result.is_err().then(Instant::now);
-        result
+        let node = self.this.upgrade().ok_or_else(|| stopped("closed"))?;
+        let (sender, receiver) = mpsc::channel(2);
+        let (reply, result) = oneshot::channel();
+        let leaving = self.leaving.clone();
+        self.runtime
+            .spawn(leaving.run_until_cancelled_owned(async move {
+                drop(reply.send(checkpoint::take(node, epoch.0, position, receiver).await));
+            }));
+        for chunk in chunks.map(|chunk| chunk.map(Some)).chain([Ok(None)]) {
+            if sender.blocking_send(chunk?).is_err() {
+                break;
+            }
+        }
+        *self.checkpoint_result.lock() = Some(result);
+        Ok(())
+    }
+
+    fn finish_checkpoint(&self) -> Result<(), Error> {
+        let Some(result) = self.checkpoint_result.lock().take() else {
+            return Ok(());
+        };
+        let result = result.blocking_recv();
+        *self.checkpoint_failed.lock() = (!matches!(result, Ok(Ok(())))).then(Instant::now);
+        result.map_err(stopped)?.map_err(stopped)
     }
 
     fn size(&self) -> u64 {

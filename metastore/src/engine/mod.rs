@@ -13,6 +13,8 @@
 pub mod embedded;
 mod location;
 pub mod memory;
+#[doc(hidden)]
+pub mod progress;
 mod queue;
 pub(crate) mod timings;
 

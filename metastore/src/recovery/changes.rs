@@ -2,7 +2,7 @@
 //!
 //! Finding them in the index afterwards would touch every version again, and dominate startup.
 //! Instead the keys are copied into one buffer as they are read, and only that list is sorted. It
-//! takes the key plus about 20 bytes per version until the log is built.
+//! takes the key plus about 20 bytes per version until it is compacted or the log is built.
 
 use crate::Revision;
 use crate::varint::{Reader, put_varint};
@@ -29,6 +29,24 @@ impl Changes {
             .retain(|(revision, _)| *revision >= compact_revision);
         // A stable sort keeps the order within each revision.
         self.list.sort_by_key(|(revision, _)| *revision);
+    }
+
+    /// Calls `sweep` for the key of each change from the `old` compact revision through the `new`
+    /// one. The changes must be sorted.
+    pub(super) fn compact(&mut self, old: Revision, new: Revision, mut sweep: impl FnMut(&[u8])) {
+        let below = |limit| self.list.partition_point(|(revision, _)| *revision < limit);
+        let end = self.list.partition_point(|(revision, _)| *revision <= new);
+        for (_, at) in self.list.iter().take(end).skip(below(old)) {
+            sweep(self.key(*at));
+        }
+        // Copying only when half can be dropped keeps the cost per change constant.
+        if below(new) > self.list.len() / 2 {
+            let mut rest = Changes::default();
+            for (revision, at) in self.list.iter().skip(below(new)) {
+                rest.note(*revision, self.key(*at));
+            }
+            *self = rest;
+        }
     }
 
     /// Each revision with its keys.

@@ -194,7 +194,11 @@ impl Sequencer {
                     chunk => chunk,
                 });
                 if let Some(replication) = &shared.replication {
-                    return replication.checkpoint(epoch, state.position, &mut unless_closing);
+                    replication.checkpoint(epoch, state.position, &mut unless_closing)?;
+                    // The trim can take minutes, and this state keeps compacted versions in memory.
+                    drop(chunks);
+                    drop(state);
+                    return replication.finish_checkpoint();
                 }
                 let places =
                     engine.checkpoint_placed(epoch, state.revision, &mut unless_closing)?;

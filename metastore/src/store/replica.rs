@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{Store, StoreOptions};
-use crate::engine::{Batch, Epoch, Recovered};
+use crate::engine::{Batch, Epoch, Recovered, progress};
 use crate::inbox::Message;
 use crate::inbox::request::{Reply, Request};
 use crate::lease::LeaseView;
@@ -261,6 +261,7 @@ impl Loader {
     /// # Errors
     /// `Corrupt` when it cannot be parsed or is out of order.
     pub fn chunk(&mut self, chunk: Bytes) -> Result<(), Error> {
+        progress::add(chunk.len());
         self.0.take(Recovered::Chunk(chunk), None)
     }
 
@@ -269,6 +270,7 @@ impl Loader {
     /// # Errors
     /// `Corrupt` when it cannot be parsed or does not follow.
     pub fn batch(&mut self, batch: Batch) -> Result<(), Error> {
+        progress::add(batch.payload.len());
         self.0.take(Recovered::Batch(batch), None)
     }
 }

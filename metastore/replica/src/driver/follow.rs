@@ -60,16 +60,16 @@ impl Driver {
     }
 
     /// Catches up, and releases the reads that were waiting for that.
-    async fn sync(&mut self) -> Result<(), ReplicaError> {
+    async fn sync(&mut self, is_start: bool) -> Result<(), ReplicaError> {
         self.collect_barriers();
-        self.catch_up().await?;
+        self.catch_up(is_start).await?;
         self.node.synced(&self.head, &self.stored);
         self.release_barriers().await
     }
 
     /// Catches up, and takes the lead if it is free. Returns whether this replica was elected.
     pub(crate) async fn step(&mut self, is_start: bool) -> Result<bool, ReplicaError> {
-        self.sync().await?;
+        self.sync(is_start).await?;
         let own = &self.node;
         if is_start {
             // This process has the address, so the previous one has ended.
@@ -152,7 +152,11 @@ impl Driver {
     }
 
     /// Applies at least everything that was committed before the call.
-    async fn catch_up(&mut self) -> Result<(), ReplicaError> {
+    async fn catch_up(&mut self, is_start: bool) -> Result<(), ReplicaError> {
+        // Even without a checkpoint: a running store frees compacted versions too slowly for a replay.
+        if is_start && self.applied.position == 0 {
+            return self.reload().await;
+        }
         let mut target = None;
         loop {
             let tail = self.read_after(self.applied).await?;
@@ -183,36 +187,38 @@ impl Driver {
         Ok(tail)
     }
 
-    /// Rebuilds the state from the checkpoint, because the next entry has been trimmed.
+    /// Rebuilds the state, at the start or because the next entry has been trimmed.
     async fn reload(&mut self) -> Result<(), ReplicaError> {
         // The trim may have come after the last head was read.
-        self.read_after(self.applied).await?;
+        self.read_after(self.head.end).await?;
+        // One timeout discards all that was loaded, so the usual one is too short.
+        let bulk = Journal::bulk(&self.node.options.engine);
+        let usual = std::mem::replace(&mut self.journal, bulk);
+        let result = self.load().await;
+        self.journal = usual;
+        result
+    }
+
+    async fn load(&mut self) -> Result<(), ReplicaError> {
+        let checkpoint = self.head.checkpoint.clone().unwrap_or_default();
         let next = self.applied.position + 1;
-        let checkpoint = self
-            .head
-            .checkpoint
-            .clone()
-            .filter(|it| it.at.position >= next);
-        let checkpoint =
-            checkpoint.ok_or_else(|| damaged(format_args!("entry {next} is missing")))?;
-        tracing::info!(
-            bytes = checkpoint.bytes,
-            "loading the checkpoint from the engine"
-        );
-        let mut bulk = Journal::bulk(&self.node.options.engine);
+        if self.applied.position > 0 && checkpoint.at.position < next {
+            return Err(damaged(format_args!("entry {next} is missing")));
+        }
+        let (bytes, log_bytes) = self.head.sizes();
+        if bytes > 0 {
+            tracing::info!(bytes, log_bytes, "loading the checkpoint from the engine");
+        }
         let mut loader = self.store.loader();
-        checkpoint::read(&mut bulk, &checkpoint, &mut loader).await?;
+        checkpoint::read(&mut self.journal, &checkpoint, &mut loader).await?;
         // Compactions after the checkpoint must become visible together with it.
         let (mut mark, target) = (checkpoint.at, self.head.end.position);
         while mark.position < target {
             let tail = self.read_after(mark).await?;
-            let Some((batches, end)) = tail.batches(&mut bulk, mark).await? else {
+            let Some((batches, end)) = tail.batches(&mut self.journal, mark).await? else {
                 self.read_after(mark).await?;
-                return Err(checkpoint::missing(
-                    Some(&self.head),
-                    &checkpoint,
-                    "a log entry",
-                ));
+                let entry = format!("entry {}", mark.position + 1);
+                return Err(checkpoint::missing(Some(&self.head), &checkpoint, &entry));
             };
             batches
                 .into_iter()

@@ -204,10 +204,10 @@ impl Session for Etcd {
         Ok(self.txn(Some(compare), ops).await?.succeeded)
     }
 
-    async fn put(&self, (key, value): Row) -> JournalResult<()> {
-        self.txn(None, vec![self.put_op(&key, value)])
-            .await
-            .map(drop)
+    async fn put(&self, rows: &[Row]) -> JournalResult<()> {
+        let put = |(key, value): &Row| self.put_op(key, value.clone());
+        let ops = rows.iter().map(put).collect();
+        self.txn(None, ops).await.map(drop)
     }
 
     async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>> {

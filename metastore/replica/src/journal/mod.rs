@@ -59,7 +59,8 @@ pub(crate) trait Session: Send + Sync {
         head: Bytes,
         row: Option<Row>,
     ) -> JournalResult<bool>;
-    async fn put(&self, row: Row) -> JournalResult<()>;
+    /// Writes rows with distinct keys in one commit.
+    async fn put(&self, rows: &[Row]) -> JournalResult<()>;
     /// Deletes the first rows or all of them, and returns the key to continue from if some may remain.
     async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>>;
     async fn reclaim(&self) -> JournalResult<()>;
@@ -156,7 +157,7 @@ impl Journal {
     /// # Errors
     /// As [`Journal::swap`].
     pub async fn put(&mut self, row: Row) -> JournalResult<()> {
-        self.call(Kind::Write, |it| async move { it.put(row).await })
+        self.call(Kind::Write, |it| async move { it.put(&[row]).await })
             .await
     }
 
@@ -273,6 +274,17 @@ impl Journal {
         let connecting = connect::connect(&self.options, self.next.unwrap_or(last_good), timeout);
         let connected = Box::pin(connecting).await?;
         Ok(self.connected.insert(connected).clone())
+    }
+
+    /// Writes rows in one commit, or else one by one: the engine may limit the size of a request.
+    pub(crate) async fn put_all(&mut self, rows: &[Row]) -> JournalResult<()> {
+        let put = |session: Arc<dyn Session>| async move { session.put(rows).await };
+        if self.call(Kind::Write, put).await.is_err() {
+            for row in rows {
+                self.put_retrying(row.clone()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// [`Journal::put`], retried a few times.

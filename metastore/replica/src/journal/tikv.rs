@@ -174,11 +174,13 @@ impl Session for Tikv {
         }
     }
 
-    async fn put(&self, (key, value): Row) -> JournalResult<()> {
+    async fn put(&self, rows: &[Row]) -> JournalResult<()> {
         loop {
             let mut transaction = self.begin().await?;
-            let put = transaction.put(self.key(&key), value.clone());
-            put.await.map_err(error)?;
+            for (key, value) in rows {
+                let put = transaction.put(self.key(key), value.clone());
+                put.await.map_err(error)?;
+            }
             if commit(transaction).await? {
                 return Ok(());
             }

@@ -50,8 +50,12 @@ pub(super) enum Fault {
     Silent,
     /// A swap takes this long, and is dropped if the client gives up.
     SlowCommits(Duration),
+    /// A read that returns log entries takes this long.
+    SlowLog(Duration),
     /// The next swap with a row is written, but gets no response.
     LostResponse,
+    /// A put of several rows is rejected.
+    SmallRequests,
     /// Only reads and deletions work.
     Full,
 }
@@ -60,6 +64,7 @@ pub(super) enum Fault {
 pub(super) struct Counts {
     pub(super) connections: u32,
     pub(super) reclaims: u32,
+    pub(super) rows_per_put: Vec<usize>,
 }
 
 /// One client's way to the engine.
@@ -96,12 +101,18 @@ impl Endpoint {
 #[tonic::async_trait]
 impl Session for Endpoint {
     async fn read(&self, keys: Option<Range<String>>) -> Result<Page, ReplicaError> {
-        if let Fault::SlowCommits(_) = self.reach().await? {
+        let (fault, keys) = (self.reach().await?, keys.unwrap_or_default());
+        let is_entry = |(key, _): (&String, _)| key.starts_with("log/");
+        let has_entries = self.engine.0.borrow().range(keys.clone()).any(is_entry);
+        if let (Fault::SlowLog(time), true) = (fault, has_entries) {
+            sleep(time).await;
+        }
+        if let Fault::SlowCommits(_) = fault {
             // A waiting read needs a check of the head that begins at a later instant.
             sleep(Duration::from_millis(1)).await;
         }
         let table = self.engine.0.borrow();
-        let rows = table.range(keys.unwrap_or_default());
+        let rows = table.range(keys);
         Ok(Page {
             head: table.get(HEAD).cloned(),
             rows: rows
@@ -136,9 +147,14 @@ impl Session for Endpoint {
         Ok(is_swapped)
     }
 
-    async fn put(&self, row: Row) -> Result<(), ReplicaError> {
-        self.reach_to_write().await?;
-        self.engine.0.send_modify(|table| table.extend([row]));
+    async fn put(&self, rows: &[Row]) -> Result<(), ReplicaError> {
+        if self.reach_to_write().await? == Fault::SmallRequests && rows.len() > 1 {
+            return Err(ReplicaError::Invalid("request is too large".to_owned()));
+        }
+        self.counts.lock().rows_per_put.push(rows.len());
+        self.engine
+            .0
+            .send_modify(|table| table.extend(rows.to_vec()));
         Ok(())
     }
 

@@ -3,8 +3,10 @@
 //! A store has a thread of its own, and the paused clock would run ahead while a task waits for
 //! it. The clock stands still during a blocking task, so one waits for that thread at every tick.
 
+mod checkpoints;
 mod election;
 pub(crate) mod engine;
+mod members;
 mod removal;
 mod timeouts;
 

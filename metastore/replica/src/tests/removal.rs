@@ -37,6 +37,7 @@ async fn members_do_not_expire_while_the_engine_is_full() {
     let mut journal = Journal::bulk(&engine.options(&[Fault::None]));
     let (key, expired) = (member_key("other"), encode(&Member::default()));
     journal.put((key.clone(), expired)).await.unwrap();
+    sleep(60 * SECOND).await;
     for (fault, expected) in [(Fault::Full, 1), (Fault::None, 0)] {
         leader.set_fault(fault);
         sleep(2 * LEASE).await;

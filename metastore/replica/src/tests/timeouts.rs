@@ -1,5 +1,6 @@
 //! How long a replica waits for its engine, and what it does then.
 
+use sluice_metastore::engine::progress::loaded_bytes;
 use sluice_metastore::replication::Replication as _;
 
 use super::*;
@@ -100,6 +101,19 @@ async fn a_start_waits_a_minute_for_the_engine() {
     let (result, took) = timed(crate::open(options, StoreOptions::default())).await;
     assert!(matches!(result, Err(ReplicaError::Unavailable(_))));
     assert_between(took, 60 * SECOND, 61 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_read_of_the_log_does_not_end_a_load() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::default());
+    leader(&engine).await.crash();
+    let engine = engine.options(&[Fault::SlowLog(LEASE)]);
+    let mut options = ReplicaOptions::new(engine, dir.path().into(), "http://127.0.0.1:1");
+    options.start_timeout = Duration::ZERO;
+    let before = loaded_bytes();
+    let starting = Box::pin(crate::open::start(options, StoreOptions::default()));
+    assert_eq!(starting.await.unwrap().0.revision().get(), 2);
+    assert!(loaded_bytes() > before);
 }
 
 #[tokio::test(start_paused = true)]

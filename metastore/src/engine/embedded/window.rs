@@ -44,6 +44,7 @@ impl<'a> Window<'a> {
             self.start = offset;
             let filled = self.file.read_at(&mut self.buffer, offset)?;
             self.buffer.truncate(filled);
+            crate::engine::progress::add(filled);
         }
         let skip = usize::try_from(offset - self.start).unwrap_or(usize::MAX);
         Ok(self.buffer.get(skip..).and_then(|rest| rest.get(..count)))
@@ -52,5 +53,19 @@ impl<'a> Window<'a> {
     fn holds(&self, offset: u64, count: usize) -> bool {
         let end = self.start + self.buffer.len() as u64;
         offset >= self.start && offset + count as u64 <= end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::progress::loaded_bytes;
+
+    #[test]
+    fn reads_count_as_progress() {
+        let (file, before) = (tempfile::tempfile().unwrap(), loaded_bytes());
+        file.set_len(100).unwrap();
+        Window::new(&file).unwrap().view(0, 1).unwrap();
+        assert!(loaded_bytes() >= before + 100);
     }
 }

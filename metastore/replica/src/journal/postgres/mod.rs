@@ -272,12 +272,11 @@ impl Session for Postgres {
         Ok(swapped.is_some())
     }
 
-    async fn put(&self, (key, value): Row) -> JournalResult<()> {
-        let value: &[u8] = &value;
-        let result = self
-            .client
-            .execute(sql::PUT, &[&self.store, &key, &value])
-            .await;
+    async fn put(&self, rows: &[Row]) -> JournalResult<()> {
+        let keys: Vec<&str> = rows.iter().map(|(key, _)| key.as_str()).collect();
+        let values: Vec<&[u8]> = rows.iter().map(|(_, value)| value.as_ref()).collect();
+        let parameters: [&(dyn ToSql + Sync); 3] = [&self.store, &keys, &values];
+        let result = self.client.execute(sql::PUT, &parameters).await;
         result.map_err(error)?;
         self.check_replicated()
     }

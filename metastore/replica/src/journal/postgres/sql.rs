@@ -98,7 +98,7 @@ pub(super) const SWAP: &str = concat!(
 pub(super) const NOTIFY: &str = "SELECT pg_notify('sluice_journal', $1)";
 
 pub(super) const PUT: &str = concat!(
-    "INSERT INTO sluice_journal SELECT $1::text, $2::text, $3::bytea WHERE ",
+    "INSERT INTO sluice_journal SELECT $1::text, unnest($2::text[]), unnest($3::bytea[]) WHERE ",
     durably!(),
     " ON CONFLICT (store, key) DO UPDATE SET value = excluded.value"
 );
