@@ -70,6 +70,9 @@ async fn unwritable_audit_log_drops_events_or_blocks_requests() {
         })
         .await;
         assert_eq!(status(QUICK).await, expected, "{mode}");
+        // A write has no precedence while the disk fails.
+        let written = user.send("POST", CONFIGMAPS, "{}").await.unwrap().status;
+        assert_eq!(written == 503, mode == "block", "{mode}: {written}");
         // Exempt requests are served in both modes.
         let lease = "/apis/coordination.k8s.io/v1/namespaces/n/leases/l";
         assert_eq!(status(lease).await, 200, "{mode}");
@@ -80,5 +83,39 @@ async fn unwritable_audit_log_drops_events_or_blocks_requests() {
                 .ok_or_else(String::new)
         })
         .await;
+    }
+}
+
+/// The log is a pipe that nobody reads, and long URIs fill the queue with few requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_reads_blocks_no_write_or_heartbeat() {
+    let mut front = audited(", onFailure: block").await;
+    std::fs::remove_file(front.site.path("rules/limits.yaml")).unwrap();
+    let file = front.site.path("audit.log");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RWXU).unwrap();
+    let _pipe = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(file)
+        .unwrap();
+    front.gateway.start();
+    front.gateway.ready().await;
+    let user = front.site.superuser_client().http2().await.unwrap();
+    let status = async |method: &str, path: &str| user.send(method, path, "").await.unwrap().status;
+    let long = format!("{QUICK}?x={}", "0".repeat(12_000));
+    let mut served = 0;
+    while status("GET", &long).await == 200 {
+        served += 1;
+        assert!(served < 5000, "reads are never refused");
+    }
+    // An event counts twice while it moves between the queues, so the first refusal can be early.
+    eventually("reads to be refused", TIMEOUT, || async {
+        let status = status("GET", &long).await;
+        (status == 503).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/n/leases/l";
+    for (method, path) in [("GET", lease), ("PUT", lease), ("POST", CONFIGMAPS)] {
+        assert!(status(method, path).await.is_success(), "{method} {path}");
     }
 }

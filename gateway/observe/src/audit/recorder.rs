@@ -1,25 +1,23 @@
 //! The bounded hand-over from requests to the writer thread.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use sluice_core::identity::UserInfo;
+use sluice_core::priority::is_essential;
+use sluice_core::request::RequestInfo;
 use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::{Refusal, Stage};
 
+use super::backlog::{self, Backlog, Charge};
 use super::event::{AdminChange, Details, Event, EventStage};
 use super::pending::{Pending, StreamMeter};
 use super::stored::{LastWrites, StoredMeter};
 
-/// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
-/// 10,000 requests a second three seconds of a disk that does not answer.
-const QUEUE_MAX: usize = 32_768;
-
-/// Bytes of events waiting for the writer: a caller chooses how long a URI is, and 64 KiB each
-/// would be gigabytes in a full queue.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+const WRITER_IS_BEHIND: &str = "the writer cannot keep up";
 
 /// Bytes a second of events without a user: a hundred failed logins.
 const STRANGERS_BYTES_MAX: u64 = 64 << 10;
@@ -88,9 +86,7 @@ struct Shared {
     /// Rung when the queue is no longer empty, and when the writer shall not let it grow.
     bell: Condvar,
     dropped: AtomicU64,
-    /// Messages handed over and not yet written, those the writer has taken among them.
-    pending: AtomicUsize,
-    queued_bytes: AtomicUsize,
+    backlog: Backlog,
     /// Of the last events that were to be written, some were not.
     is_failing: AtomicBool,
     /// See [`Sink::failure`].
@@ -103,7 +99,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    messages: Vec<Message>,
+    messages: Vec<(Message, Charge)>,
     is_hurried: bool,
     is_closed: bool,
 }
@@ -137,12 +133,35 @@ impl Recorder {
     /// refusals find out when the disk takes them again.
     #[doc(hidden)]
     pub fn admit(&self) -> Result<(), Refusal> {
-        let shared = &self.shared;
-        if self.blocks && (shared.is_failing.load(Ordering::Relaxed) || shared.is_full_by(2)) {
+        self.admit_below(backlog::REFUSE_READS)
+    }
+
+    /// As [`Recorder::admit`], but writes and essential requests pass for longer.
+    #[doc(hidden)]
+    pub fn admit_request(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+    ) -> Result<(), Refusal> {
+        match self.admit() {
+            Err(_) if backlog::is_write(info) || is_essential(info, user, impersonator) => {
+                self.admit_below(backlog::REFUSE_ALL)
+            }
+            result => result,
+        }
+    }
+
+    fn admit_below(&self, limit: usize) -> Result<(), Refusal> {
+        let (own, next) = (&self.shared.backlog, self.shared.next.get());
+        // What waits here will need room in the next queue too.
+        let later = || next.map_or(0, |next| next.shared.backlog.bytes() + own.served_bytes());
+        let is_behind = || own.bytes().max(later()) >= limit;
+        if self.blocks && (self.shared.is_failing.load(Ordering::Relaxed) || is_behind()) {
             let text = "the audit log cannot be written, and `audit.onFailure` is `block`";
             return Err(Refusal::unavailable(Stage::Audit, text));
         }
-        shared.next.get().map_or(Ok(()), Recorder::admit)
+        next.map_or(Ok(()), |next| next.admit_below(limit))
     }
 
     /// Hands over a finished request; never waits.
@@ -208,29 +227,37 @@ impl Recorder {
         }
         // A lost end would leave a watch open in the profiles for ever. There is at most one such
         // event for each start that the queue accepted.
-        let is_forced = details.is_open && event.stage == EventStage::Complete;
-        self.push(event, details, is_forced)
+        self.push(event, details, true)
     }
 
+    /// With `force`, even a full queue takes the end of a stream.
     fn push(&self, event: Box<Event>, details: Details, force: bool) -> Result<(), &'static str> {
-        // Whoever is refused in numbers must not have the others blocked.
-        if self.blocks && event.facts.refused_by.is_some() && self.shared.is_full_by(4) {
-            return Err("the writer cannot keep up");
-        }
+        let is_end = details.is_open && event.stage == EventStage::Complete;
+        let is_write = event.info.as_ref().is_some_and(backlog::is_write);
+        // A write that has timed out at an apiserver may have been applied.
+        let may_be_applied = is_write && event.facts.endpoint.is_some();
+        let is_rejected = event.facts.refused_by.is_some() && !may_be_applied;
+        let limit = match is_rejected {
+            true => backlog::DROP_REJECTED,
+            false if is_write || (self.blocks && !is_end) => backlog::FULL,
+            false => backlog::DROP_READS,
+        };
         let bytes = size(&event, &details);
-        let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits = force || before + bytes <= QUEUE_BYTES_MAX;
-        if !fits || !self.send(Message::Event(event, details), force) {
-            self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err("the writer cannot keep up");
-        }
+        let charge = match self.shared.backlog.charge(is_rejected, bytes, limit) {
+            Some(charge) => charge,
+            // Not counted, so that watches that end together leave the room for writes.
+            None if is_end && force => Charge::default(),
+            None => return Err(WRITER_IS_BEHIND),
+        };
+        self.send(Message::Event(event, details), charge);
         Ok(())
     }
 
     /// Hands over a change by an operator; never waits.
     pub fn admin(&self, change: AdminChange) {
-        if !self.send(Message::Admin(Box::new(change)), false) {
-            self.shared.lose(1, "the writer cannot keep up");
+        match self.shared.backlog.charge(false, 0, backlog::FULL) {
+            Some(charge) => self.send(Message::Admin(Box::new(change)), charge),
+            None => self.shared.lose(1, WRITER_IS_BEHIND),
         }
     }
 
@@ -244,12 +271,9 @@ impl Recorder {
     /// Why events are being lost, unless only those of unauthenticated clients are.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        let is_behind = || {
-            self.shared
-                .is_full_by(2)
-                .then(|| "the writer cannot keep up".to_owned())
-        };
-        let own = self.shared.failure.lock().clone().or_else(is_behind);
+        let is_behind = self.shared.backlog.bytes() >= backlog::DROP_REJECTED;
+        let behind = || is_behind.then(|| WRITER_IS_BEHIND.to_owned());
+        let own = self.shared.failure.lock().clone().or_else(behind);
         own.or_else(|| self.shared.next.get()?.failure())
     }
 
@@ -262,20 +286,14 @@ impl Recorder {
         let _ = wait.recv_timeout(limit);
     }
 
-    fn send(&self, message: Message, is_forced: bool) -> bool {
+    fn send(&self, message: Message, charge: Charge) {
         let mut queue = self.shared.queue.lock();
-        // Under the lock, so that no two count as the last.
-        if !is_forced && self.shared.pending.load(Ordering::Relaxed) >= QUEUE_MAX {
-            return false;
-        }
-        self.shared.pending.fetch_add(1, Ordering::Relaxed);
-        queue.messages.push(message);
+        queue.messages.push((message, charge));
         let length = queue.messages.len();
         drop(queue);
         if length == 1 || length == GATHERED_MAX {
             self.shared.bell.notify_one();
         }
-        true
     }
 }
 
@@ -283,15 +301,10 @@ impl Shared {
     /// Makes the writer take its queue now, with `last` at the end.
     fn hurry(&self, last: Option<Message>) {
         let mut queue = self.queue.lock();
+        let last = last.map(|message| (message, Charge::default()));
         queue.messages.extend(last);
         queue.is_hurried = true;
         self.bell.notify_one();
-    }
-
-    /// Whether one of so many `parts` of the queue is taken.
-    fn is_full_by(&self, parts: usize) -> bool {
-        self.pending.load(Ordering::Relaxed) >= QUEUE_MAX / parts
-            || self.queued_bytes.load(Ordering::Relaxed) >= QUEUE_BYTES_MAX / parts
     }
 
     fn lose(&self, count: u64, why: &str) {
@@ -334,8 +347,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         queue: Mutex::default(),
         bell: Condvar::new(),
         dropped: AtomicU64::new(0),
-        pending: AtomicUsize::new(0),
-        queued_bytes: AtomicUsize::new(0),
+        backlog: Backlog::default(),
         is_failing: AtomicBool::new(false),
         failure: Mutex::default(),
         last_writes: LastWrites::default(),
@@ -373,8 +385,9 @@ impl Writer {
             if batch.is_empty() {
                 return;
             }
-            for message in batch.drain(..) {
+            for (message, charge) in batch.drain(..) {
                 self.write(message);
+                self.shared.backlog.release(charge);
             }
             self.flush();
             // These events have gathered once already.
@@ -406,9 +419,6 @@ impl Writer {
                         sink.detailed_event(&event, &details);
                     }
                 }
-                self.shared
-                    .queued_bytes
-                    .fetch_sub(size(&event, &details), Ordering::Relaxed);
                 if let Some(next) = self.shared.next.get()
                     && let Err(why) = next.push(event, details, false)
                 {
@@ -428,10 +438,8 @@ impl Writer {
                 }
                 // Whoever asked may have stopped waiting.
                 let _ = done.try_send(());
-                return;
             }
         }
-        self.shared.pending.fetch_sub(1, Ordering::Relaxed);
     }
 
     fn flush(&mut self) {
@@ -441,7 +449,7 @@ impl Writer {
 
 impl Shared {
     /// Waits for events, and takes what has gathered; nothing when no more will come.
-    fn take(&self, batch: &mut Vec<Message>) {
+    fn take(&self, batch: &mut Vec<(Message, Charge)>) {
         let mut queue = self.queue.lock();
         let is_idle = |queue: &mut Queue| queue.messages.is_empty() && !queue.is_closed;
         self.bell.wait_while(&mut queue, is_idle);

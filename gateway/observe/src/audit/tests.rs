@@ -11,6 +11,8 @@ use sluice_core::request::RequestInfo;
 
 use super::*;
 
+mod floods;
+
 fn event(uri: &'static str) -> Event {
     let info = RequestInfo::parse(&Method::GET, &Uri::from_static(uri), &HeaderMap::new()).unwrap();
     Event {
@@ -41,6 +43,14 @@ fn event(uri: &'static str) -> Event {
             trace: std::num::NonZeroU128::new(0xab).map(TraceId),
             ..AuditAnnotations::default()
         },
+    }
+}
+
+fn write(uri: &'static str) -> Event {
+    let info = RequestInfo::parse(&Method::POST, &Uri::from_static(uri), &HeaderMap::new());
+    Event {
+        info: Some(info.unwrap()),
+        ..event(uri)
     }
 }
 
@@ -118,7 +128,7 @@ impl Sink for Stuck {
 fn a_stuck_disk_costs_events_and_never_waits() {
     let (release, stuck) = std::sync::mpsc::channel();
     let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap();
-    let one = event("/api/v1/pods");
+    let one = write("/api/v1/pods");
     for _ in 0..40_000 {
         recorder.event(one.clone());
     }
@@ -232,7 +242,7 @@ fn long_uris_do_not_fill_the_memory_behind_a_stuck_disk() {
     let (release, stuck) = std::sync::mpsc::channel();
     let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap();
     let uri: &'static str = format!("/api/v1/pods?x={}", "y".repeat(60_000)).leak();
-    let long = event(uri);
+    let long = write(uri);
     for _ in 0..2_000 {
         recorder.event(long.clone());
     }

@@ -25,11 +25,11 @@ impl Limit {
 
     /// Rejects the request if the audit log or the memory cannot take it.
     fn shed(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        self.recorder.admit()?;
         let (info, caller) = (exchange.info.get(), exchange.caller.get());
         // Consecutive ids differ, which spreads the Retry-After of clients that come together.
         let jitter = exchange.trace.id().0;
         let (user, impersonator) = (&caller.user, caller.impersonator.as_deref());
+        self.recorder.admit_request(info, user, impersonator)?;
         let reservation = self.memory.enter_as(info, user, impersonator, jitter)?;
         exchange.trace.set_reservation(reservation);
         Ok(())
