@@ -71,6 +71,7 @@ pub struct Gateway {
     dir: PathBuf,
     config: PathBuf,
     process: Option<Process>,
+    preload: Option<PathBuf>,
     /// An operator's client of its admin API.
     pub admin: Client,
 }
@@ -83,15 +84,50 @@ impl Gateway {
             dir: dir.to_owned(),
             config: config.to_owned(),
             process: None,
+            preload: None,
             admin,
         }
+    }
+
+    /// Makes it see so many cores from its next start.
+    ///
+    /// # Panics
+    /// When `cc` cannot build the library that is preloaded for this.
+    pub fn set_cores(&mut self, cores: usize) {
+        let library = self.dir.join(format!("cores-{cores}.so"));
+        let built = Command::new("cc")
+            .args(["-shared", "-fPIC", &format!("-DCORES={cores}"), "-o"])
+            .arg(&library)
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/cores.c"))
+            .status();
+        assert!(built.expect("cc starts").success());
+        self.preload = Some(library);
+    }
+
+    /// Counts its threads whose names begin with `prefix`.
+    ///
+    /// # Panics
+    /// When it does not run.
+    #[must_use]
+    pub fn threads(&self, prefix: &str) -> usize {
+        let id = self.process.as_ref().expect("it runs").id();
+        let tasks = std::fs::read_dir(format!("/proc/{id}/task")).expect("it runs");
+        tasks
+            .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok())
+            .filter(|name| name.starts_with(prefix))
+            .count()
+    }
+
+    fn spawn(&self, name: &str, command: &mut Command) -> Process {
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        Process::start(name, &self.dir, command)
     }
 
     /// Starts the process without waiting for it to be ready.
     pub fn start(&mut self) {
         let mut command = Command::new(binary());
         command.arg("run").arg("--config").arg(&self.config);
-        self.process = Some(Process::start("sluice", &self.dir, &mut command));
+        self.process = Some(self.spawn("sluice", &mut command));
     }
 
     /// Like [`Gateway::start`], but runs a shell command first, such as `ulimit`.
@@ -102,7 +138,7 @@ impl Gateway {
             .arg(format!("{shell} && exec \"$0\" run --config \"$1\""))
             .arg(binary())
             .arg(&self.config);
-        self.process = Some(Process::start("sluice", &self.dir, &mut command));
+        self.process = Some(self.spawn("sluice", &mut command));
     }
 
     /// Starts a second process with `--upgrade` and the same configuration, to take over from this
@@ -121,7 +157,7 @@ impl Gateway {
             .arg("--config")
             .arg(config)
             .arg("--upgrade");
-        Process::start("successor", &self.dir, &mut command)
+        self.spawn("successor", &mut command)
     }
 
     /// Makes `process` the current process, and returns the previous one.

@@ -1,4 +1,4 @@
-//! Each worker thread of the gateway has its own upstream connection.
+//! The gateway's threads: how many there are, and each worker's own upstream connection.
 
 use sluice_e2e::process::eventually;
 
@@ -33,5 +33,33 @@ async fn each_worker_opens_one_upstream_connection() {
     .await;
     for _ in 0..20 {
         assert_eq!(round().await, workers);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_store_or_the_operator_lifts_the_cap_on_threads() {
+    let mut front = Front::of(1).await;
+    front.gateway.set_cores(192);
+    for (shell, more, main_threads) in [
+        ("unset TOKIO_WORKER_THREADS", "", 16),
+        ("export TOKIO_WORKER_THREADS=80", "", 80),
+        (
+            "unset TOKIO_WORKER_THREADS",
+            "metastore: { dataDir: data }\n",
+            192,
+        ),
+    ] {
+        front
+            .site
+            .write("sluice.yaml", &(front.site.proxy_config() + more));
+        front.gateway.start_after(shell);
+        front.gateway.ready().await;
+        // The 16 workers, and a varying number for logs, audit and blocking calls.
+        let (threads, least) = (front.gateway.threads(""), main_threads + 16);
+        assert!(
+            (least..least + 48).contains(&threads),
+            "{shell} {more}: {threads}"
+        );
+        front.gateway.kill();
     }
 }

@@ -43,12 +43,13 @@ mod warm_up;
 
 use std::io::Write as _;
 use std::net::TcpListener;
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
 
 use sluice_config::{GatewayConfig, LastGoodError, Loaded};
-use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{self, Memory};
+use sluice_core::runtime::{clock, workers};
 use sluice_metastore::backup::Schedule;
 use sluice_metastore::etcd::{EtcdOptions, EtcdTls};
 use sluice_metastore::store::{PreloadedStore, Store};
@@ -190,9 +191,12 @@ fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, Bo
         // Workers are single-threaded runtimes, which suit requests that are only forwarded. The
         // embedded API server has slow requests, which would block the others on their worker.
         if config.api.is_none() {
-            sluice_core::runtime::workers::open(cores)?;
+            workers::open(cores)?;
         }
-        return runtime();
+        // The store can use every core. Without it, more threads than workers would only idle.
+        let is_capped =
+            config.metastore.is_none() && std::env::var_os("TOKIO_WORKER_THREADS").is_none();
+        return runtime(NonZeroUsize::new(workers::all().len()).filter(|_| is_capped));
     }
     // On one core, a single thread batches more requests per write and needs no cross-thread
     // wake-ups.
@@ -219,12 +223,13 @@ fn load(config: &Path) -> Result<Loaded, BootstrapError> {
     }
 }
 
-/// Builds a multi-threaded runtime.
-fn runtime() -> Result<tokio::runtime::Runtime, BootstrapError> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("sluice")
-        .build()?)
+/// Builds a multi-threaded runtime. The default of `threads` is `TOKIO_WORKER_THREADS`, or the cores.
+fn runtime(threads: Option<NonZeroUsize>) -> Result<tokio::runtime::Runtime, BootstrapError> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = threads {
+        builder.worker_threads(threads.get());
+    }
+    Ok(builder.enable_all().thread_name("sluice").build()?)
 }
 
 /// Converts `metastore.etcd` to the etcd listener's options.

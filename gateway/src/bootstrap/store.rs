@@ -254,7 +254,7 @@ impl ServeSpec {
             snapshots,
             retention,
         } = self;
-        let runtime = runtime()?;
+        let runtime = runtime(None)?;
         let served = runtime.block_on(async {
             // Bind first, so that a port conflict is reported before a long recovery.
             let listener = Listener::bind(options).await?;

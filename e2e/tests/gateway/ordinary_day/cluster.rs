@@ -262,6 +262,10 @@ impl Cluster {
         succeeds(command).await;
     }
 
+    pub(super) fn gateway(&mut self) -> &mut Gateway {
+        self.gateway.as_mut().unwrap()
+    }
+
     pub(super) async fn restart_gateway(&mut self) {
         let gateway = self.gateway.as_mut().unwrap();
         gateway.kill();

@@ -32,6 +32,16 @@ async fn an_ordinary_day_ends_as_without_the_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a second whole day; run by make test-long"]
+async fn sixteen_workers_serve_an_ordinary_day() {
+    let mut cluster = Cluster::start(true).await;
+    cluster.gateway().set_cores(64);
+    cluster.restart_gateway().await;
+    ordinary_day(&mut cluster).await;
+    assert_eq!(cluster.gateway().threads("sluice-lane"), 16);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "the control run, which checks the expectations; run it after changing a scenario"]
 async fn control_run_without_the_gateway() {
     ordinary_day(&mut Cluster::start(false).await).await;
