@@ -9,7 +9,6 @@
 use std::net::TcpListener;
 
 use listenfd::ListenFd;
-use rustix::net::sockopt::socket_acceptconn;
 
 use super::sockets::Role;
 
@@ -119,6 +118,7 @@ pub(super) fn take(roles: &[Role]) -> Result<Vec<(Role, TcpListener)>, Activatio
 enum DescriptorError {
     #[error("it is not open")]
     NotOpen,
+    #[cfg(target_os = "linux")]
     #[error("it does not listen")]
     NotListening,
     #[error(transparent)]
@@ -129,7 +129,9 @@ enum DescriptorError {
 fn adopt(descriptors: &mut ListenFd, index: usize) -> Result<TcpListener, DescriptorError> {
     let socket = descriptors.take_tcp_listener(index)?;
     let socket = socket.ok_or(DescriptorError::NotOpen)?;
-    if !socket_acceptconn(&socket).map_err(std::io::Error::from)? {
+    // macOS does not implement `SO_ACCEPTCONN`.
+    #[cfg(target_os = "linux")]
+    if !rustix::net::sockopt::socket_acceptconn(&socket).map_err(std::io::Error::from)? {
         return Err(DescriptorError::NotListening);
     }
     socket.set_nonblocking(true)?;

@@ -30,6 +30,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The limit on unsent bytes in the kernel, which would otherwise hold megabytes for a client that
 /// does not read.
+#[cfg(target_os = "linux")]
 const UNSENT_MAX: u32 = 128 * 1024;
 
 /// Bound ports, not yet served.
@@ -316,7 +317,7 @@ async fn accept(
 fn tune(stream: &TcpStream) -> std::io::Result<()> {
     // Responses are written whole, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
-    #[cfg(any(target_os = "linux", target_os = "macos"))]
+    #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
     Ok(())
 }

@@ -48,6 +48,7 @@ pub fn reset_on_close(socket: &TcpStream) {
 }
 
 /// Whether the kernel still holds bytes that it has not sent. Always false after a shutdown.
+/// Outside Linux, only a full send buffer counts.
 #[must_use]
 pub fn has_unsent(socket: &TcpStream) -> bool {
     // With a limit of one byte, only an empty socket is writable. `SIOCOUTQNSD` would need unsafe code.
@@ -68,12 +69,12 @@ fn try_tune(socket: &TcpStream, unacknowledged_max: Duration) -> std::io::Result
     set_unacknowledged_max(socket, unacknowledged_max)
 }
 
-#[cfg(any(target_os = "linux", target_os = "macos"))]
+#[cfg(target_os = "linux")]
 fn set_unsent_max(socket: &TcpStream, bytes: u32) -> std::io::Result<()> {
     socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)
 }
 
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+#[cfg(not(target_os = "linux"))]
 fn set_unsent_max(_socket: &TcpStream, _bytes: u32) -> std::io::Result<()> {
     Ok(())
 }

@@ -18,6 +18,19 @@ const SOCKETS_MAX: usize = 8;
 /// The longest message, in bytes. A longer one is treated as a disconnect.
 const MESSAGE_BYTES_MAX: usize = 256;
 
+#[cfg(target_os = "linux")]
+const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL;
+/// Rust's runtime ignores `SIGPIPE` anyway.
+#[cfg(not(target_os = "linux"))]
+const SEND_FLAGS: SendFlags = SendFlags::empty();
+
+/// Child processes must not inherit the received sockets.
+#[cfg(target_os = "linux")]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;
+/// macOS lacks `MSG_CMSG_CLOEXEC`, so the sockets are marked after they arrive.
+#[cfg(not(target_os = "linux"))]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::empty();
+
 pub(super) struct Channel {
     stream: UnixStream,
 }
@@ -37,12 +50,7 @@ impl Channel {
                 return Err(io::Error::other("too many sockets to hand over"));
             }
             let parts = [IoSlice::new(text.as_bytes())];
-            Ok(sendmsg(
-                &self.stream,
-                &parts,
-                &mut control,
-                SendFlags::NOSIGNAL,
-            )?)
+            Ok(sendmsg(&self.stream, &parts, &mut control, SEND_FLAGS)?)
         };
         let sent = self.stream.async_io(Interest::WRITABLE, send).await?;
         if sent == text.len() {
@@ -63,13 +71,15 @@ impl Channel {
                     [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
                 let mut control = RecvAncillaryBuffer::new(&mut space);
                 let mut parts = [IoSliceMut::new(&mut buffer)];
-                // Child processes must not inherit the received sockets.
-                let flags = RecvFlags::CMSG_CLOEXEC;
-                let received = recvmsg(&self.stream, &mut parts, &mut control, flags)?;
+                let received = recvmsg(&self.stream, &mut parts, &mut control, RECEIVE_FLAGS)?;
                 for ancillary in control.drain() {
                     if let RecvAncillaryMessage::ScmRights(descriptors) = ancillary {
                         sockets.extend(descriptors);
                     }
+                }
+                #[cfg(not(target_os = "linux"))]
+                for socket in &sockets {
+                    rustix::io::fcntl_setfd(socket, rustix::io::FdFlags::CLOEXEC)?;
                 }
                 Ok(received.bytes)
             };
