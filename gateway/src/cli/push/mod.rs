@@ -142,6 +142,7 @@ async fn push(
     replicas: &[Arc<Replica>],
     is_single: bool,
 ) -> Result<Vec<String>, Box<dyn Error>> {
+    transfer::check_rsync()?;
     let mut record = Record::open(&site.dir)?;
     let files = Transfer::local(args, site.dir.clone()).read()?;
     let known = KnownReplicas::new(&site.dir, replicas);

@@ -55,6 +55,10 @@ pub(super) enum TransferError {
     Spawn(String, io::Error),
     #[error("{0} failed: {1}")]
     Failed(String, String),
+    #[error(
+        "push needs rsync 3.1 or newer, first on PATH (on macOS: `brew install rsync`); this one reports: {0}"
+    )]
+    OldRsync(String),
     #[error("cannot use a temporary directory: {0}; set TMPDIR")]
     Temporary(#[from] io::Error),
 }
@@ -197,6 +201,17 @@ impl Transfer {
         ssh.args(self.uses_sudo.then_some("sudo -n"));
         ssh.arg(format!("sh -ec '{script}' sh"));
         output(ssh.args(words.iter().map(|word| shell_word(word))))
+    }
+}
+
+/// Tries the newest options that a push uses on this machine's rsync. Apple's lacks them.
+pub(super) fn check_rsync() -> Result<(), TransferError> {
+    match output(Command::new("rsync").args(["--protect-args", "--chown=0:0", "--version"])) {
+        Err(TransferError::Failed(_, errors)) => {
+            // The usage follows the first line.
+            Err(TransferError::OldRsync(errors.lines().take(1).collect()))
+        }
+        result => result.map(drop),
     }
 }
 

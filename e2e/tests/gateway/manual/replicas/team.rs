@@ -30,6 +30,7 @@ async fn copies_of_a_site_do_not_undo_each_other() {
     clients_are_turned_away_only_on_request(&site);
     the_hosts_know_all_replicas(&site);
     an_interrupted_push_leaves_no_keys(&site);
+    an_old_rsync_changes_nothing(&site);
     a_ban_of_everybody_must_be_explicit(&site);
     a_context_does_not_redirect_the_push(&site);
     a_checkout_without_keys_pushes_rules(&site);
@@ -118,12 +119,30 @@ fn an_interrupted_push_leaves_no_keys(site: &Running) {
     let reader = &site.hosts.reader;
     reader.output(
         r#"mkdir scratch interrupting
-        printf '#!/bin/sh\n%s "$@" && kill -INT $PPID\n' "$(command -v rsync)" >interrupting/rsync
+        printf '#!/bin/sh\n%s "$@" || exit\n[ $1 != --recursive ] || kill -INT $PPID\n' "$(command -v rsync)" >interrupting/rsync
         chmod +x interrupting/rsync"#,
     );
     let push = "TMPDIR=$PWD/scratch PATH=$PWD/interrupting:$PATH sluice push --dry-run";
     reader.expect(push, 130, &[]);
     assert_eq!(reader.output("ls -A scratch"), "");
+}
+
+fn an_old_rsync_changes_nothing(site: &Running) {
+    let reader = &site.hosts.reader;
+    reader.output("mkdir old-rsync; cp ban.yaml site/rules");
+    for option in ["--protect-args", "--chown"] {
+        let script = format!(
+            r#"#!/bin/sh
+            case $* in *{option}*) printf 'unknown option\nusage:\n' >&2; exit 1 ;; esac
+            PATH=${{PATH#*:}} exec rsync "$@""#
+        );
+        fs::write(reader.dir.join("old-rsync/rsync"), script).unwrap();
+        site.is_refused(
+            "chmod +x old-rsync/rsync; PATH=$PWD/old-rsync:$PATH sluice push",
+            &["needs rsync 3.1 or newer", "reports: unknown option"],
+        );
+    }
+    reader.output("rm site/rules/ban.yaml");
 }
 
 fn a_ban_of_everybody_must_be_explicit(site: &Running) {
