@@ -151,7 +151,8 @@ terminationGracePeriodSeconds: 90
 # priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
-# This entry matches the label with any value, and is ignored in mode inCluster.
+# The chart adds kubernetes.io/os: linux. For an image of one architecture, add kubernetes.io/arch.
+# The entry below matches the label with any value, and is ignored in mode inCluster.
 nodeSelector:
   node-role.kubernetes.io/control-plane: ""
 # By default the DaemonSet tolerates every taint, as kube-proxy does. A Deployment tolerates that of

@@ -153,6 +153,25 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
 
 #[test]
 #[ignore = "needs helm"]
+fn helm_keeps_the_pods_on_linux_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let linux = r#"nodeSelector: {"kubernetes.io/os":"linux"}"#;
+    let arm = r#"nodeSelector: {"kubernetes.io/arch":"arm64","kubernetes.io/os":"linux"}"#;
+    let anywhere = "nodeSelector: {}";
+    let cases: [(&str, &[&str], &[&str]); 3] = [
+        ("--set=mode=inCluster", &[linux], &[anywhere]),
+        ("--set=nodeSelector=null", &[linux], &[anywhere]),
+        (
+            r"--set=nodeSelector.kubernetes\.io/arch=arm64",
+            &[arm, "DaemonSet"],
+            &[linux],
+        ),
+    ];
+    assert_renderings(dir.path(), &cases);
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn helm_gives_each_replica_its_own_state_or_warns() {
     let dir = tempfile::tempdir().unwrap();
     let (chown, warning) = ("command: [chown", "are lost with its pod");

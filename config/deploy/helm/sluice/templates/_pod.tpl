@@ -40,7 +40,7 @@ securityContext:
 {{- $inCluster := include "sluice.inCluster" . }}
 {{- $layout := include "sluice.layout" . | fromJson }}
 {{- $role := "node-role.kubernetes.io/control-plane" }}
-{{- $nodeSelector := deepCopy (.Values.nodeSelector | default dict) }}
+{{- $nodeSelector := merge (deepCopy (.Values.nodeSelector | default dict)) (dict "kubernetes.io/os" "linux") }}
 {{- /* kubeadm leaves the label empty, and k3s and RKE2 set it to "true", so an affinity selects it. */}}
 {{- if not (get $nodeSelector $role) }}
 {{- $_ := unset $nodeSelector $role }}
