@@ -9,7 +9,7 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689
 export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
+.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -95,6 +95,11 @@ test-tikv: ## lint and test the build with FEATURES=tikv (needs Go)
 	e2e/parts/build.sh tikv-standin
 	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
 	e2e/test.sh tikv $(ARGS)
+
+# Only linking needs Apple's SDK, so `true` stands in for the C compiler and the archiver.
+verify-macos: ## type-check what `make run` builds for macOS, from Linux (needs micromamba)
+	rustc=$$(.ci/tool.sh rustc-macos) && RUSTC=$$rustc RUSTFLAGS="-D warnings" CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true \
+		$(CARGO) check --locked --keep-going --target aarch64-apple-darwin --bin sluice --test memory
 
 test-build:
 	$(CARGO) test $(TEST_BUILD) --no-run

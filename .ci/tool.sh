@@ -6,10 +6,11 @@
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
 #        tool.sh cargo-semver-checks|umoci|kubeadm|kubelet|kube-proxy|coredns
 #        tool.sh matplotlib    prints a Python that has it
+#        tool.sh rustc-macos   prints a rustc with the standard library for aarch64-apple-darwin
 set -euo pipefail
 
 name=${1:-}
-bin=bin program=$name types=()
+bin=bin program=$name extras=()
 case $name in
 cargo-nextest) package=cargo-nextest version=0.9.132 ;;
 cargo-deny) package=cargo-deny version=0.19.0 ;;
@@ -27,12 +28,16 @@ kubelet | kube-proxy) package=kubernetes-node version=1.34.3 ;;
 coredns) package=coredns version=1.8.4 ;;
 oxlint) package=oxlint version=1.99.0 bin=node_modules/.bin ;;
 playwright-core) package=playwright-core version=1.64.1 bin=node_modules/.bin ;;
+rustc-macos)
+    package=rust version=1.96.0 program=rustc
+    extras=("rust-std-aarch64-apple-darwin=$version")
+    ;;
 tsc)
     package=typescript version=7.1.2 bin=node_modules/.bin
-    types=(@types/node@20.19.43 playwright-core@1.64.1 preact@10.29.8 uplot@1.6.32)
+    extras=(@types/node@20.19.43 playwright-core@1.64.1 preact@10.29.8 uplot@1.6.32)
     ;;
 *)
-    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
+    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
     exit 2
     ;;
 esac
@@ -65,12 +70,12 @@ unpack_deb() (
 
 install_tool() {
     if [ "$bin" != bin ]; then
-        npm install --prefix "$dir" --save-exact --ignore-scripts --no-audit --no-fund "$package@$version" "${types[@]}"
+        npm install --prefix "$dir" --save-exact --ignore-scripts --no-audit --no-fund "$package@$version" "${extras[@]}"
         return
     fi
-    if [[ $package == kubernetes-* || $name == coredns ]]; then
+    if [[ $package == kubernetes-* || $name == coredns || $name == rustc-macos ]]; then
         command -v micromamba >/dev/null || { echo "$name comes from conda-forge: install micromamba" && exit 1; }
-        micromamba create -qy -p "$dir" -c conda-forge "$package=$version"
+        micromamba create -qy -p "$dir" -c conda-forge "$package=$version" "${extras[@]}"
         return
     fi
     # conda-forge's Prometheus has no promtool.
