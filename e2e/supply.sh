@@ -22,6 +22,17 @@ need() {
     command -v "$1" >/dev/null || cargo install --locked --debug --root "$TOOLS" "$1@$2"
 }
 
+# The manual promises that the binary $1 starts with RHEL 9's glibc. A named version, such as
+# GLIBC_ABI_DT_RELR, sorts after all numbers and fails too.
+check_glibc() {
+    local promised=GLIBC_2.34 needed
+    needed=$(objdump --private-headers "$1" | awk '$NF ~ /^GLIBC_/ { print $NF }' | sort --version-sort | tail -1)
+    if ! printf '%s\n' "$needed" $promised | sort --version-sort --check=quiet; then
+        echo "$1 needs $needed, but a release must run with $promised; build on Debian 12, or find the symbol with objdump -T" >&2
+        exit 1
+    fi
+}
+
 # Packs the release that was built into the folder $1 with what it takes to deploy it.
 archive() {
     local out=$1 name
@@ -64,6 +75,7 @@ build() {
         cp target/release/sluice "$out/"
         { rustc --version && cc --version | sed -n 1p; } >"$out/TOOLCHAIN"
     fi
+    check_glibc "$out/sluice"
     archive "$out"
     cd "$out"
     sha256sum sluice* | tee SHA256SUMS

@@ -11,8 +11,14 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  # `make dist` runs the binary and copies the system's libraries, so it cannot cross-compile.
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     # The image takes its libraries from this system, and umoci is pinned to Debian 12's.
     container: rust:1.95-bookworm
@@ -39,7 +45,7 @@ jobs:
           make dist
       - uses: actions/upload-artifact@v4
         with:
-          name: dist
+          name: dist-${{ matrix.arch }}
           path: target/dist
           if-no-files-found: error
 
@@ -57,19 +63,35 @@ jobs:
     steps:
       - uses: actions/download-artifact@v5
         with:
-          name: dist
-      - name: Publish the image, the chart and the files
+          pattern: dist-*
+      - name: Collect the files of both architectures
         run: |
-          sha256sum --check SHA256SUMS
+          version=${GITHUB_REF_NAME#v}
+          for arch in x86_64 aarch64; do
+            (cd "dist-$arch" && sha256sum --check SHA256SUMS)
+            name=sluice-$version-linux-$arch
+            cp "dist-$arch/$name".{tar.gz,oci.tar} .
+            cp "dist-$arch/sluice" "$name"
+            cp "dist-$arch/sluice.cdx.json" "$name.cdx.json"
+            cp "dist-$arch/TOOLCHAIN" "$name.toolchain"
+          done
+          cp "dist-x86_64/sluice-$version.tgz" .
+          sha256sum sluice-* >SHA256SUMS
+      - name: Publish the image index, the chart and the files
+        run: |
           version=${GITHUB_REF_NAME#v}
           image=ghcr.io/${GITHUB_REPOSITORY,,}
-          skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
-          skopeo copy --digestfile digest "oci-archive:$(echo sluice-*.oci.tar)" "docker://$image:$version"
+          buildah manifest create index
+          for archive in sluice-*.oci.tar; do
+            buildah manifest add index "oci-archive:$PWD/$archive"
+          done
+          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          buildah manifest push --all --format oci --digestfile digest index "docker://$image:$version"
           helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
           helm push "sluice-$version.tgz" "oci://$image/charts"
           {
-            echo "Image: \`$image:$version@$(cat digest)\`"
+            echo "Image for linux/amd64 and linux/arm64: \`$image:$version@$(cat digest)\`"
             echo
             echo "Chart: \`oci://$image/charts/sluice\`, version $version. Install it with \`--set image.repository=$image\`."
           } >notes.md
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md sluice* SHA256SUMS TOOLCHAIN
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md sluice-* SHA256SUMS

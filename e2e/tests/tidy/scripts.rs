@@ -1,4 +1,4 @@
-//! The scripts that choose the tests, run in a copy with stand-ins for Go, npm, cargo and nextest.
+//! The scripts that build, test and pack, run in a copy with stand-ins for the tools that they call.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -24,6 +24,7 @@ impl Checkout {
         for script in [
             ".ci/tool.sh",
             "e2e/cargo-test.sh",
+            "e2e/supply.sh",
             "e2e/test.sh",
             "e2e/parts/build.sh",
             "e2e/parts/has-go.sh",
@@ -172,4 +173,35 @@ fn a_suitable_tool_on_path_is_used_outside_the_gate() {
         1,
         "installing",
     );
+}
+
+#[test]
+fn a_binary_that_needs_a_newer_glibc_is_not_packed() {
+    let checkout = Checkout::with_table("");
+    checkout.write(".ci/tool.sh", "");
+    checkout.program("git", "[ $1 != archive ] || tar -c Makefile");
+    checkout.program("sluice", "echo packing >&2");
+    // The first step of packing ends the run.
+    checkout.program("uname", "exit 7");
+    for (version, code, words) in [
+        ("2.34", 7, "packing"),
+        ("2.35", 1, "needs GLIBC_2.35,"),
+        ("ABI_DT_RELR", 1, "needs GLIBC_ABI_DT_RELR,"),
+    ] {
+        let references = format!("printf '0x0 0x00 02 GLIBC_%s\\n' {version} 2.9");
+        checkout.program("objdump", &references);
+        checkout.assert_run("SLUICE=bin/sluice e2e/supply.sh dist", code, words);
+    }
+}
+
+/// macOS has none of GNU's utilities.
+#[test]
+fn make_run_needs_no_program_but_cargo() {
+    let checkout = Checkout::with_table("");
+    let makefile = fs::read_to_string(crate::root().join("Makefile")).unwrap();
+    checkout.write("Makefile", &makefile);
+    checkout.program("cargo", "exit 0");
+    checkout.write("target/debug/sluice", "#!/bin/sh\necho started $1 $2");
+    let run = "PATH=$PWD/bin $(command -v make) run 2>errors && [ ! -s errors ]";
+    checkout.assert_run(run, 0, "started run --dev");
 }
