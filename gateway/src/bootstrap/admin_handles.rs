@@ -7,18 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use serde_json::{Value, json};
-use sluice_config::GatewayConfig;
 use sluice_core::runtime::clock;
-use sluice_core::runtime::drain::Drain;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
-use sluice_policy::rules::LiveState;
 use sluice_proxy::upstream::{self, EjectionState, EndpointUse, EndpointView, ProbeState};
 use tokio_util::sync::CancellationToken;
 
 use super::breakers::Breakers;
+use super::components::Components;
 use super::gauges;
 use crate::admin::{Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe};
 use crate::control::{ControlHandle, Reloaded};
@@ -26,26 +24,14 @@ use crate::snapshot::{Destination, RoutingSnapshot, Target};
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
-/// The components that the admin API needs.
-pub(super) struct Sources<'a> {
-    pub(super) config: &'a GatewayConfig,
-    pub(super) live: Arc<LiveState>,
-    pub(super) breakers: Breakers,
-    pub(super) snapshot: Snapshot,
-    pub(super) control: ControlHandle,
-    pub(super) recorder: Recorder,
-    pub(super) profiles: Profiles,
-    pub(super) telemetry: Arc<Telemetry>,
-    pub(super) store: Option<Store>,
-    pub(super) drain: Drain,
-    pub(super) is_cut_off: Arc<AtomicBool>,
-    pub(super) shutdown_requested: CancellationToken,
-}
-
-pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
-    let health = Arc::new(health(&sources));
-    let snapshot = sources.snapshot;
-    let access = sources
+pub(super) fn handles(
+    components: &Components,
+    breakers: &Breakers,
+    profiles: Profiles,
+    telemetry: Arc<Telemetry>,
+) -> AdminHandles {
+    let snapshot = Arc::clone(&components.snapshot);
+    let access = components
         .config
         .admin
         .as_ref()
@@ -53,14 +39,13 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
             allowed_groups: admin.allowed_groups.clone(),
             allowed_users: admin.allowed_users.clone(),
         });
-    let telemetry = sources.telemetry;
     let flows = Arc::clone(&snapshot);
     let endpoints = Arc::clone(&snapshot);
     let clusters = Arc::clone(&snapshot);
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
-        live: sources.live,
-        endpoint_breakers: sources.breakers.endpoint_breakers(),
+        live: Arc::clone(&components.limits.live),
+        endpoint_breakers: breakers.endpoint_breakers(),
         flows: Arc::new(move || {
             flows
                 .load()
@@ -69,7 +54,7 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
                 .collect()
         }),
         endpoints: Arc::new(move || endpoints_json(&endpoints.load())),
-        profiles: Arc::new(move || json!(sources.profiles.view(clock::wall()))),
+        profiles: Arc::new(move || json!(profiles.view(clock::wall()))),
         metrics: Arc::new(move || {
             // A counter must exist at zero for its first errors to show as an increase.
             for route in clusters.load().routes() {
@@ -79,30 +64,30 @@ pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
                 .text()
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))
         }),
-        health,
+        health: Arc::new(health(components)),
         control: Arc::new(ProcessControl {
-            control: sources.control,
+            control: components.control.clone(),
             snapshot,
-            shutdown_requested: sources.shutdown_requested,
+            shutdown_requested: components.shutdown_requested.clone(),
             runtime: tokio::runtime::Handle::current(),
         }),
-        audit: Arc::new(AdminAudit(sources.recorder)),
+        audit: Arc::new(AdminAudit(components.recorder.clone())),
     }
 }
 
 /// The checks behind `/livez` and `/readyz`. The process is live while its store can write. It is
 /// ready when the configuration is applied, every cluster has been probed, one is usable, and no
 /// shutdown has started.
-fn health(sources: &Sources<'_>) -> HealthChecks {
+fn health(components: &Components) -> HealthChecks {
     let checks = HealthChecks::new();
-    if let Some(store) = sources.store.clone().filter(Store::is_replicated) {
+    if let Some(store) = components.store.clone().filter(Store::is_replicated) {
         // Without its replica, the gateway still forwards requests and serves stale reads.
         checks.register_optional("metastore-replica", move || {
             let problem = store.replica_status().and_then(|it| it.unready_reason());
             problem.map_or(Ok(()), Err)
         });
     }
-    if let Some(store) = sources.store.clone() {
+    if let Some(store) = components.store.clone() {
         // A restart does not fix a stopped replica, and it may hold the only copy of lost writes.
         let probe = if store.is_replicated() {
             Probe::Ready
@@ -113,7 +98,7 @@ fn health(sources: &Sources<'_>) -> HealthChecks {
             store.failure().map_or(Ok(()), Err)
         });
     }
-    let drain = sources.drain.clone();
+    let drain = components.drain.clone();
     checks.register("shutdown", Probe::Ready, move || {
         if drain.is_leaving() {
             Err("the process is shutting down".to_owned())
@@ -121,18 +106,18 @@ fn health(sources: &Sources<'_>) -> HealthChecks {
             Ok(())
         }
     });
-    let control = sources.control.clone();
+    let control = components.control.clone();
     checks.register("configuration", Probe::Ready, move || {
         match control.state().view().generation {
             0 => Err("no configuration is active".to_owned()),
             _ => Ok(()),
         }
     });
-    let routes = Arc::clone(&sources.snapshot);
+    let routes = Arc::clone(&components.snapshot);
     checks.register_strict(move |cluster| check_apiservers(&routes.load(), cluster));
-    let access = crate::live::readiness(Arc::clone(&sources.snapshot));
-    let snapshot = Arc::clone(&sources.snapshot);
-    let is_cut_off = Arc::clone(&sources.is_cut_off);
+    let access = crate::live::readiness(Arc::clone(&components.snapshot));
+    let snapshot = Arc::clone(&components.snapshot);
+    let is_cut_off = Arc::clone(&components.is_cut_off);
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
         let snapshot = snapshot.load();

@@ -3,37 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::{Level, Memory};
 use sluice_metastore::store::Store;
-use sluice_observe::audit::Recorder;
-use sluice_observe::telemetry::{Gauge, GaugeSource, Reading};
-use sluice_policy::breakers::Manual;
-use sluice_policy::rules::LiveState;
-use sluice_proxy::listener::ListenerCounters;
+use sluice_observe::telemetry::{Gauge, Reading};
 use sluice_proxy::upstream::{Cluster, ClusterCounters, EjectionState, EndpointView, ProbeState};
 
-use crate::control::ControlHandle;
+use super::components::Components;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
-
-/// The components that the values are read from.
-pub(super) struct Sources {
-    pub(super) listener: Arc<ListenerCounters>,
-    pub(super) live: Arc<LiveState>,
-    pub(super) manual: Arc<Manual>,
-    pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-    pub(super) control: ControlHandle,
-    pub(super) recorder: Recorder,
-    pub(super) store: Option<Store>,
-    pub(super) memory: Arc<Memory>,
-    pub(super) replicas: Option<Arc<Replicas>>,
-}
-
-pub(super) fn source(sources: Sources) -> GaugeSource {
-    Arc::new(move |gauge| sources.read(gauge))
-}
 
 /// The upstream clusters of a snapshot.
 pub(super) fn clusters(snapshot: &RoutingSnapshot) -> Vec<Arc<Cluster>> {
@@ -46,8 +24,8 @@ pub(super) fn clusters(snapshot: &RoutingSnapshot) -> Vec<Arc<Cluster>> {
         .collect()
 }
 
-impl Sources {
-    fn read(&self, gauge: Gauge) -> Vec<Reading> {
+impl Components {
+    pub(super) fn gauge(&self, gauge: Gauge) -> Vec<Reading> {
         match gauge {
             Gauge::Connections => unlabelled(self.listener.accepted.load(Ordering::Relaxed)),
             Gauge::ConnectionsGivenUp => self.dropped_connections(),
@@ -137,11 +115,15 @@ impl Sources {
 
     /// Returns no readings if global limits are not configured.
     fn replicas(&self, read: impl Fn(&Replicas) -> Vec<Reading>) -> Vec<Reading> {
-        self.replicas.as_deref().map(read).unwrap_or_default()
+        self.limits
+            .replicas
+            .as_deref()
+            .map(read)
+            .unwrap_or_default()
     }
 
     fn rules(&self, value: impl Fn(&sluice_policy::rules::RuleCounts) -> u64) -> Vec<Reading> {
-        let counts = self.live.counts();
+        let counts = self.limits.live.counts();
         let reading = |counts: &sluice_policy::rules::RuleCounts| Reading {
             value: value(counts),
             labels: vec![
@@ -153,10 +135,10 @@ impl Sources {
     }
 
     fn breakers(&self) -> Vec<Reading> {
-        let open = self.live.breakers().list(clock::now());
+        let open = self.limits.live.breakers().list(clock::now());
         let open = open.into_iter();
         let open = open.map(|it| (it.scope.as_str(), it.name, it.phase));
-        let drained = self.manual.drained().into_iter();
+        let drained = self.limits.manual.drained().into_iter();
         open.chain(drained.map(|it| ("endpoint", it.url, it.phase)))
             .map(|(scope, name, phase)| {
                 reading(1, &[("scope", scope), ("name", &name), ("phase", phase)])

@@ -17,6 +17,7 @@ mod bin;
 mod bounds;
 mod breakers;
 mod cache;
+mod components;
 pub(crate) mod descriptors;
 pub mod dev;
 mod error;

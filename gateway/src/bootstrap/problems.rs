@@ -4,29 +4,25 @@
 //! minute. Thresholds are those of `config/deploy/alerts.yaml`. What any one client can cause at
 //! will is not a problem, unless it uses up something that all share.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
+use std::sync::atomic::Ordering;
 
-use arc_swap::ArcSwap;
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
-use sluice_config::{Diagnostics, GatewayConfig, load, load_last_good};
+use sluice_config::{Diagnostics, load, load_last_good};
 use sluice_core::runtime::clock;
-use sluice_core::runtime::memory::{Level, Memory};
+use sluice_core::runtime::memory::Level;
 use sluice_ctl::fleet::SectionName as Section;
 use sluice_ctl::output::timestamp;
 use sluice_metastore::store::Store;
-use sluice_observe::audit::Recorder;
 use sluice_policy::authn::ClientCas;
-use sluice_policy::breakers::Manual;
 use sluice_proxy::upstream::Access;
 
+use super::components::Components;
 use super::{bounds, gauges, preflight};
 use crate::admin::problems::{Problems, SharedStore};
-use crate::control::{self, ConfigState};
+use crate::control;
 use crate::global_limits::Replicas;
-use crate::live::status::Statuses;
 use crate::live::token::Lifetime;
 use crate::snapshot::{Certificate, RoutingSnapshot};
 
@@ -39,25 +35,9 @@ const USED_PERCENT_MAX: u64 = 60;
 /// one needs only a twentieth of its size.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-/// The components that are inspected.
-pub(super) struct Sources {
-    pub(super) config_file: PathBuf,
-    pub(super) reloads: ConfigState,
-    pub(super) has_audit_policy: bool,
-    pub(super) config: GatewayConfig,
-    pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-    pub(super) checks: Arc<Statuses>,
-    pub(super) manual: Arc<Manual>,
-    pub(super) replicas: Option<Arc<Replicas>>,
-    pub(super) recorder: Recorder,
-    pub(super) memory: Arc<Memory>,
-    pub(super) store: Option<Store>,
-    pub(super) is_cut_off: Arc<AtomicBool>,
-}
-
-impl Sources {
+impl Components {
     /// Blocking.
-    pub(super) fn find(&self, names_objects: bool) -> Problems {
+    pub(super) fn problems(&self, names_objects: bool) -> Problems {
         let (snapshot, mut found) = (self.snapshot.load(), Problems::default());
         found.single_gateway = self.config.single_gateway;
         found.cut_off = self.is_cut_off.load(Ordering::Relaxed);
@@ -112,10 +92,10 @@ impl Sources {
 
     fn start_errors(&self) -> Result<Vec<String>, Diagnostics> {
         // While the file is unchanged, each reload checks the rules and certificates.
-        if !self.reloads.view().restart_needed {
+        if !self.control.state().view().restart_needed {
             return Ok(preflight::errors(&self.config));
         }
-        let file = &self.config_file;
+        let file = self.control.config.file();
         let loaded = load(file).or_else(|invalid| load_last_good(file).or(Err(invalid)))?;
         let unusable = control::unusable(&loaded.process, &loaded.rules);
         Ok([unusable, preflight::errors(&loaded.process)].concat())
@@ -133,12 +113,12 @@ impl Sources {
             format!("{}/{}", *it.namespace, *it.name)
         });
         found.stores.push(by_name("sharedGuardState", lease));
-        let Some(replicas) = &self.replicas else {
+        let Some(replicas) = &self.limits.replicas else {
             return found
                 .stores
                 .push(by_name("globalLimits", "none".to_owned()));
         };
-        let (address, is_in_sync) = (replicas.address(), self.manual.is_in_sync());
+        let (address, is_in_sync) = (replicas.address(), self.limits.manual.is_in_sync());
         let shares = is_in_sync.is_some().to_string();
         found
             .stores

@@ -27,13 +27,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::apiservers;
 use super::breakers::{self, Breakers};
+use super::components::Components;
 use super::handover::{HandoverClient, HandoverError, HandoverServer};
 use super::profiles::SavedProfiles;
 use super::report::{self, SavedReport};
 use super::shutdown::ShutdownTimeouts;
 use super::sockets::Sockets;
 use super::warm_up::WarmUp;
-use super::{BootstrapError, admin_handles, bin, cache, etcd_access, gauges, guards, monitoring};
+use super::{BootstrapError, admin_handles, bin, cache, etcd_access, guards, monitoring, overload};
 use crate::admin::{self, StartingListener};
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
@@ -85,6 +86,7 @@ pub(super) struct Process {
 impl Process {
     /// Starts all components on `sockets`. With `takeover`, it takes over from the running process.
     /// `limits` carries state over from an earlier start in this process.
+    #[expect(clippy::too_many_lines, reason = "an upgrade depends on this order")]
     pub(super) async fn start(
         loaded: Loaded,
         sockets: Sockets,
@@ -161,20 +163,11 @@ impl Process {
         let mut process = base.serve(control, store, warm_up, listeners.gateway, admin);
         let bound = for_successor.gateway_address();
         process.publish(&config, bound, &snapshot, serves_pods, statuses);
-        guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
-        tokio::spawn(sluice_guard::maintain(
-            guards::clusters(&snapshot),
-            process.stop_background.child_token(),
-        ));
-        bin::register_metrics(&process.telemetry, bin::bins(&snapshot));
-        let stop = process.stop_background.child_token();
-        tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop));
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
             let (tls, router) = (Arc::new(move || tls.current()), guards::webhooks(&snapshot));
             let stop = process.stop_admin.clone();
             tokio::spawn(admin::serve(listener, tls, router, stop));
         }
-        process.serves_api = serves_api;
         process.monitor_reachability(&snapshot);
         process.etcd = etcd;
         process.stop_etcd = stop_etcd;
@@ -193,9 +186,9 @@ impl Process {
 /// The state of all limits and breakers, and its synchronization with other replicas.
 #[derive(Clone)]
 pub(super) struct Limits {
-    live: Arc<LiveState>,
-    manual: Arc<Manual>,
-    replicas: Option<Arc<Replicas>>,
+    pub(super) live: Arc<LiveState>,
+    pub(super) manual: Arc<Manual>,
+    pub(super) replicas: Option<Arc<Replicas>>,
 }
 
 /// The components that need neither the rules nor the store.
@@ -269,6 +262,44 @@ impl<'a> BaseComponents<'a> {
         )
     }
 
+    /// Connects the rules to the memory limit and the store, and starts to reload them.
+    fn connect(&self, control: Control, store: Option<Store>, gateway: &Listener) -> Components {
+        control.use_memory(Arc::clone(&self.memory));
+        if let Some(store) = &store {
+            control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
+        }
+        Components {
+            config: self.config.clone(),
+            has_audit_policy: control.has_audit_policy(),
+            snapshot: control.snapshot(),
+            checks: control.check_statuses(),
+            control: control.spawn(self.stop_background.child_token()),
+            listener: gateway.counters(),
+            limits: self.limits.clone(),
+            recorder: self.recorder.clone(),
+            memory: Arc::clone(&self.memory),
+            store,
+            drain: Drain::new(),
+            is_cut_off: Arc::default(),
+            shutdown_requested: CancellationToken::new(),
+        }
+    }
+
+    fn spawn_background_tasks(&self, components: &Components, audit: Arc<dyn admin::AuditSink>) {
+        let stop = || self.stop_background.child_token();
+        let (snapshot, live) = (Arc::clone(&components.snapshot), &self.limits.live);
+        if let (Some(store), Some(schedule)) = (&components.store, super::snapshots(self.config)) {
+            tokio::spawn(schedule::run(store.clone(), schedule, stop()));
+        }
+        tokio::spawn(sluice_guard::maintain(guards::clusters(&snapshot), stop()));
+        tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop()));
+        tokio::spawn(overload::run(snapshot, Arc::clone(live), audit, stop()));
+        tokio::spawn(sweep(Arc::clone(live), stop()));
+        if let Some(replicas) = self.limits.replicas.clone() {
+            tokio::spawn(replicas.run(stop()));
+        }
+    }
+
     /// Registers metrics, starts the background tasks, and serves the gateway and admin listeners.
     fn serve(
         self,
@@ -278,131 +309,43 @@ impl<'a> BaseComponents<'a> {
         gateway: Listener,
         admin: Option<StartingListener>,
     ) -> Process {
-        let BaseComponents {
-            config,
-            limits,
-            profiles,
-            tap,
-            collector,
-            recorder,
-            telemetry,
-            traces,
-            memory,
-            stop_admin,
-            stop_background,
-        } = self;
-        let Limits {
-            live,
-            manual,
-            replicas,
-        } = limits.clone();
-        let snapshot = control.snapshot();
+        let (config, telemetry, stop) = (self.config, &self.telemetry, &self.stop_background);
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
-        let shutdown_requested = CancellationToken::new();
-        let gateway = gateway.paced_by(Arc::clone(&memory));
-        control.use_memory(Arc::clone(&memory));
-        if let Some(store) = &store {
-            control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
-        }
-        cache::register_metrics(&telemetry, Arc::clone(&snapshot));
-        super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
-        monitoring::register_metrics(&telemetry, Arc::clone(&snapshot), control.check_statuses());
-        let is_cut_off = Arc::<AtomicBool>::default();
-        let problems = super::problems::Sources {
-            config_file: control.config_file().to_owned(),
-            reloads: control.state(),
-            has_audit_policy: control.has_audit_policy(),
-            config: config.clone(),
-            snapshot: Arc::clone(&snapshot),
-            checks: control.check_statuses(),
-            manual: Arc::clone(&manual),
-            replicas: replicas.clone(),
-            recorder: recorder.clone(),
-            memory: Arc::clone(&memory),
-            store: store.clone(),
-            is_cut_off: Arc::clone(&is_cut_off),
-        };
-        let problems = Arc::new(move |names_objects| problems.find(names_objects));
-        let control = control.spawn(stop_background.child_token());
-        let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_background);
-        breakers.register_metrics(&telemetry);
-        super::store::register_metrics(&telemetry, store.as_ref());
-        if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
-            let stop = stop_background.child_token();
-            tokio::spawn(schedule::run(store.clone(), schedule, stop));
-        }
-        telemetry.observe(gauges::source(gauges::Sources {
-            listener: gateway.counters(),
-            live: Arc::clone(&live),
-            manual: Arc::clone(&manual),
-            snapshot: Arc::clone(&snapshot),
-            control: control.clone(),
-            recorder: recorder.clone(),
-            store: store.clone(),
-            memory: Arc::clone(&memory),
-            replicas: replicas.clone(),
-        }));
-        let roles = monitoring::roles(config, &snapshot);
-        let requests = telemetry.requests();
+        let gateway = gateway.paced_by(Arc::clone(&self.memory));
+        let components = Arc::new(self.connect(control, store.clone(), &gateway));
+        let (snapshot, drain) = (&components.snapshot, components.drain.clone());
+        let manual = Arc::clone(&self.limits.manual);
+        let breakers = Breakers::start(&manual, snapshot, components.control.state(), stop);
+        breakers.register_metrics(telemetry);
+        Arc::clone(&components).register_metrics(telemetry);
         let pipeline = Gateway::tracing(
-            Arc::clone(&snapshot),
-            recorder.clone(),
-            requests,
-            traces.clone(),
-            memory,
+            Arc::clone(snapshot),
+            self.recorder.clone(),
+            telemetry.requests(),
+            self.traces.clone(),
+            Arc::clone(&self.memory),
         );
-        let drain = Drain::new();
         let gateway = tokio::spawn(gateway.serve(tls, pipeline.handler(), drain.clone()));
-        let bins = bin::bins(&snapshot);
-        let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
-        let routes = admin::cache::routes(Arc::new(move || cache::admin_status(&caches.load())));
-        let (report, report_routes) =
-            SavedReport::serve(config, collector, &snapshot, &recorder, &stop_background);
-        let routes = routes
-            .merge(report_routes)
-            .merge(admin::problems::routes(problems))
-            .merge(admin::explain::routes(Arc::clone(&snapshot)))
-            .merge(admin::errors::routes(Arc::clone(&snapshot)))
-            .merge(admin::rules::routes(Arc::clone(&snapshot)))
-            .merge(admin::metastore::routes(store.clone()));
-        let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
-        let status = Arc::new(move || super::overload::status(&reported.load()));
-        let routes = routes.merge(admin::overload::routes(status));
-        let handles = admin_handles::handles(admin_handles::Sources {
-            is_cut_off: Arc::clone(&is_cut_off),
-            config,
-            live: Arc::clone(&live),
-            breakers,
-            snapshot,
-            control,
-            recorder: recorder.clone(),
-            profiles: profiles.profiles.clone(),
-            telemetry: Arc::clone(&telemetry),
-            store: store.clone(),
-            drain: drain.clone(),
-            shutdown_requested: shutdown_requested.clone(),
-        });
-        let routes = routes.merge(admin::guards::routes(guarded, &handles));
-        let routes = routes.merge(admin::bin::routes(bins, Arc::clone(&handles.audit)));
-        let (audit, stop) = (Arc::clone(&handles.audit), stop_background.child_token());
-        tokio::spawn(super::overload::run(
-            protected,
-            Arc::clone(&live),
-            audit,
-            stop,
-        ));
-        let routes = routes.merge(profiles.serve(&telemetry, &stop_background));
+
+        let profiles = self.profiles.profiles.clone();
+        let handles =
+            admin_handles::handles(&components, &breakers, profiles, Arc::clone(telemetry));
+        self.spawn_background_tasks(&components, Arc::clone(&handles.audit));
         let health = Arc::clone(&handles.health);
-        warm_up.serve(&health, &stop_background);
-        let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
+        warm_up.serve(&health, stop);
+
+        let (report, report_routes) =
+            SavedReport::serve(config, self.collector, snapshot, &self.recorder, stop);
+        let routes = report_routes
+            .merge(components.admin_routes(&handles))
+            .merge(self.profiles.serve(telemetry, stop))
+            .merge(admin::tap::routes(self.tap, self.stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
-            let (tls, router) = (
-                Arc::new(move || tls.current()),
-                admin::router_with(handles, routes).layer((roles, axum::Extension(manual))),
-            );
-            listener.serve(tls, router, stop_admin.clone())
+            let extensions = (monitoring::roles(config, snapshot), axum::Extension(manual));
+            let router = admin::router_with(handles, routes).layer(extensions);
+            let tls = Arc::new(move || tls.current());
+            listener.serve(tls, router, self.stop_admin.clone())
         });
-        spawn_limit_tasks(live, replicas, &stop_background);
         Process {
             drain,
             timeouts: ShutdownTimeouts {
@@ -412,23 +355,23 @@ impl<'a> BaseComponents<'a> {
             },
             gateway,
             admin,
-            stop_admin,
+            stop_admin: self.stop_admin,
             etcd: None,
             stop_etcd: CancellationToken::new(),
             store,
-            serves_api: false,
-            recorder,
-            profiles,
+            serves_api: config.api.is_some(),
+            recorder: self.recorder,
+            profiles: self.profiles,
             report,
-            telemetry,
-            traces,
-            shutdown_requested,
-            stop_background,
+            telemetry: self.telemetry,
+            traces: self.traces,
+            shutdown_requested: components.shutdown_requested.clone(),
+            stop_background: self.stop_background,
             handover: None,
             health,
-            is_cut_off,
+            is_cut_off: Arc::clone(&components.is_cut_off),
             publisher: None,
-            limits,
+            limits: self.limits,
         }
     }
 }
@@ -498,17 +441,6 @@ fn new_limits(config: &GatewayConfig) -> Result<Limits, BootstrapError> {
         live,
         replicas: replicas.transpose().map_err(AssembleError::from)?,
     })
-}
-
-fn spawn_limit_tasks(
-    live: Arc<LiveState>,
-    replicas: Option<Arc<Replicas>>,
-    stop: &CancellationToken,
-) {
-    tokio::spawn(sweep(live, stop.child_token()));
-    if let Some(replicas) = replicas {
-        tokio::spawn(replicas.run(stop.child_token()));
-    }
 }
 
 async fn sweep(live: Arc<LiveState>, stop: CancellationToken) {

@@ -283,10 +283,6 @@ impl Control {
         &self.config
     }
 
-    pub(crate) fn config_file(&self) -> &Path {
-        self.config.file()
-    }
-
     pub(crate) fn has_audit_policy(&self) -> bool {
         self.audit_policy.is_some()
     }

@@ -1,0 +1,70 @@
+//! The running components that the admin API and the metrics read.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use arc_swap::ArcSwap;
+use axum::Router;
+use sluice_config::GatewayConfig;
+use sluice_core::runtime::drain::Drain;
+use sluice_core::runtime::memory::Memory;
+use sluice_metastore::store::Store;
+use sluice_observe::audit::Recorder;
+use sluice_observe::telemetry::Telemetry;
+use sluice_proxy::listener::ListenerCounters;
+use tokio_util::sync::CancellationToken;
+
+use super::process::Limits;
+use super::{bin, cache, guards, monitoring, overload, store};
+use crate::admin::{self, AdminHandles};
+use crate::control::ControlHandle;
+use crate::live::status::Statuses;
+use crate::snapshot::RoutingSnapshot;
+
+/// [`Telemetry`] keeps this alive, so it cannot be one of the fields.
+pub(super) struct Components {
+    pub(super) config: GatewayConfig,
+    pub(super) control: ControlHandle,
+    pub(super) has_audit_policy: bool,
+    pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    pub(super) checks: Arc<Statuses>,
+    pub(super) listener: Arc<ListenerCounters>,
+    pub(super) limits: Limits,
+    pub(super) recorder: Recorder,
+    pub(super) memory: Arc<Memory>,
+    pub(super) store: Option<Store>,
+    pub(super) drain: Drain,
+    pub(super) is_cut_off: Arc<AtomicBool>,
+    pub(super) shutdown_requested: CancellationToken,
+}
+
+impl Components {
+    pub(super) fn register_metrics(self: Arc<Self>, telemetry: &Telemetry) {
+        let snapshot = || Arc::clone(&self.snapshot);
+        cache::register_metrics(telemetry, snapshot());
+        overload::register_metrics(telemetry, snapshot());
+        guards::register_metrics(telemetry, snapshot());
+        bin::register_metrics(telemetry, bin::bins(&self.snapshot));
+        monitoring::register_metrics(telemetry, snapshot(), Arc::clone(&self.checks));
+        store::register_metrics(telemetry, self.store.as_ref());
+        telemetry.observe(Arc::new(move |gauge| self.gauge(gauge)));
+    }
+
+    pub(super) fn admin_routes(self: &Arc<Self>, handles: &AdminHandles) -> Router<AdminHandles> {
+        let snapshot = || Arc::clone(&self.snapshot);
+        let (caches, overloads, components) = (snapshot(), snapshot(), Arc::clone(self));
+        let caches = Arc::new(move || cache::admin_status(&caches.load()));
+        let overloads = Arc::new(move || overload::status(&overloads.load()));
+        let problems = Arc::new(move |names_objects| components.problems(names_objects));
+        let (guards, bins) = (guards::clusters(&self.snapshot), bin::bins(&self.snapshot));
+        admin::cache::routes(caches)
+            .merge(admin::overload::routes(overloads))
+            .merge(admin::problems::routes(problems))
+            .merge(admin::explain::routes(snapshot()))
+            .merge(admin::errors::routes(snapshot()))
+            .merge(admin::rules::routes(snapshot()))
+            .merge(admin::metastore::routes(self.store.clone()))
+            .merge(admin::guards::routes(guards, handles))
+            .merge(admin::bin::routes(bins, Arc::clone(&handles.audit)))
+    }
+}
