@@ -9,6 +9,8 @@
 //! This crate only reads files: it opens no sockets, spawns no tasks and reads no clock. The
 //! request path does not use these types, but values compiled from them.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 mod address;
 mod balance;
 mod builtin;

@@ -13,6 +13,8 @@
 //! *bookmarkable*, with the right previous value and create flag. `DESIGN.md` defines these, names
 //! their tests, and specifies the storage formats.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 pub mod backup;
 mod change;
 mod changelog;

@@ -15,6 +15,8 @@
 //!
 //! The crate knows nothing of HTTP or users, and has no `async` code.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 mod breaker;
 mod bucket;
 mod compat;

@@ -15,29 +15,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         check_api(config, api, report);
     }
     if let Some(metastore) = &config.metastore {
-        if metastore.quota_bytes.bytes() == 0 {
-            report.error(
-                metastore.at,
-                "metastore.quotaBytes is zero",
-                "write a size such as 8GiB",
-            );
-        }
-        if metastore
-            .memory_limit
-            .is_some_and(|limit| limit.bytes() == 0)
-        {
-            report.error(
-                metastore.at,
-                "metastore.memoryLimit is zero",
-                "write a size such as 256MiB, or leave it out",
-            );
-        }
-        if let Some(snapshots) = &metastore.snapshots {
-            report.not_zero("metastore.snapshots.interval", &snapshots.interval);
-        }
-        if let Some(etcd) = &metastore.etcd {
-            check_etcd(etcd, report);
-        }
+        check_metastore(metastore, report);
         check_engine(config, metastore, report);
     }
     if let Some(admin) = &config.admin
@@ -101,6 +79,26 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         report,
     );
     check_addresses(config, report);
+}
+
+fn check_metastore(metastore: &Located<Metastore>, report: &mut Report<'_>) {
+    if metastore.quota_bytes.bytes() == 0 {
+        let help = "write a size such as 8GiB";
+        report.error(metastore.at, "metastore.quotaBytes is zero", help);
+    }
+    if metastore
+        .memory_limit
+        .is_some_and(|limit| limit.bytes() == 0)
+    {
+        let help = "write a size such as 256MiB, or leave it out";
+        report.error(metastore.at, "metastore.memoryLimit is zero", help);
+    }
+    if let Some(snapshots) = &metastore.snapshots {
+        report.not_zero("metastore.snapshots.interval", &snapshots.interval);
+    }
+    if let Some(etcd) = &metastore.etcd {
+        check_etcd(etcd, report);
+    }
 }
 
 fn check_shared_guard_state(shared: &SharedGuardState, report: &mut Report<'_>) {

@@ -316,16 +316,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
         );
     }
     if let Some(verbs) = verbs.as_ref().filter(|_| list_shape.is_some()) {
-        let mut included = verbs.iter().filter(|it| !it.excludes).peekable();
-        if included.peek().is_some()
-            && !included.any(|it| matches!(it.pattern.as_str(), "*" | "list" | "watch"))
-        {
-            let message = format!(
-                "rule `{}` can never match: `listShape` applies only to lists",
-                *rule.name
-            );
-            report.error(verbs.at, message, "add `list`, or remove `verbs`");
-        }
+        check_list_shape_verbs(verbs, rule, report);
     }
     check_list("users", users.as_ref(), report);
     check_list("groups", groups.as_ref(), report);
@@ -371,6 +362,23 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
     if let Some(verbs) = verbs {
         let is_resources_only = resources.is_some() && non_resource_paths.is_none();
         check_verbs(verbs, rule, (is_resources_only, is_paths_only), report);
+    }
+}
+
+fn check_list_shape_verbs(
+    verbs: &Located<Terms<VerbName>>,
+    rule: &RateRule,
+    report: &mut Report<'_>,
+) {
+    let mut included = verbs.iter().filter(|it| !it.excludes).peekable();
+    if included.peek().is_some()
+        && !included.any(|it| matches!(it.pattern.as_str(), "*" | "list" | "watch"))
+    {
+        let message = format!(
+            "rule `{}` can never match: `listShape` applies only to lists",
+            *rule.name
+        );
+        report.error(verbs.at, message, "add `list`, or remove `verbs`");
     }
 }
 

@@ -10,6 +10,8 @@
 //!
 //! This crate is internal.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 pub mod admin;
 mod bin;
 mod disk;

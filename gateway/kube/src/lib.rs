@@ -9,6 +9,8 @@
 //!
 //! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 pub mod admission;
 mod api_service;
 mod busy;

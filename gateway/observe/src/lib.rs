@@ -3,6 +3,8 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 pub mod audit;
 pub mod audit_log;
 pub mod profile;

@@ -2,6 +2,8 @@
 //!
 //! Migration, replicas and global rate limits use it. It keeps no state and never retries.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 mod access;
 mod causes;
 mod connect;

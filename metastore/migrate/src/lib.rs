@@ -17,6 +17,8 @@
 //!
 //! This crate uses etcd's protocol and the store's API. It reads no configuration file.
 
+#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+
 mod compare;
 mod compat;
 mod copy;

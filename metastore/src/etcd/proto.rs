@@ -6,6 +6,7 @@
     unreachable_pub,
     clippy::doc_lazy_continuation,
     clippy::enum_variant_names,
+    clippy::too_many_lines,
     reason = "generated from etcd's own definitions, for this crate alone"
 )]
 
