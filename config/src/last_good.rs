@@ -52,26 +52,14 @@ pub enum LastGoodError {
     Faulty(#[from] Diagnostics),
 }
 
-#[derive(Serialize)]
-struct SavedRulesRef<'a> {
-    form: &'a str,
-    files: Vec<SavedFileRef<'a>>,
-}
-
-#[derive(Serialize)]
-struct SavedFileRef<'a> {
-    path: &'a Path,
-    text: &'a str,
-}
-
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SavedRules {
     form: String,
     files: Vec<SavedFile>,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SavedFile {
     path: PathBuf,
@@ -82,12 +70,12 @@ struct SavedFile {
 /// exceeds the size limit.
 #[must_use]
 pub fn pack(rules: &RuleSet) -> Option<Vec<u8>> {
-    let files = rules.sources.iter().map(|source| SavedFileRef {
-        path: &source.file,
-        text: &source.text,
+    let files = rules.sources.iter().map(|source| SavedFile {
+        path: source.file.clone(),
+        text: source.text.clone(),
     });
-    let written = SavedRulesRef {
-        form: FORMAT,
+    let written = SavedRules {
+        form: FORMAT.to_owned(),
         files: files.collect(),
     };
     let bytes = serde_json::to_vec(&written).ok()?;

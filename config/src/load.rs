@@ -42,7 +42,7 @@ pub struct Sourced<T> {
 }
 
 impl<T> Sourced<T> {
-    fn new(value: T, source: &Arc<Source>) -> Self {
+    pub(crate) fn new(value: T, source: &Arc<Source>) -> Self {
         let source = Arc::clone(source);
         Sourced { value, source }
     }

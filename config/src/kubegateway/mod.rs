@@ -97,10 +97,9 @@ fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
                 errors.push(error);
                 continue;
             };
-            let (value, source) = (translation.cluster.clone(), Arc::clone(&source));
-            rules.clusters.push(Sourced { value, source });
-            let (value, source) = (translation.rates.clone(), Arc::clone(&rules_source(&rules)));
-            rules.rates.push(Sourced { value, source });
+            let (cluster, rates) = (translation.cluster.clone(), translation.rates.clone());
+            rules.clusters.push(Sourced::new(cluster, &source));
+            rules.rates.push(Sourced::new(rates, &source));
             found.push(*translation);
         }
     }
@@ -127,11 +126,6 @@ fn print_all(
         imported.differences.extend(translation.differences);
     }
     imported
-}
-
-fn rules_source(rules: &RuleSet) -> Arc<Source> {
-    let last = rules.clusters.last().map(|it| Arc::clone(&it.source));
-    last.expect("a cluster was pushed just before")
 }
 
 /// Checks that an object of KubeGateway's group is of the one kind that can be translated.
@@ -167,22 +161,17 @@ pub(crate) fn translate(
     let cluster = cluster::translate(input, &mut findings);
     let (limits, global_schemas) = limits::translate(input, &mut findings);
     let (rates, mut subsets) = policies::translate(input, &limits, &mut findings);
-    let Findings {
-        errors,
-        differences,
-        ..
-    } = findings;
     match cluster {
-        Some(mut cluster) if errors.is_empty() => {
+        Some(mut cluster) if findings.errors.is_empty() => {
             cluster.spec.subsets.append(&mut subsets);
             Ok(Box::new(Translation {
                 cluster,
                 rates,
-                differences,
+                differences: findings.differences,
                 global_schemas,
             }))
         }
-        _ => Err(errors),
+        _ => Err(findings.errors),
     }
 }
 
