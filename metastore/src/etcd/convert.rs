@@ -158,36 +158,18 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
     };
     let union = request.target_union.as_ref();
     let (target, number) = match CompareTarget::try_from(request.target) {
-        Ok(CompareTarget::Version) => {
-            let number = union.map_or(0, |one| {
-                if let TargetUnion::Version(n) = one {
-                    *n
-                } else {
-                    0
-                }
-            });
-            (Target::Version(number.try_into().unwrap_or(0)), number)
-        }
-        Ok(CompareTarget::Create) => {
-            let number = union.map_or(0, |one| {
-                if let TargetUnion::CreateRevision(n) = one {
-                    *n
-                } else {
-                    0
-                }
-            });
-            (Target::Create(revision(number)), number)
-        }
-        Ok(CompareTarget::Mod) => {
-            let number = union.map_or(0, |one| {
-                if let TargetUnion::ModRevision(n) = one {
-                    *n
-                } else {
-                    0
-                }
-            });
-            (Target::Mod(revision(number)), number)
-        }
+        Ok(CompareTarget::Version) => match union {
+            Some(&TargetUnion::Version(n)) => (Target::Version(n.try_into().unwrap_or(0)), n),
+            _ => (Target::Version(0), 0),
+        },
+        Ok(CompareTarget::Create) => match union {
+            Some(&TargetUnion::CreateRevision(n)) => (Target::Create(revision(n)), n),
+            _ => (Target::Create(Revision::ZERO), 0),
+        },
+        Ok(CompareTarget::Mod) => match union {
+            Some(&TargetUnion::ModRevision(n)) => (Target::Mod(revision(n)), n),
+            _ => (Target::Mod(Revision::ZERO), 0),
+        },
         Ok(CompareTarget::Value) => match union {
             Some(TargetUnion::Value(value)) => (Target::Value(value.clone()), 0),
             _ => (Target::Value(Bytes::new()), 0),

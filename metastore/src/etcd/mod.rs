@@ -32,7 +32,6 @@ mod kv;
 mod lease;
 mod listener;
 mod maintenance;
-mod meter;
 mod methods;
 mod metrics;
 mod options;

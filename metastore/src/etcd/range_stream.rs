@@ -9,7 +9,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tonic::Status;
 
@@ -163,8 +163,5 @@ fn next_chunk_records(records: usize, bytes: usize) -> usize {
 
 /// The least key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
+    Bytes::from([key, b"\0"].concat())
 }

@@ -35,8 +35,8 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::{InspectReader, InspectWriter};
 
-use super::meter::Metered;
 use super::options::EtcdOptions;
 use super::session::ClientSession;
 use super::shared::Shared;
@@ -75,7 +75,10 @@ pub(super) async fn serve<S>(io: S, peer: SocketAddr, context: ConnectionContext
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut io = Metered::new(io, Arc::clone(&context.shared));
+    let shared = Arc::clone(&context.shared);
+    let io = InspectReader::new(io, move |bytes| shared.counters.received.add(bytes.len()));
+    let shared = Arc::clone(&context.shared);
+    let mut io = InspectWriter::new(io, move |bytes| shared.counters.sent.add(bytes.len()));
     let mut ahead = BytesMut::new();
     let detected = tokio::select! {
         biased;
