@@ -25,6 +25,8 @@ use super::report::Report;
 
 /// Fits a page of many small values, or the largest value that etcd is configured for in practice.
 const MESSAGE_BYTES: usize = 64 << 20;
+/// The gRPC client's error text for a larger message.
+const TOO_LARGE: &str = "message length too large";
 /// Enough for a page of [`MESSAGE_BYTES`] at 10 Mbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for a member to restart.
@@ -50,6 +52,14 @@ pub(super) struct RemoteStatus {
     pub(super) cluster: u64,
     /// Its newest revision.
     pub(super) revision: i64,
+}
+
+/// The response to a read of one page.
+pub(super) enum PageResponse {
+    Keys(pb::RangeResponse),
+    Compacted,
+    /// It exceeds [`MESSAGE_BYTES`], and a smaller limit is possible.
+    TooLarge,
 }
 
 /// An etcd client that retries across endpoints.
@@ -164,11 +174,24 @@ impl Remote {
         call: &'static str,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, MigrateError> {
-        let request = &request;
-        self.call(call, |channel| async move {
-            let client = KvClient::new(channel);
-            let mut client = client.max_decoding_message_size(MESSAGE_BYTES);
-            client.range(request.clone()).await
+        self.call(call, |channel| read(channel, &request)).await
+    }
+
+    pub(super) async fn page(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<PageResponse, MigrateError> {
+        self.call("read", |channel| async move {
+            // etcd's error and tonic's have the same code, so only the text tells them apart.
+            match read(channel, request).await {
+                Err(status) if status.message().contains("has been compacted") => {
+                    Ok(Response::new(PageResponse::Compacted))
+                }
+                Err(status) if status.message().contains(TOO_LARGE) && request.limit > 1 => {
+                    Ok(Response::new(PageResponse::TooLarge))
+                }
+                other => Ok(other?.map(PageResponse::Keys)),
+            }
         })
         .await
     }
@@ -263,11 +286,6 @@ impl Remote {
         .await
     }
 
-    /// The error for an interrupted response stream.
-    pub(super) async fn broke_off(&self, call: &'static str, status: &Status) -> MigrateError {
-        self.refused(call, status).await
-    }
-
     /// Makes a call, and retries it after transient failures.
     async fn call<T, F>(
         &self,
@@ -283,7 +301,7 @@ impl Remote {
             let reason = match self.channel().await {
                 Ok(channel) => match timeout(CALL_TIMEOUT, ask(channel)).await {
                     Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                    Ok(Err(status)) if is_passing(&status) => status.message().to_owned(),
+                    Ok(Err(status)) if is_transient(&status) => status.message().to_owned(),
                     Ok(Err(status)) => return Err(self.refused(call, &status).await),
                     Err(_elapsed) => format!("no response within {CALL_TIMEOUT:?}"),
                 },
@@ -332,7 +350,7 @@ impl Remote {
         }
     }
 
-    async fn refused(&self, call: &'static str, status: &Status) -> MigrateError {
+    pub(super) async fn refused(&self, call: &'static str, status: &Status) -> MigrateError {
         let connection = self.0.connection.lock().await;
         MigrateError::Refused {
             role: self.0.role,
@@ -348,8 +366,16 @@ impl Remote {
     }
 }
 
+async fn read(
+    channel: Channel,
+    request: &pb::RangeRequest,
+) -> Result<Response<pb::RangeResponse>, Status> {
+    let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
+    client.range(request.clone()).await
+}
+
 /// Whether the failure is transient.
-pub(super) fn is_passing(status: &Status) -> bool {
+pub(super) fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Aborted => true,
         Code::ResourceExhausted => status.message().contains("too many requests"),

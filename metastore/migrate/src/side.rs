@@ -7,7 +7,7 @@ use sluice_metastore::read::{At, Projection, Range};
 use sluice_metastore::{KeyRange, LeaseId, Record, Revision, Store};
 
 use super::MigrateError;
-use super::remote::Remote;
+use super::remote::{PageResponse, Remote};
 
 /// One key at one revision, in etcd's wire format.
 pub(super) type Item = KeyValue;
@@ -102,16 +102,16 @@ pub(super) enum Side {
 }
 
 impl Side {
-    /// Reads a page; `at` is a revision, or none for the newest.
+    /// Reads a page; `at` is a revision, or none for the newest. Lowers `limit` until the page fits.
     pub(super) async fn page(
         &self,
         span: &Span,
         at: Option<i64>,
-        limit: usize,
+        limit: &mut usize,
     ) -> Result<Page, MigrateError> {
         match self {
             Side::Live(remote) => live_page(remote, span, at, limit, false).await,
-            Side::Dir(store) => dir_page(store, span, at, limit),
+            Side::Dir(store) => dir_page(store, span, at, *limit),
         }
     }
 
@@ -120,7 +120,7 @@ impl Side {
         let mut count = 0;
         for span in spans {
             count += match self {
-                Side::Live(remote) => live_page(remote, span, at, 0, true).await?.count,
+                Side::Live(remote) => live_page(remote, span, at, &mut 0, true).await?.count,
                 Side::Dir(store) => {
                     let mut query = query(span, at);
                     query.projection = Projection::CountOnly;
@@ -147,27 +147,29 @@ async fn live_page(
     remote: &Remote,
     span: &Span,
     at: Option<i64>,
-    limit: usize,
+    limit: &mut usize,
     count_only: bool,
 ) -> Result<Page, MigrateError> {
     let (key, range_end) = span.wire();
-    let request = pb::RangeRequest {
+    let mut request = pb::RangeRequest {
         key,
         range_end,
         revision: at.unwrap_or(0),
-        limit: i64::try_from(limit).unwrap_or(i64::MAX),
         count_only,
         ..Default::default()
     };
-    let answer = match remote.range("read", request).await {
-        Ok(answer) => answer,
-        Err(MigrateError::Refused { reason, .. }) if reason.contains("has been compacted") => {
-            return Err(MigrateError::Compacted {
-                role: remote.role(),
-                revision: at.unwrap_or(0),
-            });
+    let answer = loop {
+        request.limit = i64::try_from(*limit).unwrap_or(i64::MAX);
+        match remote.page(&request).await? {
+            PageResponse::Keys(answer) => break answer,
+            PageResponse::TooLarge => *limit = (*limit / 8).max(1),
+            PageResponse::Compacted => {
+                return Err(MigrateError::Compacted {
+                    role: remote.role(),
+                    revision: request.revision,
+                });
+            }
         }
-        Err(error) => return Err(error),
     };
     Ok(Page {
         items: answer.kvs,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::Status;
 
-use super::remote::{Remote, is_passing};
+use super::remote::{Remote, is_transient};
 use super::report::Report;
 use super::{Access, MigrateError};
 
@@ -29,7 +29,7 @@ pub async fn fetch_snapshot<E: From<MigrateError>>(
     let remote = Remote::open(access, "server", Arc::clone(&report)).await?;
     // A server that has lost its engine or its quorum may hold the only copy of the data.
     if let Err(status) = remote.catch_up(CATCH_UP).await
-        && is_passing(&status)
+        && is_transient(&status)
     {
         report.say(&format!(
             "the server cannot confirm that it is up to date ({}); saving the data that it has",
@@ -46,7 +46,7 @@ pub async fn fetch_snapshot<E: From<MigrateError>>(
         match piece {
             Ok(Some(piece)) => each(piece.blob, piece.remaining_bytes)?,
             Ok(None) => return Ok(()),
-            Err(status) => return Err(remote.broke_off(CALL, &status).await.into()),
+            Err(status) => return Err(remote.refused(CALL, &status).await.into()),
         }
     }
 }

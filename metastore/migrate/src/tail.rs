@@ -23,7 +23,7 @@ use tonic::{Status, Streaming};
 use super::MigrateError;
 use super::group::Group;
 use super::lease;
-use super::remote::{Remote, is_passing};
+use super::remote::{Remote, is_transient};
 use super::report::Report;
 
 /// The interval between checks of the source's revision.
@@ -211,7 +211,7 @@ fn open_answer(
         Ok(Some(answer)) if answer.canceled => Err(refused(answer.cancel_reason)),
         Ok(Some(answer)) => Ok(Some(answer)),
         Ok(None) => Ok(None),
-        Err(status) if is_passing(&status) => Ok(None),
+        Err(status) if is_transient(&status) => Ok(None),
         Err(status) => Err(refused(status.message().to_owned())),
     }
 }

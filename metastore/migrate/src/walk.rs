@@ -17,8 +17,6 @@ const PAGE_KEYS: usize = 10_000;
 const PAGE_KEYS_FIRST: usize = 50;
 /// The overhead of a key, in a message and in memory.
 const KEY_OVERHEAD: usize = 64;
-/// The gRPC client's error text for an oversized message.
-const TOO_LARGE: &str = "message length too large";
 
 /// A running walk. Dropping it cancels it.
 pub(super) struct Walk {
@@ -82,16 +80,7 @@ async fn read(
     for span in spans {
         let mut left = span;
         loop {
-            let mut page = match side.page(&left, at, limit).await {
-                Ok(page) => page,
-                Err(MigrateError::Refused { reason, .. })
-                    if reason.contains(TOO_LARGE) && limit > 1 =>
-                {
-                    limit = (limit / 8).max(1);
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let mut page = side.page(&left, at, &mut limit).await?;
             let Some(last) = page.items.last() else {
                 break;
             };
