@@ -167,6 +167,32 @@ pub(crate) struct Counts {
     mismatches: AtomicU64,
 }
 
+#[derive(Default)]
+struct Health {
+    error: Option<String>,
+    /// The apiservers at which it fell behind, and when.
+    avoided: Vec<(Arc<str>, Instant)>,
+    /// How many watches it has requested after losing one.
+    resumptions: u32,
+    resumed_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct PreviousContents {
+    /// The last revision of contents that were wrong, and when that was found.
+    was_wrong: Option<(u64, Instant)>,
+    /// Set if they were right, but could not be resumed.
+    gap: Option<Arc<Gap>>,
+}
+
+/// # Locks
+/// - `link`: the phase and the contents, for which requests wait.
+/// - `health`: what changes when its connection fails, falls behind or resumes.
+/// - `previous`: what ended contents leave behind, for the watches that resume from them.
+/// - `last_check`: its last check of the apiserver, which other feeds also read and clear.
+/// - `load_progress`: how far the current list has come.
+///
+/// `link` comes first. While one of the mutexes is held, no other lock of any feed is taken.
 pub(crate) struct Feed {
     pub(crate) key: FeedKey,
     pub(crate) shared: Arc<Shared>,
@@ -181,21 +207,14 @@ pub(crate) struct Feed {
     pub(crate) displaced: AtomicBool,
     /// It does not fit any more, and keeps its contents only until its watches have left.
     pub(crate) evicted: AtomicBool,
-    error: Mutex<Option<String>>,
     /// What its objects would take, as far as its last list or contents have shown.
     expected_bytes: AtomicU64,
     /// The part of that which it has read.
     known_bytes: AtomicU64,
-    /// The apiservers at which it fell behind, and when.
-    avoided: Mutex<Vec<(Arc<str>, Instant)>>,
-    /// The last revision of contents that were wrong, and when that was found.
-    was_wrong: Mutex<Option<(u64, Instant)>>,
-    /// Set if the previous contents were right, but could not be resumed.
-    gap: Mutex<Option<Arc<Gap>>>,
+    health: Mutex<Health>,
+    previous: Mutex<PreviousContents>,
     last_check: Mutex<Option<Check>>,
     load_progress: Mutex<Option<LoadProgress>>,
-    /// How many watches it has requested after losing one, and when the last.
-    resumptions: Mutex<(u32, Option<Instant>)>,
 }
 
 impl Feed {
@@ -219,15 +238,12 @@ impl Feed {
             backfill: Backfill::default(),
             displaced: AtomicBool::new(false),
             evicted: AtomicBool::new(false),
-            error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
             known_bytes: AtomicU64::new(0),
-            avoided: Mutex::default(),
-            was_wrong: Mutex::default(),
-            gap: Mutex::default(),
+            health: Mutex::default(),
+            previous: Mutex::default(),
             last_check: Mutex::default(),
             load_progress: Mutex::default(),
-            resumptions: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -259,7 +275,8 @@ impl Feed {
 
     /// The gap that a watch from `revision` would have to cross. Apiservers answer it with a 410.
     pub(crate) fn gap_after(&self, revision: u64) -> Option<Arc<Gap>> {
-        self.gap.lock().clone().filter(|it| revision <= it.start())
+        let gap = self.previous.lock().gap.clone();
+        gap.filter(|it| revision <= it.start())
     }
 
     async fn reserve_page(&self) -> PagePermit<'_> {
@@ -287,7 +304,7 @@ impl Feed {
     /// Whether a client that resumes from `revision` may have got it from wrong contents. An
     /// apiserver would let it go on.
     pub(crate) fn is_wrong_at(&self, contents: &Contents, revision: u64) -> bool {
-        let wrong = *self.was_wrong.lock();
+        let wrong = self.previous.lock().was_wrong;
         wrong.is_some_and(|(last, at)| revision <= last && clock::since(at) < WRONG_REMEMBERED_FOR)
             && !contents.has_revision(revision)
     }
@@ -336,7 +353,7 @@ impl Feed {
     }
 
     fn avoided_since(&self, endpoint: &str) -> Option<Instant> {
-        let avoided = self.avoided.lock();
+        let avoided = &self.health.lock().avoided;
         let found = avoided.iter().find(|(it, _)| **it == *endpoint);
         found
             .map(|(_, at)| *at)
@@ -344,7 +361,7 @@ impl Feed {
     }
 
     pub(crate) fn set_avoided(&self, endpoint: &Arc<str>) {
-        let mut avoided = self.avoided.lock();
+        let avoided = &mut self.health.lock().avoided;
         avoided.retain(|(it, at)| it != endpoint && clock::since(*at) < AVOID_FOR);
         avoided.push((Arc::clone(endpoint), clock::now()));
     }
@@ -398,7 +415,7 @@ impl Feed {
                     "reads are forwarded until the cache is loaded: {message}"
                 );
             }
-            *self.error.lock() = Some(message.clone());
+            self.health.lock().error = Some(message.clone());
             logged = message;
             let is_mismatch = matches!(stop, Stop::Mismatch(_));
             self.counts
@@ -475,13 +492,13 @@ impl Feed {
         self.note_size(contents.sizes().held_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
             contents.mark_wrong();
-            *self.was_wrong.lock() = Some((contents.revision(), clock::now()));
+            self.previous.lock().was_wrong = Some((contents.revision(), clock::now()));
         }
         let gap = match stop {
             Stop::Source(SourceError::Expired) => Gap::after(&contents, &self.shared.budget).await,
             _ => None,
         };
-        *self.gap.lock() = gap;
+        self.previous.lock().gap = gap;
         stop
     }
 
@@ -489,7 +506,10 @@ impl Feed {
         loop {
             sleep_until(clock::next_second().into()).await;
             contents.tick(clock::now());
-            self.gap.lock().take_if(|it| it.is_old(clock::now()));
+            self.previous
+                .lock()
+                .gap
+                .take_if(|it| it.is_old(clock::now()));
             if contents.sizes().watchers > 0 {
                 self.usage.note_read(clock::now());
             }
@@ -542,7 +562,7 @@ impl Feed {
     }
 
     fn connected(&self, endpoint: &Arc<str>) {
-        *self.error.lock() = None;
+        self.health.lock().error = None;
         self.link.send_modify(|link| {
             link.enter(Phase::Ready);
             link.is_unreachable = false;
@@ -559,18 +579,19 @@ impl Feed {
 
     /// Whether its events may come from another apiserver process than at `time`.
     pub(crate) fn has_resumed_since(&self, time: Instant) -> bool {
-        self.resumptions.lock().1 > Some(time)
+        self.health.lock().resumed_at > Some(time)
     }
 
     pub(crate) fn resumptions(&self) -> u32 {
-        self.resumptions.lock().0
+        self.health.lock().resumptions
     }
 
     /// Neither the first connection nor a routine renewal is a resumption.
     fn note_watch_request(&self) {
         if !self.is_ready() && self.link.borrow().connection.is_some() {
-            let (count, last) = &mut *self.resumptions.lock();
-            (*count, *last) = (count.saturating_add(1), Some(clock::now()));
+            let mut health = self.health.lock();
+            health.resumptions = health.resumptions.saturating_add(1);
+            health.resumed_at = Some(clock::now());
         }
     }
 
@@ -582,7 +603,7 @@ impl Feed {
     }
 
     fn disconnected(&self, error: Option<&SourceError>) {
-        *self.error.lock() = error.map(ToString::to_string);
+        self.health.lock().error = error.map(ToString::to_string);
         self.link
             .send_modify(|link| link.enter(Phase::Reconnecting));
     }
@@ -618,6 +639,7 @@ impl Feed {
         };
         let uses_metastore = barrier.is_some_and(|it| it.uses_metastore());
         let count = |it: &AtomicU64| it.load(Ordering::Relaxed);
+        let error = self.health.lock().error.clone();
         FeedStatus {
             cluster: self.shared.cluster.name(),
             resource: self.key.name(),
@@ -625,7 +647,7 @@ impl Feed {
             encoding: self.key.encoding.name().to_owned(),
             state: state.to_owned(),
             reason: reason.name().to_owned(),
-            error: (self.error.lock().clone()).or_else(|| Some(lag?.cause.to_string())),
+            error: error.or_else(|| Some(lag?.cause.to_string())),
             endpoint: self.endpoint().map(|it| it.to_string()),
             objects: sizes.objects,
             object_bytes: sizes.raw_bytes,

@@ -78,7 +78,8 @@ impl Feed {
         if seen >= contents.oldest_revision() {
             return History::Complete;
         }
-        let may_be_wrong = self.was_wrong.lock().is_some_and(|(last, _)| seen <= last);
+        let was_wrong = self.previous.lock().was_wrong;
+        let may_be_wrong = was_wrong.is_some_and(|(last, _)| seen <= last);
         if may_be_wrong || self.gap_after(seen).is_some() || contents.retired.is_cancelled() {
             return History::Unavailable;
         }
