@@ -119,6 +119,22 @@ impl Refusal {
         Refusal::new(stage, StatusCode::BAD_REQUEST, "BadRequest", message)
     }
 
+    /// A 403.
+    #[doc(hidden)]
+    pub fn forbidden(stage: Stage, message: impl Into<String>) -> Self {
+        Refusal::new(stage, StatusCode::FORBIDDEN, "Forbidden", message)
+    }
+
+    /// A 429, with `Retry-After` if `seconds` is set.
+    #[doc(hidden)]
+    pub fn too_many_requests(stage: Stage, text: impl Into<String>, seconds: Option<u32>) -> Self {
+        let code = StatusCode::TOO_MANY_REQUESTS;
+        Refusal {
+            retry_after: seconds,
+            ..Refusal::new(stage, code, "TooManyRequests", text)
+        }
+    }
+
     /// A 503 with `Retry-After: 1`, for an unavailable backend.
     #[must_use]
     pub fn unavailable(stage: Stage, message: impl Into<String>) -> Self {

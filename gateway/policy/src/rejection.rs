@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
 use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::Rejection;
 
@@ -19,14 +18,7 @@ pub(crate) fn too_many_requests(stage: Stage, message: String, rejection: &Rejec
 }
 
 pub(crate) fn retry_after(stage: Stage, message: String, seconds: u32) -> Refusal {
-    let mut refusal = Refusal::new(
-        stage,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        message,
-    );
-    refusal.retry_after = Some(seconds);
-    refusal
+    Refusal::too_many_requests(stage, message, Some(seconds))
 }
 
 /// Rounded up, since coming back early is in vain; at least one, since zero sends no header and

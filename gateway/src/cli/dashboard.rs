@@ -116,7 +116,7 @@ impl Proxy {
 
     /// The path and query to send to the admin API.
     fn target(&self, request: &Request) -> Result<String, Refusal> {
-        let forbidden = |why| Refusal::new(Stage::Admin, StatusCode::FORBIDDEN, "Forbidden", why);
+        let forbidden = |why| Refusal::forbidden(Stage::Admin, why);
         // Any port, so that an SSH tunnel may use another.
         let host = cross_site::authority(request).parse::<Authority>();
         if !host.is_ok_and(|it| matches!(it.host(), "127.0.0.1" | "localhost" | "[::1]")) {

@@ -166,12 +166,7 @@ fn missing(
             "the role's {count} permissions are too many to compare with those held: split it, \
              or request the verb escalate or bind on it"
         );
-        return Err(Refusal::new(
-            Stage::Authz,
-            StatusCode::FORBIDDEN,
-            "Forbidden",
-            message,
-        ));
+        return Err(Refusal::forbidden(Stage::Authz, message));
     }
     let parts = wanted.iter().flat_map(Rule::broken_down);
     let lacking = parts.filter(|part| !held.iter().any(|own| own.grants_all_of(part)));
@@ -196,7 +191,7 @@ fn refuse_missing(
         user.groups,
         shown.join("\n")
     );
-    let mut refusal = Refusal::new(Stage::Authz, StatusCode::FORBIDDEN, "Forbidden", message);
+    let mut refusal = Refusal::forbidden(Stage::Authz, message);
     refusal.details = Some(serde_json::json!({
         "name": attributes.name, "group": GROUP, "kind": attributes.resource,
     }));

@@ -1,7 +1,6 @@
 //! The 403 error for a denied request. Its text matches kube-apiserver's, because scripts and test
 //! suites parse it.
 
-use http::StatusCode;
 use sluice_core::identity::UserInfo;
 use sluice_core::status::{Refusal, Stage};
 
@@ -22,12 +21,7 @@ pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> 
         message.push_str(": ");
         message.push_str(reason);
     }
-    let mut refusal = Refusal::new(
-        Stage::Authz,
-        StatusCode::FORBIDDEN,
-        "Forbidden",
-        escape(&message),
-    );
+    let mut refusal = Refusal::forbidden(Stage::Authz, escape(&message));
     let mut details = serde_json::Map::new();
     let facts = [
         ("name", attributes.name),

@@ -306,9 +306,7 @@ impl<'a> Call<'a> {
     /// Only an authorized caller learns why the bin failed.
     fn deny(&self, is_authorized: Option<bool>, error: &SaveError) -> Refusal {
         let (info, user) = (self.info, &self.user.name);
-        let forbidden = |message: String| {
-            Refusal::new(Stage::Authz, StatusCode::FORBIDDEN, "Forbidden", message)
-        };
+        let forbidden = |message: String| Refusal::forbidden(Stage::Authz, message);
         let error = match is_authorized {
             Some(true) => error,
             None => &SaveError::Unconfirmed,

@@ -4,7 +4,6 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use http::StatusCode;
 use sluice_core::context::RequestContext;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -226,13 +225,10 @@ fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {
 }
 
 pub(super) fn too_many_requests(context: &RequestContext, message: &str) -> Refusal {
-    let mut refusal = Refusal::new(
-        Stage::Limit,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        message,
-    );
     // Request ids are consecutive, which spreads the retries.
-    refusal.retry_after = u32::try_from(context.id.0 % 5 + 1).ok();
-    refusal
+    Refusal::too_many_requests(
+        Stage::Limit,
+        message,
+        u32::try_from(context.id.0 % 5 + 1).ok(),
+    )
 }

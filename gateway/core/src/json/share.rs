@@ -7,7 +7,6 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::StatusCode;
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
@@ -72,10 +71,7 @@ pub struct Busy;
 
 impl From<Busy> for Refusal {
     fn from(busy: Busy) -> Self {
-        let code = StatusCode::TOO_MANY_REQUESTS;
-        let mut refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", busy.to_string());
-        refusal.retry_after = Some(1);
-        refusal
+        Refusal::too_many_requests(Stage::Limit, busy.to_string(), Some(1))
     }
 }
 

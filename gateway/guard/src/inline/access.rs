@@ -121,20 +121,12 @@ pub(super) async fn forbid(
     }
     let (user, verb, path) = (&op.user.name, call.info.verb_name(), call.info.path());
     let message = format!("forbidden: User {user:?} cannot {verb} path {path:?}");
-    Err(Refusal::new(
-        Stage::Authz,
-        StatusCode::FORBIDDEN,
-        "Forbidden",
-        message,
-    ))
+    Err(Refusal::forbidden(Stage::Authz, message))
 }
 
 /// In place of a denial or a charge, which only an authorized caller may cause.
 pub(super) fn retry_later() -> Refusal {
     let message = "guards need a review of this request's caller, which failed; retry later, and if \
                    this persists, see the gateway's log and run sluice check --live";
-    let code = StatusCode::TOO_MANY_REQUESTS;
-    let mut refusal = Refusal::new(Stage::Authz, code, "TooManyRequests", message);
-    refusal.retry_after = Some(1);
-    refusal
+    Refusal::too_many_requests(Stage::Authz, message, Some(1))
 }

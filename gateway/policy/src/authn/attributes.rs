@@ -1,6 +1,5 @@
 //! The action in a `SubjectAccessReview`: a verb, and a resource or a path.
 
-use http::StatusCode;
 use serde_json::json;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
@@ -72,7 +71,7 @@ impl Attributes {
 
     /// The 403 that kube-apiserver returns for this action, with the same message.
     pub(super) fn forbidden(&self, caller: &str) -> Refusal {
-        let refusal = |text| Refusal::new(Stage::Authn, StatusCode::FORBIDDEN, "Forbidden", text);
+        let refusal = |text| Refusal::forbidden(Stage::Authn, text);
         let cannot = format!("forbidden: User \"{caller}\" cannot {}", self.verb);
         if let Some(path) = &self.path {
             return refusal(format!("{cannot} path \"{path}\""));

@@ -34,7 +34,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use foldhash::HashMap;
 use foldhash::quality::{FixedState, RandomState};
-use http::StatusCode;
 use parking_lot::Mutex;
 use sluice_core::identity::UserInfo;
 use sluice_core::mode::Mode;
@@ -536,11 +535,10 @@ fn rejection(policy: &str, backlog: Duration, noise: u64) -> Refusal {
     let message = format!(
         "the apiservers are overloaded and OverloadPolicy {policy} has shed this request; retry later, and prefer watches, selectors and paged lists"
     );
-    let code = StatusCode::TOO_MANY_REQUESTS;
-    let mut refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", message);
     let longest = backlog.as_secs().clamp(2, RETRY_AFTER_MAX);
     let seconds = longest - noise % (longest / 2 + 1);
-    refusal.retry_after = u32::try_from(seconds).ok();
+    let mut refusal =
+        Refusal::too_many_requests(Stage::Limit, message, u32::try_from(seconds).ok());
     refusal.rule = Some(format!("overload/{policy}"));
     refusal
 }

@@ -1,6 +1,5 @@
 //! The rejections of rules: 429, or 403 for a rule that forbids, since waiting would not help.
 
-use http::StatusCode;
 use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::{Reason, Rejection};
 
@@ -38,7 +37,7 @@ pub(super) fn always(rule: &str, refuse: Refuse, advice: Option<&str>, noise: u6
                     format!("rule {rule} forbids this request; contact the gateway's administrator")
                 }
             };
-            Refusal::new(Stage::Limit, StatusCode::FORBIDDEN, "Forbidden", message)
+            Refusal::forbidden(Stage::Limit, message)
         }
     };
     refusal.rule = Some(rule.to_owned());

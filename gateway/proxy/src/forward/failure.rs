@@ -158,10 +158,8 @@ pub(super) fn method_refused(method: &Method) -> Refusal {
 }
 
 pub(super) fn local_proxy() -> Refusal {
-    Refusal::new(
+    Refusal::forbidden(
         Stage::Forward,
-        StatusCode::FORBIDDEN,
-        "Forbidden",
         "proxying to a loopback, link-local or metadata address is forbidden, unless the cluster \
          has `allowLocalProxy`",
     )
@@ -197,12 +195,5 @@ pub(super) fn no_stream(is_watch: bool) -> Refusal {
 }
 
 fn too_many_requests(message: String) -> Refusal {
-    let mut refusal = Refusal::new(
-        Stage::Forward,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        message,
-    );
-    refusal.retry_after = Some(1);
-    refusal
+    Refusal::too_many_requests(Stage::Forward, message, Some(1))
 }

@@ -205,10 +205,8 @@ fn too_large(user: &UserInfo) -> Refusal {
 }
 
 fn not_encodable(what: &'static str) -> Refusal {
-    Refusal::new(
+    Refusal::forbidden(
         Stage::Forward,
-        StatusCode::FORBIDDEN,
-        "Forbidden",
         format!("the caller's {what} cannot be sent to the upstream in a header"),
     )
 }

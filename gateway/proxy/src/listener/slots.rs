@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use http::{Request, StatusCode};
+use http::Request;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::bounds::Bound;
 use sluice_core::status::{Refusal, Stage};
@@ -48,10 +48,11 @@ impl Slots {
         }
         Bound::Http1Watches.hit(self.max - reserve);
         let message = "the gateway keeps its last client connections for short requests; retry later, or use HTTP/2";
-        let code = StatusCode::TOO_MANY_REQUESTS;
-        let mut refusal = Refusal::new(Stage::Request, code, "TooManyRequests", message);
         // An informer backs off by itself, but only after ten retries if it gets this header.
-        refusal.retry_after = (!info.is_watch()).then_some(1);
-        Some(refusal)
+        Some(Refusal::too_many_requests(
+            Stage::Request,
+            message,
+            (!info.is_watch()).then_some(1),
+        ))
     }
 }

@@ -1,7 +1,5 @@
 //! Decides which requests to reject under memory pressure, and builds the error.
 
-use http::StatusCode;
-
 use super::Level;
 use crate::request::{RequestInfo, Verb};
 use crate::status::{Refusal, Stage};
@@ -45,13 +43,6 @@ pub(super) fn refusal(level: Level, noise: u128) -> Refusal {
             level.as_str()
         ),
     };
-    let mut refusal = Refusal::new(
-        Stage::Memory,
-        StatusCode::TOO_MANY_REQUESTS,
-        "TooManyRequests",
-        message,
-    );
     let jitter = u32::try_from(noise % RETRY_JITTER_SECONDS).unwrap_or(0);
-    refusal.retry_after = Some(RETRY_AFTER_SECONDS + jitter);
-    refusal
+    Refusal::too_many_requests(Stage::Memory, message, Some(RETRY_AFTER_SECONDS + jitter))
 }

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sluice_core::cost::may_store;
@@ -118,8 +117,7 @@ impl EtcdWrite {
         let message = format!(
             "etcd was about to run out of space, and OverloadPolicy {policy} holds back the creates and updates of {client:?}, which stored the most; every change stores the whole object, so write less often, or delete objects"
         );
-        let code = StatusCode::TOO_MANY_REQUESTS;
-        let mut refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", message);
+        let mut refusal = Refusal::too_many_requests(Stage::Limit, message, None);
         if let Allowance::Exceeded { seconds } = self.allowance {
             refusal.retry_after = u32::try_from(seconds.clamp(1, RETRY_AFTER_MAX)).ok();
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use http::header::{DATE, EXPECT};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use sluice_core::body::{Body, Overdue};
@@ -116,10 +116,7 @@ impl Http2Service {
              at once, or use a smaller token",
             self.header_budget
         );
-        let code = StatusCode::TOO_MANY_REQUESTS;
-        let mut refusal = Refusal::new(Stage::Request, code, "TooManyRequests", message);
-        refusal.retry_after = Some(1);
-        Err(refusal)
+        Err(Refusal::too_many_requests(Stage::Request, message, Some(1)))
     }
 }
 
