@@ -21,20 +21,10 @@ const CHAIN_BYTES_MAX: usize = 12 * 1024;
 /// Delegates everything except the verification of the chain to `strict`.
 #[derive(Debug)]
 pub(super) struct DeferredVerifier {
-    strict: Arc<dyn ClientCertVerifier>,
-}
-
-impl DeferredVerifier {
-    pub(super) fn new(strict: Arc<dyn ClientCertVerifier>) -> Self {
-        DeferredVerifier { strict }
-    }
+    pub(super) strict: Arc<dyn ClientCertVerifier>,
 }
 
 impl ClientCertVerifier for DeferredVerifier {
-    fn offer_client_auth(&self) -> bool {
-        true
-    }
-
     fn client_auth_mandatory(&self) -> bool {
         false
     }

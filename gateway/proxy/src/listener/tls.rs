@@ -219,7 +219,7 @@ fn compile(spec: &TlsSpec, only_tls13: bool) -> Result<Compiled, TlsError> {
             .map_err(|error| unusable("client CA", &error))?;
         let verifier: Arc<dyn ClientCertVerifier> = match spec.client_certificates {
             ClientCertificates::OfAuthorities => strict,
-            ClientCertificates::JudgedLater => Arc::new(DeferredVerifier::new(strict)),
+            ClientCertificates::JudgedLater => Arc::new(DeferredVerifier { strict }),
         };
         builder.with_client_cert_verifier(verifier)
     };

@@ -187,7 +187,7 @@ fn parse(path: &str) -> Result<PathAndQuery, CallError> {
     PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
 }
 
-fn common_headers() -> HeaderMap {
+pub(super) fn common_headers() -> HeaderMap {
     let agent = HeaderValue::from_static("sluice");
     HeaderMap::from_iter([(VIA, via::own()), (USER_AGENT, agent)])
 }

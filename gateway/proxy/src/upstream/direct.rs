@@ -5,12 +5,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{USER_AGENT, VIA};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, Request, Response};
 use sluice_core::body::Body;
 use sluice_core::net::file_or_inline::FileOrInline;
-use sluice_core::net::via;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,11 +57,7 @@ impl Cluster {
             token_file: None,
         });
         let connector = connector.map_err(|it| CallError::Unavailable(it.to_string()))?;
-        let headers = HeaderMap::from_iter([
-            (VIA, via::own()),
-            (USER_AGENT, HeaderValue::from_static("sluice")),
-        ]);
-        Direct::connect(&view, endpoint, &connector, headers).await
+        Direct::connect(&view, endpoint, &connector, super::call::common_headers()).await
     }
 }
 

@@ -15,7 +15,7 @@ use super::balance::schedule::Schedule;
 use super::balance::throttled::ThrottledCallers;
 use super::balance::watch_registry::WatchRegistry;
 use super::health::divert::{Class, Outcomes};
-use super::health::outlier::{AttemptOutcome, OutlierDetector, State};
+use super::health::outlier::{AttemptOutcome, EjectionState, OutlierDetector};
 use super::health::probe::{ProbeState, ProbeStatus};
 use super::pool::Pool;
 use super::pool::connect::Address;
@@ -146,27 +146,6 @@ pub struct EndpointView {
     pub connections: usize,
     /// Pooled connections opened since it was added.
     pub connections_opened: u64,
-}
-
-/// The state of an endpoint's outlier detection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EjectionState {
-    /// It gets requests.
-    Admitting,
-    /// It gets no requests while others can take them.
-    Ejected,
-    /// A trial request is in progress.
-    Trial,
-}
-
-impl From<State> for EjectionState {
-    fn from(state: State) -> Self {
-        match state {
-            State::Admitting => EjectionState::Admitting,
-            State::Ejected => EjectionState::Ejected,
-            State::Trial => EjectionState::Trial,
-        }
-    }
 }
 
 /// Counts a request as load of an endpoint, from the pick to the end of the response.
@@ -308,7 +287,7 @@ impl Endpoint {
             id: Arc::clone(&self.id),
             probe: self.probe_status.get(),
             probe_fault: self.probe_status.error(),
-            gate: self.outlier.state().into(),
+            gate: self.outlier.state(),
             in_flight: self.short.load(Ordering::Relaxed),
             long_running: self.long.load(Ordering::Relaxed),
             served: self.served(),

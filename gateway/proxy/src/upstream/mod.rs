@@ -36,11 +36,12 @@ pub use cluster::{Cluster, ClusterCounters};
 pub use compat::OwnResponse;
 pub use direct::Direct;
 pub use discover::PUBLISHED_BY;
-#[doc(hidden)]
-pub use endpoint::EjectionState as GateView;
-pub use endpoint::{EjectionState, EndpointView};
+pub use endpoint::EndpointView;
 pub use errors::{ErrorCount, RecentErrors};
 pub use health::failure::ProbeFailure;
+pub use health::outlier::EjectionState;
+#[doc(hidden)]
+pub use health::outlier::EjectionState as GateView;
 pub use health::peer::{APISERVERS_ONLY, Access};
 pub use health::probe::ProbeState;
 pub use own_requests::own_requests;

@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::upstream::cluster::Cluster;
-use crate::upstream::endpoint::{EjectionState, Endpoint};
+use crate::upstream::endpoint::Endpoint;
 use crate::upstream::health::divert::Class;
+use crate::upstream::health::outlier::EjectionState;
 use crate::upstream::view::View;
 
 /// A drained endpoint loses its watches over this many ticks of one second.
@@ -73,8 +74,8 @@ impl Cluster {
         let show = |it: &Arc<Endpoint>| EndpointUse {
             id: Arc::clone(&it.id),
             admitting_percent: it.allowance.percent(),
-            reads: it.outcomes(Class::Read).outlier.state().into(),
-            writes: it.outcomes(Class::Write).outlier.state().into(),
+            reads: it.outcomes(Class::Read).outlier.state(),
+            writes: it.outcomes(Class::Write).outlier.state(),
         };
         self.view().endpoints().map(show).collect()
     }

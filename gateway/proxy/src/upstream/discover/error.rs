@@ -3,27 +3,10 @@
 use std::io;
 
 use http::StatusCode;
+use sluice_core::request::Verb;
 
 use crate::upstream::pool::resolve::LOOKUP_TIMEOUT;
 use crate::upstream::spec::UpstreamError;
-
-/// A permission that discovery needs on the EndpointSlice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
-    Get,
-    List,
-    Watch,
-}
-
-impl Verb {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Verb::Get => "get",
-            Verb::List => "list",
-            Verb::Watch => "watch",
-        }
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DiscoveryError {

@@ -13,11 +13,12 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use sluice_core::request::Verb;
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Request, Resource, Watch};
 
 use super::backoff::Backoff;
-use super::error::{DiscoveryError, Verb};
+use super::error::DiscoveryError;
 use super::slice::{NAME, Slice};
 use super::{REQUEST_TIMEOUT, Source, apply};
 use crate::upstream::cluster::Cluster;

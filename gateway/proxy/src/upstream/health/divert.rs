@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::outlier::{AttemptOutcome, OutlierDetector, State};
+use super::outlier::{AttemptOutcome, EjectionState, OutlierDetector};
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::spec::ClusterSpec;
 use crate::upstream::view::View;
@@ -182,7 +182,7 @@ impl View {
             let in_use = || {
                 self.endpoints().filter(|it| {
                     it.is_good(now)
-                        && it.outlier.state() == State::Admitting
+                        && it.outlier.state() == EjectionState::Admitting
                         && it.outcomes(class).outlier.is_admitting()
                 })
             };

@@ -66,10 +66,14 @@ struct History {
     readmitted: Option<Moment>,
 }
 
+/// The state of an endpoint's outlier detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub enum EjectionState {
+    /// It gets requests.
     Admitting,
+    /// It gets no requests while others can take them.
     Ejected,
+    /// A trial request is in progress.
     Trial,
 }
 
@@ -83,12 +87,12 @@ impl OutlierDetector {
         }
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> EjectionState {
         let history = self.history.lock();
         match history.trial {
-            _ if self.breaker.is_closed() => State::Admitting,
-            Some(_) => State::Trial,
-            None => State::Ejected,
+            _ if self.breaker.is_closed() => EjectionState::Admitting,
+            Some(_) => EjectionState::Trial,
+            None => EjectionState::Ejected,
         }
     }
 
@@ -353,12 +357,12 @@ mod tests {
         fail(&outlier, 5, start);
         let late = start + EJECTION_MAX;
         assert!(outlier.is_available(late));
-        assert_eq!(outlier.state(), State::Ejected);
+        assert_eq!(outlier.state(), EjectionState::Ejected);
         outlier.enter(late);
-        assert_eq!(outlier.state(), State::Trial);
+        assert_eq!(outlier.state(), EjectionState::Trial);
         assert!(!outlier.is_available(late));
         assert!(succeed(&outlier, late));
-        assert_eq!(outlier.state(), State::Admitting);
+        assert_eq!(outlier.state(), EjectionState::Admitting);
     }
 
     #[test]
