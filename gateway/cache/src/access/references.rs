@@ -3,8 +3,7 @@
 //! This is a subset of the Node authorizer's rule, with only the fields that cannot change. Ephemeral
 //! containers, the Secrets of storage drivers and those of persistent volumes are left out.
 
-use sluice_objects::protobuf::Fault;
-use sluice_objects::protobuf::wire::Fields;
+use sluice_objects::protobuf::wire;
 
 /// Field numbers, from the pod down to a string.
 type FieldPath = &'static [u64];
@@ -41,23 +40,11 @@ pub(super) fn grants(pod: &[u8], node: &str, resource: &str, name: &str) -> bool
         "configmaps" => CONFIG_MAPS,
         _ => return false,
     };
-    let has = |path: FieldPath, text: &str| contains(pod, path, text).ok();
+    let has = |path: FieldPath, text: &str| {
+        wire::any(pod, path, &|found| Ok(found == text.as_bytes())).ok()
+    };
     !name.is_empty()
         && has(ANNOTATION_KEYS, MIRROR_ANNOTATION) == Some(false)
         && paths.iter().any(|path| has(path, name) == Some(true))
         && has(NODE_NAME, node) == Some(true)
-}
-
-/// Any field on the path can be repeated.
-fn contains(message: &[u8], path: &[u64], text: &str) -> Result<bool, Fault> {
-    let Some((wanted, rest)) = path.split_first() else {
-        return Ok(message == text.as_bytes());
-    };
-    for field in Fields::new(message) {
-        let (number, content) = field?;
-        if number == *wanted && contains(content.bytes()?, rest, text)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

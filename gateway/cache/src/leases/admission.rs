@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use sluice_core::runtime::clock;
 use sluice_objects::protobuf::Fault;
-use sluice_objects::protobuf::wire::{self, Fields};
+use sluice_objects::protobuf::wire::{self, any};
 
 use super::{Reason, catch_up};
 use crate::barrier::Metastore;
@@ -90,22 +90,6 @@ async fn search(store: &dyn Metastore, root: &str) -> Result<Option<String>, Rea
 fn may_match(stored: &[u8], matcher: Matcher) -> bool {
     let found = wire::open(stored).and_then(|(_, object)| any(object, &[2], &matcher));
     found.unwrap_or(true)
-}
-
-type Test<'a> = &'a dyn Fn(&[u8]) -> Result<bool, Fault>;
-
-/// Whether any field at a path passes the test. Each step of the path may be a repeated field.
-fn any(message: &[u8], path: &[u64], test: Test<'_>) -> Result<bool, Fault> {
-    let Some((wanted, rest)) = path.split_first() else {
-        return test(message);
-    };
-    for field in Fields::new(message) {
-        let (number, content) = field?;
-        if number == *wanted && any(content.bytes()?, rest, test)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn validating_webhook_matches(webhook: &[u8]) -> Result<bool, Fault> {
