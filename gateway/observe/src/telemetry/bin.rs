@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use opentelemetry::metrics::Meter;
-
-use super::gauges::{Reading, register_all};
+use super::gauges::Reading;
 
 /// A metric of recycle bins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,15 +21,12 @@ pub enum BinMetric {
 /// Returns the current values of a metric.
 pub type BinSource = Arc<dyn Fn(BinMetric) -> Vec<Reading> + Send + Sync>;
 
-pub(super) fn register(meter: &Meter, source: &BinSource) {
-    let metrics = [
-        (BinMetric::SavedObjects, "sluice_bin_saved_objects_total"),
-        (BinMetric::Failures, "sluice_bin_failures_total"),
-        (
-            BinMetric::EvictedBatches,
-            "sluice_bin_evicted_batches_total",
-        ),
-        (BinMetric::Bytes, "sluice_bin_size_bytes"),
-    ];
-    register_all(meter, &metrics, source);
-}
+pub(super) const METRICS: &[(BinMetric, &str)] = &[
+    (BinMetric::SavedObjects, "sluice_bin_saved_objects_total"),
+    (BinMetric::Failures, "sluice_bin_failures_total"),
+    (
+        BinMetric::EvictedBatches,
+        "sluice_bin_evicted_batches_total",
+    ),
+    (BinMetric::Bytes, "sluice_bin_size_bytes"),
+];

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use opentelemetry::metrics::Meter;
-
-use super::gauges::{Reading, register_all};
+use super::gauges::Reading;
 
 /// A metric of the watch cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,35 +43,32 @@ pub enum CacheMetric {
 /// Returns the current values of a metric.
 pub type CacheSource = Arc<dyn Fn(CacheMetric) -> Vec<Reading> + Send + Sync>;
 
-pub(super) fn register(meter: &Meter, source: &CacheSource) {
-    let metrics = [
-        (CacheMetric::Requests, "sluice_cache_requests_total"),
-        (CacheMetric::Ready, "sluice_cache_ready"),
-        (CacheMetric::Objects, "sluice_cache_objects"),
-        (CacheMetric::Bytes, "sluice_cache_bytes"),
-        (CacheMetric::Lag, "sluice_cache_lag_seconds"),
-        (CacheMetric::Watchers, "sluice_cache_watchers"),
-        (
-            CacheMetric::SlowWatches,
-            "sluice_cache_slow_watches_closed_total",
-        ),
-        (CacheMetric::Relists, "sluice_cache_relists_total"),
-        (CacheMetric::Mismatches, "sluice_cache_mismatches_total"),
-        (
-            CacheMetric::AllowedLocally,
-            "sluice_cache_allowed_locally_total",
-        ),
-        (
-            CacheMetric::LeaseRenewals,
-            "sluice_cache_lease_renewals_total",
-        ),
-        (CacheMetric::Reviews, "sluice_cache_reviews_total"),
-        (CacheMetric::Comparisons, "sluice_cache_comparisons_total"),
-        (CacheMetric::Differences, "sluice_cache_differences_total"),
-        (
-            CacheMetric::AuthorizationFallback,
-            "sluice_cache_authorization_fallback",
-        ),
-    ];
-    register_all(meter, &metrics, source);
-}
+pub(super) const METRICS: &[(CacheMetric, &str)] = &[
+    (CacheMetric::Requests, "sluice_cache_requests_total"),
+    (CacheMetric::Ready, "sluice_cache_ready"),
+    (CacheMetric::Objects, "sluice_cache_objects"),
+    (CacheMetric::Bytes, "sluice_cache_bytes"),
+    (CacheMetric::Lag, "sluice_cache_lag_seconds"),
+    (CacheMetric::Watchers, "sluice_cache_watchers"),
+    (
+        CacheMetric::SlowWatches,
+        "sluice_cache_slow_watches_closed_total",
+    ),
+    (CacheMetric::Relists, "sluice_cache_relists_total"),
+    (CacheMetric::Mismatches, "sluice_cache_mismatches_total"),
+    (
+        CacheMetric::AllowedLocally,
+        "sluice_cache_allowed_locally_total",
+    ),
+    (
+        CacheMetric::LeaseRenewals,
+        "sluice_cache_lease_renewals_total",
+    ),
+    (CacheMetric::Reviews, "sluice_cache_reviews_total"),
+    (CacheMetric::Comparisons, "sluice_cache_comparisons_total"),
+    (CacheMetric::Differences, "sluice_cache_differences_total"),
+    (
+        CacheMetric::AuthorizationFallback,
+        "sluice_cache_authorization_fallback",
+    ),
+];

@@ -74,7 +74,7 @@ pub enum Gauge {
     SnapshotAt,
 }
 
-const METRICS: &[(Gauge, &str)] = &[
+pub(super) const METRICS: &[(Gauge, &str)] = &[
     (Gauge::Connections, "sluice_connections_total"),
     (
         Gauge::ConnectionsGivenUp,
@@ -130,11 +130,6 @@ pub struct Reading {
 /// Answers the present values of a gauge.
 pub type GaugeSource = Arc<dyn Fn(Gauge) -> Vec<Reading> + Send + Sync>;
 
-pub(super) fn register(meter: &Meter, source: GaugeSource) {
-    register_all(meter, METRICS, &source);
-}
-
-/// Registers the metrics whose names end in `_total` as counters, and the others as gauges.
 pub(super) fn register_all<M: Copy + Send + Sync + 'static>(
     meter: &Meter,
     metrics: &[(M, &'static str)],
@@ -142,34 +137,29 @@ pub(super) fn register_all<M: Copy + Send + Sync + 'static>(
 ) {
     for &(metric, name) in metrics {
         let source = Arc::clone(source);
-        let is_counter = name.ends_with("_total");
-        register_one(meter, name, is_counter, move || source(metric));
+        register_one(meter, name, move || source(metric));
     }
 }
 
-/// Registers a counter if it only `grows`, else a gauge.
+/// Registers a counter if the name ends in `_total`, else a gauge.
 pub(super) fn register_one(
     meter: &Meter,
     name: &'static str,
-    grows: bool,
     source: impl Fn() -> Vec<Reading> + Send + Sync + 'static,
 ) {
-    let read = move |observe: &dyn Fn(u64, &[KeyValue])| {
+    let read = move |observer: &dyn opentelemetry::metrics::AsyncInstrument<u64>| {
         for reading in source() {
             let labels = reading.labels.into_iter();
             let labels: Vec<KeyValue> = labels.map(|(k, v)| KeyValue::new(k, v)).collect();
-            observe(reading.value, &labels);
+            observer.observe(reading.value, &labels);
         }
     };
-    if grows {
+    if name.ends_with("_total") {
         meter
             .u64_observable_counter(name)
-            .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
+            .with_callback(read)
             .build();
     } else {
-        meter
-            .u64_observable_gauge(name)
-            .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
-            .build();
+        meter.u64_observable_gauge(name).with_callback(read).build();
     }
 }

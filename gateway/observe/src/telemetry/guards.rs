@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use opentelemetry::metrics::Meter;
-
-use super::gauges::{Reading, register_all};
+use super::gauges::Reading;
 
 /// A metric of guards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,20 +25,17 @@ pub enum GuardMetric {
 /// Returns the current values of a metric.
 pub type GuardSource = Arc<dyn Fn(GuardMetric) -> Vec<Reading> + Send + Sync>;
 
-pub(super) fn register(meter: &Meter, source: &GuardSource) {
-    let metrics = [
-        (GuardMetric::Denied, "sluice_guard_denied_total"),
-        (GuardMetric::WouldDeny, "sluice_guard_would_deny_total"),
-        (GuardMetric::Overridden, "sluice_guard_overridden_total"),
-        (GuardMetric::Latched, "sluice_guard_latched"),
-        (
-            GuardMetric::StateUnavailable,
-            "sluice_guard_state_unavailable",
-        ),
-        (
-            GuardMetric::StateFailures,
-            "sluice_guard_state_failures_total",
-        ),
-    ];
-    register_all(meter, &metrics, source);
-}
+pub(super) const METRICS: &[(GuardMetric, &str)] = &[
+    (GuardMetric::Denied, "sluice_guard_denied_total"),
+    (GuardMetric::WouldDeny, "sluice_guard_would_deny_total"),
+    (GuardMetric::Overridden, "sluice_guard_overridden_total"),
+    (GuardMetric::Latched, "sluice_guard_latched"),
+    (
+        GuardMetric::StateUnavailable,
+        "sluice_guard_state_unavailable",
+    ),
+    (
+        GuardMetric::StateFailures,
+        "sluice_guard_state_failures_total",
+    ),
+];

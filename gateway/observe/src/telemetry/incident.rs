@@ -29,6 +29,6 @@ impl Telemetry {
             IncidentMetric::BreakersInSync => "sluice_breakers_in_sync",
             IncidentMetric::EndpointDiverted => "sluice_endpoint_diverted",
         };
-        register_one(&self.meter, name, false, move || source());
+        register_one(&self.meter, name, move || source());
     }
 }

@@ -27,7 +27,7 @@ mod traces;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{Meter, MeterProvider as _};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
-use prometheus::{Encoder as _, TextEncoder};
+use prometheus::TextEncoder;
 
 pub use bin::{BinMetric, BinSource};
 pub use cache::{CacheMetric, CacheSource};
@@ -106,27 +106,27 @@ impl Telemetry {
 
     /// Reads values of others whenever the text is asked for.
     pub fn observe(&self, source: GaugeSource) {
-        gauges::register(&self.meter, source);
+        gauges::register_all(&self.meter, gauges::METRICS, &source);
     }
 
     /// As [`Telemetry::observe`], for the watch cache.
     pub fn observe_cache(&self, source: CacheSource) {
-        cache::register(&self.meter, &source);
+        gauges::register_all(&self.meter, cache::METRICS, &source);
     }
 
     /// As [`Telemetry::observe`], for overload protection.
     pub fn observe_overload(&self, source: OverloadSource) {
-        overload::register(&self.meter, &source);
+        gauges::register_all(&self.meter, overload::METRICS, &source);
     }
 
     /// As [`Telemetry::observe`], for recycle bins.
     pub fn observe_bins(&self, source: BinSource) {
-        bin::register(&self.meter, &source);
+        gauges::register_all(&self.meter, bin::METRICS, &source);
     }
 
     /// As [`Telemetry::observe`], for guards.
     pub fn observe_guards(&self, source: GuardSource) {
-        guards::register(&self.meter, &source);
+        gauges::register_all(&self.meter, guards::METRICS, &source);
     }
 
     /// Adds the metrics of client profiles.
@@ -143,11 +143,9 @@ impl Telemetry {
         for family in families.iter_mut().filter(|it| it.help().is_empty()) {
             family.set_help(help::of(family.name()).to_owned());
         }
-        let mut out = Vec::new();
         TextEncoder::new()
-            .encode(&families, &mut out)
-            .map_err(|e| TelemetryError(e.to_string()))?;
-        String::from_utf8(out).map_err(|e| TelemetryError(e.to_string()))
+            .encode_to_string(&families)
+            .map_err(|e| TelemetryError(e.to_string()))
     }
 
     /// Ends the collection.

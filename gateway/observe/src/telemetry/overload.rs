@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use opentelemetry::metrics::Meter;
-
-use super::gauges::{Reading, register_all};
+use super::gauges::Reading;
 
 /// A metric of overload protection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,37 +41,34 @@ pub enum OverloadMetric {
 /// Returns the current values of a metric.
 pub type OverloadSource = Arc<dyn Fn(OverloadMetric) -> Vec<Reading> + Send + Sync>;
 
-pub(super) fn register(meter: &Meter, source: &OverloadSource) {
-    let metrics = [
-        (OverloadMetric::Active, "sluice_overload_active"),
-        (OverloadMetric::Limit, "sluice_overload_limit_seats"),
-        (OverloadMetric::InUse, "sluice_overload_used_seats"),
-        (OverloadMetric::Waiting, "sluice_overload_waiting_requests"),
-        (OverloadMetric::Queued, "sluice_overload_queued_total"),
-        (OverloadMetric::Rejected, "sluice_overload_rejected_total"),
-        (
-            OverloadMetric::WouldQueue,
-            "sluice_overload_would_queue_total",
-        ),
-        (
-            OverloadMetric::WouldReject,
-            "sluice_overload_would_reject_total",
-        ),
-        (OverloadMetric::EtcdSize, "sluice_etcd_size_bytes"),
-        (OverloadMetric::EtcdQuota, "sluice_etcd_quota_bytes"),
-        (
-            OverloadMetric::EtcdUntilFull,
-            "sluice_etcd_until_full_seconds",
-        ),
-        (OverloadMetric::EtcdHeld, "sluice_etcd_held_clients"),
-        (
-            OverloadMetric::EtcdRejected,
-            "sluice_etcd_rejected_writes_total",
-        ),
-        (
-            OverloadMetric::EtcdWouldReject,
-            "sluice_etcd_would_reject_writes_total",
-        ),
-    ];
-    register_all(meter, &metrics, source);
-}
+pub(super) const METRICS: &[(OverloadMetric, &str)] = &[
+    (OverloadMetric::Active, "sluice_overload_active"),
+    (OverloadMetric::Limit, "sluice_overload_limit_seats"),
+    (OverloadMetric::InUse, "sluice_overload_used_seats"),
+    (OverloadMetric::Waiting, "sluice_overload_waiting_requests"),
+    (OverloadMetric::Queued, "sluice_overload_queued_total"),
+    (OverloadMetric::Rejected, "sluice_overload_rejected_total"),
+    (
+        OverloadMetric::WouldQueue,
+        "sluice_overload_would_queue_total",
+    ),
+    (
+        OverloadMetric::WouldReject,
+        "sluice_overload_would_reject_total",
+    ),
+    (OverloadMetric::EtcdSize, "sluice_etcd_size_bytes"),
+    (OverloadMetric::EtcdQuota, "sluice_etcd_quota_bytes"),
+    (
+        OverloadMetric::EtcdUntilFull,
+        "sluice_etcd_until_full_seconds",
+    ),
+    (OverloadMetric::EtcdHeld, "sluice_etcd_held_clients"),
+    (
+        OverloadMetric::EtcdRejected,
+        "sluice_etcd_rejected_writes_total",
+    ),
+    (
+        OverloadMetric::EtcdWouldReject,
+        "sluice_etcd_would_reject_writes_total",
+    ),
+];

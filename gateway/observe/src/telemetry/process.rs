@@ -27,7 +27,7 @@ pub fn revision() -> Option<&'static str> {
 }
 
 pub(super) fn register(meter: &Meter) {
-    register_one(meter, "sluice_build_info", false, || {
+    register_one(meter, "sluice_build_info", || {
         let revision = revision().unwrap_or("unknown");
         let labels = vec![
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
@@ -78,7 +78,7 @@ fn register_usage(meter: &Meter) {
         }),
     ];
     for (name, read) in gauges {
-        register_one(meter, name, false, move || {
+        register_one(meter, name, move || {
             let value = Process::myself().ok().and_then(|it| read(&it));
             let labels = Vec::new();
             Vec::from_iter(value.map(|value| Reading { value, labels }))

@@ -8,7 +8,7 @@ use crate::profile::{Counters, Profiles};
 pub(super) fn register(meter: &Meter, profiles: &Profiles) {
     let add = |name: &'static str, read: fn(Counters) -> u64| {
         let profiles = profiles.clone();
-        register_one(meter, name, name.ends_with("_total"), move || {
+        register_one(meter, name, move || {
             let (value, labels) = (read(profiles.counters()), Vec::new());
             vec![Reading { value, labels }]
         });
