@@ -51,22 +51,22 @@ pub struct Route {
 pub struct RoutingSnapshot {
     /// Increases with each applied reload.
     pub generation: u64,
-    rules: ActiveRules,
+    pub(crate) rules: ActiveRules,
     destinations: Vec<Destination>,
     by_host: HashMap<Box<str>, Destination, foldhash::quality::RandomState>,
     /// Whether any host is a wildcard.
     has_patterns: bool,
     default: Option<Destination>,
     pub(crate) misdirected: misdirected::Misdirected,
-    certificates: Vec<Certificate>,
+    pub(crate) certificates: Vec<Certificate>,
     /// The cache of each upstream cluster, by name.
-    caches: BTreeMap<String, Arc<Cache>>,
+    pub(crate) caches: BTreeMap<String, Arc<Cache>>,
     /// The guards of each cluster that has any, by name.
-    guards: BTreeMap<String, Arc<ClusterGuards>>,
+    pub(crate) guards: BTreeMap<String, Arc<ClusterGuards>>,
     /// The bin of each cluster that has a `RecycleBin`, by name.
-    bins: BTreeMap<String, Arc<Bin>>,
+    pub(crate) bins: BTreeMap<String, Arc<Bin>>,
     /// The state of each cluster that has an `OverloadPolicy`, by name.
-    overloads: BTreeMap<String, Arc<Overload>>,
+    pub(crate) overloads: BTreeMap<String, Arc<Overload>>,
 }
 
 /// Why no route was found.
@@ -113,40 +113,12 @@ impl RoutingSnapshot {
         self
     }
 
-    pub(crate) fn with_certificates(mut self, certificates: Vec<Certificate>) -> Self {
-        self.certificates = certificates;
-        self
-    }
-
-    pub(crate) fn certificates(&self) -> &[Certificate] {
-        &self.certificates
-    }
-
-    pub(crate) fn with_rules(mut self, rules: ActiveRules) -> Self {
-        self.rules = rules;
-        self
-    }
-
-    pub(crate) fn rules(&self) -> &ActiveRules {
-        &self.rules
-    }
-
-    pub(crate) fn with_caches(mut self, caches: BTreeMap<String, Arc<Cache>>) -> Self {
-        self.caches = caches;
-        self
-    }
-
     pub(crate) fn cache(&self, cluster: &str) -> Option<&Arc<Cache>> {
         self.caches.get(cluster)
     }
 
     pub(crate) fn caches(&self) -> impl Iterator<Item = (&str, &Arc<Cache>)> {
         self.caches.iter().map(|(name, it)| (name.as_str(), it))
-    }
-
-    pub(crate) fn with_overloads(mut self, overloads: BTreeMap<String, Arc<Overload>>) -> Self {
-        self.overloads = overloads;
-        self
     }
 
     pub(crate) fn overload(&self, cluster: &str) -> Option<&Arc<Overload>> {
@@ -158,20 +130,6 @@ impl RoutingSnapshot {
             Target::Upstream(cluster) => Some((&**cluster, &**self.overload(&route.name)?)),
             Target::Api(_) => None,
         })
-    }
-
-    pub(crate) fn with_bins(mut self, bins: BTreeMap<String, Arc<Bin>>) -> Self {
-        self.bins = bins;
-        self
-    }
-
-    pub(crate) fn bins(&self) -> &BTreeMap<String, Arc<Bin>> {
-        &self.bins
-    }
-
-    pub(crate) fn with_guards(mut self, guards: BTreeMap<String, Arc<ClusterGuards>>) -> Self {
-        self.guards = guards;
-        self
     }
 
     pub(crate) fn guards(&self, cluster: &str) -> Option<&Arc<ClusterGuards>> {

@@ -26,7 +26,7 @@ pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHan
 }
 
 fn active(snapshot: &RoutingSnapshot) -> Value {
-    let rules = snapshot.rules();
+    let rules = &snapshot.rules;
     let files = rules.files().into_iter();
     let items: Vec<_> = files
         .map(|(file, text)| json!({ "file": file, "text": text }))

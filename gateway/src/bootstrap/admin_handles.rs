@@ -318,7 +318,7 @@ impl crate::admin::Control for ProcessControl {
     }
 
     fn rules_digest(&self) -> Option<String> {
-        Some(self.snapshot.load().rules().digest.clone())
+        Some(self.snapshot.load().rules.digest.clone())
     }
 
     fn loaded_at(&self) -> Option<u64> {

@@ -11,7 +11,7 @@ use crate::snapshot::RoutingSnapshot;
 /// Returns a function that lists the bins of the active snapshot.
 pub(super) fn bins(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Bins {
     let snapshot = Arc::clone(snapshot);
-    Arc::new(move || snapshot.load().bins().clone())
+    Arc::new(move || snapshot.load().bins.clone())
 }
 
 pub(super) fn register_metrics(telemetry: &Telemetry, bins: Bins) {

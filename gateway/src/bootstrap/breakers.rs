@@ -122,7 +122,7 @@ impl Breakers {
             telemetry.observe_incident(metric, Arc::new(move || read(&breakers)));
         };
         observe(IncidentMetric::RulesInfo, |it| {
-            let labels = vec![("digest", it.snapshot.load().rules().digest.clone())];
+            let labels = vec![("digest", it.snapshot.load().rules.digest.clone())];
             vec![Reading { value: 1, labels }]
         });
         observe(IncidentMetric::BreakersInSync, |it| {

@@ -55,7 +55,7 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
 }
 
 fn expiries(snapshot: &RoutingSnapshot) -> Vec<Reading> {
-    let readings = snapshot.certificates().iter().filter_map(|it| {
+    let readings = snapshot.certificates.iter().filter_map(|it| {
         let labels = vec![("cluster", it.cluster.clone()), ("key", it.key.to_owned())];
         it.expires().map(|value| Reading { value, labels })
     });
@@ -63,7 +63,7 @@ fn expiries(snapshot: &RoutingSnapshot) -> Vec<Reading> {
 }
 
 fn token_times(snapshot: &RoutingSnapshot, time: fn(Lifetime) -> i64) -> Vec<Reading> {
-    let files = snapshot.certificates().iter();
+    let files = snapshot.certificates.iter();
     let tokens = files.filter(|it| it.key == Certificate::TOKEN);
     let readings = tokens.filter_map(|it| {
         let value = u64::try_from(time(Lifetime::of(&it.pem)?)).ok()?;

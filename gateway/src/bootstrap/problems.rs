@@ -152,7 +152,7 @@ impl Components {
             let text = format!("{}: {}", finding.subject, finding.problem);
             found.add(Section::Access, text, &finding.fix);
         }
-        for file in snapshot.certificates() {
+        for file in &snapshot.certificates {
             let subject = format!("cluster {}: {}", file.cluster, file.key);
             if findings.iter().all(|finding| finding.subject != subject) {
                 expiry(file, found);
@@ -285,7 +285,7 @@ fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Proble
             found.add(Section::Deletions, text, fix);
         }
     }
-    for (cluster, bin) in snapshot.bins() {
+    for (cluster, bin) in &snapshot.bins {
         if let Some(error) = bin.recent_failure() {
             let why = if names_objects {
                 &error

@@ -120,7 +120,7 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
 
 /// Adds the recycle bin totals, each feature's mode and the suggested next step.
 fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
-    for bin in snapshot.bins().values() {
+    for bin in snapshot.bins.values() {
         let (batches, objects) = sluice_bin::admin::count_since(bin, report.from);
         report.protection.bin_batches += batches;
         report.protection.bin_objects += objects;
@@ -143,10 +143,7 @@ fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
                 Feature::RateRules,
                 strictest_mode(route.flows.flows().iter().map(|it| it.mode)),
             ),
-            (
-                Feature::Bin,
-                snapshot.bins().get(name).map(|_| Mode::Enforce),
-            ),
+            (Feature::Bin, snapshot.bins.get(name).map(|_| Mode::Enforce)),
         ];
         let modes = modes.map(|(it, mode)| FeatureMode::new(name, it, mode.unwrap_or(Mode::Off)));
         report.features.extend(modes);

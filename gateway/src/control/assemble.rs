@@ -216,12 +216,13 @@ impl Assembler {
             let (cluster, cache) = (self.cluster(&name)?, Arc::clone(self.caches.get(&name)?));
             Some((name, ClusterGuards::new(table, store, cluster, cache)))
         });
-        let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
-        let snapshot = snapshot.with_certificates(super::certificates::list(config, rules));
-        let snapshot = snapshot.with_overloads(self.overloads.clone());
-        let snapshot = snapshot.with_bins(self.bins.clone());
-        let snapshot = snapshot.with_unavailable(unavailable);
-        Ok(snapshot.with_guards(guards.collect()))
+        let mut snapshot = RoutingSnapshot::new(generation, routes).with_unavailable(unavailable);
+        snapshot.certificates = super::certificates::list(config, rules);
+        snapshot.caches = self.caches.clone();
+        snapshot.overloads = self.overloads.clone();
+        snapshot.bins = self.bins.clone();
+        snapshot.guards = guards.collect();
+        Ok(snapshot)
     }
 
     /// A cluster's recycle bin with its new settings. It keeps its batches.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sluice_core::net::tls::Pem;
-use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeySetError, LocalTokens, Tokens};
+use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeySetError, LocalTokens};
 use sluice_policy::authn::{
     Authenticator, AuthenticatorOptions, ClientAuthority, ClientAuthorityError, FrontProxies,
     Impersonation, Reauthorizer, TokenReviews,
@@ -15,7 +15,7 @@ use sluice_policy::authn::{
 use sluice_proxy::upstream::Cluster;
 
 use super::issuer::{ClusterKeys, DiscoveredKeys, DiscoveryError};
-use super::lower::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
+use super::lower::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan};
 use super::reviewer::ClusterReviewer;
 
 /// Why a cluster's authenticator cannot be built.
@@ -155,12 +155,7 @@ fn build_issuer(
         names: names.clone(),
         audiences: audiences.clone(),
         keys,
-        tokens: match tokens {
-            TokensPlan::ServiceAccounts { confirm } => {
-                Tokens::ServiceAccounts { confirm: *confirm }
-            }
-            TokensPlan::Oidc(mapping) => Tokens::Oidc(mapping.clone()),
-        },
+        tokens: tokens.clone(),
     }))
 }
 

@@ -41,6 +41,7 @@ use sluice_core::runtime::clock;
 use sluice_policy::rules::LiveState;
 use sluice_proxy::listener::{TlsError, TlsSource};
 use sluice_proxy::upstream::Cluster;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -235,8 +236,8 @@ impl Control {
         };
         let files = referenced_files(&config, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
-        let snapshot = assembler.assemble(1, &config, rules, &tls)?;
-        let snapshot = snapshot.with_rules(active_rules::of(rules));
+        let mut snapshot = assembler.assemble(1, &config, rules, &tls)?;
+        snapshot.rules = active_rules::of(rules);
         last_good::save(&config, rules);
         let audit_policy = audit_policy::text_for_start(&config);
         audit_policy::save(&config, audit_policy.as_deref());
@@ -379,7 +380,7 @@ impl Control {
                 let content = self.active_digest.short();
                 tracing::info!(
                     generation = self.generation,
-                    rules = self.published.load().rules().digest,
+                    rules = self.published.load().rules.digest,
                     "configuration applied"
                 );
                 self.state.record_applied(self.generation, content, wall);
@@ -405,7 +406,7 @@ impl Control {
         let (rules, digest) = read_rules(&self.config, &self.files).map_err(AssembleError::from)?;
         let texts = active_rules::of(&rules);
         // Rules that started with nulls must go on getting renewed certificates and tokens.
-        if texts.digest != self.published.load().rules().digest {
+        if texts.digest != self.published.load().rules.digest {
             rules.check_nulls().map_err(AssembleError::from)?;
         }
         // Check these listeners' certificates first, so that a bad one changes nothing.
@@ -418,10 +419,11 @@ impl Control {
             .map(|plan| assemble::mutual_tls_spec(&plan))
             .transpose()?;
         let generation = self.generation + 1;
-        let snapshot = self
+        let mut snapshot = self
             .assembler
             .assemble(generation, &self.config, &rules, &self.tls)?;
-        self.published.store(Arc::new(snapshot.with_rules(texts)));
+        snapshot.rules = texts;
+        self.published.store(Arc::new(snapshot));
         self.nulls = rules.check_nulls().err();
         last_good::save(&self.config, &rules);
         log_warnings(&self.config, &rules);
@@ -554,33 +556,32 @@ impl ControlHandle {
 
 /// Reloads whenever a file event, the poll timer, SIGHUP or a handle triggers it.
 async fn run_reloads(
-    control: Control,
+    mut control: Control,
     (_handle, mut receiver): (ControlHandle, mpsc::Receiver<oneshot::Sender<Reloaded>>),
     stop: CancellationToken,
 ) {
     let options = control.options;
     let changed = Arc::new(Notify::new());
     let mut watch = DirectoryWatch::new(Arc::clone(&changed));
-    let mut control = Some(control);
-    let mut sighup = listen_for_sighup();
+    let mut sighup = signal(SignalKind::hangup());
+    if let Err(error) = &sighup {
+        tracing::warn!(%error, "cannot handle SIGHUP; reload through the admin API");
+    }
     // The loop starts with a reload, which finds changes made before the watch was set up.
     let mut reply = None;
     loop {
-        let Some(mut owned) = control.take() else {
-            return;
-        };
         let reloading = tokio::task::spawn_blocking(move || {
-            let dir = owned.config.rules_dir.as_ref().map(|dir| dir.as_path());
-            let files = owned.files.iter().map(PathBuf::as_path);
+            let dir = control.config.rules_dir.as_ref().map(|dir| dir.as_path());
+            let files = control.files.iter().map(PathBuf::as_path);
             // Watch before reading, so that a change during the reload triggers another.
-            watch.watch_directories(dir, files.chain([owned.config.file()]));
-            let watched = owned.files.clone();
-            let outcome = owned.reload();
+            watch.watch_directories(dir, files.chain([control.config.file()]));
+            let watched = control.files.clone();
+            let outcome = control.reload();
             // Files that the new rules name were read unwatched. Another round watches and rereads them.
-            if owned.files != watched {
+            if control.files != watched {
                 watch.report_change();
             }
-            (owned, watch, outcome)
+            (control, watch, outcome)
         });
         let Ok((returned, returned_watch, outcome)) = reloading.await else {
             tracing::error!(
@@ -588,17 +589,18 @@ async fn run_reloads(
             );
             return;
         };
-        (control, watch) = (Some(returned), returned_watch);
+        (control, watch) = (returned, returned_watch);
         if let Some(reply) = reply.take() {
             // The caller may have stopped waiting.
             let _: Result<(), Reloaded> = oneshot::Sender::send(reply, outcome);
         }
+        let hangup = async { sighup.as_mut().ok()?.recv().await };
         tokio::select! {
             // Shutdown and requests for a reload come first, and cut a debounce short.
             biased;
             () = stop.cancelled() => return,
             next = receiver.recv() => reply = next,
-            () = sighup.recv() => tracing::info!("reloading on SIGHUP"),
+            Some(()) = hangup => tracing::info!("reloading on SIGHUP"),
             () = wait_for_change_or_poll(&changed, options) => {}
         }
     }
@@ -621,32 +623,6 @@ async fn debounce(changed: &Notify, options: ControlOptions) {
             biased;
             () = sleep_until(until) => return,
             () = changed.notified() => {}
-        }
-    }
-}
-
-/// Receives SIGHUP, or nothing if the handler could not be installed.
-struct Sighup(Option<tokio::signal::unix::Signal>);
-
-fn listen_for_sighup() -> Sighup {
-    let kind = tokio::signal::unix::SignalKind::hangup();
-    match tokio::signal::unix::signal(kind) {
-        Ok(signal) => Sighup(Some(signal)),
-        Err(error) => {
-            tracing::warn!(%error, "cannot handle SIGHUP; reload through the admin API");
-            Sighup(None)
-        }
-    }
-}
-
-impl Sighup {
-    /// Cancel safe.
-    async fn recv(&mut self) {
-        match &mut self.0 {
-            Some(signal) => {
-                signal.recv().await;
-            }
-            None => std::future::pending().await,
         }
     }
 }

@@ -8,7 +8,7 @@ use http::HeaderName;
 use sluice_config as config;
 use sluice_core::identity::RequestHeaders;
 use sluice_core::net::file_or_inline::FileOrInline;
-use sluice_policy::authn::jwt::ClaimMapping;
+use sluice_policy::authn::jwt::{ClaimMapping, Tokens};
 use sluice_policy::authn::{ImpersonationHandling, ReauthorizerOptions, TokenReviewsOptions};
 use sluice_proxy::upstream::IdentityMode;
 
@@ -51,7 +51,7 @@ pub(in crate::control) struct IssuerPlan {
     pub(in crate::control) names: Vec<String>,
     pub(in crate::control) audiences: Vec<String>,
     pub(in crate::control) keys: KeysPlan,
-    pub(in crate::control) tokens: TokensPlan,
+    pub(in crate::control) tokens: Tokens,
 }
 
 /// Where an issuer's keys come from.
@@ -68,13 +68,6 @@ pub(in crate::control) enum KeysPlan {
         ca_file: PathBuf,
         stale_for: Duration,
     },
-}
-
-/// The kind of token that an issuer signs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::control) enum TokensPlan {
-    ServiceAccounts { confirm: bool },
-    Oidc(ClaimMapping),
 }
 
 impl AuthnPlan {
@@ -255,7 +248,7 @@ fn service_account_issuer(accounts: &config::ServiceAccounts) -> IssuerPlan {
         } else {
             KeysPlan::Files(key_files.iter().map(path).collect())
         },
-        tokens: TokensPlan::ServiceAccounts { confirm: **confirm },
+        tokens: Tokens::ServiceAccounts { confirm: **confirm },
     }
 }
 
@@ -288,7 +281,7 @@ fn oidc_issuer(oidc: &config::Oidc) -> IssuerPlan {
         names: vec![issuer.value.clone()],
         audiences: audiences.value.clone(),
         keys,
-        tokens: TokensPlan::Oidc(ClaimMapping {
+        tokens: Tokens::Oidc(ClaimMapping {
             username_claim: claim.value.clone(),
             username_prefix: prefix.clone(),
             groups_claim: groups.as_ref().map(|groups| groups.claim.value.clone()),

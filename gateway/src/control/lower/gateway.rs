@@ -57,16 +57,24 @@ pub(in crate::control) fn lower_admin(gateway: &config::GatewayConfig) -> Option
         read_only_users: _,
         token_review: _,
     } = gateway.admin.as_ref()?;
+    Some(mutual_tls(tls))
+}
+
+pub(in crate::control) fn lower_guard_webhook(gateway: &config::GatewayConfig) -> Option<TlsPlan> {
+    Some(mutual_tls(&gateway.guard_webhook.as_ref()?.tls))
+}
+
+fn mutual_tls(tls: &config::MutualTls) -> TlsPlan {
     let config::MutualTls {
         cert_file,
         key_file,
         client_ca_file,
     } = tls;
-    Some(TlsPlan {
+    TlsPlan {
         cert_file: file_or_inline(cert_file),
         key_file: file_or_inline(key_file),
         client_ca_file: Some(file_or_inline(client_ca_file)),
-    })
+    }
 }
 
 pub(in crate::control) fn lower_api(gateway: &config::GatewayConfig) -> Option<ApiPlan> {

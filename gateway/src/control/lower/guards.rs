@@ -1,12 +1,10 @@
-//! Converts `kind: Guards`, and `guardWebhook` of the configuration file.
+//! Converts `kind: Guards`.
 
 use sluice_config as config;
 use sluice_guard::{
     Action, GuardPlan, LimitSpec, Protects, RulePlan, RuleSpec, ScopeSpec, WindowSpec,
 };
 
-use super::TlsPlan;
-use super::cluster::file_or_inline;
 use super::rate::{entries, lower_mode};
 
 /// The guards of one cluster, in the order of their files.
@@ -114,13 +112,4 @@ fn window(window: &config::Window) -> WindowSpec {
         from: window.from.minutes(),
         to: window.to.minutes(),
     }
-}
-
-pub(in crate::control) fn lower_guard_webhook(gateway: &config::GatewayConfig) -> Option<TlsPlan> {
-    let tls = &gateway.guard_webhook.as_ref()?.tls;
-    Some(TlsPlan {
-        cert_file: file_or_inline(&tls.cert_file),
-        key_file: file_or_inline(&tls.key_file),
-        client_ca_file: Some(file_or_inline(&tls.client_ca_file)),
-    })
 }

@@ -15,11 +15,11 @@ mod rate;
 
 pub(crate) use bin::lower_bin;
 pub(super) use cache::lower_cache;
-pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
+pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan};
 pub(super) use cluster::{ClusterPlan, file_or_inline, lower_cluster};
 pub(crate) use gateway::lower_replicas;
-pub(super) use gateway::{TlsPlan, lower_admin, lower_api, lower_listen};
-pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
+pub(super) use gateway::{TlsPlan, lower_admin, lower_api, lower_guard_webhook, lower_listen};
+pub(super) use guards::{lower_guard, lower_guards};
 pub(super) use overload::lower_overload;
 pub(crate) use rate::RateError;
 pub(crate) use rate::lower_rates;

@@ -61,7 +61,7 @@ impl RequestStage for Route {
         exchange.overload = snapshot.overload(&route.name).cloned();
         if !exchange.request.method().is_safe() {
             exchange.guards = snapshot.guards(&route.name).cloned();
-            exchange.bin = snapshot.bins().get(&*route.name).cloned();
+            exchange.bin = snapshot.bins.get(&*route.name).cloned();
         }
         exchange.route.set(Arc::clone(route));
         Ok(())

@@ -56,7 +56,7 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(3600);
 const REJECTED_MAX: u64 = 4096;
 
 /// The kind of tokens that an issuer signs.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tokens {
     /// A cluster's service accounts.
     ServiceAccounts {
