@@ -3,49 +3,28 @@
 //! Each backend is a service of its own, so a layer can wrap one of them alone.
 
 use std::convert::Infallible;
-use std::task::{Context, Poll};
 
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
 use http::{Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::status::Refusal;
 use sluice_policy::authn::Credential;
 use sluice_proxy::forward::{AuthenticateUpstream, forward_to};
-use tower::{Service, ServiceExt as _};
+use tower::{ServiceExt as _, service_fn};
 
 use super::backend::Backend;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use crate::snapshot::Target;
 
-/// Calls the service of the route's target.
-#[derive(Clone)]
-pub(super) struct Dispatch<U, E> {
-    upstream: U,
-    embedded: E,
-}
-
-impl<U, E> Dispatch<U, E> {
-    pub(super) fn new(upstream: U, embedded: E) -> Self {
-        Dispatch { upstream, embedded }
-    }
-}
-
-impl<U: ExchangeService, E: ExchangeService> Service<Box<Exchange>> for Dispatch<U, E> {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, exchange: Box<Exchange>) -> Self::Future {
-        match exchange.route.get().target {
-            Target::Upstream(_) => Box::pin(self.upstream.clone().oneshot(exchange)),
-            Target::Api(_) => Box::pin(self.embedded.clone().oneshot(exchange)),
-        }
-    }
+/// Calls `upstream` or the embedded API server, by the route's target.
+pub(super) fn service(upstream: impl ExchangeService) -> impl ExchangeService {
+    service_fn(
+        move |exchange: Box<Exchange>| match exchange.route.get().target {
+            Target::Upstream(_) => upstream.clone().oneshot(exchange).boxed(),
+            Target::Api(_) => embedded(exchange).boxed(),
+        },
+    )
 }
 
 /// The backend for real clusters: forwards to one of the kube-apiservers.
@@ -83,7 +62,7 @@ impl Backend for Forward {
 }
 
 /// The backend for the embedded API server.
-pub(super) async fn embedded(mut exchange: Box<Exchange>) -> Result<Response<Body>, Infallible> {
+async fn embedded(mut exchange: Box<Exchange>) -> Result<Response<Body>, Infallible> {
     let Target::Api(api) = &exchange.route.get().target else {
         unreachable!("dispatch picks the backend by the route's target");
     };

@@ -45,7 +45,7 @@ use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
 use crate::snapshot::RoutingSnapshot;
 use bin::Saving;
-use dispatch::{Dispatch, Forward};
+use dispatch::Forward;
 use exchange::Exchange;
 use guard::Guarded;
 use layer::{ExchangeService, stage};
@@ -137,10 +137,11 @@ impl Gateway {
     /// The request path, outermost stage first.
     fn stack(&self) -> impl ExchangeService + use<> {
         let snapshot = || Arc::clone(&self.snapshot);
+        let upstream = backend::service(Renewing(Guarded(Saving(Queued(Forward)))));
         ServiceBuilder::new()
             .map_response(compress_watch)
             .layer(stage(Parse))
-            .layer(stage(Route::new(snapshot())))
+            .layer(stage(Route(snapshot())))
             .layer(stage(Authenticate(self.traces.clone())))
             .layer(stage(Limit::new(
                 self.recorder.clone(),
@@ -150,10 +151,7 @@ impl Gateway {
                 snapshot(),
                 self.reauthentication_interval,
             )))
-            .service(Dispatch::new(
-                cache::cached(backend::service(Renewing(Guarded(Saving(Queued(Forward)))))),
-                service_fn(dispatch::embedded),
-            ))
+            .service(dispatch::service(cache::cached(upstream)))
     }
 
     /// Starts the request's audit event and trace.

@@ -16,22 +16,14 @@ use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
 use crate::snapshot::{Misrouted, RoutingSnapshot, Target};
 
-pub(in crate::pipeline) struct Route {
-    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-}
-
-impl Route {
-    pub(in crate::pipeline) fn new(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Self {
-        Route { snapshot }
-    }
-}
+pub(in crate::pipeline) struct Route(pub(in crate::pipeline) Arc<ArcSwap<RoutingSnapshot>>);
 
 impl RequestStage for Route {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let request = &exchange.request;
         let host = request.uri().authority().map(Authority::as_str);
         let host = host.or_else(|| request.headers().get(HOST)?.to_str().ok());
-        let snapshot = self.snapshot.load();
+        let snapshot = self.0.load();
         let destination = snapshot
             .destination(exchange.connection.server_name.as_deref(), host)
             .map_err(|misrouted| {
