@@ -65,7 +65,7 @@ pub struct Overdue;
 /// Observes a body's progress.
 pub trait BodyObserver: Send {
     /// Called for each data frame that is yielded before the body ends.
-    fn passed(&mut self, bytes: usize);
+    fn passed(&mut self, _bytes: usize) {}
     /// Called with the data of that frame, before [`BodyObserver::passed`].
     fn inspect_data(&mut self, _data: &[u8]) {}
     /// Called at most once, when the body completes (`whole`) or fails. It is not called if the

@@ -129,8 +129,6 @@ impl CountedRead {
 }
 
 impl BodyObserver for CountedRead {
-    fn passed(&mut self, _bytes: usize) {}
-
     fn ended(&mut self, _whole: bool) {
         self.leave();
     }

@@ -1,15 +1,11 @@
 //! What the cache does around a read that it forwards: it limits large lists, and starts a feed.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use sluice_core::body::{Body, BodyError};
+use sluice_core::body::{Body, BodyObserver};
 use sluice_proxy::forward::PreferredEndpoint;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
@@ -96,13 +92,11 @@ impl Forwarding {
             tokio::time::sleep(PERMIT_HELD_MAX).await;
             drop(permit);
         }));
-        response.map(|inner| {
-            Body::boxed(Permitted {
-                inner,
-                holder: Some(holder),
-                is_watch: self.is_watch,
-            })
-        })
+        let permitted = Permitted {
+            holder: Some(holder),
+            is_watch: self.is_watch,
+        };
+        response.map(|body| body.watched(permitted))
     }
 }
 
@@ -123,44 +117,21 @@ impl Attempt<'_> {
 
 /// Releases a permit at the end of a list, or of a streaming list's initial events.
 struct Permitted {
-    inner: Body,
     holder: Option<AbortOnDropHandle<()>>,
     is_watch: bool,
 }
 
-impl HttpBody for Permitted {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
-        let is_over = match &frame {
-            Some(Ok(frame))
-                if this.is_watch && this.holder.as_ref().is_some_and(|it| !it.is_finished()) =>
-            {
-                let data = frame.data_ref();
-                data.is_some_and(|it| {
-                    memchr::memmem::find(it, INITIAL_EVENTS_END.as_bytes()).is_some()
-                })
-            }
-            Some(Ok(_)) => this.inner.is_end_stream(),
-            Some(Err(_)) | None => true,
-        };
-        if is_over {
-            this.holder = None;
+impl BodyObserver for Permitted {
+    fn inspect_data(&mut self, data: &[u8]) {
+        if self.is_watch
+            && self.holder.as_ref().is_some_and(|task| !task.is_finished())
+            && memchr::memmem::find(data, INITIAL_EVENTS_END.as_bytes()).is_some()
+        {
+            self.holder = None;
         }
-        Poll::Ready(frame)
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+    fn ended(&mut self, _whole: bool) {
+        self.holder = None;
     }
 }

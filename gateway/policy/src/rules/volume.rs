@@ -3,15 +3,12 @@
 //! The estimate is reserved when a request is admitted, so that requests which arrive together see
 //! each other. More is charged while a larger response passes, and what is left over is returned.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use sluice_core::body::{Body, BodyError};
+use sluice_core::body::{Body, BodyObserver};
 use sluice_core::runtime::clock;
 use sluice_ratelimit::{Debt, Epoch, Moment};
 
@@ -105,16 +102,14 @@ impl Charges {
         let size = Price::of(None, &response);
         let is_streaming = self.is_watch && self.list.is_some();
         let scanner = Scanner::of(response.headers()).filter(|_| is_streaming);
-        response.map(|inner| {
-            Body::boxed(Meter {
-                inner,
-                charges: self,
-                price,
-                size,
-                sent: 0,
-                scanner,
-            })
-        })
+        let meter = Meter {
+            charges: self,
+            price,
+            size,
+            sent: 0,
+            scanner,
+        };
+        response.map(|body| body.watched(meter))
     }
 
     /// Charges a response of known size at once.
@@ -138,7 +133,6 @@ impl Charges {
 }
 
 struct Meter {
-    inner: Body,
     charges: Charges,
     /// `None` if the response is free.
     price: Option<Price>,
@@ -159,38 +153,19 @@ impl Meter {
     }
 }
 
-impl HttpBody for Meter {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
-        let is_over = match &frame {
-            Some(Ok(frame)) => frame.data_ref().is_some_and(|data| {
-                this.sent += data.len() as u64;
-                this.charges.use_up_to(this.sent, this.price, clock::now);
-                this.scanner.as_mut().is_some_and(|it| it.finds_end(data))
-                    || this.inner.is_end_stream()
-                    || this.inner.size_hint().exact() == Some(0)
-            }),
-            Some(Err(_)) => false,
-            None => true,
-        };
-        if is_over {
-            this.end_list();
+impl BodyObserver for Meter {
+    fn inspect_data(&mut self, data: &[u8]) {
+        self.sent += data.len() as u64;
+        self.charges.use_up_to(self.sent, self.price, clock::now);
+        if self.scanner.as_mut().is_some_and(|it| it.finds_end(data)) {
+            self.end_list();
         }
-        Poll::Ready(frame)
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+    fn ended(&mut self, whole: bool) {
+        // A response without a body, as to HEAD, says nothing about the list's size.
+        if whole && self.sent > 0 {
+            self.end_list();
+        }
     }
 }

@@ -1,15 +1,12 @@
 //! Hands a copy of a response to another task, without ever making its client wait.
 
 use std::io::Read as _;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::Response;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use sluice_core::body::{Body, BodyError};
+use sluice_core::body::{Body, BodyObserver};
 use tokio::sync::mpsc;
 
 use crate::codec::Encoding;
@@ -38,8 +35,7 @@ pub(super) fn attach(response: &mut Response<Body>, encoding: Encoding) -> Optio
     (Encoding::of(headers.get(CONTENT_TYPE)?)? == encoding).then_some(())?;
     let is_compressed = headers.contains_key(CONTENT_ENCODING);
     let (sender, pieces) = mpsc::channel(FRAMES_MAX);
-    *response.body_mut() = Body::boxed(Copying {
-        inner: std::mem::take(response.body_mut()),
+    *response.body_mut() = std::mem::take(response.body_mut()).watched(Copying {
         sender: Some(sender),
         bytes: 0,
     });
@@ -87,53 +83,23 @@ impl ResponseCopy {
 }
 
 struct Copying {
-    inner: Body,
     /// Dropping it before the end tells the task that the copy is incomplete.
     sender: Option<mpsc::Sender<Piece>>,
     bytes: usize,
 }
 
-impl Copying {
-    fn send(&mut self, piece: Piece) {
-        let is_within_limit = self.bytes <= BYTES_MAX;
-        (self.sender).take_if(|it| !is_within_limit || it.try_send(piece).is_err());
+impl BodyObserver for Copying {
+    fn inspect_data(&mut self, data: &[u8]) {
+        self.bytes += data.len();
+        let piece = || Piece::Data(Bytes::copy_from_slice(data));
+        self.sender
+            .take_if(|sender| self.bytes > BYTES_MAX || sender.try_send(piece()).is_err());
     }
-}
 
-impl HttpBody for Copying {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
-        match &frame {
-            _ if this.sender.is_none() => {}
-            Some(Ok(frame)) => {
-                if let Some(data) = frame.data_ref() {
-                    this.bytes += data.len();
-                    this.send(Piece::Data(data.clone()));
-                }
-                // A connection does not poll again once it knows that the body is complete.
-                if this.inner.is_end_stream() || this.inner.size_hint().exact() == Some(0) {
-                    this.send(Piece::End);
-                }
-            }
-            Some(Err(_)) => this.sender = None,
-            None => this.send(Piece::End),
+    fn ended(&mut self, whole: bool) {
+        if let Some(sender) = self.sender.take().filter(|_| whole) {
+            let _ = sender.try_send(Piece::End);
         }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
     }
 }
 

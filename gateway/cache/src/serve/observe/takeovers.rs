@@ -33,8 +33,6 @@ impl Takeovers {
 }
 
 impl BodyObserver for Takeover {
-    fn passed(&mut self, _bytes: usize) {}
-
     fn ended(&mut self, _whole: bool) {}
 }
 
