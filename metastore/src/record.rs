@@ -29,7 +29,7 @@ impl LeaseId {
 /// `create_revision`, `mod_revision` and `version` have etcd's meanings. A record is one pointer to
 /// one allocation that holds only the encoding. Decoding a field takes a few nanoseconds, which is
 /// worth the memory saved on a million versions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record(ThinArc<(), u8>);
 
 impl AsRef<[u8]> for Record {

@@ -3,8 +3,6 @@
 //!
 //! The server never receives this message, so decoding skips every field.
 
-use std::hash::{Hash, Hasher};
-
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
 use prost::encoding::{
@@ -21,7 +19,7 @@ const VERSION: u32 = 4;
 const LEASE: u32 = 6;
 
 /// A key-value pair in a response.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum KeyValue {
     /// The default value, which decoding needs.
     #[default]
@@ -98,23 +96,6 @@ fn put_key(key: &[u8], buf: &mut impl BufMut) {
 /// Bytes that [`put_key`] appends.
 fn key_len(key: &[u8]) -> usize {
     1 + encoded_len_varint(key.len() as u64) + key.len()
-}
-
-/// Generated messages that contain one derive `Hash`. The key and revision are enough.
-impl Hash for KeyValue {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        match self {
-            KeyValue::Empty => {}
-            KeyValue::Whole(record) | KeyValue::WithoutValue(record) => {
-                record.key().hash(state);
-                record.mod_revision().hash(state);
-            }
-            KeyValue::Deleted(key, revision) => {
-                key.hash(state);
-                revision.hash(state);
-            }
-        }
-    }
 }
 
 /// The numeric fields before and after the value, in order.

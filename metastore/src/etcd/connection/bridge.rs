@@ -12,7 +12,7 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use tonic::Code;
 use tower::Service as _;
@@ -136,10 +136,6 @@ impl http_body::Body for Received {
     fn is_end_stream(&self) -> bool {
         self.ahead.is_empty() && self.stream.is_end_stream()
     }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::default()
-    }
 }
 
 /// Calls the router and sends its response, unless the client resets the stream first.
@@ -157,10 +153,7 @@ pub(super) async fn pass(
         _reset = std::future::poll_fn(|cx| caller.respond.poll_reset(cx)) => return,
         answer = routes.call(request) => answer,
     };
-    let answer: Response<Body> = match answer {
-        Ok(answer) => answer,
-        Err(never) => match never {},
-    };
+    let Ok(answer) = answer;
     let (mut parts, body) = answer.into_parts();
     if let Some(code) = session::code_of(&parts.headers) {
         caller.ended(code);

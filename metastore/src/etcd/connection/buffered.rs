@@ -125,12 +125,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedSocket<S> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut socket = self.0.lock();
-        if socket.out.len() >= GATHER_BYTES {
-            ready!(socket.poll_drain(cx))?;
-        }
-        socket.out.extend_from_slice(buf);
-        Poll::Ready(Ok(buf.len()))
+        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(

@@ -158,9 +158,7 @@ pub(super) async fn send_in_chunks(
 /// Sends an error status.
 pub(super) fn refuse(caller: &mut Caller, status: Status) {
     caller.ended(status.code());
-    let (parts, ()) = status.into_http::<()>().into_parts();
-    let headers = Response::from_parts(parts, ());
-    if let Err(error) = caller.respond.send_response(headers, true) {
+    if let Err(error) = caller.respond.send_response(status.into_http(), true) {
         tracing::trace!(%error, "the client stopped waiting for the error response");
     }
 }

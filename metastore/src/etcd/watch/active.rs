@@ -9,11 +9,10 @@ use super::super::proto::etcdserverpb::watch_create_request::FilterType;
 use super::super::proto::mvccpb::Event as WireEvent;
 use super::super::proto::mvccpb::event::EventType;
 use super::super::wire::KeyValue;
+use crate::Revision;
 use crate::Watcher;
-use crate::events::Wakeup;
 use crate::events::{Change, Event, EventBatch};
 use crate::faults::{Fault, injected};
-use crate::{Error, Revision};
 
 /// Larger responses are fragmented if the client allows it. This is etcd's message size limit.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024;
@@ -24,7 +23,7 @@ const RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// A watch that was accepted.
 pub(crate) struct Active {
-    watcher: Watcher,
+    pub(crate) watcher: Watcher,
     /// The start revision. No progress is reported below it.
     start: Option<Revision>,
     /// Whether the client asked for progress notifications.
@@ -54,21 +53,6 @@ impl Active {
             puts: !without(FilterType::Noput),
             deletes: !without(FilterType::Nodelete),
         }
-    }
-
-    /// Every event up to this revision has been returned.
-    pub(crate) fn through(&self) -> Revision {
-        self.watcher.through()
-    }
-
-    /// A future that resolves when there may be more events.
-    pub(crate) fn listen(&self) -> Wakeup {
-        self.watcher.wakeup()
-    }
-
-    /// Returns the events that are ready, if any.
-    pub(crate) fn poll(&mut self) -> Result<Option<EventBatch>, Error> {
-        self.watcher.poll_now()
     }
 
     /// Whether progress may be reported at `revision`.

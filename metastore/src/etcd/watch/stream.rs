@@ -128,7 +128,7 @@ impl Sender {
         if let Some(active) = self.watches.get_mut(&id) {
             let (wakeup, handle) = abortable(WatchWakeup {
                 id,
-                wakeup: active.listen(),
+                wakeup: active.watcher.wakeup(),
             });
             active.wakeup = Some(handle);
             self.wakeups.push(wakeup);
@@ -318,7 +318,7 @@ impl Sender {
         for id in ids {
             if self.outbox.len() >= OUTBOX_MAX {
                 if injected(Fault::SlowStreamLoses) {
-                    let _lost = self.watches.get_mut(&id).map(Active::poll);
+                    let _lost = self.watches.get_mut(&id).map(|one| one.watcher.poll_now());
                 }
                 self.next_pumped = id;
                 break;
@@ -333,7 +333,7 @@ impl Sender {
         let Some(active) = self.watches.get_mut(&id) else {
             return Ok(());
         };
-        match active.poll() {
+        match active.watcher.poll_now() {
             Ok(None) => {
                 self.due.remove(&id);
             }
@@ -383,7 +383,7 @@ impl Sender {
         }
         // Writes continue while the cursors move, so each pass advances those that fell behind.
         for _ in 0..PASSES_MAX {
-            let positions = || self.watches.values().map(Active::through);
+            let positions = || self.watches.values().map(|one| one.watcher.through());
             let Some(newest) = positions().max() else {
                 self.is_progress_due = false;
                 return Ok(());
@@ -397,7 +397,7 @@ impl Sender {
             let behind = self
                 .watches
                 .iter()
-                .filter(|(_, one)| one.through() < target);
+                .filter(|(_, one)| one.watcher.through() < target);
             let behind: Vec<i64> = behind.map(|(id, _)| *id).collect();
             for id in behind {
                 if self.outbox.len() >= OUTBOX_MAX {
@@ -450,7 +450,7 @@ impl Sender {
         let Some(active) = self.watches.get(&id) else {
             return;
         };
-        let through = active.through();
+        let through = active.watcher.through();
         if active.wants_progress && active.may_report_progress(through) {
             self.outbox.push_back(self.empty_response(id, through));
         }
