@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::{UserInfo, service_account};
-use sluice_core::terms::{Terms, excluding};
+use sluice_core::terms::{ResourceTerm, Terms, excluding};
 
 use crate::object::{DEFINITIONS, ENDPOINTS, Metadata, NAMESPACES};
 
@@ -80,29 +80,6 @@ pub struct ScopeSpec {
     pub resources: Vec<String>,
     pub namespaces: Vec<String>,
     pub names: Vec<String>,
-}
-
-/// `resource[.group]`, where `None` matches anything.
-#[derive(Debug)]
-struct ResourceTerm {
-    plural: Option<String>,
-    group: Option<String>,
-}
-
-impl ResourceTerm {
-    fn parse(entry: &str) -> Self {
-        let split = entry.split_once('.');
-        let (plural, group) = split.map_or((entry, None), |(plural, group)| (plural, Some(group)));
-        ResourceTerm {
-            plural: (plural != "*").then(|| plural.to_owned()),
-            group: group.map(str::to_owned),
-        }
-    }
-
-    fn matches(&self, (group, plural): Id<'_>) -> bool {
-        self.plural.as_ref().is_none_or(|it| it == plural)
-            && self.group.as_ref().is_none_or(|it| it == group)
-    }
 }
 
 /// A compiled `match`.

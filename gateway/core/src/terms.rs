@@ -125,3 +125,27 @@ impl Terms {
 pub fn excluding(entry: &str) -> Option<&str> {
     entry.strip_prefix(['-', '!'])
 }
+
+/// `resource[.group]`, where `None` matches anything.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResourceTerm {
+    pub plural: Option<String>,
+    pub group: Option<String>,
+}
+
+impl ResourceTerm {
+    pub fn parse(entry: &str) -> Self {
+        let split = entry.split_once('.');
+        let (plural, group) = split.map_or((entry, None), |(plural, group)| (plural, Some(group)));
+        ResourceTerm {
+            plural: (plural != "*").then(|| plural.to_owned()),
+            group: group.map(str::to_owned),
+        }
+    }
+
+    pub fn matches(&self, (group, plural): (&str, &str)) -> bool {
+        self.plural.as_ref().is_none_or(|it| it == plural)
+            && self.group.as_ref().is_none_or(|it| it == group)
+    }
+}

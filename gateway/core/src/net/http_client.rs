@@ -124,7 +124,8 @@ fn connector(tls: ClientConfig) -> HttpsConnector<HttpConnector> {
     HttpsConnector::from((tcp(), tls))
 }
 
-fn tcp() -> HttpConnector {
+#[doc(hidden)]
+pub fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);

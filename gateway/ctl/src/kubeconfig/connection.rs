@@ -7,8 +7,8 @@ use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Uri};
 use http_body_util::Full;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::Connect;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
-use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
@@ -17,6 +17,7 @@ use rustls_pki_types::ServerName;
 use sluice_core::body::Body;
 use sluice_core::causes::causes;
 use sluice_core::net::file_or_inline::FileOrInline;
+use sluice_core::net::http_client::tcp;
 use sluice_core::net::tls::{Pem, PemError, client_config};
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use sluice_proxy::upstream::CredentialsSpec;
@@ -114,13 +115,6 @@ impl Connection {
             send: sender(HttpsConnector::from((tcp(), tls))),
         }
     }
-}
-
-fn tcp() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp
 }
 
 fn connect(route: &Route, tls: ClientConfig) -> Result<Sender, ConnectionError> {

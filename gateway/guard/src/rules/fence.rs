@@ -28,7 +28,7 @@ impl Scope {
     /// both. Its labels, names and namespaces select only pods. Returns whether it checks nodes.
     pub(super) fn narrow_to_pods(&mut self) -> bool {
         let checks_nodes = !self.lists_resources || self.has_resource(NODES);
-        self.resources.retain(|term| term.matches(PODS));
+        self.resources.retain(|term| PODS.matches(term));
         checks_nodes
     }
 }

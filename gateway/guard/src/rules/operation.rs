@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
+use sluice_core::terms::ResourceTerm;
 
 /// The name of a caller whose credential or impersonation could not be reviewed.
 pub(crate) const UNKNOWN_USER: &str = "system:sluice:unverified";
@@ -39,6 +40,10 @@ pub struct Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
+    pub(super) fn matches(self, term: &ResourceTerm) -> bool {
+        term.matches((self.group, self.plural))
+    }
+
     pub(crate) const fn new(group: &'a str, version: &'a str, plural: &'a str) -> Self {
         Resource {
             group,

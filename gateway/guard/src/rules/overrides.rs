@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sluice_core::terms::ResourceTerm;
 
 use super::object::{text, uid};
 use super::operation::{Action, Operation};
-use super::scope::ResourceTerm;
 
 /// Overrides are granted by hand, and expire within a day.
 const OVERRIDES_MAX: usize = 1000;
@@ -71,7 +71,7 @@ impl Entry {
             && grant.action == op.action
             && grant.namespace == op.namespace
             && grant.user.as_ref().is_none_or(|it| *it == op.user.name)
-            && ResourceTerm::parse(&grant.resource).matches(op.resource)
+            && op.resource.matches(&ResourceTerm::parse(&grant.resource))
     }
 
     fn is_unused_for(&self, op: &Operation<'_>, now: u64) -> bool {

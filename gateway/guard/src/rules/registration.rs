@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value, json};
 use sluice_cache::NO_LEASES_OR_EVENTS;
+use sluice_core::terms::ResourceTerm;
 
 use super::operation::{Action, Resource};
-use super::scope::{CRITICAL, KRUISE, ResourceTerm, WORKLOADS, terms};
+use super::scope::{CRITICAL, KRUISE, WORKLOADS, terms};
 use super::spec::Protects;
 use super::table::{Guard, Guards, Rule};
 

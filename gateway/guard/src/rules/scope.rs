@@ -1,6 +1,6 @@
 //! Which callers and objects a guard applies to.
 
-use sluice_core::terms::{Terms, excluding};
+use sluice_core::terms::{ResourceTerm, Terms, excluding};
 
 use super::contents::{Container, VOLUMES};
 use super::object::Labelled;
@@ -21,7 +21,7 @@ pub(super) const WORKLOADS: &[&str] = &[
 
 /// Whether its objects keep pods running.
 pub(super) fn is_workload(resource: Resource<'_>) -> bool {
-    resource.plural == "daemonsets" || terms(WORKLOADS).iter().any(|term| term.matches(resource))
+    resource.plural == "daemonsets" || terms(WORKLOADS).iter().any(|term| resource.matches(term))
 }
 
 /// Kubernetes replaces these by itself, so anybody may delete them. They also change too often to
@@ -44,29 +44,6 @@ pub(super) fn is_never_guarded(resource: Resource<'_>) -> bool {
     resource.is("coordination.k8s.io", "leases")
         || resource.is("", "events")
         || resource.is("events.k8s.io", "events")
-}
-
-/// `resource[.group]`, where `None` matches anything.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ResourceTerm {
-    pub(super) plural: Option<String>,
-    pub(super) group: Option<String>,
-}
-
-impl ResourceTerm {
-    pub(super) fn parse(entry: &str) -> Self {
-        let (plural, group) = match entry.split_once('.') {
-            Some((plural, group)) => (plural, Some(group.to_owned())),
-            None => (entry, None),
-        };
-        let plural = (plural != "*").then(|| plural.to_owned());
-        ResourceTerm { plural, group }
-    }
-
-    pub(super) fn matches(&self, resource: Resource<'_>) -> bool {
-        self.plural.as_ref().is_none_or(|it| it == resource.plural)
-            && self.group.as_ref().is_none_or(|it| it == resource.group)
-    }
 }
 
 pub(super) fn terms(entries: &[&str]) -> Vec<ResourceTerm> {
@@ -212,16 +189,16 @@ impl Scope {
     /// Like [`Scope::has_resource`], with the derived resources: controllers must be able to delete
     /// a protected pod, but it still keeps its namespace.
     pub(super) fn has_contents(&self, resource: Resource<'_>) -> bool {
-        self.resources.iter().any(|it| it.matches(resource)) && !self.excludes(resource)
+        self.resources.iter().any(|it| resource.matches(it)) && !self.excludes(resource)
     }
 
     pub(super) fn has_resource(&self, resource: Resource<'_>) -> bool {
-        let any = |terms: &[ResourceTerm]| terms.iter().any(|it| it.matches(resource));
+        let any = |terms: &[ResourceTerm]| terms.iter().any(|it| resource.matches(it));
         any(&self.resources) && !any(&self.excluded_by_default) && !self.excludes(resource)
     }
 
     fn excludes(&self, resource: Resource<'_>) -> bool {
-        is_never_guarded(resource) || self.excluded.iter().any(|it| it.matches(resource))
+        is_never_guarded(resource) || self.excluded.iter().any(|it| resource.matches(it))
     }
 
     fn has_object(&self, resource: Resource<'_>, namespace: &str, name: &str) -> bool {
