@@ -14,11 +14,7 @@ use sluice_ratelimit::Rejection;
 const RETRY_AFTER_MAX: u32 = 60;
 
 pub(crate) fn too_many_requests(stage: Stage, message: String, rejection: &Rejection) -> Refusal {
-    retry_after(stage, message, whole_seconds(rejection.retry_after))
-}
-
-pub(crate) fn retry_after(stage: Stage, message: String, seconds: u32) -> Refusal {
-    Refusal::too_many_requests(stage, message, Some(seconds))
+    Refusal::too_many_requests(stage, message, Some(whole_seconds(rejection.retry_after)))
 }
 
 /// Rounded up, since coming back early is in vain; at least one, since zero sends no header and

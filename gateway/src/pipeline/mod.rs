@@ -50,6 +50,7 @@ use exchange::Exchange;
 use guard::Guarded;
 use layer::{ExchangeService, stage};
 use leases::Renewing;
+use open_streams::OpenStreams;
 use overload::Queued;
 use stages::{Authenticate, Limit, Parse, Reauthenticate, Route};
 use trace::{Ids, Trace};
@@ -73,12 +74,7 @@ impl Gateway {
         recorder: Recorder,
         metrics: RequestMetrics,
     ) -> Arc<Self> {
-        Gateway::with_reauth_interval(
-            snapshot,
-            recorder,
-            metrics,
-            reauthentication::DEFAULT_INTERVAL,
-        )
+        Gateway::tracing(snapshot, recorder, metrics, None, Memory::unlimited())
     }
 
     /// As [`Gateway::new`], with another interval for re-authenticating the callers of
@@ -137,6 +133,7 @@ impl Gateway {
     /// The request path, outermost stage first.
     fn stack(&self) -> impl ExchangeService + use<> {
         let snapshot = || Arc::clone(&self.snapshot);
+        let streams = OpenStreams::new(snapshot(), self.reauthentication_interval);
         let upstream = backend::service(Renewing(Guarded(Saving(Queued(Forward)))));
         ServiceBuilder::new()
             .map_response(compress_watch)
@@ -147,10 +144,7 @@ impl Gateway {
                 self.recorder.clone(),
                 Arc::clone(&self.memory),
             )))
-            .layer(stage(Reauthenticate::new(
-                snapshot(),
-                self.reauthentication_interval,
-            )))
+            .layer(stage(Reauthenticate(streams)))
             .service(dispatch::service(cache::cached(upstream)))
     }
 

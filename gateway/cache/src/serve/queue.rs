@@ -226,9 +226,6 @@ fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {
 
 pub(super) fn too_many_requests(context: &RequestContext, message: &str) -> Refusal {
     // Request ids are consecutive, which spreads the retries.
-    Refusal::too_many_requests(
-        Stage::Limit,
-        message,
-        u32::try_from(context.id.0 % 5 + 1).ok(),
-    )
+    let seconds = u32::try_from(context.id.0 % 5 + 1).ok();
+    Refusal::too_many_requests(Stage::Limit, message, seconds)
 }

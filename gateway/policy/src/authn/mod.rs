@@ -547,7 +547,7 @@ fn token_refusal(rejection: TokenRejection, reason: &str) -> Refusal {
 /// 429: the review was throttled, so its result is unknown.
 fn throttled(what: &str, seconds: u32) -> Refusal {
     let message = format!("too many {what}; try again later");
-    crate::rejection::retry_after(Stage::Authn, message, seconds)
+    Refusal::too_many_requests(Stage::Authn, message, Some(seconds))
 }
 
 /// 503: the reviewer or the issuer's keys are unavailable, so the token may still be valid.

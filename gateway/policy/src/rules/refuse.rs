@@ -4,7 +4,7 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::{Reason, Rejection};
 
 use super::spec::Refuse;
-use crate::rejection::{retry_after, too_many_requests};
+use crate::rejection::too_many_requests;
 
 /// Refused by a rule's limit; `limit` describes it.
 pub(super) fn by_limit(rule: &str, limit: &str, rejection: &Rejection) -> Refusal {
@@ -28,7 +28,7 @@ pub(super) fn always(rule: &str, refuse: Refuse, advice: Option<&str>, noise: u6
             let advice = advice.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!("rule {rule} temporarily rejects this request{advice}");
             let spread = u32::try_from(noise % u64::from(ALWAYS_WAIT_SECONDS)).unwrap_or(0);
-            retry_after(Stage::Breaker, message, ALWAYS_WAIT_SECONDS + spread)
+            Refusal::too_many_requests(Stage::Breaker, message, Some(ALWAYS_WAIT_SECONDS + spread))
         }
         Refuse::Forbidden => {
             let message = match advice {

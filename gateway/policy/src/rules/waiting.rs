@@ -14,13 +14,12 @@ use super::admission::{Admission, Ticket};
 use super::live::{LiveState, RuleState, Waiter};
 use super::token::Token;
 use super::turn::{Acquired, PermitSource, Turn};
-use crate::rejection::retry_after;
 
 /// Rejects a request whose token is due in time, but which cannot wait for it here.
 pub(super) fn cannot_wait(rule: &RuleState) -> Refusal {
     rule.count_refusal(Reason::Rate);
     let message = format!("too many requests: cannot wait for rule {}", rule.id);
-    let mut refusal = retry_after(Stage::Limit, message, 1);
+    let mut refusal = Refusal::too_many_requests(Stage::Limit, message, Some(1));
     refusal.rule = Some(rule.id.to_string());
     refusal
 }

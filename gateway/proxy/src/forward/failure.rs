@@ -175,25 +175,18 @@ pub(super) fn foreign_redirect() -> Refusal {
 }
 
 pub(super) fn too_many_tunnels(open: u64) -> Refusal {
-    too_many_requests(format!(
-        "{open} tunnels to the cluster are open, as many as `tunnels.max` allows"
-    ))
+    let message =
+        format!("{open} tunnels to the cluster are open, as many as `tunnels.max` allows");
+    Refusal::too_many_requests(Stage::Forward, message, Some(1))
 }
 
 pub(super) fn no_tunnel_sockets() -> Refusal {
-    too_many_requests("the gateway's limit of open files allows no more tunnels".to_owned())
+    let message = "the gateway's limit of open files allows no more tunnels";
+    Refusal::too_many_requests(Stage::Forward, message, Some(1))
 }
 
 pub(super) fn no_stream(is_watch: bool) -> Refusal {
     let message = "the gateway's upstream connections for watches and logs are full; if this lasts, raise its limit of open files";
-    let mut refusal = too_many_requests(message.to_owned());
-    if is_watch {
-        // An informer backs off by itself, but only after ten retries if it gets this header.
-        refusal.retry_after = None;
-    }
-    refusal
-}
-
-fn too_many_requests(message: String) -> Refusal {
-    Refusal::too_many_requests(Stage::Forward, message, Some(1))
+    // An informer backs off by itself, but only after ten retries if it gets Retry-After.
+    Refusal::too_many_requests(Stage::Forward, message, (!is_watch).then_some(1))
 }

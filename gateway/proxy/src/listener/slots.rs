@@ -49,10 +49,7 @@ impl Slots {
         Bound::Http1Watches.hit(self.max - reserve);
         let message = "the gateway keeps its last client connections for short requests; retry later, or use HTTP/2";
         // An informer backs off by itself, but only after ten retries if it gets this header.
-        Some(Refusal::too_many_requests(
-            Stage::Request,
-            message,
-            (!info.is_watch()).then_some(1),
-        ))
+        let seconds = (!info.is_watch()).then_some(1);
+        Some(Refusal::too_many_requests(Stage::Request, message, seconds))
     }
 }

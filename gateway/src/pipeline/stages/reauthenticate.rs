@@ -1,9 +1,7 @@
 //! Registers a long-running request, so that a drain, a breaker or a failed check can close it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use sluice_core::context::Cancellation;
 use sluice_core::status::Refusal;
 
@@ -11,21 +9,9 @@ use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
 use crate::pipeline::open_streams::OpenStreams;
 use crate::pipeline::reauthentication::Stream;
-use crate::snapshot::{RoutingSnapshot, Target};
+use crate::snapshot::Target;
 
-pub(in crate::pipeline) struct Reauthenticate {
-    streams: Arc<OpenStreams>,
-}
-
-impl Reauthenticate {
-    pub(in crate::pipeline) fn new(
-        snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-        interval: Duration,
-    ) -> Self {
-        let streams = OpenStreams::new(snapshot, interval);
-        Reauthenticate { streams }
-    }
-}
+pub(in crate::pipeline) struct Reauthenticate(pub(in crate::pipeline) Arc<OpenStreams>);
 
 impl RequestStage for Reauthenticate {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
@@ -58,7 +44,7 @@ impl RequestStage for Reauthenticate {
             impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
             cancellation: Arc::clone(&cancellation),
         };
-        let registration = self.streams.register(stream, route);
+        let registration = self.0.register(stream, route);
         exchange.trace.set_registration(registration);
         exchange.cancellation = Some(cancellation);
         Ok(())
