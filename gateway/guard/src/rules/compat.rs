@@ -1,9 +1,15 @@
-//! The ways in which earlier releases build [`Guards`].
+//! The ways in which earlier releases build and call [`Guards`].
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
 
 use super::table::Rule;
-use super::{GuardPlan, GuardSpec, Guards, Ledger, RulePlan, SpecError};
+use super::{
+    ClusterState, Decision, Deletion, GuardPlan, GuardSpec, Guards, Ledger, Operation, RulePlan,
+    SpecError,
+};
 
 impl Guards {
     /// Compiles the guards of `cluster` over its ledger.
@@ -44,5 +50,38 @@ impl Guards {
             guard.rule = Rule::FenceBeforeDelete { checks_nodes };
         }
         self
+    }
+
+    /// Decides on the deletion of `objects`, which must have been read live.
+    pub async fn decide_delete(
+        &self,
+        op: &Operation<'_>,
+        objects: &[Value],
+        state: &impl ClusterState,
+        now: Duration,
+    ) -> Decision {
+        let deletion = Deletion::new(op, objects);
+        match self.examine_deletion(deletion, state, now).await {
+            Ok(case) => self.decide_alone(&case, now),
+            Err(shed) => self.unverified(op, &shed.message, now),
+        }
+    }
+
+    /// Decides on an update of `old`. `new` is the result: the object, or for `/scale` its Scale.
+    #[must_use]
+    pub fn decide_update(
+        &self,
+        op: &Operation<'_>,
+        old: &Value,
+        new: &Value,
+        now: Duration,
+    ) -> Decision {
+        self.decide_alone(&self.examine_update(op, None, None, (old, new), now), now)
+    }
+
+    /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state. Call
+    /// it every few seconds.
+    pub fn tend(&self, state: &impl ClusterState, now: Duration) {
+        self.maintain(state, now);
     }
 }

@@ -1,17 +1,13 @@
 //! The rules on a cluster that a program supplies itself, as the benchmark and the tests do. They
 //! then need no runtime.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use sluice_kube::{Path, Request};
 use sluice_objects::json_path;
 
-use super::delete::Deletion;
 use super::object::{Labelled, items, text};
-use super::operation::{Operation, Resource};
+use super::operation::Resource;
 use super::reader::{List, Page, ReadError, Reader};
-use super::table::{Decision, Guards};
 
 /// A cluster, read with the gateway's own credential.
 pub trait ClusterState: Sync {
@@ -70,28 +66,5 @@ impl<T: ClusterState> Reader for T {
 
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
         self.cached(resource)
-    }
-}
-
-impl Guards {
-    /// Decides on the deletion of `objects`, which must have been read live.
-    pub async fn decide_delete(
-        &self,
-        op: &Operation<'_>,
-        objects: &[Value],
-        state: &impl ClusterState,
-        now: Duration,
-    ) -> Decision {
-        let deletion = Deletion::new(op, objects);
-        match self.examine_deletion(deletion, state, now).await {
-            Ok(case) => self.decide_alone(&case, now),
-            Err(shed) => self.unverified(op, &shed.message, now),
-        }
-    }
-
-    /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state. Call
-    /// it every few seconds.
-    pub fn tend(&self, state: &impl ClusterState, now: Duration) {
-        self.maintain(state, now);
     }
 }

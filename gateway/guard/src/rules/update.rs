@@ -9,21 +9,9 @@ use super::case::Case;
 use super::copies::is_callers_copy;
 use super::object::{is_terminating, number, uid};
 use super::operation::Operation;
-use super::table::{Decision, Finding, Guard, Guards, Rule};
+use super::table::{Finding, Guard, Guards, Rule};
 
 impl Guards {
-    /// Decides on an update of `old`. `new` is the result: the object, or for `/scale` its Scale.
-    #[must_use]
-    pub fn decide_update(
-        &self,
-        op: &Operation<'_>,
-        old: &Value,
-        new: &Value,
-        now: Duration,
-    ) -> Decision {
-        self.decide_alone(&self.examine_update(op, None, None, (old, new), now), now)
-    }
-
     /// `manager` is the field manager of the request and `options` its UpdateOptions, if known.
     pub(crate) fn examine_update<'a>(
         &'a self,

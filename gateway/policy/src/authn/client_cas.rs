@@ -116,11 +116,6 @@ impl ClientCas {
         self.state.load().proofs.clone()
     }
 
-    /// Trusts all configured CAs but these, for an unlimited time.
-    pub fn set_retired(&self, roots: Vec<CertificateDer<'static>>) {
-        self.update(roots, CaProofs::new());
-    }
-
     /// Trusts the configured CAs that are not `retired`: those in `proofs` while their proof lasts.
     pub fn update(&self, retired: Vec<CertificateDer<'static>>, mut proofs: CaProofs) {
         let old = self.state.load();

@@ -13,6 +13,7 @@ mod bearer;
 mod cache;
 mod chain;
 mod client_cas;
+mod compat;
 mod crl;
 mod front_proxy;
 mod impersonate;
@@ -271,18 +272,6 @@ impl Authenticator {
         let (effective, is_constrained) = authorizing.await?;
         caller.impersonator = Some(std::mem::replace(&mut caller.user, Arc::new(effective)));
         Ok((caller, is_constrained))
-    }
-
-    /// Whether [`Authenticator::impersonate`] could need more reviews than it sends at once.
-    #[must_use]
-    pub fn is_impersonation_costly(&self, headers: &HeaderMap) -> bool {
-        let target = self
-            .impersonation
-            .as_ref()
-            .and_then(|_| impersonate::read(headers).ok()?);
-        target.is_some_and(|target| {
-            target.header_count() > impersonate::CONCURRENT_REVIEWS_PER_REQUEST
-        })
     }
 
     /// [`Authenticator::identify`], without the kind of credential.
