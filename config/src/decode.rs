@@ -54,7 +54,6 @@ impl FileType {
     }
 }
 
-/// One decoded object.
 #[derive(Clone, Debug)]
 pub(crate) enum Object {
     /// A KubeGateway object, translated to native ones.
@@ -381,7 +380,6 @@ pub(crate) fn documents(text: &str) -> Vec<String> {
     documents
 }
 
-/// The number of a document's first line with content.
 fn first_line(document: &str) -> u64 {
     let index = document.lines().position(|line| {
         let line = line.trim();

@@ -97,7 +97,6 @@ impl Plan {
         }
     }
 
-    /// Samples the current revision.
     fn sample(&mut self, revision: Revision) {
         if let Retention::Time(retained) = self.retention {
             let samples_per_period =

@@ -142,7 +142,6 @@ pub(crate) fn memory_bytes(state: &State) -> u64 {
     values + values / ROUNDING_DIVISOR + overhead
 }
 
-/// Adds to a counter with relaxed ordering.
 pub(crate) fn add(counter: &AtomicU64, count: usize) {
     counter.fetch_add(count as u64, Ordering::Relaxed);
 }

@@ -39,7 +39,6 @@ impl<'a> SplitList<'a> {
         halves
     }
 
-    /// Whether `*` is included.
     fn has_wildcard(&self) -> bool {
         self.included.iter().any(|(text, _)| *text == "*")
     }

@@ -13,7 +13,6 @@ use crate::suggest::nearest;
 
 use super::{LOCAL_CLUSTER, Report, check_name, clients};
 
-/// Reports a name that is not that of an `UpstreamCluster`.
 pub(super) fn check_exists(name: &Located<String>, rules: &RuleSet, report: &mut Report<'_>) {
     check_known(name, rules, "write the name of an UpstreamCluster", report);
 }

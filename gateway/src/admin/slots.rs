@@ -19,7 +19,6 @@ pub(super) struct ConnectionSlots {
     unauthenticated: VecDeque<Weak<Notify>>,
 }
 
-/// One connection's slot.
 pub(super) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     evicted: Arc<Notify>,

@@ -195,7 +195,6 @@ pub(super) enum ClustersNotReady {
     Down(String),
 }
 
-/// The health of one cluster.
 struct ClusterHealth {
     name: String,
     is_probed: bool,

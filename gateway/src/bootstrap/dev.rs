@@ -232,7 +232,6 @@ fn make_certificates(pki: &Path, is_upstream: bool) -> Result<(), DevError> {
     Ok(())
 }
 
-/// A new certificate and its key for a client, as PEM.
 pub(crate) fn client_certificate(
     ca_cert: &str,
     ca_key: &str,

@@ -13,7 +13,6 @@ use super::components::Components;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
 
-/// The upstream clusters of a snapshot.
 pub(super) fn clusters(snapshot: &RoutingSnapshot) -> Vec<Arc<Cluster>> {
     snapshot
         .routes()

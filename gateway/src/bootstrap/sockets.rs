@@ -130,7 +130,6 @@ impl Sockets {
             .collect()
     }
 
-    /// Creates the listeners on these sockets.
     pub(super) async fn open(self, config: &GatewayConfig) -> Result<Listeners, BootstrapError> {
         let shares = Shares::of_process(self.etcd.is_some());
         sluice_proxy::upstream::limit_sockets(shares.pooled_connections, shares.tunnels);

@@ -489,7 +489,6 @@ pub(super) fn check_files(
     Ok(())
 }
 
-/// The zone that this gateway runs in.
 fn zone(config: &GatewayConfig) -> Option<&str> {
     config.zone.as_ref().map(|zone| zone.as_str())
 }

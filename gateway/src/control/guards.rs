@@ -48,7 +48,6 @@ impl GuardStores {
     }
 }
 
-/// Compiles the guards of one cluster.
 pub(crate) fn compile_guards(
     rules: &RuleSet,
     cluster: &str,

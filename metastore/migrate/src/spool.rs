@@ -34,7 +34,6 @@ pub(super) struct Spool {
     path: PathBuf,
     file: File,
     unsynced: u64,
-    /// The number of keys.
     pub(super) keys: u64,
     /// The file's size.
     pub(super) bytes: u64,
@@ -68,7 +67,6 @@ impl Spool {
         Ok(spool)
     }
 
-    /// Appends a page.
     pub(super) fn append(&mut self, page: &[Item]) -> Result<(), MigrateError> {
         let mut out = vec![0; HEAD];
         for item in page {

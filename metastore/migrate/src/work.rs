@@ -21,7 +21,6 @@ use super::spool::{Pages, Spool};
 /// The version of the state file's format.
 const FORMAT: u32 = 1;
 
-/// The phase of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Phase {
@@ -122,7 +121,6 @@ impl Work {
         written.map_err(|e| MigrateError::io("write", &path, e))
     }
 
-    /// Opens the spool for appending.
     pub(super) fn spool(&self) -> Result<Spool, MigrateError> {
         Spool::open(&self.folder.join("scan"))
     }

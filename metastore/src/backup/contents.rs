@@ -140,7 +140,6 @@ impl Contents {
         Ok(digest)
     }
 
-    /// The key of a row.
     pub(super) fn key(&self, row: usize) -> &[u8] {
         let row = self.rows.get(row);
         row.and_then(|row| self.keys.get(row.key.clone()))

@@ -278,7 +278,6 @@ pub(super) fn leases(state: &State) -> MemoryBucket {
     }
 }
 
-/// The `meta` bucket.
 pub(super) fn meta(state: &State, compact_revision: Revision) -> MemoryBucket {
     let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let mut rows = vec![

@@ -23,7 +23,6 @@ pub(crate) type Mask = u128;
 pub(crate) struct Family(u64);
 
 impl Family {
-    /// The family of one key.
     pub(crate) fn of(key: &[u8]) -> Self {
         let mut hasher = FixedState::default().build_hasher();
         hasher.write(key.get(..prefix_len(key)).unwrap_or(key));
@@ -47,12 +46,10 @@ impl Family {
         }
     }
 
-    /// The family's slot.
     pub(crate) fn slot(self) -> usize {
         usize::try_from(self.0 % (SLOTS as u64)).unwrap_or(0)
     }
 
-    /// A mask with only the family's slot.
     pub(crate) fn mask(self) -> Mask {
         1 << self.slot()
     }

@@ -105,7 +105,6 @@ impl Chunk {
         })
     }
 
-    /// An empty keys-only chunk.
     fn keys_only(first: Revision) -> Self {
         Chunk {
             first,

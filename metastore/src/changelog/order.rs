@@ -52,7 +52,6 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
-    /// Adds the order of one revision.
     pub(crate) fn learn(&mut self, revision: Revision, positions: Vec<usize>) {
         self.known.insert(revision, positions);
     }

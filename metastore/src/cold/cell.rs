@@ -156,7 +156,6 @@ impl PartialEq for StoredRecord {
 impl Eq for StoredRecord {}
 
 impl Cell {
-    /// Creates a cell for a record in memory.
     pub(crate) fn whole(record: Record, residence: &Arc<Residence>) -> Arc<Self> {
         residence.add(record.encoded().len());
         let body = Body {

@@ -46,7 +46,6 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.state.lock().items.is_empty()
     }

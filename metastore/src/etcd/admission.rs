@@ -55,7 +55,6 @@ impl Drop for WaitingGuard<'_> {
 }
 
 impl ResponseBudget {
-    /// A budget of `bytes`.
     pub(crate) fn new(bytes: usize) -> Self {
         ResponseBudget::of(bytes, PERMIT_TIMEOUT)
     }

@@ -16,7 +16,6 @@ use super::shared::Shared;
 const NO_USERS: &str =
     "users and roles are not supported: access is by the common name of the client certificate";
 
-/// The service.
 pub(crate) struct AuthService(pub(crate) Arc<Shared>);
 
 /// Generates the service from a list of calls that succeed and a list of calls that fail.

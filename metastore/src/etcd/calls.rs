@@ -68,7 +68,6 @@ impl Calls {
         }
     }
 
-    /// Counts the end of a call.
     pub(crate) fn ended(&self, method_index: usize, code: Code) {
         let code = usize::try_from(i32::from(code)).unwrap_or_default();
         let counts = self.ended.get(method_index);

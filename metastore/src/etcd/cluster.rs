@@ -12,7 +12,6 @@ use crate::Revision;
 
 const NO_MEMBERSHIP: &str = "members cannot be added, removed or moved through the API";
 
-/// The service.
 pub(crate) struct ClusterService(pub(crate) Arc<Shared>);
 
 #[tonic::async_trait]

@@ -29,7 +29,6 @@ pub(crate) fn key_range(key: &Bytes, end: &Bytes) -> KeyRange {
     }
 }
 
-/// Converts a range request.
 pub(crate) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -73,7 +72,6 @@ fn bounds(least: i64, greatest: i64) -> (Option<Revision>, Option<Revision>) {
     (Revision::from_wire(least), greatest)
 }
 
-/// Converts a put request.
 pub(crate) fn put(request: &pb::PutRequest) -> Result<Put, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -92,7 +90,6 @@ pub(crate) fn put(request: &pb::PutRequest) -> Result<Put, Status> {
     })
 }
 
-/// Converts a delete request.
 pub(crate) fn delete(request: &pb::DeleteRangeRequest) -> Result<Delete, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());

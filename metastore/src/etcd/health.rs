@@ -11,7 +11,6 @@ use super::proto::health::health_server::Health;
 use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use super::shared::Shared;
 
-/// The service.
 pub(crate) struct HealthService(pub(crate) Arc<Shared>);
 
 #[tonic::async_trait]

@@ -23,7 +23,6 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 /// blocking thread, so that a full list does not stall other connections.
 const INLINE_RECORDS_MAX: usize = 512;
 
-/// The service.
 #[derive(Clone)]
 pub(crate) struct KvService(pub(crate) Arc<Shared>);
 
@@ -65,7 +64,6 @@ impl KvService {
                 .is_ok_and(|now| now.count <= INLINE_RECORDS_MAX as u64)
     }
 
-    /// Builds a range response.
     pub(crate) fn range_response(
         &self,
         request: &pb::RangeRequest,
@@ -84,7 +82,6 @@ impl KvService {
         }
     }
 
-    /// Builds a put response.
     pub(crate) fn put_response(&self, done: TxnResult) -> pb::PutResponse {
         self.0.counters.puts.add(1);
         let previous = match done.answers.into_iter().next() {
@@ -97,7 +94,6 @@ impl KvService {
         }
     }
 
-    /// Builds a delete response.
     pub(crate) fn delete_response(&self, done: TxnResult) -> pb::DeleteRangeResponse {
         self.0.counters.deletes.add(1);
         let (deleted, previous) = match done.answers.into_iter().next() {

@@ -17,7 +17,6 @@ use crate::{Error, LeaseId};
 /// The TTL reported for a lease that does not exist.
 const TTL_UNKNOWN: i64 = -1;
 
-/// The service.
 pub(crate) struct LeaseService(pub(crate) Arc<Shared>);
 
 #[tonic::async_trait]

@@ -13,7 +13,6 @@ use super::{access, alarms, errors};
 /// The size of an empty store's lock file. etcdctl divides by the size, so it must not be zero.
 const EMPTY_BYTES: u64 = 8192;
 
-/// The service.
 pub(crate) struct MaintenanceService(pub(crate) Arc<Shared>);
 
 #[tonic::async_trait]

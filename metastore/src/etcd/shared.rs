@@ -93,7 +93,6 @@ impl Shared {
         self.request_bytes_max.saturating_add(OVERHEAD_BYTES)
     }
 
-    /// A response header for `revision`.
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.member.cluster_id,
@@ -103,7 +102,6 @@ impl Shared {
         })
     }
 
-    /// A response header for the current revision.
     pub(crate) fn header_now(&self) -> Option<ResponseHeader> {
         self.header(self.store.revision())
     }

@@ -26,7 +26,6 @@ const PIECES_AHEAD: usize = 2;
 /// How long a client may read nothing before it is disconnected.
 const STALL: Duration = Duration::from_secs(60);
 
-/// The response stream.
 pub(crate) type Pieces = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
 /// Limits the number of concurrent snapshots.

@@ -83,7 +83,6 @@ impl Inbox {
         }
     }
 
-    /// The units of capacity in use.
     pub(crate) fn taken(&self) -> usize {
         self.units.saturating_sub(self.capacity.available_permits())
     }
@@ -150,7 +149,6 @@ impl Inbox {
         true
     }
 
-    /// Whether no messages are queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.lock().messages.is_empty()
     }

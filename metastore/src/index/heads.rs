@@ -86,7 +86,6 @@ impl Heads {
         }
     }
 
-    /// Removes the head at an index.
     pub(crate) fn remove(&mut self, index: usize) {
         self.heads.remove(index);
     }

@@ -143,7 +143,6 @@ impl History {
         })
     }
 
-    /// The version written at exactly this revision.
     pub(crate) fn exactly(&self, revision: Revision) -> Option<&Version> {
         self.at(revision).filter(|v| v.revision() == revision)
     }

@@ -169,7 +169,6 @@ impl<V: Weigh + Keyed> Tree<V> {
         self.iter_from(b"")
     }
 
-    /// Like [`Tree::iter`], starting at a key.
     pub(crate) fn iter_from(&self, start: &[u8]) -> Walk<'_, V> {
         let mut walk = self.range(start, None, 0);
         walk.at = None;

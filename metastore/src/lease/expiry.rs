@@ -27,7 +27,6 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    /// Starts a lease's TTL.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: Duration, now: Instant) {
         let expires_early = injected(Fault::LeaseEarly);
         let deadline = now + if expires_early { ttl / 2 } else { ttl };

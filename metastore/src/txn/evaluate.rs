@@ -348,7 +348,6 @@ impl Run<'_> {
     }
 }
 
-/// Deletes one key at `revision`, if it is there.
 pub(crate) fn delete_key(state: &mut State, key: &[u8], revision: Revision) -> Option<ChangeEvent> {
     state.live(key)?;
     // Copy the key, which may be a slice that would keep a large buffer alive.

@@ -13,7 +13,6 @@ pub(super) struct Group {
     pub(super) versions: Vec<GroupVersion>,
 }
 
-/// One version of a group.
 #[derive(Debug)]
 pub(super) struct GroupVersion {
     pub(super) version: String,

@@ -91,7 +91,6 @@ fn resource_list(group: &Group, version: &GroupVersion) -> Value {
     })
 }
 
-/// The entries for a resource and its subresources.
 fn entries(resource: &Resource) -> Vec<Value> {
     let mut own = json!({
         "name": resource.plural,

@@ -38,7 +38,6 @@ pub(super) fn name_of(kind: &ResourceKind) -> String {
     format!("io.k8s.api.{short}.{version}.{name}")
 }
 
-/// The name of the schema of a kind's list.
 pub(super) fn list_name_of(kind: &ResourceKind) -> String {
     let name = name_of(kind);
     let package = name.strip_suffix(kind.kind.as_str()).unwrap_or_default();
@@ -106,7 +105,6 @@ pub(super) fn shared() -> Map<String, Value> {
         .collect()
 }
 
-/// Adds the schemas of a kind and of its list.
 pub(super) fn add(kind: &ResourceKind, definitions: &Definitions, into: &mut Map<String, Value>) {
     let given = definitions.schema(&kind.group, &kind.version, &kind.plural);
     let mut schema = given.unwrap_or_else(|| built_in(kind));

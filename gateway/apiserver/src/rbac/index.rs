@@ -26,7 +26,6 @@ pub(crate) struct Objects {
 pub(crate) struct Index(Policy);
 
 impl Index {
-    /// Compiles the objects.
     pub(crate) fn compile(objects: &Objects) -> Index {
         let mut policy = Policy::default();
         for (key, stored) in &objects.roles {

@@ -59,7 +59,6 @@ impl ResponseFormat {
     }
 }
 
-/// Builds the response for one object.
 pub(crate) fn object(
     call: &Call<'_>,
     code: StatusCode,
@@ -77,7 +76,6 @@ pub(crate) fn object(
     Ok(json(code, Body::from(bytes)))
 }
 
-/// Builds a JSON response.
 pub(crate) fn json(code: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;

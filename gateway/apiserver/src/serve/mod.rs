@@ -67,7 +67,6 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Reads a review object from a request body.
 pub(crate) async fn read_review(
     review: Review,
     headers: &HeaderMap,
@@ -79,7 +78,6 @@ pub(crate) async fn read_review(
     Ok(decoded.object)
 }
 
-/// A request's RBAC attributes.
 pub(crate) fn attributes(info: &RequestInfo) -> Attributes<'_> {
     Attributes {
         verb: info.verb_name(),

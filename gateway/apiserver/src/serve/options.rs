@@ -54,7 +54,6 @@ pub(crate) fn get_version(info: &RequestInfo) -> Result<Option<Revision>, Refusa
     Ok(version.filter(|v| *v != Revision::ZERO))
 }
 
-/// A list's options.
 pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
     if let Some(error) = info.query_error() {
         return Err(errors::bad_request(error));
@@ -102,7 +101,6 @@ pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
     })
 }
 
-/// A watch's options.
 pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
     if let Some(error) = info.query_error() {
         return Err(errors::bad_request(error));
@@ -173,7 +171,6 @@ fn refuse(causes: &[Cause]) -> Result<(), Refusal> {
     }
 }
 
-/// A 422 for options of this kind.
 pub(super) fn invalid(kind: &str, causes: &[Cause]) -> Refusal {
     errors::invalid_as("meta.k8s.io", kind, "", causes)
 }

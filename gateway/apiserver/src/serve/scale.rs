@@ -83,7 +83,6 @@ async fn write(
         .await
 }
 
-/// Builds an object's Scale.
 fn to_scale(scale: &Scale, object: &Object) -> Object {
     let count = |path: &str| {
         json_path::value(object, path)

@@ -242,7 +242,6 @@ fn at_revision(key: &Bytes, revision: Revision) -> Compare {
     }
 }
 
-/// Parses a record into an object.
 fn decoded(target: Target<'_>, record: &Record) -> Result<Object, Refusal> {
     object::decode(target.kind, record.value(), record.mod_revision()).ok_or_else(|| {
         let key = String::from_utf8_lossy(record.key()).into_owned();

@@ -34,7 +34,6 @@ const SYSTEM_METADATA: [&str; 6] = [
     "deletionGracePeriodSeconds",
 ];
 
-/// Whether `kind` has this group and plural.
 pub(crate) fn is_resource(kind: &ResourceKind, group: &str, plural: &str) -> bool {
     kind.group == group && kind.plural == plural
 }

@@ -310,7 +310,6 @@ impl<'a> Job<'a> {
         std::mem::take(&mut self.state.lock().await.owners)
     }
 
-    /// Retains the volumes of the saved claims.
     pub(super) async fn retain_volumes(&self, reader: &Reader<'_>) {
         let (claims, batch) = {
             let mut state = self.state.lock().await;

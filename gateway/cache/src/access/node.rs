@@ -8,7 +8,6 @@ use sluice_core::identity::UserInfo;
 use sluice_kube::Attributes;
 use sluice_objects::selectors::FieldSelector;
 
-/// The name of the node that a user stands for.
 pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
     let node = user.name.strip_prefix("system:node:");
     node.filter(|it| !it.is_empty() && user.is_member("system:nodes"))

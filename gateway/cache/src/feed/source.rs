@@ -73,7 +73,6 @@ impl FeedKey {
         qualified(&self.resource, &self.group)
     }
 
-    /// Whether it is this resource of the core group.
     pub(crate) fn is_core(&self, resource: &str) -> bool {
         self.group.is_empty() && self.resource == resource
     }

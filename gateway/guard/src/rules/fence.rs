@@ -132,7 +132,6 @@ pub(super) fn grace_period(options: &Value, pod: &Value) -> i64 {
     }
 }
 
-/// Whether the pod has a node, and has not finished.
 fn is_placed(pod: &Value) -> bool {
     !text(pod, "/spec/nodeName").is_empty() && !is_finished(PODS, pod)
 }

@@ -105,7 +105,6 @@ impl Table {
         fields.get(at).map(|(_, field)| *field)
     }
 
-    /// Every field of every message.
     #[cfg(test)]
     pub(super) fn fields(&self) -> impl Iterator<Item = Field> {
         self.messages.iter().flatten().map(|(_, field)| *field)

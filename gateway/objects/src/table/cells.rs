@@ -205,7 +205,6 @@ pub(super) fn external_ip(object: &Value, _: Timestamp) -> Value {
     address(object, "ExternalIP")
 }
 
-/// The first of the paths that holds a time.
 fn first_time<'v>(object: &'v Value, paths: &[&str]) -> Option<&'v Value> {
     let mut times = paths.iter().filter_map(|path| at(object, path));
     times.find(|time| time.is_string())

@@ -18,7 +18,6 @@ use uuid::Uuid;
 use super::event::{AdminChange, Details, Event, EventStage};
 use super::response::ResponseSummary;
 
-/// Appends an event as one line.
 pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
     let (uri, verb) = match (&event.info, event.raw.as_deref()) {
         (Some(info), _) => Some((info.uri().as_str(), Cow::from(info.verb_name()))),

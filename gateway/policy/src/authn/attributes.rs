@@ -37,7 +37,6 @@ impl Attributes {
         }
     }
 
-    /// Borrows the attributes to build a review.
     pub(super) fn borrowed(&self) -> sluice_kube::Attributes<'_> {
         sluice_kube::Attributes {
             verb: &self.verb,

@@ -255,7 +255,6 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, CertificateReje
     decoded.ok_or(CertificateRejection::Unreadable("its subject is not text"))
 }
 
-/// Builds the user from a certificate's subject.
 fn read_subject(parsed: &X509Certificate<'_>) -> Result<UserInfo, CertificateRejection> {
     let subject = parsed.subject();
     // The last common name wins where there are several, as in Go.

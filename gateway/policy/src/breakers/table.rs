@@ -450,7 +450,6 @@ impl Breakers {
         entries.iter().filter(concerns).filter_map(show).collect()
     }
 
-    /// Asks the breaker of a rule.
     pub(crate) fn admit_rule(
         &self,
         rule: &str,

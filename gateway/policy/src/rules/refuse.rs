@@ -6,7 +6,6 @@ use sluice_ratelimit::{Reason, Rejection};
 use super::spec::Refuse;
 use crate::rejection::too_many_requests;
 
-/// Refused by a rule's limit; `limit` describes it.
 pub(super) fn by_limit(rule: &str, limit: &str, rejection: &Rejection) -> Refusal {
     let message = match rejection.reason {
         Reason::InFlight => format!("too many requests at once: rule {rule} admits {limit}"),

@@ -9,7 +9,6 @@ use super::failure::Failure;
 use super::shape::Shape;
 use crate::upstream::{AttemptOutcome, ConnectError, PoolKind, is_connection_error};
 
-/// The outcome of a response's status.
 pub(super) fn of_response(shape: &Shape, status: StatusCode) -> AttemptOutcome {
     match status {
         _ if !status.is_server_error() => AttemptOutcome::Success,

@@ -70,7 +70,6 @@ impl InFlight {
         }
     }
 
-    /// The address of the endpoint that responds.
     pub(super) fn authority(&self) -> &http::uri::Authority {
         &self.ticket.endpoint.address.authority
     }

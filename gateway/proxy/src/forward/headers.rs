@@ -52,7 +52,6 @@ pub(super) fn prepare(
     add_gateway_headers(headers, view, mode, ctx, user)
 }
 
-/// The client's impersonation headers.
 fn impersonation(headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     let is_own = |name: &HeaderName| name.as_str().starts_with(IMPERSONATE_PREFIX);
     let own = headers.iter().filter(|it| is_own(it.0));

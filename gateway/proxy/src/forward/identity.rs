@@ -22,7 +22,6 @@ use crate::upstream::{Cluster, IdentityMode, View};
 #[non_exhaustive]
 pub struct AuthenticateUpstream;
 
-/// The mode for one request.
 pub(super) fn mode(
     cluster: &Cluster,
     view: &View,

@@ -158,7 +158,6 @@ async fn close_reason(
     }
 }
 
-/// One direction of a tunnel.
 struct Direction<'a> {
     counts: [&'a AtomicU64; 2],
     frame_tracker: FrameTracker,

@@ -44,7 +44,6 @@ const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-ver
 /// The subprotocol in which browsers send bearer tokens.
 const BEARER_PROTOCOL: &[u8] = b"base64url.bearer.authorization.k8s.io.";
 
-/// Forwards an upgrade request.
 pub(super) async fn forward(
     cluster: &Arc<Cluster>,
     view: &Arc<View>,
@@ -115,7 +114,6 @@ pub(super) fn is_requested(request: &Request<Body>) -> bool {
         && protocol(request).is_ok()
 }
 
-/// The requested protocol, if it may be forwarded.
 fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
     let refuse = |message| Err(Refusal::bad_request(Stage::Forward, message));
     if request.version() != Version::HTTP_11 {

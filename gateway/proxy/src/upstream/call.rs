@@ -366,7 +366,6 @@ impl View {
         })
     }
 
-    /// The headers that identify the gateway.
     pub(super) fn own_headers(&self) -> HeaderMap {
         let mut headers = common_headers();
         if let Some(bearer) = &self.bearer {

@@ -111,7 +111,6 @@ pub(crate) struct Endpoint {
     throttled: ThrottledCallers,
     /// Its seed for sticky clients; the same in every gateway.
     pub(super) seed: u64,
-    /// Its watches.
     pub(crate) watches: WatchRegistry,
     pub(super) probe_now: Notify,
     pub(super) stop: CancellationToken,
@@ -241,7 +240,6 @@ impl Endpoint {
         self.probe_now.notify_one();
     }
 
-    /// Records a 429 to `caller`.
     pub(crate) fn record_throttled(&self, caller: &str, wait: Duration, now: Instant) {
         self.throttled.insert(caller_hash(caller), wait, now);
     }

@@ -155,7 +155,6 @@ impl View {
         self.members.iter().map(|member| &member.endpoint)
     }
 
-    /// The share of each endpoint.
     pub(super) fn shares(&self) -> impl Fn(&Arc<Endpoint>) -> u32 + '_ {
         |endpoint| {
             let mut members = self.members.iter();

@@ -224,7 +224,6 @@ impl PassedSocket {
     }
 }
 
-/// The message that accompanies the sockets.
 fn sockets_message(sockets: &[PassedSocket]) -> String {
     let mut message = SOCKETS.to_owned();
     if is_supervised() || sockets.iter().any(|it| it.name.is_some()) {

@@ -129,7 +129,6 @@ pub(super) struct BranchElement {
     pub(super) page: u64,
 }
 
-/// The offset of an element in its page.
 fn element_at(index: usize) -> usize {
     HEADER_BYTES + index * ELEMENT_BYTES
 }

@@ -20,7 +20,6 @@ pub(in crate::backup) trait Bucket {
     /// The lengths of a row's key and value.
     fn sizes(&self, row: usize) -> (usize, usize);
 
-    /// Appends a row's key.
     fn put_key(&self, row: usize, out: &mut Vec<u8>);
 
     /// Returns the values of these rows. May block on disk reads.
@@ -64,7 +63,6 @@ pub(super) struct Plan {
     pub(super) root: Option<u64>,
 }
 
-/// The number of pages needed for `bytes`.
 pub(super) fn pages_of(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES).max(1) as u64
 }

@@ -94,7 +94,6 @@ impl Tree {
         })
     }
 
-    /// The size of the tree in bytes.
     pub(in crate::backup) fn bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }

@@ -70,7 +70,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedSocket<S> {
         (BufferedSocket(Arc::clone(&one)), BufferedSocket(one))
     }
 
-    /// Writes the buffered output.
     pub(super) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.lock().poll_drain(cx)
     }

@@ -142,7 +142,6 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// An empty share. `connection_budget` is the connection's budget.
     pub(super) fn new(connection_budget: &Arc<Budget>, shared: &Arc<Shared>) -> Self {
         Share {
             connection_budget: Arc::clone(connection_budget),

@@ -53,7 +53,6 @@ pub(super) fn unframed(body: &Bytes) -> Option<Bytes> {
     (usize::try_from(length) == Ok(message.len())).then(|| body.slice(GRPC_HEADER_BYTES..))
 }
 
-/// The headers of a successful response.
 pub(super) fn ok_headers() -> Response<()> {
     let mut headers = Response::new(());
     headers.headers_mut().insert(header::CONTENT_TYPE, GRPC);

@@ -55,7 +55,6 @@ impl Active {
         }
     }
 
-    /// Whether progress may be reported at `revision`.
     pub(crate) fn may_report_progress(&self, revision: Revision) -> bool {
         self.start.is_none_or(|start| start <= revision)
     }

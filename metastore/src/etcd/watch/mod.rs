@@ -18,7 +18,6 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::watch_server::Watch;
 use super::shared::Shared;
 
-/// The service.
 pub(crate) struct WatchService(pub(crate) Arc<Shared>);
 
 #[tonic::async_trait]

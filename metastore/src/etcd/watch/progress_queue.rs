@@ -92,7 +92,6 @@ impl ProgressPushes {
 }
 
 impl ProgressQueue {
-    /// Queues a notification for one watch.
     pub(crate) fn add(&self, id: i64) {
         let mut pending = self.pending.lock();
         if !pending.contains(&id) {

@@ -78,7 +78,6 @@ impl<V: Weigh + Keyed> Builder<V> {
         }
     }
 
-    /// Finishes the tree.
     pub(crate) fn finish(mut self) -> Tree<V> {
         self.end_leaf();
         let mut level = 0;

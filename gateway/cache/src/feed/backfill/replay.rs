@@ -51,7 +51,6 @@ struct Replay<'a> {
     charge: Charge,
 }
 
-/// Extends the history of `contents` back to `revision`.
 pub(super) async fn extend_history(
     source: Source<'_>,
     contents: &Contents,

@@ -214,7 +214,6 @@ impl Impersonation {
             .await
     }
 
-    /// Sends a review and caches its decision.
     async fn send_review(
         self: Arc<Self>,
         key: DecisionKey,

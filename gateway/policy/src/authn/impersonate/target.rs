@@ -25,7 +25,6 @@ impl RequestedIdentity {
         1 + usize::from(!self.uid.is_empty()) + self.groups.len() + extra
     }
 
-    /// The node's name, if the target is a node.
     pub(super) fn node(&self) -> Option<&str> {
         self.name
             .strip_prefix("system:node:")

@@ -185,7 +185,6 @@ enum Purpose {
 /// Why a completed review did not accept a token.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TokenRejection {
-    /// The token is invalid.
     Invalid,
     /// One of the apiserver's authenticators failed, with this symptom. The token may also be
     /// invalid, because the errors of all authenticators arrive joined in one string.

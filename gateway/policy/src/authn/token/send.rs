@@ -15,7 +15,6 @@ use crate::authn::review::{self, ReviewerOutage, SelfReview};
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 
 impl TokenReviews {
-    /// Sends a review and caches its result.
     pub(super) async fn send_review(
         &self,
         token: &str,

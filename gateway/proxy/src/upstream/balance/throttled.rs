@@ -50,7 +50,6 @@ impl ThrottledCallers {
         last != 0 && self.millis(now) < last
     }
 
-    /// Whether `caller` is throttled.
     pub(in crate::upstream) fn contains(&self, caller: u64, now: Instant) -> bool {
         let Some(slot) = self.slot(caller) else {
             return false;

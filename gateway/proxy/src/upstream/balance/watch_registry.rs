@@ -47,7 +47,6 @@ impl WatchRegistry {
         list.len()
     }
 
-    /// Signals the `count` oldest watches to close.
     pub(in crate::upstream) fn close_oldest(&self, count: usize) {
         for _ in 0..count {
             let Some(oldest) = self.list.lock().pop_front() else {

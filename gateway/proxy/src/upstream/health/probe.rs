@@ -154,7 +154,6 @@ impl ProbeStatus {
         self.is_down.load(Ordering::Relaxed)
     }
 
-    /// Records the result of a probe.
     fn record(&self, response: &Result<StatusCode, ProbeError>, path: &str) {
         self.stalls
             .lock()
