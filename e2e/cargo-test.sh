@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of the default members with plain cargo, and ends with their counts.
+# Runs the tests of the default members with plain cargo, and ends with their counts. Without a
+# filter, the doc tests follow once the others have passed.
 #
 # usage: cargo-test.sh [FILTER]...
 #   TEST_THREADS   concurrent tests (default: three per core, and at most 16)
@@ -22,6 +23,8 @@ if [ "$status" != 0 ] && [ "$failed" = 0 ]; then
     problem=', but a test program did not build or finish'
 elif [ $((passed + failed)) = 0 ]; then
     problem=', because no test matches' status=1
+elif [ "$status" = 0 ] && [ $# = 0 ] && ! "${CARGO:-cargo}" test --locked --doc --quiet; then
+    problem=', but a doc test failed' status=1
 fi
 echo "$passed passed, $failed failed$problem; make test-e2e runs the rest, against real Kubernetes programs"
 exit "$status"

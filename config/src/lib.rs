@@ -8,6 +8,24 @@
 //!
 //! This crate only reads files: it opens no sockets, spawns no tasks and reads no clock. The
 //! request path does not use these types, but values compiled from them.
+//!
+//! # Example
+//!
+//! ```
+//! let dir = tempfile::tempdir()?;
+//! let text = "
+//! apiVersion: sluice.io/v1alpha1
+//! kind: RateRules
+//! metadata: { name: team }
+//! spec:
+//!   cluster: '*'
+//!   rules: [{ name: lists, match: { verbs: [list] }, rate: { perSecond: 2 } }]";
+//! std::fs::write(dir.path().join("team.yaml"), text)?;
+//!
+//! let rules = sluice_config::load_rules(dir.path())?;
+//! assert_eq!(*rules.rates[0].spec.rules[0].name, "lists");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![cfg_attr(not(test), deny(clippy::too_many_lines))]
 

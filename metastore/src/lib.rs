@@ -12,6 +12,23 @@
 //! Watches are *ordered*, *unique*, *atomic per revision*, *reliable*, *resumable* and
 //! *bookmarkable*, with the right previous value and create flag. `DESIGN.md` defines these, names
 //! their tests, and specifies the storage formats.
+//!
+//! # Example
+//!
+//! ```
+//! use sluice_metastore::{KeyRange, LeaseId, Store, StoreOptions};
+//! use sluice_metastore::{engine::memory::Memory, read::Range, txn::Put};
+//!
+//! let store = Store::open(Memory::new(), StoreOptions::default())?;
+//! let (key, value) = ("/pods/web".into(), Some("running".into()));
+//! let put = Put { key, value, lease: Some(LeaseId::NONE), want_previous: false };
+//! let written = tokio::runtime::Runtime::new()?.block_on(store.put(put))?;
+//!
+//! let found = store.range(&Range::of(KeyRange::prefix(b"/pods/")))?;
+//! assert_eq!(found.records[0].value(), b"running");
+//! assert_eq!(found.records[0].mod_revision(), written.revision);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![cfg_attr(not(test), deny(clippy::too_many_lines))]
 

@@ -14,6 +14,21 @@
 //! | A limit per key | [`Keyed`], a bounded map |
 //!
 //! The crate knows nothing of HTTP or users, and has no `async` code.
+//!
+//! # Example
+//!
+//! ```
+//! use std::num::NonZeroU32;
+//! use sluice_ratelimit::{Bucket, Moment, Quota};
+//!
+//! let one_per_second = Quota::per_second(NonZeroU32::MIN, NonZeroU32::MIN)?;
+//! let bucket = Bucket::new(&one_per_second);
+//! let admits = |nanos| bucket.check(&one_per_second, Moment::from_nanos(nanos), 0).is_ok();
+//! assert!(admits(0));
+//! assert!(!admits(500_000_000));
+//! assert!(admits(1_000_000_000));
+//! # Ok::<(), sluice_ratelimit::QuotaError>(())
+//! ```
 
 #![cfg_attr(not(test), deny(clippy::too_many_lines))]
 

@@ -105,6 +105,7 @@ fn make_test_ends_with_the_counts_and_fails_with_cargo() {
         ([passed, passed], 0, "4 passed, 0 failed; make test-e2e"),
         ([passed, failed], 101, "3 passed, 3 failed;"),
         ([passed, "exit 101"], 101, "did not build or finish"),
+        ([passed, "[ $3 != --doc ]"], 1, "a doc test failed"),
         (["", ""], 1, "no test matches"),
     ] {
         checkout.program("cargo", &cargo.join("\n"));
