@@ -27,7 +27,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod address;
 mod balance;

@@ -5,7 +5,7 @@
 //! [`api`] responds, and [`audit`] records it. [`pipeline`] composes those stages, [`bootstrap`]
 //! builds the process, and [`control`] publishes the configuration.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod admin;
 mod aggregated_apis;

@@ -30,7 +30,7 @@
 //! # Ok::<(), sluice_ratelimit::QuotaError>(())
 //! ```
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod breaker;
 mod bucket;

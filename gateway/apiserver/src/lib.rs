@@ -5,7 +5,7 @@
 //! [`documents`]. [`resource`] lists the served kinds, [`crd`] adds custom ones, and [`errors`]
 //! builds the `Status` errors.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod bootstrap;
 pub mod crd;

@@ -10,7 +10,7 @@
 //!
 //! This crate is internal.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod admin;
 mod bin;

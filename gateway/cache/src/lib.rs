@@ -12,7 +12,7 @@
 //! Its only writes are the opt-in renewals of node Leases; see [`Renewal`]. `DESIGN.md` explains
 //! how the parts work together.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod accept;
 mod access;

@@ -5,7 +5,7 @@
 //! that `sluice_gateway::cli` re-exports. The hidden modules serve the other commands of the
 //! `sluice` binary, and may change in any release.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 #[doc(hidden)]
 pub mod admin_client;

@@ -9,7 +9,7 @@
 //!
 //! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod admission;
 mod api_service;

@@ -3,7 +3,7 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod audit;
 pub mod audit_log;

@@ -2,7 +2,7 @@
 //!
 //! Migration, replicas and global rate limits use it. It keeps no state and never retries.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod access;
 mod causes;

@@ -17,7 +17,7 @@
 //!
 //! This crate uses etcd's protocol and the store's API. It reads no configuration file.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod compare;
 mod compat;

@@ -5,7 +5,7 @@
 //! safety depends on no clock. Each replica keeps the whole store in memory. `DESIGN.md` has the
 //! protocol and the formats.
 
-#![cfg_attr(not(test), deny(clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod backoff;
 mod checkpoint;

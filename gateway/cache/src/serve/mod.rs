@@ -217,19 +217,18 @@ impl Cache {
         if let Some(meter) = meter {
             meter.attach(&mut outcome);
         }
-        match (feed, attempt) {
-            (Some(feed), Some(attempt)) => account(feed, &attempt, counted, outcome),
-            (None, Some(attempt)) if attempt.could_be_served() => {
-                if let Outcome::Forward(forwarding) = &mut outcome {
-                    match self.is_named(group, info.resource()) {
-                        true => forwarding.start = Some((Arc::clone(self), attempt.feed_key())),
-                        false => forwarding.miss = Miss::Uncached,
-                    }
-                }
-                outcome
-            }
-            _ => outcome,
+        if let (Some(feed), Some(attempt)) = (feed, &attempt) {
+            return account(feed, attempt, counted, outcome);
         }
+        if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
+            && attempt.could_be_served()
+        {
+            match self.is_named(group, info.resource()) {
+                true => forwarding.start = Some((Arc::clone(self), attempt.feed_key())),
+                false => forwarding.miss = Miss::Uncached,
+            }
+        }
+        outcome
     }
 
     /// Forwards a read whose caller is unknown, or whose API is not known to be local. A watch can
