@@ -37,7 +37,8 @@ mod redirect;
 mod retry_500;
 mod shape;
 mod tunnel;
-mod tunnel_frames;
+#[doc(hidden)] // For e2e/fuzz.
+pub mod tunnel_frames;
 mod tunnel_idle;
 mod upgrade;
 mod watch_stream;

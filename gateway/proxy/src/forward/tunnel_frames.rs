@@ -26,7 +26,7 @@ const GOING_AWAY: u16 = 1001;
 
 /// Why the gateway closes a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CloseReason {
+pub enum CloseReason {
     /// The gateway is shutting down.
     Stopping,
     /// The caller's credential or permission is no longer valid.
@@ -94,7 +94,7 @@ enum ErrorStream {
 
 /// Follows the frames of one direction.
 #[derive(Clone, Debug)]
-pub(super) struct FrameTracker {
+pub struct FrameTracker {
     framing: Framing,
     header: [u8; 14],
     header_len: usize,
@@ -106,7 +106,7 @@ pub(super) struct FrameTracker {
 
 impl FrameTracker {
     /// `protocol` is the value of `Upgrade`, and `chosen` the negotiated Kubernetes subprotocol.
-    pub(super) fn new(protocol: &[u8], chosen: Option<&[u8]>) -> Self {
+    pub fn new(protocol: &[u8], chosen: Option<&[u8]>) -> Self {
         let has_status = chosen.is_some_and(|it| STATUS_PROTOCOLS.contains(&it));
         let framing = if protocol.eq_ignore_ascii_case(b"websocket") {
             Framing::WebSocket { has_status }
@@ -126,7 +126,7 @@ impl FrameTracker {
     }
 
     /// Consumes forwarded bytes. Returns whether they had payload other than pings.
-    pub(super) fn advance(&mut self, mut bytes: &[u8]) -> bool {
+    pub fn advance(&mut self, mut bytes: &[u8]) -> bool {
         if self.framing == Framing::Opaque {
             return !bytes.is_empty();
         }
@@ -163,7 +163,7 @@ impl FrameTracker {
     }
 
     /// Whether the last frame is complete.
-    pub(super) fn is_at_frame_boundary(&self) -> bool {
+    pub fn is_at_frame_boundary(&self) -> bool {
         self.header_len == 0 && self.payload_left == 0
     }
 
@@ -211,7 +211,7 @@ impl FrameTracker {
     }
 
     /// The frames to send, at a frame boundary, before closing the tunnel.
-    pub(super) fn close_frames(&self, cause: CloseReason) -> Vec<u8> {
+    pub fn close_frames(&self, cause: CloseReason) -> Vec<u8> {
         match self.framing {
             Framing::Opaque => Vec::new(),
             Framing::Spdy { has_status } => {

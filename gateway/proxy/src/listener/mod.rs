@@ -33,7 +33,11 @@ use tokio::net::TcpListener;
 use tower::util::BoxCloneSyncService;
 
 pub use compressed::compress_watch;
+#[doc(hidden)] // For e2e/fuzz.
+pub use http1::{guard::POISON, strict::Strict};
 pub use options::ListenerOptions;
+#[doc(hidden)] // For e2e/fuzz.
+pub use proxy_protocol::{Peek, source as proxied_source};
 pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
 use connection::Serving;

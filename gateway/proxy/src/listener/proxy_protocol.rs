@@ -9,7 +9,7 @@
 use std::net::SocketAddr;
 
 use proxy_header::{ParseConfig, Protocol, ProxyHeader};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
 
 /// How version 2 begins; version 1 is text.
@@ -33,7 +33,8 @@ const V2_FIXED_BYTES: usize = FIRST + 4;
 
 /// Why a connection from a trusted load balancer is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HeaderError {
+#[doc(hidden)]
+pub enum HeaderError {
     #[error(
         "it sent no PROXY header; make the load balancer send one, or remove it from listen.proxyProtocolFrom"
     )]
@@ -46,11 +47,23 @@ pub(super) enum HeaderError {
     Broken(#[from] std::io::Error),
 }
 
+/// A connection, or the fuzzer's stream in memory.
+pub trait Peek: AsyncRead + Unpin {
+    /// Reads without consuming.
+    fn peek(&self, into: &mut [u8]) -> impl Future<Output = std::io::Result<usize>> + Send;
+}
+
+impl Peek for TcpStream {
+    async fn peek(&self, into: &mut [u8]) -> std::io::Result<usize> {
+        TcpStream::peek(self, into).await
+    }
+}
+
 /// Reads the header. `None` for the load balancer's own connections, such as health checks.
 ///
 /// # Errors
 /// [`HeaderError`]; the connection is then unusable.
-pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>, HeaderError> {
+pub async fn source(stream: &mut impl Peek) -> Result<Option<SocketAddr>, HeaderError> {
     let mut header = [0; V2_MAX];
     let (first, rest) = header.split_at_mut(FIRST);
     stream.read_exact(first).await?;
@@ -65,7 +78,7 @@ pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>,
 }
 
 /// Reads the part after the signature, and returns its length.
-async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
+async fn read_v2(stream: &mut impl Peek, into: &mut [u8]) -> Result<usize, HeaderError> {
     let (fixed, rest) = into.split_at_mut(V2_FIXED_BYTES - FIRST);
     stream.read_exact(fixed).await?;
     let length = match fixed {
@@ -78,7 +91,7 @@ async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, Heade
 }
 
 /// Reads exactly to the end of the line, and returns the number of bytes.
-async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
+async fn read_line(stream: &mut impl Peek, into: &mut [u8]) -> Result<usize, HeaderError> {
     let mut filled = 0;
     while let Some(space) = into.get_mut(filled..V1_MAX - FIRST)
         && !space.is_empty()

@@ -23,8 +23,9 @@ use super::strict::Strict;
 use crate::listener::ListenerOptions;
 use crate::listener::linger::Linger;
 
-/// Replaces rejected bytes. It is not valid HTTP/1.1, so hyper responds with 400 and closes.
-const POISON: &[u8] = b"\0\r\n\r\n";
+/// Replaces rejected bytes. It is not valid HTTP/1.1, so hyper responds with 400 and closes. Inside
+/// a chunk extension, hyper rejects only the bare newline.
+pub const POISON: &[u8] = b"\0\n\r\n\r\n";
 
 /// For a client to finish sending a rejected request; 3 MiB take this long at 2.5 Mbit/s.
 const LINGER: Duration = Duration::from_secs(10);

@@ -4,9 +4,9 @@
 //!   TLS -> guard (strict framing) -> hyper -> service -> handler
 //! ```
 
-mod guard;
+pub(super) mod guard;
 mod service;
-mod strict;
+pub(super) mod strict;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -14,9 +14,10 @@ const CHUNK_DIGITS_MAX: usize = 15;
 
 /// The input is valid up to the offset `at`; the rest must not be read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Invalid {
-    pub(super) at: usize,
-    pub(super) reason: &'static str,
+#[doc(hidden)]
+pub struct Invalid {
+    pub at: usize,
+    pub reason: &'static str,
 }
 
 /// The part of a request that comes next.
@@ -46,7 +47,7 @@ struct Headers {
 
 /// The state of one connection.
 #[derive(Debug)]
-pub(super) struct Strict {
+pub struct Strict {
     state: State,
     headers: Headers,
     requests: u64,
@@ -58,7 +59,7 @@ pub(super) struct Strict {
 
 impl Strict {
     /// Lines longer than `line_max` are rejected, unless hyper has rejected them first.
-    pub(super) fn new(line_max: usize) -> Self {
+    pub fn new(line_max: usize) -> Self {
         Strict {
             state: State::RequestLine,
             headers: Headers::default(),
@@ -71,7 +72,10 @@ impl Strict {
     }
 
     /// Checks the next bytes of the connection.
-    pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
+    ///
+    /// # Errors
+    /// At the end of the first invalid line.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
         let mut at = 0;
         while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
             match &mut self.state {
@@ -100,18 +104,18 @@ impl Strict {
     }
 
     /// Whether a request is partly received.
-    pub(super) fn is_in_request(&self) -> bool {
+    pub fn is_in_request(&self) -> bool {
         self.is_in_headers() || !matches!(self.state, State::RequestLine | State::Tunnel)
     }
 
     /// Whether a request's headers are partly received.
-    pub(super) fn is_in_headers(&self) -> bool {
+    pub fn is_in_headers(&self) -> bool {
         let has_begun = !self.line.is_empty() || self.is_overlong;
         self.state == State::Fields || (self.state == State::RequestLine && has_begun)
     }
 
     /// The number of complete requests so far.
-    pub(super) fn requests(&self) -> u64 {
+    pub fn requests(&self) -> u64 {
         self.requests
     }
 
@@ -126,7 +130,7 @@ impl Strict {
 
     /// Checks the line that `piece` completes.
     fn whole_line(&mut self, piece: &[u8]) -> Result<(), &'static str> {
-        if self.line.is_empty() && !self.is_overlong {
+        if self.line.is_empty() && !self.is_overlong && piece.len() <= self.line_max {
             return self.check_line(piece);
         }
         self.keep(piece);
