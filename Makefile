@@ -107,8 +107,9 @@ test-build:
 bench: ## measure beside peers in one run, PART= to choose (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh $(PART)
 
-fuzz: ## random inputs for SECONDS= against the parsers, from SEED=
+fuzz: ## random inputs for SECONDS= against the parsers, from SEED=, then as long with coverage feedback (needs a C++ compiler and python3)
 	SLUICE_FUZZ_SECONDS=$(SECONDS) SLUICE_FUZZ_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test fuzz -- --nocapture
+	e2e/fuzz/guided.py run --seconds $(SECONDS) --seed $(SEED)
 
 conformance: ## others' suites against the store and through the gateway, PART= to choose (needs Go, hours)
 	e2e/conformance/run.sh $(PART)

@@ -4,7 +4,7 @@
 # one, unless SLUICE_EXPECT_TOOLS is set, as it is in the gate.
 #
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
-#        tool.sh cargo-semver-checks|umoci|kubeadm|kubelet|kube-proxy|coredns
+#        tool.sh cargo-fuzz|cargo-semver-checks|umoci|kubeadm|kubelet|kube-proxy|coredns
 #        tool.sh matplotlib    prints a Python that has it
 #        tool.sh rustc-macos   prints a rustc with the standard library for aarch64-apple-darwin
 set -euo pipefail
@@ -14,6 +14,7 @@ bin=bin program=$name extras=()
 case $name in
 cargo-nextest) package=cargo-nextest version=0.9.132 ;;
 cargo-deny) package=cargo-deny version=0.19.0 ;;
+cargo-fuzz) package=cargo-fuzz version=0.13.2 ;;
 cargo-semver-checks) package=cargo-semver-checks version=0.51.0 ;;
 ruff) package=ruff version=0.17.8 ;;
 mypy) package=mypy version=2.5.0 ;;
@@ -37,7 +38,7 @@ tsc)
     extras=(@types/node@20.19.43 playwright-core@1.64.1 preact@10.29.8 uplot@1.6.32)
     ;;
 *)
-    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
+    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-fuzz, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
     exit 2
     ;;
 esac

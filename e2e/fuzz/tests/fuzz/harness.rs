@@ -184,8 +184,9 @@ fn run_watchdog(name: &str, progress: &Progress, is_done: &Receiver<()>) {
 /// One target's share of the total time, given that one target runs on each core.
 fn share(seconds: u64) -> Duration {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-    let cores = u32::try_from(cores).unwrap_or(TARGETS).min(TARGETS);
-    Duration::from_secs(seconds) * cores / TARGETS
+    let targets = u32::try_from(TARGETS.len()).unwrap();
+    let cores = u32::try_from(cores).unwrap_or(targets).min(targets);
+    Duration::from_secs(seconds) * cores / targets
 }
 
 fn number(variable: &str) -> Option<u64> {

@@ -5,7 +5,8 @@
 //! whole run, so a failure is printed as one line to add to `e2e/fuzz/corpus/<target>/`. Input n of
 //! a seed stays the same until the corpus or the generator changes.
 //!
-//! The targets use only the crates' public APIs. Each module's documentation states what it checks.
+//! Each module's documentation states what it checks. `e2e/fuzz/libfuzzer.rs` includes this file, to
+//! run the same targets with coverage feedback.
 
 #![expect(
     clippy::unwrap_used,
@@ -13,112 +14,67 @@
     reason = "tests fail loudly"
 )]
 
-mod bodies;
-mod cache_codecs;
-mod choices;
-mod config;
-mod corpus;
-mod etcd;
-mod fields;
-mod guard_bodies;
-mod harness;
-mod keys;
-mod labels;
-mod limits;
-mod mutate;
-mod object;
-mod protobuf;
-mod recovery;
-mod replay;
-mod replica_format;
-mod request;
-mod rules;
-mod snapshot;
+pub(crate) mod bodies;
+pub(crate) mod cache_codecs;
+pub(crate) mod choices;
+pub(crate) mod config;
+pub(crate) mod corpus;
+pub(crate) mod etcd;
+pub(crate) mod fields;
+pub(crate) mod guard_bodies;
+pub(crate) mod guided;
+pub(crate) mod harness;
+pub(crate) mod http1;
+pub(crate) mod keys;
+pub(crate) mod labels;
+pub(crate) mod limits;
+pub(crate) mod mutate;
+pub(crate) mod object;
+pub(crate) mod pieces;
+pub(crate) mod protobuf;
+pub(crate) mod proxy_protocol;
+pub(crate) mod recovery;
+pub(crate) mod replay;
+pub(crate) mod replica_format;
+pub(crate) mod request;
+pub(crate) mod rules;
+pub(crate) mod snapshot;
+pub(crate) mod tunnel_frames;
 
-/// How many targets share the time.
-const TARGETS: u32 = 17;
+type MakeTarget = fn() -> harness::FuzzTarget;
 
-#[test]
-fn request() {
-    harness::run(request::target, 15_000);
+/// Lists the targets for both fuzzers, and gives each a test with this number of random inputs.
+macro_rules! targets {
+    ($($name:ident: $count:literal,)*) => {
+        pub(crate) const TARGETS: &[(&str, MakeTarget)] = &[$((stringify!($name), $name::target)),*];
+        $(
+            #[test]
+            fn $name() {
+                harness::run($name::target, $count);
+            }
+        )*
+    };
 }
 
-#[test]
-fn labels() {
-    harness::run(labels::target, 20_000);
-}
-
-#[test]
-fn fields() {
-    harness::run(fields::target, 20_000);
-}
-
-#[test]
-fn config() {
-    harness::run(config::target, 600);
-}
-
-#[test]
-fn object() {
-    harness::run(object::target, 15_000);
-}
-
-#[test]
-fn bodies() {
-    harness::run(bodies::target, 3_000);
-}
-
-#[test]
-fn protobuf() {
-    harness::run(protobuf::target, 4_000);
-}
-
-#[test]
-fn recovery() {
-    harness::run(recovery::target, 300);
-}
-
-#[test]
-fn replay() {
-    harness::run(replay::target, 800);
-}
-
-#[test]
-fn keys() {
-    harness::run(keys::target, 4_000);
-}
-
-#[test]
-fn limits() {
-    harness::run(limits::target, 15_000);
-}
-
-#[test]
-fn rules() {
-    harness::run(rules::target, 3_000);
-}
-
-#[test]
-fn etcd() {
-    harness::run(etcd::target, 70);
-}
-
-#[test]
-fn snapshot() {
-    harness::run(snapshot::target, 200);
-}
-
-#[test]
-fn cache_codecs() {
-    harness::run(cache_codecs::target, 10_000);
-}
-
-#[test]
-fn replica_format() {
-    harness::run(replica_format::target, 70);
-}
-
-#[test]
-fn guard_bodies() {
-    harness::run(guard_bodies::target, 1_000);
+targets! {
+    bodies: 3_000,
+    cache_codecs: 10_000,
+    config: 600,
+    etcd: 70,
+    fields: 20_000,
+    guard_bodies: 1_000,
+    http1: 2_000,
+    keys: 4_000,
+    labels: 20_000,
+    limits: 15_000,
+    object: 15_000,
+    protobuf: 4_000,
+    proxy_protocol: 10_000,
+    recovery: 300,
+    replay: 800,
+    replica_format: 70,
+    request: 15_000,
+    rules: 3_000,
+    snapshot: 200,
+    tunnel_frames: 4_000,
 }
