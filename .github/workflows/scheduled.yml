@@ -1,0 +1,79 @@
+# The suites that take too long for the gate, or need a machine of their own.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: The seed for robustness and fuzz, to repeat a run
+        type: string
+
+permissions:
+  contents: read
+
+jobs:
+  suite:
+    name: make ${{ matrix.target }} SEED=${{ inputs.seed || format('{0}000', github.run_number) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [faults, robustness, compat, fuzz]
+        include:
+          # Five minutes of cargo-fuzz for each of 20 targets.
+          - target: fuzz
+            seconds: 6000
+    container:
+      image: rust:1.95-bookworm
+      # Tests mount file systems and create network namespaces.
+      options: --privileged --init
+    env:
+      SLUICE_CACHE: /var/cache/sluice
+      CARGO_INCREMENTAL: "0"
+      # A missing program fails the run, instead of leaving its tests out.
+      SLUICE_EXPECT_PARTS: "1"
+      SLUICE_EXPECT_TOOLS: "1"
+      # Robustness counts up from its seed, so the runs start 1,000 apart.
+      SEED: ${{ inputs.seed || format('{0}000', github.run_number) }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # compat and robustness build released commits.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Set up git and packages
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
+            haproxy iproute2 jq nginx postgresql
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: e2e/**/go.sum
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      # The gate's real parts and tools.
+      - uses: actions/cache/restore@v5
+        with:
+          path: |
+            ${{ env.SLUICE_CACHE }}
+            /usr/local/cargo/registry
+          key: gate-
+          restore-keys: gate-
+      # These suites build in target/, and a runner's disk is small.
+      - run: rm -rf "${SLUICE_CACHE:?}/ci-target"
+      - if: matrix.target == 'faults' || matrix.target == 'robustness'
+        run: make parts
+      - run: make ${{ matrix.target }} SECONDS=${{ matrix.seconds || 60 }} SEED="$SEED"
+      - if: failure() && matrix.target == 'fuzz'
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-runs
+          path: target/libfuzzer/runs
+          if-no-files-found: ignore
