@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use sluice_e2e::client::{Client, FullResponse};
-use sluice_e2e::process::eventually;
+use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -26,30 +26,24 @@ async fn gateway_survives_running_out_of_descriptors() {
         .gateway
         .start_after(&format!("ulimit -n {DESCRIPTORS}"));
     front.gateway.ready().await;
-    let established = front.site.superuser_client().http2().await.unwrap();
-    assert_eq!(
-        established.send("GET", QUICK, "").await.unwrap().status,
-        200
-    );
-    // These connections never start a handshake, so the gateway closes them after ten seconds.
-    let started = Instant::now();
-    let mut idle_sockets = Vec::new();
-    for _ in 0..CLIENTS {
-        idle_sockets.push(
-            TcpStream::connect(("127.0.0.1", front.site.ports[0]))
-                .await
-                .unwrap(),
-        );
+    let limit = connection_limit(front.gateway.process().unwrap()).await;
+    let (user, mut watching) = (front.site.superuser_client(), Vec::new());
+    // No timeout closes a connection that has a watch.
+    for _ in 0..limit {
+        let connection = user.http2().await.unwrap();
+        let request = user.request("GET", WATCH).body(Default::default());
+        let watch = connection.open(request.unwrap()).await.unwrap();
+        assert_eq!(watch.status(), 200);
+        watching.push((connection, watch));
     }
-    eventually("the clients to be accepted", TIMEOUT, || async {
-        let accepted = front.metric("sluice_connections_total").await;
-        (accepted > 32.0).then_some(()).ok_or(accepted.to_string())
-    })
-    .await;
+    let mut queued = Vec::new();
+    for _ in limit..CLIENTS {
+        queued.push(TcpStream::connect(user.address()).await.unwrap());
+    }
     status_names(&front, "client connections, so new ones wait").await;
-    let newcomer = front.site.superuser_client();
+    let (established, _) = &watching[0];
     let waiting = tokio::spawn(async move {
-        let response = newcomer.once("GET", QUICK, "").await;
+        let response = user.once("GET", QUICK, "").await;
         (
             response.map(|response| response.status.as_u16()),
             Instant::now(),
@@ -68,24 +62,51 @@ async fn gateway_survives_running_out_of_descriptors() {
     let process = front.gateway.process().unwrap();
     let log = std::fs::read_to_string(&process.log).unwrap();
     assert!(!log.contains("cannot accept"), "{log}");
-    let (before, at) = (process.usage().cpu, Instant::now());
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let busy = process.usage().cpu - before;
-    let share = busy.as_secs_f64() / at.elapsed().as_secs_f64();
-    at_most("share of a core, idle without descriptors", share, 0.2);
-    // On a slow machine the handshake timeout may already have freed descriptors.
-    if started.elapsed() < Duration::from_secs(9) {
-        assert!(
-            !waiting.is_finished(),
-            "a client was accepted beyond the limit"
-        );
-    }
+    assert_idle(process).await;
+    let accepted = front.metric("sluice_connections_total").await;
+    assert_eq!(accepted, limit as f64, "accepted beyond the limit");
+    assert!(!waiting.is_finished(), "the new client did not wait");
     let released = Instant::now();
-    drop(idle_sockets);
-    let (status, at) = waiting.await.unwrap();
+    drop((queued, watching));
+    let (status, at) = tokio::time::timeout(TIMEOUT, waiting)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(status.unwrap(), 200);
     let took = at.saturating_duration_since(released);
     benchmark("accepting again", took, 1_000);
+}
+
+/// The limit of client connections, which depends on the number of cores.
+async fn connection_limit(gateway: &Process) -> usize {
+    eventually("the limit in the log", TIMEOUT, || async {
+        let log = std::fs::read_to_string(&gateway.log).unwrap();
+        let limit = (log.split(' ')).find_map(|word| word.strip_prefix("clients=")?.parse().ok());
+        limit.ok_or(log)
+    })
+    .await
+}
+
+/// A thread that spins is always runnable, however little CPU a busy machine gives it.
+async fn assert_idle(process: &Process) {
+    let is_asleep = || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", process.id())).unwrap();
+        threads
+            .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok())
+            .all(|status| status.contains("State:\tS"))
+    };
+    eventually("all threads to sleep", TIMEOUT, || async {
+        // One pass could miss a task that moves between threads.
+        let is_idle = (0..20).all(|_| is_asleep());
+        is_idle.then_some(()).ok_or("one runs".to_owned())
+    })
+    .await;
+    if is_full() {
+        let (before, at) = (process.usage().cpu, Instant::now());
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let share = (process.usage().cpu - before).div_duration_f64(at.elapsed());
+        at_most("share of a core, idle without descriptors", share, 0.2);
+    }
 }
 
 /// Watches need upstream connections, which one client must not be able to open without limit.

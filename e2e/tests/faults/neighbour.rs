@@ -5,9 +5,12 @@
 
 use std::time::Instant;
 
-use crate::rig::{Front, QUICK, is_full, smoke_or_full};
+use sluice_e2e::threshold::at_most;
 
-/// Every read succeeds; in `make faults`, the 99th percentile is also within 1.2x.
+use crate::rig::{Front, QUICK, smoke_or_full};
+
+/// Every read succeeds, and the 5th percentile is within 3x: a busy machine delays many reads, but
+/// not the fastest. In `make faults`, the 99th percentile is also within 1.2x.
 pub(crate) async fn assert_unaffected(loaded: &Front) {
     let idle = Front::ready(1).await;
     let mut sides = Vec::new();
@@ -25,11 +28,13 @@ pub(crate) async fn assert_unaffected(loaded: &Front) {
             times.push(started.elapsed());
         }
     }
-    let mut of = |side: usize| *sides[side].1.select_nth_unstable(reads * 99 / 100).1;
-    let (beside, without) = (of(0), of(1));
-    let ratio = beside.div_duration_f64(without);
-    println!("a neighbour's p99: {beside:?} against {without:?}, {ratio:.2}x");
-    if is_full() {
-        assert!(ratio <= 1.2);
-    }
+    let mut ratio = |percentile: usize| {
+        let rank = reads * percentile / 100;
+        let [beside, without] = [0, 1].map(|side| *sides[side].1.select_nth_unstable(rank).1);
+        println!("a neighbour's p{percentile}: {beside:?} against {without:?}");
+        beside.div_duration_f64(without)
+    };
+    let fastest = ratio(5);
+    assert!(fastest <= 3.0, "a neighbour is {fastest:.1}x slower");
+    at_most("ratio of a neighbour's p99", ratio(99), 1.2);
 }
