@@ -3,7 +3,8 @@
 // no objects, so that thousands fit on a small machine; from there on each does what client-go does.
 //
 // It says "all saw NAME" when each has seen an object that was made after the first list, and
-// "lists again" whenever one does; client-go's log says why.
+// "lists again" whenever one does; client-go's log says why. "all reached VERSION" is the oldest
+// resource version from which one would resume.
 package main
 
 import (
@@ -11,8 +12,11 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math"
 	"net"
+	"strconv"
 	"sync"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -113,10 +117,28 @@ func main() {
 	for _, object := range first.Items {
 		herd.old[object.Name] = true
 	}
-	for range *size {
+	reflectors := make([]*cache.Reflector, *size)
+	for n := range reflectors {
 		from := source(config, *space, first.ListMeta)
-		go cache.NewReflector(from, &corev1.ConfigMap{}, &member{herd}, 0).RunWithContext(ctx)
+		reflectors[n] = cache.NewReflector(from, &corev1.ConfigMap{}, &member{herd}, 0)
+		go reflectors[n].RunWithContext(ctx)
 	}
 	fmt.Println("started")
-	select {}
+	printProgress(reflectors)
+}
+
+func printProgress(reflectors []*cache.Reflector) {
+	var printed uint64
+	for range time.Tick(500 * time.Millisecond) {
+		oldest := uint64(math.MaxUint64)
+		for _, reflector := range reflectors {
+			// Zero before its first list.
+			version, _ := strconv.ParseUint(reflector.LastSyncResourceVersion(), 10, 64)
+			oldest = min(oldest, version)
+		}
+		if oldest != printed {
+			printed = oldest
+			fmt.Println("all reached", oldest)
+		}
+	}
 }

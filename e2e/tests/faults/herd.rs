@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::json;
+use sluice_e2e::apiserver::Apiserver;
 use sluice_e2e::etcd::Etcd;
 use sluice_e2e::kubectl::Credential;
 use sluice_e2e::parts::Parts;
@@ -20,8 +21,8 @@ use crate::storms::{OBJECTS, fill};
 
 const PARTS: [&str; 4] = ["herd", "kube-apiserver", "kubectl", "etcd"];
 
-/// The apiserver's one-minute bookmark interval, plus etcd's progress notification interval.
-const BETWEEN_RESTARTS: Duration = Duration::from_secs(75);
+/// An apiserver sends a bookmark every minute, and the next one may still have an older version.
+const BOOKMARK_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug)]
 enum Restart {
@@ -58,19 +59,16 @@ async fn informers_do_not_relist_after_a_gateway_restart() {
 }
 
 /// The watched resource gets no writes, so only bookmarks give the informers a resourceVersion that
-/// a restarted apiserver accepts. The short run restarts one of two apiservers, and need not wait
-/// for a bookmark.
+/// a restarted apiserver accepts. The last apiserver stays down, so that all informers must resume
+/// on a restarted one.
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
     let parts = Parts::require(&PARTS);
     let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(100, 1_000));
     let (_etcd, mut stack, herd) =
         start_with_informers(&parts, home.path(), smoke_or_full(2, 3), size).await;
-    for index in 0..smoke_or_full(1, 3) {
-        if index > 0 {
-            tokio::time::sleep(BETWEEN_RESTARTS).await;
-        }
-        let apiserver = &mut stack.apiservers[index];
+    let last = stack.apiservers.len() - 1;
+    for (index, apiserver) in stack.apiservers.iter_mut().enumerate() {
         let process = apiserver.process().unwrap();
         process.signal(if index == 1 {
             Signal::KILL
@@ -78,8 +76,11 @@ async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
             Signal::TERM
         });
         tokio::task::block_in_place(|| process.wait_exit(TIMEOUT));
-        apiserver.start();
-        apiserver.ready().await;
+        if index < last {
+            apiserver.start();
+            apiserver.ready().await;
+            wait_for_bookmarks(&herd, apiserver).await;
+        }
     }
     wait_for_sync(&stack, &herd, "last").await;
     let relists = std::fs::read_to_string(&herd.log)
@@ -88,6 +89,28 @@ async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
         .count();
     println!("{relists} relists by {size} informers");
     assert!(relists * 100 <= size, "{}", herd.log_tail(20));
+}
+
+/// Waits until every informer has a resourceVersion from after this apiserver's start.
+async fn wait_for_bookmarks(herd: &Process, apiserver: &Apiserver) {
+    let path = format!("{OBJECTS}?limit=1");
+    let list = apiserver
+        .direct
+        .once("GET", &path, "")
+        .await
+        .unwrap()
+        .json();
+    let current = list["metadata"]["resourceVersion"].as_str().unwrap();
+    let current: u64 = current.parse().unwrap();
+    eventually("bookmarks", BOOKMARK_TIMEOUT, || async {
+        let log = std::fs::read_to_string(&herd.log).unwrap();
+        let version = |line: &str| line.strip_prefix("all reached ")?.parse().ok();
+        let reached: Option<u64> = log.lines().filter_map(version).max();
+        (reached >= Some(current))
+            .then_some(())
+            .ok_or(format!("at {reached:?} of {current}"))
+    })
+    .await;
 }
 
 /// Starts a cluster and `size` informers, and waits until they have synced.
