@@ -85,6 +85,13 @@ async fn invalid_rule_file_keeps_the_last_valid_configuration() {
     );
     println!("{refused} of {rounds} files refused");
     assert!(refused >= rounds * 3 / 4, "{refused} of {rounds}");
+    std::fs::write(&path, rules.replace("perSecond", "perSecnd")).unwrap();
+    let response = front.gateway.admin.once("POST", "/admin/v1/reload", "");
+    let error = response.await.unwrap().json().to_string();
+    assert!(
+        error.contains("limits.yaml") && error.contains("perSecnd"),
+        "{error}"
+    );
     load.more(20).await;
     load.end("half-written files").await;
 }

@@ -8,6 +8,7 @@
     reason = "tests fail loudly"
 )]
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::scale;
 use sluice_e2e::sluice;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
-use sluice_e2e::threshold::{at_least, at_most};
+use sluice_e2e::threshold::{at_most, is_full};
 use tokio::sync::Mutex;
 
 const TOKENS: &[(&str, &str, &[&str])] = &[
@@ -30,6 +31,7 @@ const TOKENS: &[(&str, &str, &[&str])] = &[
     ("bob-token", "bob", &["dev"]),
 ];
 
+/// No token returns to the bucket during a test.
 const RULES: &str = r#"
 apiVersion: sluice.io/v1alpha1
 kind: RateRules
@@ -40,7 +42,7 @@ spec:
   - name: alice-is-noisy
     match: { users: [alice], verbs: [list], resources: [configmaps] }
     mode: enforce
-    rate: { perSecond: 1, burst: 3, key: [user] }
+    rate: { perSecond: 0.001, burst: 3, key: [user] }
 "#;
 
 const SERVICE_ACCOUNTS: &str =
@@ -475,17 +477,16 @@ async fn served_gets(stack: &Stack) -> Vec<f64> {
     all
 }
 
-async fn requests_of_one_connection_are_spread(stack: &Stack) {
-    const AT_ONCE: usize = 20;
-    let requests = scale(2_000, 10_000);
+/// Sends requests on one connection, and returns how many each apiserver served.
+async fn spread(stack: &Stack, requests: usize, at_once: usize) -> [f64; 2] {
     let before = served_gets(stack).await;
     let connection = stack.admin().http2().await.unwrap();
     let path = format!("{CONFIGMAPS}/kube-root-ca.crt-none");
     let mut workers = tokio::task::JoinSet::new();
-    for _ in 0..AT_ONCE {
+    for _ in 0..at_once {
         let (connection, path) = (connection.clone(), path.clone());
         workers.spawn(async move {
-            for _ in 0..requests / AT_ONCE {
+            for _ in 0..requests / at_once {
                 let response = connection.send("GET", &path, "").await.unwrap();
                 assert_eq!(response.status, 404);
             }
@@ -495,16 +496,25 @@ async fn requests_of_one_connection_are_spread(stack: &Stack) {
         done.unwrap();
     }
     let after = served_gets(stack).await;
-    let served: Vec<f64> = after.iter().zip(&before).map(|(a, b)| a - b).collect();
+    let served = [0, 1].map(|at| after[at] - before[at]);
     println!("{requests} requests of one connection: {served:?}");
-    let half = requests as f64 / 2.0;
-    for share in &served {
-        assert!(*share > half / 5.0, "one connection uses both: {served:?}");
-        at_most(
-            "deviation from an even spread",
-            (share - half).abs() / half,
-            0.05,
-        );
+    served
+}
+
+/// Requests that come one by one alternate, once neither apiserver is in slow start or has turns to
+/// make up. The split of concurrent ones also depends on the CPU that each apiserver gets.
+async fn requests_of_one_connection_are_spread(stack: &Stack) {
+    eventually("the apiservers to take turns", LIMIT, || async {
+        let served = spread(stack, 200, 1).await;
+        let is_even = served.iter().all(|count| (98.0..=102.0).contains(count));
+        is_even.then_some(()).ok_or(format!("{served:?}"))
+    })
+    .await;
+    if is_full() {
+        for count in spread(stack, 10_000, 20).await {
+            let deviation = (count / 5_000.0 - 1.0).abs();
+            at_most("deviation from an even spread", deviation, 0.05);
+        }
     }
 }
 
@@ -521,11 +531,11 @@ async fn one_user_is_limited_and_another_is_not(stack: &Stack) {
         .http2()
         .await
         .unwrap();
-    let mut refused = 0;
-    for _ in 0..10 {
+    for number in 1..=10 {
         let response = alice.send("GET", CONFIGMAPS, "").await.unwrap();
+        let expected = if number <= 3 { 200 } else { 429 };
+        assert_eq!(response.status, expected, "list {number} with a burst of 3");
         if response.status == 429 {
-            refused += 1;
             let wait: u32 = response.headers["retry-after"]
                 .to_str()
                 .unwrap()
@@ -535,143 +545,58 @@ async fn one_user_is_limited_and_another_is_not(stack: &Stack) {
             let status = response.json();
             assert_eq!(status["reason"], "TooManyRequests");
             assert!(status.to_string().contains("alice-is-noisy"), "{status}");
-        } else {
-            assert_eq!(response.status, 200);
         }
         assert_eq!(bob.send("GET", CONFIGMAPS, "").await.unwrap().status, 200);
     }
-    assert!(
-        (1..=7).contains(&refused),
-        "{refused} of 10 lists were refused with a burst of 3"
-    );
-    at_least("lists refused", refused, 6);
 }
 
-async fn generation(stack: &Stack) -> u64 {
-    let response = stack
-        .gateway
-        .admin
-        .once("GET", "/admin/v1/config", "")
-        .await
-        .unwrap();
-    assert_eq!(response.status, 200);
-    response.json()["generation"].as_u64().unwrap()
+async fn post_to_admin(stack: &Stack, route: &str, body: String) {
+    let path = format!("/admin/v1/{route}");
+    let response = stack.gateway.admin.once("POST", &path, body).await.unwrap();
+    assert_eq!(response.status, 200, "{path}: {response:?}");
+}
+
+/// The distinct statuses of 50 lists.
+async fn statuses(client: &Client) -> Vec<u16> {
+    let (connection, mut seen) = (client.http2().await.unwrap(), BTreeSet::new());
+    for _ in 0..50 {
+        let response = connection.send("GET", CONFIGMAPS, "").await.unwrap();
+        seen.insert(response.status.as_u16());
+    }
+    seen.into_iter().collect()
 }
 
 async fn rules_reload_under_load_without_a_failed_request(stack: &Stack) {
-    let bob = stack.client(None).with_token("bob-token");
-    let load = Load::start(&bob, CONFIGMAPS);
-    let file = stack.rules.join("limits.yaml");
-    for round in 0..5 {
-        let before = generation(stack).await;
-        std::fs::write(
-            &file,
-            RULES.replace("burst: 3", &format!("burst: {}", 4 + round)),
-        )
-        .unwrap();
-        let response = stack
-            .gateway
-            .admin
-            .once("POST", "/admin/v1/reload", "")
-            .await
-            .unwrap();
-        assert!(response.status.is_success(), "{:?}", response.json());
-        assert!(generation(stack).await > before);
-        load.more(50).await;
-    }
-    // An invalid file changes nothing, and the error names the file and the field.
-    let good = generation(stack).await;
-    std::fs::write(&file, RULES.replace("perSecond: 1", "perSecnd: 1")).unwrap();
-    let response = stack
-        .gateway
-        .admin
-        .once("POST", "/admin/v1/reload", "")
-        .await
-        .unwrap();
-    assert!(!response.status.is_success());
-    let text = String::from_utf8_lossy(&response.body).into_owned();
-    assert!(
-        text.contains("limits.yaml") && text.contains("perSecnd"),
-        "{text}"
-    );
-    assert_eq!(generation(stack).await, good);
-    load.more(50).await;
-    std::fs::write(&file, RULES).unwrap();
-    load.end("reloads under load").await;
+    let load = Load::start(&stack.client(None).with_token("bob-token"), CONFIGMAPS);
+    load.more(20).await;
+    let rules = RULES.replace("[alice]", "[carol]");
+    std::fs::write(stack.rules.join("limits.yaml"), rules).unwrap();
+    post_to_admin(stack, "reload", String::new()).await;
+    load.more(20).await;
+    load.end("a reload under load").await;
+    let alice = stack.client(None).with_token("alice-token");
+    assert_eq!(statuses(&alice).await, [200]);
 }
 
 async fn tripped_breaker_rejects_until_its_ramp_ends(stack: &Stack) {
-    let bob = stack
-        .client(None)
-        .with_token("bob-token")
-        .http2()
-        .await
-        .unwrap();
-    let admin = stack.gateway.admin.http2().await.unwrap();
-    let change = |verb: &str, body: Value| {
-        let (admin, path) = (admin.clone(), format!("/admin/v1/breakers/{verb}"));
-        async move {
-            let response = admin.send("POST", &path, body.to_string()).await.unwrap();
-            assert!(response.status.is_success(), "{path}: {}", response.json());
-        }
-    };
-    let client = json!({"scope": "client", "name": "bob", "reason": "a test of the breaker"});
-    change("trip", client.clone()).await;
-    let response = bob.send("GET", CONFIGMAPS, "").await.unwrap();
-    assert!(
-        [429, 503].contains(&response.status.as_u16()),
-        "{}",
-        response.status
-    );
-    assert!(
-        response.json()["message"]
-            .as_str()
-            .unwrap()
-            .contains("a test of the breaker")
-    );
-    assert_eq!(
-        stack
-            .admin()
-            .once("GET", CONFIGMAPS, "")
-            .await
-            .unwrap()
-            .status,
-        200
-    );
-    let listed = admin
-        .send("GET", "/admin/v1/breakers", "")
-        .await
-        .unwrap()
-        .json()
-        .to_string();
-    assert!(listed.contains("bob"), "{listed}");
+    let bob = stack.client(None).with_token("bob-token");
+    let trip = json!({"scope": "client", "name": "bob", "reason": "a test of the breaker"});
+    post_to_admin(stack, "breakers/trip", trip.to_string()).await;
+    let response = bob.once("GET", CONFIGMAPS, "").await.unwrap();
+    assert_eq!(response.status, 429, "a tripped client");
+    assert_eq!(response.headers["x-sluice-origin"], "breaker");
+    let message = response.json()["message"].to_string();
+    assert!(message.contains("a test of the breaker"), "{message}");
+    assert_eq!(statuses(&stack.admin()).await, [200]);
+
     let ramp = |over| json!({"scope": "client", "name": "bob", "from": 50, "over": over});
-    change("ramp", ramp("1h")).await;
-    let (mut admitted, mut rejected) = (0, 0);
-    for _ in 0..50 {
-        match bob
-            .send("GET", CONFIGMAPS, "")
-            .await
-            .unwrap()
-            .status
-            .as_u16()
-        {
-            200 => admitted += 1,
-            _ => rejected += 1,
-        }
-    }
-    println!("at the start of a ramp from 50 %: {admitted} in, {rejected} out");
-    assert!(admitted > 0 && rejected > 0);
-    change("trip", client).await;
-    change("ramp", ramp("1s")).await;
+    post_to_admin(stack, "breakers/ramp", ramp("1h").to_string()).await;
+    assert_eq!(statuses(&bob).await, [200, 429], "during the ramp");
+    post_to_admin(stack, "breakers/trip", trip.to_string()).await;
+    post_to_admin(stack, "breakers/ramp", ramp("1s").to_string()).await;
     eventually("the ramp to end", LIMIT, || async {
-        for _ in 0..20 {
-            let status = bob.send("GET", CONFIGMAPS, "").await.unwrap().status;
-            if status != 200 {
-                return Err(status.to_string());
-            }
-        }
-        Ok(())
+        let seen = statuses(&bob).await;
+        (seen == [200]).then_some(()).ok_or(format!("{seen:?}"))
     })
     .await;
 }

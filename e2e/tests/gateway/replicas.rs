@@ -21,6 +21,7 @@ use sluice_e2e::store::Store;
 use sluice_e2e::threshold::{at_most, is_full};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+/// No token of `secrets` returns during a test, so even the slowest client is refused.
 const RULES: &str = "\
 apiVersion: sluice.io/v1alpha1
 kind: RateRules
@@ -28,6 +29,9 @@ metadata: { name: limits }
 spec:
   cluster: main
   rules:
+  - name: secrets
+    match: { resources: [secrets] }
+    rate: { perSecond: 0.001, burst: 30, key: [user], global: true }
   - name: users
     rate: { perSecond: 100, burst: 100, key: [user], global: true }
 ";
@@ -149,6 +153,20 @@ async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Off
     offered
 }
 
+/// How many lists of Secrets a replica admits before it refuses one.
+async fn admitted_burst(Replica { site, .. }: &Replica, user: &str) -> u32 {
+    let leaf = site.users.issue(user, &[], &[]);
+    let connection = site.client(Some(&leaf)).http2().await.unwrap();
+    for admitted in 0..=30 {
+        let response = connection.send("GET", "/api/v1/secrets", "").await.unwrap();
+        if response.status != 200 {
+            assert_eq!(response.status, 429);
+            return admitted;
+        }
+    }
+    panic!("more than the whole burst was admitted");
+}
+
 async fn replicas_admit_the_rate_together(all: &[Replica]) {
     wait_until_connected(all).await;
     let seconds = if is_full() { 15 } else { 6 };
@@ -174,6 +192,7 @@ async fn each_replica_falls_back_to_its_share(all: &[Replica]) {
         )
         .await;
     }
+    assert_eq!(admitted_burst(&all[0], "carol").await, 10);
     offer(&all[..1], "carol", 500, 4)
         .await
         .assert_limited_to(100.0 / 3.0);
@@ -183,10 +202,16 @@ async fn one_replica_has_the_whole_rate(all: &[Replica]) {
     wait_until_connected(all).await;
     let dave = offer(&all[..1], "dave", 500, 4).await;
     dave.assert_limited_to(100.0);
-    let one_share = 100.0 / 3.0 * (dave.took.as_secs_f64() + 1.0);
-    // On a busy machine, the client may send less than one share.
-    let is_held_to_one_share = dave.refused > 0 && f64::from(dave.admitted) <= one_share;
-    assert!(!is_held_to_one_share, "{dave:?}");
+    // A starved replica loses the store for a moment, so each attempt needs a full bucket.
+    let mut attempts = 0;
+    eventually("the whole burst", Duration::from_secs(60), || {
+        attempts += 1;
+        async move {
+            let admitted = admitted_burst(&all[0], &format!("dave-{attempts}")).await;
+            (admitted == 30).then_some(()).ok_or(admitted.to_string())
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
