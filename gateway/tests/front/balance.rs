@@ -9,8 +9,7 @@ use sluice_core::runtime::clock;
 use sluice_gateway::upstream::{ClusterSpec, ProbeState};
 
 use crate::fake::{Fake, Options, Script, answer, fine, script};
-use crate::rig::{Rig, alice, text, until};
-use crate::threshold::{at_least, at_most};
+use crate::rig::{Client, Rig, alice, text, until};
 
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 
@@ -42,6 +41,18 @@ fn switched(is_ready: &Arc<AtomicBool>) -> Script {
 
 async fn until_probe_says(rig: &Rig, at: usize, state: ProbeState) {
     until(|| rig.cluster.endpoints()[at].probe == state).await;
+}
+
+/// Sends requests one by one. Their latency is only the time by which a fake advances the clock.
+async fn get_on_paused_time(client: &mut Client, requests: usize) {
+    // Without a blocking task, the clock would jump ahead whenever all tasks wait for a socket.
+    let (_running, finished) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || finished.recv());
+    tokio::time::pause();
+    for _ in 0..requests {
+        assert_eq!(text(client.get(POD).await).await, "{}");
+    }
+    tokio::time::resume();
 }
 
 #[tokio::test]
@@ -110,7 +121,7 @@ async fn own_zone_is_kept_to_while_it_is_there() {
 #[tokio::test]
 async fn slow_endpoint_gets_less_than_its_share() {
     let slow = script(|exchange| async move {
-        tokio::time::sleep(Duration::from_millis(150)).await;
+        tokio::time::advance(Duration::from_millis(150)).await;
         answer(exchange, StatusCode::OK, "{}").await;
     });
     let [first, second] = fakes(fine).await;
@@ -119,13 +130,11 @@ async fn slow_endpoint_gets_less_than_its_share() {
     let rig = Rig::of(all.iter().map(Fake::url)).await;
     rig.probed().await;
     let mut client = rig.http2().await;
-    for _ in 0..150 {
-        text(client.get(POD).await).await;
-    }
+    get_on_paused_time(&mut client, 150).await;
     let [first, second, slow] = counts(&all);
-    assert!(slow < 35, "well below a third: {first}, {second}, {slow}");
-    at_most("requests to the slow endpoint", slow, 19);
-    at_least("requests to each fast endpoint", first.min(second), 41);
+    // One in 33 at a sixteenth of a share, and a turn or two before the latencies are known.
+    assert!((5..=8).contains(&slow), "{first}, {second}, {slow}");
+    assert!(first.min(second) >= 65, "{first}, {second}, {slow}");
 }
 
 #[tokio::test]
@@ -141,20 +150,14 @@ async fn returned_endpoint_begins_with_a_part_of_its_share() {
     let mut client = rig.http2().await;
     is_ready.store(false, Ordering::SeqCst);
     until_probe_says(&rig, 0, ProbeState::Unready).await;
-    for _ in 0..100 {
-        text(client.get(POD).await).await;
-    }
+    get_on_paused_time(&mut client, 100).await;
     is_ready.store(true, Ordering::SeqCst);
     until_probe_says(&rig, 0, ProbeState::Ready).await;
     let before = returning.requests();
-    for _ in 0..110 {
-        text(client.get(POD).await).await;
-    }
+    get_on_paused_time(&mut client, 110).await;
     let given = returning.requests() - before;
-    assert!((1..45).contains(&given), "well below half: {given}");
-    // About one in eleven. Other load on the machine makes either endpoint seem slow at times.
-    at_least("requests to the returned endpoint", given, 3);
-    at_most("requests to the returned endpoint", given, 39);
+    // At a tenth of a share it gets one in eleven, also of the 100 requests that it has missed.
+    assert!((19..=20).contains(&given), "{given}");
 }
 
 /// What an apiserver's cache shows may be older than what another's showed before.

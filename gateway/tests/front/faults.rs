@@ -503,28 +503,23 @@ async fn killed_endpoint_costs_no_read() {
 
 #[tokio::test]
 async fn unread_answer_holds_the_upstream_back() {
+    const BYTES: usize = 16 << 20;
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&sent);
     let flood = script(move |mut exchange| {
         let counted = Arc::clone(&counted);
         async move {
+            if exchange.request.uri().path() != PODS {
+                return answer(exchange, StatusCode::OK, "{}").await;
+            }
             let head = Response::builder().body(()).unwrap();
             let mut stream = exchange.respond.send_response(head, false).unwrap();
-            let chunk = Bytes::from(vec![b'x'; 64 * 1024]);
-            for _ in 0..1_600 {
-                stream.reserve_capacity(chunk.len());
-                while stream.capacity() < chunk.len() {
-                    if !matches!(
-                        std::future::poll_fn(|cx| stream.poll_capacity(cx)).await,
-                        Some(Ok(_))
-                    ) {
-                        return;
-                    }
-                }
-                if stream.send_data(chunk.clone(), false).is_err() {
-                    return;
-                }
-                counted.fetch_add(chunk.len(), Ordering::SeqCst);
+            let mut rest = Bytes::from(vec![b'x'; BYTES]);
+            stream.reserve_capacity(BYTES);
+            while let Some(Ok(bytes)) = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await {
+                let chunk = rest.split_to(bytes);
+                stream.send_data(chunk, rest.is_empty()).unwrap();
+                counted.fetch_add(bytes, Ordering::SeqCst);
             }
         }
     });
@@ -532,23 +527,19 @@ async fn unread_answer_holds_the_upstream_back() {
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
     let unread = client.get(PODS).await;
-    // Nothing more comes once every window between is full.
+    let sent = || sent.load(Ordering::SeqCst);
+    until(|| sent() >= 1 << 20).await; // the client's window
+    // Everything runs on one thread, so the list could have moved whenever another request did.
     let mut last = 0;
-    loop {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        let now = sent.load(Ordering::SeqCst);
-        if now == last && now > 0 {
-            break;
+    while sent() > last {
+        last = sent();
+        for _ in 0..50 {
+            assert_eq!(text(client.get("/version").await).await, "{}");
         }
-        last = now;
     }
-    assert!(
-        last < 8 * 1024 * 1024,
-        "{last} of 104857600 bytes are under way"
-    );
-    let other = client.get("/version").await;
-    assert_eq!(other.status(), StatusCode::OK, "others are not held up");
-    drop(unread);
+    assert!(last < BYTES / 2, "{last} of {BYTES} bytes are under way");
+    let body = tokio::time::timeout(Duration::from_secs(120), text(unread)).await;
+    assert_eq!(body.expect("the list continues").len(), BYTES);
 }
 
 #[tokio::test]

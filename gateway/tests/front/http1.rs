@@ -156,10 +156,14 @@ async fn a_head_that_has_begun_is_answered_in_a_drain() {
     let served = serve(ListenerOptions::default()).await;
     let mut client = idle(&served).await;
     let (begun, rest) = GET.split_at(9);
-    client.write_all(begun).await.unwrap();
-    tokio::time::sleep(WHILE / 5).await;
+    // Both are in one TLS record, so the response shows that the server has read `begun`.
+    client.write_all(&[GET, begun].concat()).await.unwrap();
+    assert!(!answer(&mut client).await.contains("connection: close"));
+    // Paused time passes only once every task has reacted to the drain.
+    tokio::time::pause();
     served.drain.start(Duration::ZERO);
-    tokio::time::sleep(WHILE / 5).await;
+    tokio::time::sleep(WHILE).await;
+    tokio::time::resume();
     client.write_all(rest).await.unwrap();
     let response = answer(&mut client).await;
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"));

@@ -411,6 +411,7 @@ async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
 
 /// As under a pager: the client's window is shut, and behind its own echo the upstream's as well.
 #[tokio::test]
+#[ignore = "waits for a timeout of the kernel: make test-e2e"]
 async fn a_tunnel_outlives_a_pause_of_either_end() {
     let (_fake, _rig, tunnel) = echoing("SPDY/3.1", None).await;
     let (mut read, mut write) = tokio::io::split(tunnel);
@@ -420,8 +421,8 @@ async fn a_tunnel_outlives_a_pause_of_either_end() {
         write.shutdown().await
     };
     let reading = async {
-        // Longer than other connections' bytes may wait, on both sides.
-        tokio::time::sleep(Duration::from_secs(40)).await;
+        // Longer than other connections' bytes may wait, which is 60 s for a client's.
+        tokio::time::sleep(Duration::from_secs(70)).await;
         read.read_to_end(&mut echoed).await
     };
     tokio::try_join!(writing, reading).unwrap();

@@ -68,15 +68,26 @@ async fn snapshots_come_and_old_ones_go() {
     }
     let stats = store.stats();
     assert!(stats.snapshot_at > 1_700_000_000 && stats.snapshots_failed == 0);
+}
 
-    // A process that starts anew goes on from the newest file, not from its own start.
-    let stop = CancellationToken::new();
-    let hour = Duration::from_secs(3600);
-    let task = tokio::spawn(run(store.clone(), schedule(&place, hour), stop.clone()));
-    tokio::time::sleep(Duration::from_millis(200)).await;
+#[tokio::test]
+async fn a_restart_continues_the_schedule_from_the_newest_file() {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let dir = tempfile::tempdir().unwrap();
+    let (store, stop) = (lived_in().await, CancellationToken::new());
+    let newest = std::fs::File::create(dir.path().join("sluice-20200101T000000Z-r1.db")).unwrap();
+    let written = std::time::SystemTime::now() - 30 * MINUTE;
+    newest.set_modified(written).unwrap();
+    // Paused time does not pass while a snapshot is being saved.
+    tokio::time::pause();
+    let hourly = schedule(dir.path(), 60 * MINUTE);
+    let task = tokio::spawn(run(store.clone(), hourly, stop.clone()));
+    tokio::time::sleep(25 * MINUTE).await;
+    assert_eq!((store.stats().snapshots, files(dir.path()).len()), (0, 1));
+    tokio::time::sleep(6 * MINUTE).await;
+    assert_eq!((store.stats().snapshots, files(dir.path()).len()), (1, 2));
     stop.cancel();
     task.await.unwrap();
-    assert_eq!(files(&place), left);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
