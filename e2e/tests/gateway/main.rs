@@ -6,6 +6,7 @@ mod behind;
 mod bin;
 mod breakers;
 mod cache;
+mod checks;
 mod command_line;
 mod deploy;
 mod dev;

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use sluice_e2e::scale;
 
 use super::operator::{Operator, Snapshot, get, objects};
+use crate::checks::{Checks, in_order};
 use crate::ordinary_day::cluster::{Cluster, LIMIT, succeeds};
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -30,84 +31,88 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 async fn deletions_are_undone_with_one_command() {
     let mut cluster = Cluster::start(true).await;
     let (c, started) = (&cluster, Instant::now());
+    let checks = Checks::default();
     commands::configure(c).await;
     let (release, shop, widgets, files, ..) = tokio::join!(
-        timed(uninstall_release(c)),
-        timed(delete_namespace(c, "shop")),
+        checks.call(uninstall_release(c)),
+        checks.call(delete_namespace(c, "shop")),
         // More than a page of the search for survivors, and in full more than one of the bin's lists.
-        timed(delete_crd(c, "widgets", scale(210, 1000))),
-        timed(delete_files(c)),
-        timed(fail_and_repeat(c)),
-        timed(custom::define_kinds(c)),
-        timed(commands::a_dry_run_asks_the_apiserver(c)),
-        timed(commands::the_kubeconfigs_of_kubectl_work(c)),
+        checks.call(delete_crd(c, "widgets", scale(210, 1000))),
+        checks.call(delete_files(c)),
+        checks.call(fail_and_repeat(c)),
+        Box::pin(custom::define_kinds(c)),
+        checks.call(commands::a_dry_run_asks_the_apiserver(c)),
+        checks.call(commands::the_kubeconfigs_of_kubectl_work(c)),
     );
     println!("through the gateway: done after {:.1?}", started.elapsed());
 
     cluster.bypass_gateway();
     let c = &cluster;
     let (market, gadgets, ..) = tokio::join!(
-        timed(delete_namespace(c, "market")),
-        timed(async {
+        checks.output_of(
+            "delete_namespace past the gateway",
+            delete_namespace(c, "market")
+        ),
+        checks.output_of("delete_crd past the gateway", async {
             let restored = delete_crd(c, "gadgets", scale(30, 100)).await;
             until_the_collector_knows(c, "gadgets").await;
             restored
         }),
-        timed(until_the_collector_knows(c, "widgets")),
-        timed(workloads::a_retained_volume_is_bound_again(c)),
-        timed(workloads::a_workload_waits_for_its_claim(c)),
-        timed(workloads::a_bound_volume_is_not_declared_gone(c)),
-        timed(workloads::rollouts_come_back_as_they_ran(c, "OrderedReady")),
-        timed(workloads::rollouts_come_back_as_they_ran(c, "Parallel")),
-        timed(workloads::a_webhook_does_not_hold_back_its_backend(c)),
-        timed(workloads::a_lost_address_needs_attention(c)),
-        timed(workloads::a_service_has_its_endpoints_and_a_controller_is_named(c)),
-        timed(workloads::the_claim_of_a_scale_down_comes_back(c)),
-        timed(custom::an_owner_has_its_secret_and_the_operator_decides_about_runs(c)),
-        timed(custom::a_machine_has_its_disk(c)),
-        timed(custom::a_tenant_has_its_namespaces(c)),
-        timed(incomplete::a_partly_saved_namespace_is_a_failure(c)),
-        timed(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
-        timed(incomplete::a_claim_in_use_warns_of_its_volume(c)),
-        timed(incomplete::a_workload_that_cannot_start_needs_attention(c)),
-        timed(incomplete::a_namespace_made_by_hand_lacks_its_labels(c)),
-        timed(commands::the_manual_works_in_order(c)),
-        timed(commands::another_cluster_is_refused_and_format_one_restores(c)),
+        async {
+            if widgets.is_some() {
+                let known = until_the_collector_knows(c, "widgets");
+                checks.run("collector after delete_crd", known).await;
+            }
+        },
+        Box::pin(restore_past_the_gateway(&checks, c)),
     );
     // Its pending finalizers would stop the restores of workloads above.
-    timed(custom::an_owner_of_waiting_dependents_needs_a_flag(c)).await;
-    timed(custom::nothing_is_written_while_finalizers_are_pending(c)).await;
+    in_order!(checks, {
+        custom::an_owner_of_waiting_dependents_needs_a_flag(c).await;
+        custom::nothing_is_written_while_finalizers_are_pending(c).await;
+    });
     println!("past the gateway: done after {:.1?}", started.elapsed());
 
     tokio::join!(
-        timed(workloads::a_dead_metrics_api_is_named_but_no_failure(c)),
-        timed(commands::a_caller_without_a_name_has_a_batch(c))
+        checks.call(workloads::a_dead_metrics_api_is_named_but_no_failure(c)),
+        checks.call(commands::a_caller_without_a_name_has_a_batch(c))
     );
-    timed(custom::an_incomplete_search_is_a_failure(c)).await;
-    timed(custom::a_workload_waits_for_finalizers_that_were_not_saved(
-        c,
-    ))
-    .await;
+    in_order!(checks, {
+        custom::an_incomplete_search_is_a_failure(c).await;
+        custom::a_workload_waits_for_finalizers_that_were_not_saved(c).await;
+    });
     // In full, twice the interval at which the garbage collector discovers resources.
     tokio::time::sleep(Duration::from_secs(scale(0, 60))).await;
-    for restored in [release, shop, widgets, files, market, gadgets] {
-        restored.assert_none_was_removed(c).await;
+    let restored = [release, shop, widgets, files, market, gadgets];
+    for snapshot in restored.iter().flatten() {
+        snapshot.assert_none_was_removed(c).await;
     }
     cluster.assert_nothing_crashed();
+    checks.finish();
 }
 
-/// Prints how long a scenario takes.
-fn timed<F: Future>(scenario: F) -> impl Future<Output = F::Output> {
-    let (scenario, started) = (Box::pin(scenario), Instant::now());
-    async move {
-        let output = scenario.await;
-        println!(
-            "took {:.1?}: {}",
-            started.elapsed(),
-            std::any::type_name::<F>()
-        );
-        output
-    }
+async fn restore_past_the_gateway(checks: &Checks, c: &Cluster) {
+    tokio::join!(
+        checks.call(workloads::a_retained_volume_is_bound_again(c)),
+        checks.call(workloads::a_workload_waits_for_its_claim(c)),
+        checks.call(workloads::a_bound_volume_is_not_declared_gone(c)),
+        checks.call(workloads::rollouts_come_back_as_they_ran(c, "OrderedReady")),
+        checks.call(workloads::rollouts_come_back_as_they_ran(c, "Parallel")),
+        checks.call(workloads::a_webhook_does_not_hold_back_its_backend(c)),
+        checks.call(workloads::a_lost_address_needs_attention(c)),
+        checks.call(workloads::a_service_has_its_endpoints_and_a_controller_is_named(c)),
+        checks.call(workloads::the_claim_of_a_scale_down_comes_back(c)),
+        checks.call(custom::an_owner_has_its_secret_and_the_operator_decides_about_runs(c)),
+        checks.call(custom::a_machine_has_its_disk(c)),
+        checks.call(custom::a_tenant_has_its_namespaces(c)),
+        checks.call(incomplete::a_partly_saved_namespace_is_a_failure(c)),
+        checks.call(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
+        checks.call(incomplete::a_claim_in_use_warns_of_its_volume(c)),
+        checks.call(incomplete::a_workload_that_cannot_start_needs_attention(c)),
+        checks.call(incomplete::a_namespace_made_by_hand_lacks_its_labels(c)),
+        checks.call(commands::the_manual_works_in_order(c)),
+        checks.call(commands::another_cluster_is_refused_and_format_one_restores(c)),
+    );
 }
 
 /// Waits until the garbage collector deletes a dependent with a wrong reference to a restored owner.

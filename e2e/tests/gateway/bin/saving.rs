@@ -19,6 +19,8 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{Stack, StackOptions};
 use sluice_e2e::{ports, sluice};
 
+use crate::checks::{Checks, in_order};
+
 /// Only reached when something does not happen.
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -276,30 +278,34 @@ fn pod(name: &str, owners: &[&Value]) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn deletions_are_saved() {
     let mut rig = Rig::start().await;
-    an_object_is_saved_as_it_was(&rig).await;
-    dry_runs_and_failures_leave_nothing(&rig).await;
-    only_a_real_deletion_in_cbor_is_saved(&rig).await;
-    controllers_cost_no_read_for_pods_and_join_their_cause(&rig).await;
-    a_collection_is_saved_by_its_selector(&rig).await;
-    a_sharded_deletion_saves_only_what_it_removes(&rig).await;
-    secrets_are_encrypted_or_listed(&rig).await;
-    a_release_is_saved_as_it_was_before_helm_marked_it(&rig).await;
-    a_definition_brings_its_objects_and_their_dependents(&rig).await;
-    fairness::a_prune_shares_its_reads_and_can_be_searched(&rig).await;
-    a_namespace_is_saved_despite_a_broken_api(&rig).await;
-    fairness::the_real_caller_is_recorded(&rig).await;
-    fairness::a_denied_deletion_is_never_read_or_listed(&rig).await;
-    fairness::a_purge_erases_the_files(&rig).await;
-    only_operators_read_objects_and_are_audited(&rig).await;
-    a_failure_warns_or_denies(&rig).await;
-    the_webhook_saves_what_bypasses_the_gateway(&rig).await;
-    a_file_of_format_one_opens(&rig).await;
-    controllers_do_not_push_out_a_person(&rig).await;
-    fairness::one_user_does_not_push_out_another(&rig).await;
-    fairness::a_volume_is_retained_until_its_deadline(&rig).await;
-    fairness::claims_are_saved_before_the_space_runs_out(&rig).await;
-    fairness::many_dependents_are_read_in_one_list(&rig).await;
-    a_deletion_survives_a_kill_and_expires(&mut rig).await;
+    let checks = Checks::default();
+    in_order!(checks, {
+        an_object_is_saved_as_it_was(&rig).await;
+        dry_runs_and_failures_leave_nothing(&rig).await;
+        only_a_real_deletion_in_cbor_is_saved(&rig).await;
+        controllers_cost_no_read_for_pods_and_join_their_cause(&rig).await;
+        a_collection_is_saved_by_its_selector(&rig).await;
+        a_sharded_deletion_saves_only_what_it_removes(&rig).await;
+        secrets_are_encrypted_or_listed(&rig).await;
+        a_release_is_saved_as_it_was_before_helm_marked_it(&rig).await;
+        a_definition_brings_its_objects_and_their_dependents(&rig).await;
+        fairness::a_prune_shares_its_reads_and_can_be_searched(&rig).await;
+        a_namespace_is_saved_despite_a_broken_api(&rig).await;
+        fairness::the_real_caller_is_recorded(&rig).await;
+        fairness::a_denied_deletion_is_never_read_or_listed(&rig).await;
+        fairness::a_purge_erases_the_files(&rig).await;
+        only_operators_read_objects_and_are_audited(&rig).await;
+        a_failure_warns_or_denies(&rig).await;
+        the_webhook_saves_what_bypasses_the_gateway(&rig).await;
+        a_file_of_format_one_opens(&rig).await;
+        controllers_do_not_push_out_a_person(&rig).await;
+        fairness::one_user_does_not_push_out_another(&rig).await;
+        fairness::a_volume_is_retained_until_its_deadline(&rig).await;
+        fairness::claims_are_saved_before_the_space_runs_out(&rig).await;
+        fairness::many_dependents_are_read_in_one_list(&rig).await;
+        a_deletion_survives_a_kill_and_expires(&mut rig).await;
+    });
+    checks.finish();
 }
 
 async fn an_object_is_saved_as_it_was(rig: &Rig) {

@@ -1,7 +1,7 @@
 //! The watch cache in front of real kube-apiservers, with only the rights that its docs prescribe.
 //!
 //! Starting an apiserver is the expensive part, so each test runs several named checks on one
-//! cluster and reports all that fail. `SLUICE_CACHE_CHECK=NAME` runs the checks whose name contains
+//! cluster and reports all that fail. `SLUICE_CHECK=NAME` runs the checks whose name contains
 //! NAME, and `SLUICE_CACHE_SEED=N` changes the random reads and writes. What mostly waits for a timer
 //! belongs in `gateway/cache/src/tests`, on paused time.
 #![expect(
@@ -37,50 +37,13 @@ mod services;
 mod warm;
 mod wire;
 
-use std::panic::AssertUnwindSafe;
-use std::time::Instant;
-
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use sluice_e2e::parts::Parts;
 
+use crate::checks::Checks;
 use cluster::{Cluster, RESOURCES, Storage};
 use objects::{KINDS, NODES, PODS, WIDGETS};
 use wire::Encoding::{Json, Protobuf};
-
-/// Runs checks, and remembers which of them panicked.
-#[derive(Default)]
-struct Checks {
-    results: Mutex<Vec<(String, bool)>>,
-}
-
-impl Checks {
-    fn run(
-        &self,
-        name: impl Into<String>,
-        check: impl Future<Output = ()>,
-    ) -> impl Future<Output = ()> {
-        let (name, check) = (name.into(), Box::pin(check));
-        async move {
-            if std::env::var("SLUICE_CACHE_CHECK").is_ok_and(|only| !name.contains(&only)) {
-                return;
-            }
-            let began = Instant::now();
-            let passed = AssertUnwindSafe(check).catch_unwind().await.is_ok();
-            let result = if passed { "ok" } else { "FAILED" };
-            eprintln!("check {name}: {result} in {:.1?}", began.elapsed());
-            self.results.lock().push((name, passed));
-        }
-    }
-
-    fn finish(&self) {
-        let results = self.results.lock();
-        assert!(!results.is_empty(), "SLUICE_CACHE_CHECK matches no check");
-        let failed: Vec<_> = results.iter().filter(|(_, passed)| !passed).collect();
-        assert!(failed.is_empty(), "failed checks: {failed:?}");
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_reads_equal_direct_reads() {

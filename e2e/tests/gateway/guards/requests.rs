@@ -5,6 +5,7 @@ use http_body_util::Full;
 use sluice_e2e::client::FullResponse;
 
 use super::*;
+use crate::checks::{Checks, in_order};
 
 const WEB: &str = "/apis/apps/v1/namespaces/default/deployments/web";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -45,35 +46,39 @@ async fn guards_check_every_form_of_request() {
         .replace("16:00", &format!("{hour}:01"))
         .replace("09:00", &format!("{hour}:00"));
     let mut rig = Rig::start(Entrance::Inline, &["etcdctl"], &(examples + MORE_GUARDS)).await;
-    admission::the_policy_is_checked_and_its_steps_work(&rig).await;
-    replicas_change_only_when_confirmed(&rig).await;
-    the_stateful_examples_hold(&rig).await;
-    deletions_are_checked_in_every_form(&rig).await;
-    only_the_shard_of_a_protected_object_is_denied(&rig).await;
-    an_orphaning_deletion_in_cbor_passes(&rig).await;
-    padded_requests_are_checked_like_others(&rig).await;
-    callers_without_rights_learn_nothing(&rig).await;
-    unprotected_updates_make_no_other_call(&rig).await;
-    concurrent_writes_see_no_conflict(&rig).await;
-    harmless::busy_objects_can_be_changed_and_deleted(&rig).await;
-    harmless::increases_pass_and_use_up_a_confirmation(&rig);
-    harmless::routine_deletions_pass(&rig, "inline");
-    harmless::a_volume_keeps_its_claim_and_namespace(&rig);
-    harmless::every_request_of_a_guard_takes_a_seat(&rig).await;
-    differential::allowed_updates_end_as_they_do_directly(&rig).await;
-    operators::a_controller_deletes_its_own_copies(&rig);
-    operators::the_manuals_label_survives_a_takeover(&rig);
-    operators::a_failed_dry_run_neither_stops_nor_admits(&rig).await;
-    operators::an_aggregated_server_gets_only_the_clients_writes(&rig).await;
-    operators::secrets_are_checked_without_a_feed(&rig).await;
-    restore::a_deleted_crd_comes_back_alone(&rig).await;
-    admission::a_failed_review_stops_only_what_guards_would(&rig).await;
-    a_failed_read_denies_until_overridden(&rig).await;
-    a_deletion_through_both_entrances_counts_once(&rig).await;
-    harmless::routine_deletions_pass(&rig, "both");
-    a_denied_update_counts_once_with_the_webhook_on(&rig).await;
-    corrupt::only_an_unreadable_object_can_be_deleted_unsafely(&mut rig).await;
-    latches_survive_a_restart(&mut rig).await;
+    let checks = Checks::default();
+    in_order!(checks, {
+        admission::the_policy_is_checked_and_its_steps_work(&rig).await;
+        replicas_change_only_when_confirmed(&rig).await;
+        the_stateful_examples_hold(&rig).await;
+        deletions_are_checked_in_every_form(&rig).await;
+        only_the_shard_of_a_protected_object_is_denied(&rig).await;
+        an_orphaning_deletion_in_cbor_passes(&rig).await;
+        padded_requests_are_checked_like_others(&rig).await;
+        callers_without_rights_learn_nothing(&rig).await;
+        unprotected_updates_make_no_other_call(&rig).await;
+        concurrent_writes_see_no_conflict(&rig).await;
+        harmless::busy_objects_can_be_changed_and_deleted(&rig).await;
+        harmless::increases_pass_and_use_up_a_confirmation(&rig);
+        harmless::routine_deletions_pass(&rig, "inline");
+        harmless::a_volume_keeps_its_claim_and_namespace(&rig);
+        harmless::every_request_of_a_guard_takes_a_seat(&rig).await;
+        differential::allowed_updates_end_as_they_do_directly(&rig).await;
+        operators::a_controller_deletes_its_own_copies(&rig);
+        operators::the_manuals_label_survives_a_takeover(&rig);
+        operators::a_failed_dry_run_neither_stops_nor_admits(&rig).await;
+        operators::an_aggregated_server_gets_only_the_clients_writes(&rig).await;
+        operators::secrets_are_checked_without_a_feed(&rig).await;
+        restore::a_deleted_crd_comes_back_alone(&rig).await;
+        admission::a_failed_review_stops_only_what_guards_would(&rig).await;
+        a_failed_read_denies_until_overridden(&rig).await;
+        a_deletion_through_both_entrances_counts_once(&rig).await;
+        harmless::routine_deletions_pass(&rig, "both");
+        a_denied_update_counts_once_with_the_webhook_on(&rig).await;
+        corrupt::only_an_unreadable_object_can_be_deleted_unsafely(&mut rig).await;
+        latches_survive_a_restart(&mut rig).await;
+    });
+    checks.finish();
 }
 
 pub(super) async fn send(
