@@ -177,10 +177,10 @@ tikv)
     ;;
 faults)
     # Besides the faults themselves, the tests that call sluice_e2e::threshold.
-    filter='binary(faults) | (binary(life) & test(/^shutdown::/))
+    filter='binary(faults) | (binary(life) & test(/^shutdown::|handover_of_the_data_directory/))
         | (binary(gateway) & test(/^(discovery|replicas|upgrade)::|^dev::dev_server_shuts_down|^front::real_apiservers_behind_one_front/))
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
-        | (binary(front) & test(/^(balance|discovery|faults)::/))'
+        | (binary(front) & test(/^(discovery|faults)::/))'
     targets='test-e2e faults'
     build=(--locked --cargo-profile e2e --workspace --config profile.e2e.package.sluice-e2e.opt-level=2)
     nextest=("$tool" nextest run "${build[@]}" --profile faults)

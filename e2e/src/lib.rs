@@ -14,6 +14,8 @@ pub mod fake;
 mod freshness;
 pub mod history;
 pub mod kubectl;
+#[doc(hidden)]
+pub mod lease;
 pub mod lines;
 pub mod load;
 pub mod metrics;

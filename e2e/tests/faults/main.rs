@@ -15,7 +15,6 @@ mod cut_off;
 mod degraded;
 mod files;
 mod frames;
-mod handover;
 mod herd;
 mod inputs;
 mod isolation;

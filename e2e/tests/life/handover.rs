@@ -10,8 +10,11 @@ use sluice_e2e::load::{Load, LoadRequest};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::site::Site;
+use sluice_e2e::sluice::Gateway;
 use sluice_e2e::stack::{Stack, StackOptions};
+use sluice_e2e::threshold::{at_most, is_full};
 
+use crate::filler;
 use crate::upstream::{Fixture, QUICK, WATCH};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -105,6 +108,7 @@ impl Drop for KillOnDrop {
     }
 }
 
+/// The new process loads the whole store before it serves. Requests wait meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn handover_of_the_data_directory_fails_no_request() {
     let site = Site::create();
@@ -116,37 +120,31 @@ async fn handover_of_the_data_directory_fails_no_request() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
+    let keys = if is_full() { 1_000_000 } else { 10_000 };
+    let etcd = format!("http://127.0.0.1:{}", site.ports[2]);
+    filler::fill(etcd.clone(), keys).await;
+    let empty = site.superuser_client().once("GET", CONFIGMAPS, "").await;
+    let empty = empty.unwrap().json();
+    let first = empty["metadata"]["resourceVersion"].as_str().unwrap();
     let reads = Load::start(&site.superuser_client(), CONFIGMAPS);
     let writes = Load::with_requests(&site.superuser_client(), 2, LoadRequest::create_configmap);
     writes.more(20).await;
     let mut versions = Vec::new();
-    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion=1");
+    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={first}");
     let mut watch = Lines::open(&site.superuser_client(), &path).await.unwrap();
     versions.push(watch.event().await.2);
 
     let started = Instant::now();
     gateway.hand_over(TIMEOUT).await;
-    println!("taken over within {:?}", started.elapsed());
+    println!("{keys} keys taken over within {:?}", started.elapsed());
     let rest = rest_of(&mut watch).await;
     versions.extend(rest);
+    writes.more(20).await;
+    reads.more(20).await;
+    let longest = reads.longest().max(writes.longest());
+    at_most("the longest wait", longest, Duration::from_secs(2));
 
-    // The first of these fails before it requests the store. The second fails after the old process
-    // has released the store, which that process must then reopen.
-    site.write("data-is-a-file", "");
-    std::fs::create_dir_all(site.path("no-lock/sluice.lock")).unwrap();
-    for (dir, message) in [
-        ("data-is-a-file", "disconnected before it was ready"),
-        ("no-lock", "this process resumes serving"),
-    ] {
-        let broken = text.replace("dataDir: data", &format!("dataDir: {dir}"));
-        site.write(
-            "broken.yaml",
-            &format!("{broken}upgradeSocket: upgrade.sock\n"),
-        );
-        let mut broken = gateway.successor_with(&site.path("broken.yaml"));
-        assert_eq!(broken.wait_exit(TIMEOUT).code(), Some(1));
-        wait_for_log(gateway.process().unwrap(), message).await;
-    }
+    start_failing_successors(&site, &mut gateway).await;
     writes.more(20).await;
     reads.more(20).await;
 
@@ -166,6 +164,28 @@ async fn handover_of_the_data_directory_fails_no_request() {
         .await
         .unwrap();
     assert_eq!(listed.json()["items"].as_array().unwrap().len(), created);
+    assert_eq!(filler::count(etcd).await, keys);
+}
+
+/// The first fails before it requests the store. The second fails after the old process has released
+/// the store, which that process must then reopen.
+async fn start_failing_successors(site: &Site, gateway: &mut Gateway) {
+    let text = site.all_in_one();
+    site.write("data-is-a-file", "");
+    std::fs::create_dir_all(site.path("no-lock/sluice.lock")).unwrap();
+    for (dir, message) in [
+        ("data-is-a-file", "disconnected before it was ready"),
+        ("no-lock", "this process resumes serving"),
+    ] {
+        let broken = text.replace("dataDir: data", &format!("dataDir: {dir}"));
+        site.write(
+            "broken.yaml",
+            &format!("{broken}upgradeSocket: upgrade.sock\n"),
+        );
+        let mut broken = gateway.successor_with(&site.path("broken.yaml"));
+        assert_eq!(broken.wait_exit(TIMEOUT).code(), Some(1));
+        wait_for_log(gateway.process().unwrap(), message).await;
+    }
 }
 
 /// The versions of the remaining events. The watch must close cleanly.

@@ -10,6 +10,7 @@
 mod activation;
 mod addresses;
 mod failures;
+mod filler;
 mod handover;
 mod reloads;
 mod restart;

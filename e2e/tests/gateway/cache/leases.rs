@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
 use serde_json::{Value, json};
+use sluice_e2e::lease::{Envelope, Spec};
 use sluice_e2e::metrics::Metrics;
 use sluice_e2e::process::eventually;
 
@@ -15,44 +15,6 @@ use super::wire::{Encoding, Reply};
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 const LOCAL: &str = "authorization: { local: true }, nodeLeases: { local: true }";
-
-#[derive(Message)]
-struct Envelope {
-    #[prost(bytes = "bytes", tag = 1)]
-    types: Bytes,
-    #[prost(message, required, tag = 2)]
-    lease: Lease,
-    #[prost(string, required, tag = 3)]
-    content_encoding: String,
-    #[prost(string, required, tag = 4)]
-    content_type: String,
-}
-
-#[derive(Message)]
-struct Lease {
-    #[prost(bytes = "bytes", tag = 1)]
-    metadata: Bytes,
-    #[prost(message, required, tag = 2)]
-    spec: Spec,
-}
-
-#[derive(Message)]
-struct Spec {
-    #[prost(string, required, tag = 1)]
-    holder: String,
-    #[prost(int32, required, tag = 2)]
-    duration: i32,
-    #[prost(message, required, tag = 4)]
-    renewed: Time,
-}
-
-#[derive(Message)]
-struct Time {
-    #[prost(int64, required, tag = 1)]
-    seconds: i64,
-    #[prost(int32, required, tag = 2)]
-    nanos: i32,
-}
 
 /// Renews as the kubelet does: it sends the last response with a later time.
 struct Kubelet {
@@ -81,10 +43,10 @@ impl Kubelet {
     }
 
     fn next(&self, edit: fn(&mut Spec)) -> Bytes {
-        let mut envelope = Envelope::decode(&self.last[4..]).unwrap();
+        let mut envelope = Envelope::parse(&self.last);
         envelope.lease.spec.renewed.seconds += 10;
         edit(&mut envelope.lease.spec);
-        [b"k8s\0", &envelope.encode_to_vec()[..]].concat().into()
+        envelope.to_bytes()
     }
 
     async fn put(&mut self, caller: &Caller, query: &str, body: Bytes) -> Reply {
@@ -191,8 +153,8 @@ async fn other_updates(cluster: &Cluster) {
         ("dry run", &own, "?timeout=10s&dryRun=All", none, 200),
         ("bad timeout", &own, "?timeout=soon", none, 400),
         ("signed timeout", &own, "?timeout=+10s", none, 400),
-        ("invalid", &own, "", |it| it.duration = -1, 422),
-        ("duration", &own, "", |it| it.duration += 1, 200),
+        ("invalid", &own, "", |it| it.duration = Some(-1), 422),
+        ("duration", &own, "", |it| it.duration = Some(41), 200),
         ("same time", &own, "", |it| it.renewed.seconds -= 10, 200),
         ("nanoseconds", &own, "", |it| it.renewed.nanos += 1, 200),
     ] {

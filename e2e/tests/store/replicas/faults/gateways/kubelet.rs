@@ -1,10 +1,10 @@
 //! Renews a Lease as a kubelet does, and remembers every renewal that was acknowledged.
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::json;
 use sluice_e2e::client::Client;
+use sluice_e2e::lease::Envelope;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{LIMIT, channel};
 use sluice_metastore::etcd::client::etcdserverpb as pb;
@@ -13,50 +13,11 @@ use super::traffic::{Origins, PAUSE, Session};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-const MAGIC: &[u8] = b"k8s\0";
-
-#[derive(Message)]
-struct Envelope {
-    #[prost(bytes = "bytes", tag = 1)]
-    types: Bytes,
-    #[prost(message, required, tag = 2)]
-    lease: Lease,
-    #[prost(string, required, tag = 3)]
-    content_encoding: String,
-    #[prost(string, required, tag = 4)]
-    content_type: String,
-}
-
-#[derive(Message)]
-struct Lease {
-    #[prost(bytes = "bytes", tag = 1)]
-    metadata: Bytes,
-    #[prost(message, required, tag = 2)]
-    spec: Spec,
-}
 
 #[derive(Message)]
 struct Metadata {
     #[prost(string, tag = 6)]
     resource_version: String,
-}
-
-#[derive(Message)]
-struct Spec {
-    #[prost(message, required, tag = 4)]
-    renewed: Time,
-}
-
-#[derive(Message)]
-struct Time {
-    #[prost(int64, required, tag = 1)]
-    seconds: i64,
-    #[prost(int32, required, tag = 2)]
-    nanos: i32,
-}
-
-fn decode(object: &[u8]) -> Envelope {
-    Envelope::decode(object.strip_prefix(MAGIC).unwrap()).unwrap()
 }
 
 pub(super) struct Kubelet {
@@ -88,10 +49,10 @@ impl Kubelet {
                 continue;
             };
             envelope.lease.spec.renewed.seconds = seconds;
-            let body = [MAGIC, &envelope.encode_to_vec()].concat();
-            let response = session.send("PUT", &path, PROTOBUF, body.into()).await;
+            let body = envelope.to_bytes();
+            let response = session.send("PUT", &path, PROTOBUF, body).await;
             if let Some(response) = response.filter(|response| response.status == 200) {
-                let renewed = decode(&response.body);
+                let renewed = Envelope::parse(&response.body);
                 let metadata = Metadata::decode(&*renewed.lease.metadata).unwrap();
                 let revision = metadata.resource_version.parse().unwrap();
                 self.acknowledged.lock().push((revision, seconds));
@@ -110,7 +71,10 @@ impl Kubelet {
                 .send("POST", LEASES, "application/json", lease.into())
                 .await?;
         }
-        response.status.is_success().then(|| decode(&response.body))
+        response
+            .status
+            .is_success()
+            .then(|| Envelope::parse(&response.body))
     }
 
     /// The replica's history has each renewal at its revision, and nothing has undone one.
@@ -129,7 +93,7 @@ impl Kubelet {
             let stored = response.await.into_inner().kvs.pop().unwrap();
             (
                 stored.mod_revision,
-                decode(&stored.value).lease.spec.renewed.seconds,
+                Envelope::parse(&stored.value).lease.spec.renewed.seconds,
             )
         };
         let (acknowledged, mut previous) = (self.acknowledged.lock().clone(), 0);
