@@ -10,9 +10,8 @@
 #        e2e.test (Kubernetes' e2e tests, one program) ginkgo (runs them in parallel)
 #        otelcol (the OpenTelemetry Collector, with its OTLP receiver and debug exporter)
 #        agnhost (the program in those tests' pods)
-#        loop protobuf informer herd (the suites' own clients, from e2e/clients)
+#        loop protobuf informer herd fleet rate (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
-#        fleet (the API traffic of many nodes, from e2e/bench/fleet)
 #        light-nodes (the watches of thousands of nodes, from e2e/bench/light-nodes)
 #        store-load (kube-apiserver's requests to a store, from e2e/bench/store-load)
 #        robustness (etcd's robustness traffic, from e2e/conformance/etcd-robustness)
@@ -238,9 +237,8 @@ for part in "$@"; do
     benchmark) build_part benchmark "$BENCHMARK_VERSION" benchmark_module go.etcd.io/etcd/v3/tools/benchmark "" ;;
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
     otelcol) build_part otelcol "$OTELCOL_VERSION" otelcol_module . "" ;;
-    loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
+    loop | protobuf | informer | herd | fleet | rate) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) local_part "$part" nodelet ;;
-    fleet) local_part "$part" bench/fleet ;;
     store-load) local_part "$part" bench/store-load ;;
     light-nodes) local_part "$part" bench/light-nodes ;;
     robustness) local_part "$part" conformance/etcd-robustness ;;

@@ -48,7 +48,7 @@ class Driver:
 
 
 class Nodes(Driver):
-    """Nodes that run client-go; see main.go."""
+    """Nodes that run client-go; see e2e/clients/fleet."""
 
     def __init__(self, plane: Plane, name: str, ports: list[int], numbers: range, spread: float, direct: int | None = None) -> None:
         self.count = len(numbers)

@@ -7,9 +7,8 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
-from plane import Plane, PlaneError
+from plane import Plane, PlaneError, part
 
 RATE_MAX = 101
 # The rule's wait, the workers, whether they ignore 429, and the least that they must get.
@@ -19,9 +18,7 @@ CASES = [("0s", 1, False, 0), ("1s", 1, False, 95), ("1s", 120, False, 95), ("1s
 
 def measure(plane: Plane, rounds: int, seconds: int) -> bool:
     """Prints a row for each run, and returns whether all are within their bounds."""
-    # With the flags of the parts, whose compiled packages it reuses.
-    subprocess.run(["go", "build", "-trimpath", "-gcflags=all=-dwarf=false", "-o", plane.dir / "rate", "./rate"],
-                   cwd=Path(__file__).resolve().parent, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+    client = part("rate")
     port = plane.start_gateway([plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))])
     is_ok = True
     for number, (wait, workers, ignores, least) in enumerate(CASES * rounds):
@@ -31,7 +28,7 @@ def measure(plane: Plane, rounds: int, seconds: int) -> bool:
         (plane.dir / "site/rules/limits.yaml").write_text(json.dumps({
             "apiVersion": "sluice.io/v1alpha1", "kind": "RateRules", "metadata": {"name": "limits"}, "spec": {"cluster": "*", "rules": [rule]}}))
         plane.run(plane.sluice, "reload")
-        row = json.loads(plane.run("./rate", f"--server=https://127.0.0.1:{port}", f"--user={user}", f"--workers={workers}",
+        row = json.loads(plane.run(client, f"--server=https://127.0.0.1:{port}", f"--user={user}", f"--workers={workers}",
                                    f"--ignore-429={ignores}", f"--duration={seconds}s"))
         row["ok"] = least <= row["rate"] <= RATE_MAX
         is_ok &= row["ok"]
