@@ -6,7 +6,7 @@
 # Nothing is pinned, and both proxies have a thread on each core. Only the proxy's CPU is counted.
 # shellcheck shell=bash
 
-PODS=${PODS:-1000}
+APISERVER_PODS=${PODS:-1000}
 WATCHES=${WATCHES:-500}
 
 # start_cluster DIR PORT: kube-apiserver on PORT, with the certificates in DIR/pki, over a new etcd.
@@ -22,20 +22,21 @@ start_cluster() {
     start_apiserver "$dir" "$port" "$store"
 }
 
-# start_apiserver DIR PORT STORE_URL
+# start_apiserver DIR PORT STORE_URL [FLAG]...: on the core APISERVER_CORE, if that is set.
 start_apiserver() {
-    local dir=$1 port=$2 store=$3 apiserver
+    local dir=$1 port=$2 store=$3 apiserver pin=()
+    [ -z "${APISERVER_CORE:-}" ] || pin=(taskset -c "$APISERVER_CORE")
     apiserver=$(e2e/parts/build.sh kube-apiserver | cut -f2)
     openssl genrsa -out "$dir/pki/sa.key" 2048 2>/dev/null
     issue_front_proxy "$dir/pki"
-    "$apiserver" --etcd-servers "$store" --bind-address 127.0.0.1 --secure-port "$port" \
+    "${pin[@]}" "$apiserver" --etcd-servers "$store" --bind-address 127.0.0.1 --secure-port "$port" \
         --tls-cert-file "$dir/pki/apiserver.crt" --tls-private-key-file "$dir/pki/apiserver.key" \
         --client-ca-file "$dir/pki/ca.crt" --authorization-mode RBAC --endpoint-reconciler-type none \
         --service-account-key-file "$dir/pki/sa.key" --service-account-signing-key-file "$dir/pki/sa.key" \
         --service-account-issuer https://kubernetes.default.svc --service-cluster-ip-range 10.0.0.0/24 \
         --requestheader-client-ca-file "$dir/pki/front-proxy-ca.crt" --requestheader-allowed-names front-proxy-client \
         --requestheader-username-headers X-Remote-User --requestheader-group-headers X-Remote-Group \
-        --requestheader-extra-headers-prefix X-Remote-Extra- \
+        --requestheader-extra-headers-prefix X-Remote-Extra- "${@:4}" \
         >"$dir/apiserver.log" 2>&1 &
     PIDS+=("$!")
     say "$("$apiserver" --version)"
@@ -63,7 +64,7 @@ bench_apiserver() {
     local gwload=$HERE/gateway-load/gwload.py direct=https://127.0.0.1:$port
     local -A ports=([haproxy]=$((base + 4)) [sluice]=28150) pids=()
     (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
-    local driver=("$OUT/read-load" --ca "$dir/pki/ca.crt" --client "$dir/pki/load" --pods "$PODS" --write-to "$direct")
+    local driver=("$OUT/read-load" --ca "$dir/pki/ca.crt" --client "$dir/pki/load" --pods "$APISERVER_PODS" --write-to "$direct")
     python3 "$gwload" gen "$dir" --port-base $base --apiserver "$direct" --workers "$(nproc)" >/dev/null
     start_cluster "$dir" $port
     "${driver[@]}" --server "$direct" fill

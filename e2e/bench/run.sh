@@ -54,7 +54,6 @@ fi
 . $HERE/store.sh
 # shellcheck source=e2e/bench/lists.sh
 . $HERE/lists.sh
-# Before apiserver.sh, which gives PODS another default.
 # shellcheck source=e2e/bench/cache.sh
 . $HERE/cache.sh
 # shellcheck source=e2e/bench/apiserver.sh
@@ -191,100 +190,40 @@ bench_gateway() {
     done
 }
 
-# HEADLINE holds the groups; see fleet/README.md.
-bench_headline() {
-    local arguments
-    read -ra arguments <<<"${HEADLINE:-}"
-    SLUICE=$SLUICE $HERE/fleet/headline.py "${arguments[@]}"
-}
+# The parts in fleet/, each with its script and arguments; see fleet/README.md and light-nodes/README.md.
+declare -A FLEET_PARTS=(
+    [headline]="headline.py ${HEADLINE:-}"
+    [production]="production.py --rounds $ROUNDS ${PRODUCTION:-}"
+    [fleet]="run.py --rounds $ROUNDS ${FLEET:-}"
+    [capacity]="capacity.py --rounds $ROUNDS ${CAPACITY:-}"
+    [large]="large.py --rounds $ROUNDS ${LARGE:-}"
+    [automatic]="automatic.py --rounds $ROUNDS ${AUTOMATIC:-}"
+    [daemonset]="daemonset.py --rounds $ROUNDS ${DAEMONSET:-}"
+    [informers]="informers.py --rounds $ROUNDS ${INFORMERS:-}"
+    [failover]="failover.py --rounds $ROUNDS ${FAILOVER:-}"
+    [commands]="commands.py --rounds $ROUNDS"
+    [rates]="rates.py --rounds $ROUNDS"
+    [kubemark]=hollow_nodes.py
+)
 
-# PRODUCTION holds the setups and further arguments; see fleet/README.md.
-bench_production() {
-    need go python3 openssl haproxy || return 0
-    local arguments
-    read -ra arguments <<<"${PRODUCTION:-}"
-    SLUICE=$SLUICE $HERE/fleet/production.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# FLEET holds further arguments; see fleet/README.md.
-bench_fleet() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${FLEET:-}"
+run_fleet_part() {
+    local words
+    case $1 in
+    headline) ;;
+    production) need go python3 openssl haproxy || return 0 ;;
+    *) need go python3 openssl || return 0 ;;
+    esac
+    read -ra words <<<"${FLEET_PARTS[$1]}"
     ulimit -Sn "$(ulimit -Hn)"
-    SLUICE=$SLUICE $HERE/fleet/run.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# CAPACITY holds the sizes to try; see fleet/README.md.
-bench_capacity() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${CAPACITY:-}"
-    ulimit -Sn "$(ulimit -Hn)"
-    SLUICE=$SLUICE $HERE/fleet/capacity.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# LARGE holds the setups and further arguments; see light-nodes/README.md.
-bench_large() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${LARGE:-}"
-    SLUICE=$SLUICE $HERE/fleet/large.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# AUTOMATIC holds further arguments; see fleet/README.md.
-bench_automatic() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${AUTOMATIC:-}"
-    SLUICE=$SLUICE $HERE/fleet/automatic.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# DAEMONSET holds further arguments; see fleet/README.md.
-bench_daemonset() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${DAEMONSET:-}"
-    ulimit -Sn "$(ulimit -Hn)"
-    SLUICE=$SLUICE $HERE/fleet/daemonset.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# INFORMERS holds further arguments; see fleet/README.md.
-bench_informers() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${INFORMERS:-}"
-    SLUICE=$SLUICE $HERE/fleet/informers.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-# FAILOVER holds further arguments; see fleet/README.md.
-bench_failover() {
-    need go python3 openssl || return 0
-    local arguments
-    read -ra arguments <<<"${FAILOVER:-}"
-    ulimit -Sn "$(ulimit -Hn)"
-    SLUICE=$SLUICE $HERE/fleet/failover.py --rounds "$ROUNDS" "${arguments[@]}"
-}
-
-bench_commands() {
-    need go python3 openssl || return 0
-    SLUICE=$SLUICE $HERE/fleet/commands.py --rounds "$ROUNDS"
-}
-
-bench_rates() {
-    need go python3 openssl || return 0
-    SLUICE=$SLUICE $HERE/fleet/rates.py --rounds "$ROUNDS"
-}
-
-bench_kubemark() {
-    need go python3 openssl || return 0
-    SLUICE=$SLUICE $HERE/fleet/hollow_nodes.py
+    SLUICE=$SLUICE "$HERE/fleet/${words[0]}" "${words[@]:1}"
 }
 
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands rates overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
-for part in "$@"; do "bench_$part"; done
+for part in "$@"; do
+    if [[ -v FLEET_PARTS[$part] ]]; then run_fleet_part "$part"; else "bench_$part"; fi
+done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

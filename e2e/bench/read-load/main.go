@@ -23,6 +23,7 @@ var (
 	gzipped   = flag.Bool("gzip", false, "accept gzip; only streams decompresses the responses")
 	cached    = flag.Bool("cached", false, "wait for Sluice's cache to serve --path, then count the reads that it forwards")
 	afterPut  = flag.Bool("after-write", false, "barrier: update a pod before each read")
+	every     = flag.Duration("every", 0, "consistent: time between the starts of two lists (default: back to back)")
 	others    = flag.String("also", "", "more processes whose CPU time counts, as PID,PID")
 	pid       = flag.Int("pid", 0, "process whose CPU time and memory are reported")
 	path      = flag.String("path", "/api/v1/pods", "what is read or watched, with its query")
@@ -41,12 +42,12 @@ var (
 func main() {
 	flag.Parse()
 	modes := map[string]func(){
-		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare,
+		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare, "consistent": consistent,
 		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
 		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet, "streams": streams,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset|streams")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|consistent|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset|streams")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")

@@ -67,7 +67,7 @@ func (r row) print() {
 
 func percentileMs(times []time.Duration, percent int) float64 {
 	slices.Sort(times)
-	return round(times[len(times)*percent/100].Seconds() * 1e3)
+	return round(times[min(len(times)*percent/100, len(times)-1)].Seconds() * 1e3)
 }
 
 func othersCPUTime() (sum time.Duration) {

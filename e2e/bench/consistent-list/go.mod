@@ -1,3 +1,0 @@
-module sluice.local/consistent-list
-
-go 1.26.0
