@@ -15,9 +15,7 @@ use sluice_e2e::threshold::at_most;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
-use crate::rig::{
-    Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, huge_pages, smoke_or_full,
-};
+use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
@@ -273,7 +271,7 @@ async fn configured_memory_limit_sheds_load() {
     let text = format!("{}memoryLimit: {limit_mib}MiB\n", front.site.proxy_config());
     front.site.write("sluice.yaml", &text);
     front.site.write("rules/limits.yaml", EXEMPT);
-    front.gateway.start_after(&huge_pages());
+    front.gateway.start();
     front.gateway.ready().await;
     let peak = overload(&mut front, limit_mib, smoke_or_full(20, 200)).await;
     at_most("peak MiB", peak, limit_mib);
@@ -291,9 +289,10 @@ async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
     let procs = cgroup.0.join("cgroup.procs");
-    let enter = format!("echo $$ > '{}' && {}", procs.display(), huge_pages());
+    let enter = format!("echo $$ > '{}'", procs.display());
     front.gateway.start_after(&enter);
     front.gateway.ready().await;
+    assert!(!allows_huge_pages(&mut front));
     // Each round takes several seconds, so the full run lasts about ten minutes.
     for _ in 0..smoke_or_full(1, 60) {
         overload(&mut front, limit_mib, smoke_or_full(40, 200)).await;
@@ -303,4 +302,32 @@ async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     assert!(is_none, "{killed}");
     assert!(!front.gateway.process().unwrap().has_ended());
     front.gateway.kill();
+}
+
+fn allows_huge_pages(front: &mut Front) -> bool {
+    has_huge_pages(front.gateway.process().unwrap().id())
+}
+
+fn has_huge_pages(process: u32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    status.contains("THP_enabled:\t1")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_limit_turns_huge_pages_off_unless_the_operator_decides() {
+    let on_host = has_huge_pages(std::process::id());
+    let mut front = Front::of(1).await;
+    for (limit, shell, expected) in [
+        ("2GiB", "unset MIMALLOC_ALLOW_THP", false),
+        ("3GiB", "unset MIMALLOC_ALLOW_THP", on_host),
+        ("2GiB", "export MIMALLOC_ALLOW_THP=1", on_host),
+        ("3GiB", "export MIMALLOC_ALLOW_THP=0", false),
+    ] {
+        let text = format!("{}memoryLimit: {limit}\n", front.site.proxy_config());
+        front.site.write("sluice.yaml", &text);
+        front.gateway.start_after(shell);
+        front.gateway.ready().await;
+        assert_eq!(allows_huge_pages(&mut front), expected, "{limit} {shell}");
+        front.gateway.kill();
+    }
 }

@@ -39,12 +39,6 @@ static LIST: LazyLock<Bytes> = LazyLock::new(|| vec![b'x'; LARGE_BYTES].into());
 /// How long a slow list takes.
 pub(crate) const SLOW_LATENCY: Duration = Duration::from_millis(100);
 
-/// A shell command that allows huge pages only in the full run. A few of them would dominate the
-/// short run's memory figures.
-pub(crate) fn huge_pages() -> String {
-    format!("export MIMALLOC_ALLOW_THP={}", smoke_or_full(0, 1))
-}
-
 /// Selects a size: `smoke` in `make test-e2e`, `full` in `make faults`.
 pub(crate) fn smoke_or_full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
@@ -217,7 +211,10 @@ impl Front {
     /// Like [`Front::ready`] with one upstream, set up for measuring memory.
     pub(crate) async fn for_memory_test() -> Front {
         let mut front = Front::of(1).await;
-        front.gateway.start_after(&huge_pages());
+        // The chart's default. Without a limit, a few huge pages would dominate the figures.
+        let config = front.site.proxy_config() + "memoryLimit: 2GiB\n";
+        front.site.write("sluice.yaml", &config);
+        front.gateway.start();
         front.gateway.ready().await;
         front
     }

@@ -26,6 +26,8 @@ mod etcd_size;
 mod gauges;
 mod guards;
 mod handover;
+#[cfg(target_os = "linux")]
+mod huge_pages;
 mod monitoring;
 mod notify;
 mod overload;
@@ -95,6 +97,8 @@ pub(crate) fn run_with(
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let loaded = load(config)?;
+    #[cfg(target_os = "linux")]
+    huge_pages::configure(&loaded.process);
     let log = &loaded.process.log;
     let format = match log.format {
         sluice_config::LogFormat::Json => LogFormat::Json,

@@ -1,0 +1,20 @@
+//! Turns transparent huge pages off under a small memory limit. They save some CPU, but each
+//! thread's heap takes several, which on a large host adds up to hundreds of MiB.
+
+use sluice_config::GatewayConfig;
+use sluice_core::runtime::memory::Source;
+
+/// The smallest limit that `init` recommends. It leaves 512 MiB besides the cache.
+const SMALL_LIMIT_BYTES: u64 = 2 << 30;
+
+/// Call this before starting threads, because existing huge pages stay.
+pub(super) fn configure(config: &GatewayConfig) {
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_some() {
+        return;
+    }
+    let own = config.memory_limit.as_ref().map(|size| size.value.bytes());
+    let limit = own.or_else(|| Source::cgroup().map(|cgroup| cgroup.limit()));
+    let is_small = limit.is_some_and(|bytes| bytes <= SMALL_LIMIT_BYTES);
+    // Also if it is false, because an upgrade inherits the setting. A failure costs only memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(is_small);
+}
