@@ -7,7 +7,7 @@ use sluice_core::runtime::clock;
 use crate::cache::{Cache, FEEDS_MAX};
 use crate::codec::Encoding;
 use crate::contents::{Change, Contents, Objects};
-use crate::feed::{Feed, FeedKey};
+use crate::feed::{Feed, FeedKey, Phase};
 use crate::object::{self, Object};
 use crate::selector::Selector;
 
@@ -41,6 +41,15 @@ impl Cache {
             .max_by_key(|feed| (feed.contents().is_some(), feed.has_clients(clock::now())));
         let start = || self.start_viewed_feed(FeedKey::usual(group, version, resource));
         View::of(&*running.or_else(start)?)
+    }
+
+    /// Whether a feed of this core resource is waiting for memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_room_for(&self, resource: &str) -> bool {
+        let feeds = self.feeds.load();
+        let mut feeds = feeds.iter().filter(|feed| feed.key.is_core(resource));
+        feeds.any(|feed| feed.link.borrow().phase == Phase::TooLarge)
     }
 
     fn start_viewed_feed(&self, key: FeedKey) -> Option<Arc<Feed>> {

@@ -24,8 +24,9 @@ pub type Clusters = Arc<dyn Fn() -> BTreeMap<String, Arc<ClusterGuards>> + Send 
 /// are saved at once.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 
-/// The pause between lists that count a resource without a feed.
-const RECOUNT_PAUSE: Duration = Duration::from_mins(1);
+/// After the lists that stand in for feeds, the least pause, and its multiple of their duration.
+const RECOUNT_PAUSE_MIN: Duration = Duration::from_mins(1);
+const RECOUNT_PAUSE_FACTOR: u32 = 20;
 
 /// Resource versions that updates are checked against the cache for. A large cluster has hundreds.
 const FEEDS_MAX: usize = 2048;
@@ -186,18 +187,23 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
             tokio::time::sleep(MAINTAIN_EVERY).await;
         }
     };
-    // Apart from the above, which a slow list must not delay.
-    let recount = async {
-        loop {
-            tokio::time::sleep(RECOUNT_PAUSE).await;
-            for guards in clusters().into_values() {
-                let share = Share::default();
-                let mut reader = guards.reader(None, &share);
-                reader.is_background = true;
-                Box::pin(guards.table.recount(&reader, || guards.now())).await;
+    let both = futures_util::future::join(forever, recount(&clusters));
+    stop.run_until_cancelled(both).await;
+}
+
+/// Runs beside the other maintenance, which a slow list must not delay.
+async fn recount(clusters: &Clusters) {
+    loop {
+        let (began, mut pause) = (clock::now(), MAINTAIN_EVERY);
+        for guards in clusters().into_values() {
+            let share = Share::default();
+            let mut reader = guards.reader(None, &share);
+            reader.is_background = true;
+            let lacks_room = |resource: &str| guards.cache.lacks_room_for(resource);
+            if Box::pin(guards.table.recount(&reader, lacks_room, guards.now())).await {
+                pause = RECOUNT_PAUSE_MIN.max(clock::since(began) * RECOUNT_PAUSE_FACTOR);
             }
         }
-    };
-    stop.run_until_cancelled(futures_util::future::join(forever, recount))
-        .await;
+        tokio::time::sleep(pause).await;
+    }
 }

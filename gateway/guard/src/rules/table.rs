@@ -471,15 +471,30 @@ impl Guards {
         self.ledger.lock().expire(now);
     }
 
-    /// Samples peaks also where the cache has no room for the resource, by listing its metadata.
-    pub(crate) async fn recount(&self, reader: &impl Reader, now: impl Fn() -> Duration) {
-        for (guard, spec, resource) in self.counted_early() {
-            if let Ok(population) = limit::population(guard, resource, reader).await {
-                let mut book = self.ledger.lock();
-                book.limit_of(guard)
-                    .sample(spec, resource, &population, millis(now()));
+    /// Samples the peaks of resources that have no room in the cache, by listing their metadata.
+    /// Returns whether there were any.
+    pub(crate) async fn recount(
+        &self,
+        reader: &impl Reader,
+        lacks_room: impl Fn(&str) -> bool,
+        now: Duration,
+    ) -> bool {
+        let mut wanted = self.counted_early();
+        // A list that outlasted the reset of a latch would bring the old peak back.
+        wanted.retain(|(guard, _, resource)| {
+            lacks_room(resource.plural) && self.ledger.lock().latch(&guard.id).is_none()
+        });
+        for &(guard, spec, resource) in &wanted {
+            match limit::population(guard, resource, reader).await {
+                Ok(population) => {
+                    let mut book = self.ledger.lock();
+                    book.limit_of(guard)
+                        .sample(spec, resource, &population, millis(now));
+                }
+                Err(error) => tracing::warn!(guard = %guard.id, %error, "cannot count its objects"),
             }
         }
+        !wanted.is_empty()
     }
 
     /// The limits and resources whose peaks are sampled between deletions.

@@ -108,10 +108,15 @@ fn the_peak_is_counted_by_a_list_while_the_cache_lacks_the_resource() {
     let nodes: Vec<Value> = (0..10).map(node).collect();
     let mut rig = Rig::new(&[limit(100, Some(80))]);
     rig.cluster.list("/api/v1/nodes", &nodes);
-    let recount = rig.guards.recount(&rig.cluster, || rig.now);
-    futures_util::FutureExt::now_or_never(recount).unwrap();
+    let recounts = |rig: &Rig, lacks_room: bool| {
+        let recount = rig.guards.recount(&rig.cluster, |_| lacks_room, rig.now);
+        futures_util::FutureExt::now_or_never(recount).unwrap()
+    };
+    assert!(!recounts(&rig, false), "a feed that only loads or lags");
+    assert!(recounts(&rig, true));
     rig.cluster.list("/api/v1/nodes", &nodes[..8]);
     denied(rig.delete(NODES, &node(0)), "peak of 10");
+    assert!(!recounts(&rig, true), "a latched limit");
 }
 
 #[test]
