@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection
 from pathlib import Path
 
 from cluster import Row
@@ -63,17 +63,21 @@ class LoadedStore:
         self.etcdctl = part("etcdctl")
         plane.start("store", plane.sluice, "metastore", "serve", "--data-dir=store.data", f"--listen-client-urls={self.url}",
                     f"--quota-backend-bytes={args.quota_gib << 30}", *flags)
-        until("the store starts", self.is_ready, 60)
+        until("the store starts", self.accepts_writes, 60)
         # Three connections and watches stand for three apiservers.
         command = [part("store-load"), "--shape=sustain", f"--endpoint={self.url}", f"--keys={args.pods}", f"--value-size={POD_BYTES}",
                    "--clients=1000", "--connections=3", "--watchers=3", f"--compact-every={args.compact_every}s"]
         self.driver = plane.processes["driver"] = subprocess.Popen(command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
-    def is_ready(self) -> bool:
+    def accepts_writes(self) -> bool:
         self.plane.require_running("store")
-        with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", self.port, timeout=5)) as connection:
-            return bool(send(connection, "GET", "/readyz"))
-        return False
+        # A lease is a write that leaves the revisions to the driver.
+        return succeeds(self.etcdctl, f"--endpoints={self.url}", "--command-timeout=1s", "lease", "grant", "3600")
+
+    def checkpoints(self) -> int:
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as connection:
+            return int(send(connection, "GET", "/metrics").split(b"
+sluice_store_checkpoints_total ")[1].split()[0])
 
     def disk_mib(self) -> int:
         blocks = 0
@@ -94,7 +98,7 @@ class LoadedStore:
             raise PlaneError("the driver has failed; KEEP=1 keeps the store's log")
         status = Path(f"/proc/{self.plane.processes['store'].pid}/status").read_text()
         return {**json.loads(line), "mib": self.plane.resident_mib("store"), "peak_mib": int(status.split("VmHWM:")[1].split()[0]) >> 10,
-                "disk_mib": self.disk_mib()}
+                "disk_mib": self.disk_mib(), "checkpoints": self.checkpoints()}
 
     def measure(self, is_done: Callable[[], bool], then: str = "report") -> Row:
         cpu, began, peak_disk = self.plane.cpu_seconds("store"), time.monotonic(), 0
@@ -108,9 +112,9 @@ class LoadedStore:
         end = time.monotonic() + seconds
         return self.measure(lambda: time.monotonic() >= end, then)
 
-    def checkpoint(self) -> Row:
+    def checkpoint(self, then: str) -> Row:
         self.plane.start("defrag", self.etcdctl, f"--endpoints={self.url}", "--command-timeout=1h", "defrag")
-        row = self.measure(lambda: self.plane.has_exited("defrag"))
+        row = self.measure(lambda: self.plane.has_exited("defrag"), then)
         if self.plane.processes.pop("defrag").wait():
             raise PlaneError(f"the checkpoint failed: {(self.plane.dir / 'defrag.log').read_text()[-1000:]}")
         return row
@@ -118,18 +122,20 @@ class LoadedStore:
     def restart(self, then: str) -> Row:
         self.plane.kill_and_start(["store"])
         began = time.monotonic()
-        until("the store starts again", self.is_ready, 900, SAMPLE_SECONDS)
+        until("the store starts again", self.accepts_writes, 900, SAMPLE_SECONDS)
         return {"start_seconds": round(time.monotonic() - began, 1), **self.ask(then)}
 
 
 def phases(store: LoadedStore, args: argparse.Namespace) -> Iterator[tuple[str, Row]]:
     steady = f"rate {args.rate}"
-    yield "fill", store.ask(steady)
-    yield "first checkpoint", store.checkpoint()
-    # Right after one checkpoint, the next is not due.
+    filled = store.ask(steady)
+    yield "fill", {name: filled[name] for name in ("seconds", "errors", "mib", "peak_mib", "disk_mib")}
+    # Each `rate` starts a new schedule, so no phase inherits a backlog.
+    yield "first checkpoint", store.checkpoint(then=steady)
     yield "no checkpoint", store.run_for(args.seconds)
-    yield "second checkpoint", store.checkpoint()
-    yield "before the kill", store.run_for(args.seconds / 3)
+    yield "second checkpoint", store.checkpoint(then=steady)
+    # The start must replay a compaction, however short the run is.
+    yield "before the kill", store.run_for(args.seconds / 3, then="compact")
     yield "restart", store.restart(then="rate 0")
     yield "full speed", store.run_for(args.seconds / 3, then="verify")
 
@@ -138,12 +144,14 @@ def judge(engine: str, rows: dict[str, Row], rate: int) -> list[str]:
     """Prints the ratios, and returns what failed. The driver itself fails on a lost write."""
     slowdown = max(rows[f"{it} checkpoint"]["p99_ms"] for it in ("first", "second")) / rows["no checkpoint"]["p99_ms"]
     memory = rows["restart"]["peak_mib"] / rows["before the kill"]["peak_mib"]
-    print(f"{engine}: a checkpoint raises the p99 {slowdown:.1f}x; the start takes {memory:.2f}x the running memory", file=sys.stderr)
+    print(f"{engine}: a checkpoint raises the p99 {slowdown:.1f}x; the start takes {memory:.2f}x the peak memory before it", file=sys.stderr)
     failures = [f"{phase}: {row['errors']} errors, first {row['first_error']}" for phase, row in rows.items() if row["errors"] and phase != "restart"]
     if memory > START_MEMORY_MAX:
-        failures.append(f"the start took over {START_MEMORY_MAX}x the running memory")
+        failures.append(f"the start took over {START_MEMORY_MAX}x the peak memory before it")
+    if rows["no checkpoint"]["checkpoints"] != rows["first checkpoint"]["checkpoints"]:
+        failures.append("the store began a checkpoint by itself: lower --seconds")
     # Latencies count from the schedule, so they show a backlog.
-    if any(rows[it]["p50_ms"] > 1000 for it in ("first checkpoint", "no checkpoint", "second checkpoint")):
+    if any(row["p50_ms"] > 1000 for phase, row in rows.items() if phase not in ("fill", "restart", "full speed")):
         failures.append(f"this machine does not sustain {rate} writes a second: lower --rate")
     return [f"{engine}: {failure}" for failure in failures]
 

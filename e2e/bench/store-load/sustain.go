@@ -57,6 +57,10 @@ type sustained struct {
 	callers  sync.WaitGroup
 	stopping atomic.Bool
 
+	compacting sync.Mutex
+	// The revision at the last compaction, to which the next one compacts.
+	compactTo int64
+
 	mutex sync.Mutex
 	tally tally
 }
@@ -73,7 +77,12 @@ func sustain(connections []*clientv3.Client) {
 		s.watched[i].Store(filled)
 		go follow(connections[i%len(connections)], &s.watched[i])
 	}
-	go s.compactForever(filled)
+	s.compactTo = filled
+	go func() {
+		for range time.Tick(*compactEvery) {
+			s.compact()
+		}
+	}()
 	for commands := bufio.NewScanner(os.Stdin); commands.Scan(); {
 		if err := json.NewEncoder(os.Stdout).Encode(s.execute(commands.Text())); err != nil {
 			fatal(err)
@@ -88,11 +97,13 @@ func (s *sustained) execute(line string) map[string]any {
 	case command == "rate" && err == nil:
 		s.stop()
 		defer s.start(float64(perSecond))
+	case line == "compact":
+		s.compact()
 	case line == "verify":
 		s.stop()
 		return s.verify()
 	case line != "report":
-		fatal(fmt.Errorf("unknown command %q: use `rate N`, `report` or `verify`", line))
+		fatal(fmt.Errorf("unknown command %q: use `rate N`, `report`, `compact` or `verify`", line))
 	}
 	return s.report()
 }
@@ -213,21 +224,17 @@ func follow(client *clientv3.Client, seen *atomic.Int64) {
 	}
 }
 
-func (s *sustained) compactForever(previous int64) {
-	for range time.Tick(*compactEvery) {
-		response, err := s.connections[0].Get(context.Background(), *prefix)
-		if err != nil {
-			s.countError(err)
-			continue
-		}
-		// A revision can be compacted only once.
-		if response.Header.Revision == previous {
-			continue
-		}
-		if _, err := s.connections[0].Compact(context.Background(), previous); err != nil {
-			s.countError(fmt.Errorf("compacting: %w", err))
-		}
-		previous = response.Header.Revision
+func (s *sustained) compact() {
+	s.compacting.Lock()
+	defer s.compacting.Unlock()
+	response, err := s.connections[0].Get(context.Background(), *prefix)
+	// A revision can be compacted only once.
+	if err == nil && response.Header.Revision > s.compactTo {
+		_, err = s.connections[0].Compact(context.Background(), s.compactTo)
+		s.compactTo = response.Header.Revision
+	}
+	if err != nil {
+		s.countError(fmt.Errorf("compacting: %w", err))
 	}
 }
 
