@@ -22,7 +22,6 @@ use super::components::Components;
 use super::{bounds, gauges, preflight};
 use crate::admin::problems::{Problems, SharedStore};
 use crate::control;
-use crate::global_limits::Replicas;
 use crate::live::token::Lifetime;
 use crate::snapshot::{Certificate, RoutingSnapshot};
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use http::{Response, StatusCode};
 use sluice_core::body::{Body, BodyObserver};
 use sluice_core::runtime::clock;
