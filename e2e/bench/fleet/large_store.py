@@ -76,8 +76,7 @@ class LoadedStore:
 
     def checkpoints(self) -> int:
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as connection:
-            return int(send(connection, "GET", "/metrics").split(b"
-sluice_store_checkpoints_total ")[1].split()[0])
+            return int(send(connection, "GET", "/metrics").split(b"\nsluice_store_checkpoints_total ")[1].split()[0])
 
     def disk_mib(self) -> int:
         blocks = 0
@@ -177,7 +176,8 @@ def main() -> None:
         with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as plane, ExitStack() as servers:
             flags = [f"--engine={engine}"]
             if engine == "postgres":
-                flags.append(f"--engine-endpoints={servers.enter_context(postgres(plane))}")
+                # A defragmentation would first wait for a checkpoint that began by itself.
+                flags += [f"--engine-endpoints={servers.enter_context(postgres(plane))}", f"--replica-checkpoint-bytes={args.quota_gib << 29}"]
             rows: dict[str, Row] = {}
             for phase, row in phases(LoadedStore(plane, flags, args), args):
                 rows[phase] = row
