@@ -62,7 +62,7 @@ impl Peek for TcpStream {
 /// Reads the header. `None` for the load balancer's own connections, such as health checks.
 ///
 /// # Errors
-/// [`HeaderError`]; the connection is then unusable.
+/// The header is invalid or cannot be read; the connection is then unusable.
 pub async fn source(stream: &mut impl Peek) -> Result<Option<SocketAddr>, HeaderError> {
     let mut header = [0; V2_MAX];
     let (first, rest) = header.split_at_mut(FIRST);
