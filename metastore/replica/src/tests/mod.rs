@@ -6,6 +6,7 @@
 mod checkpoints;
 mod election;
 pub(crate) mod engine;
+mod logged_history;
 mod members;
 mod removal;
 mod timeouts;
