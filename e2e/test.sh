@@ -182,7 +182,7 @@ faults)
         | (binary(store) & test(=plane::control_plane_runs_on_the_store))
         | (binary(front) & test(/^(discovery|faults)::/))'
     targets='test-e2e faults'
-    build=(--locked --cargo-profile e2e --workspace --config profile.e2e.package.sluice-e2e.opt-level=2)
+    build+=(--config profile.e2e.package.sluice-e2e.opt-level=2 --test={faults,life,gateway,store,front})
     nextest=("$tool" nextest run "${build[@]}" --profile faults)
     ;;
 *)
