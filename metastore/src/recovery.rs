@@ -1,6 +1,6 @@
 //! Rebuilds a state from an engine's data, and encodes a state as a checkpoint.
 //!
-//! A checkpoint has every readable version up to its revision, so history survives. It also has the
+//! A checkpoint has every readable version, so that history survives a restart. It also has the
 //! write order of revisions that did not write in key order, so that events keep their order.
 //! Housekeeping entries that it already includes may be replayed on top of it. Each sets a value,
 //! so that is harmless.
@@ -136,8 +136,17 @@ impl Loading {
     pub(crate) fn of(options: &StoreOptions) -> Self {
         let limit = options.memory_limit_bytes;
         let residence = limit.map(|limit| Arc::new(Residence::new(limit)));
+        Loading::new(State::with(residence))
+    }
+
+    /// The revision loaded so far.
+    pub(crate) fn revision(&self) -> Revision {
+        self.state.revision
+    }
+
+    fn new(state: State) -> Self {
         Loading {
-            state: State::with(residence),
+            state,
             sorted: Some(Sorted::default()),
             changes: Changes::default(),
             orders: Orders::default(),
@@ -145,11 +154,6 @@ impl Loading {
             previous: None,
             seen: None,
         }
-    }
-
-    /// The revision loaded so far.
-    pub(crate) fn revision(&self) -> Revision {
-        self.state.revision
     }
 
     pub(crate) fn take(&mut self, part: Recovered, place: Option<Location>) -> Result<(), Error> {
@@ -330,13 +334,17 @@ impl<'a> Checkpoint<'a> {
     /// `state` must be visible, and `log` may be ahead of it. Anything that the log drops meanwhile
     /// is below a durable compact revision, and so not needed.
     pub(crate) fn of(state: &'a State, log: &'a Log) -> Self {
-        let last = state.revision;
         Checkpoint {
             header: Some(state.checkpoint_header()),
-            versions: Box::new(state.versions().filter(move |it| it.revision() <= last)),
+            versions: Box::new(
+                state
+                    .index
+                    .iter()
+                    .flat_map(|(_, history)| history.versions()),
+            ),
             log,
             next: state.compact_revision,
-            last,
+            last: state.revision,
             puts: state.residence.is_some().then(Vec::new),
             chunks: 0,
         }
@@ -468,7 +476,7 @@ mod tests {
             let record = Record::new(b"/k", &value, at, at, 1, LeaseId::NONE);
             state.set(&Fields::of(record.encoded()).unwrap(), None);
         }
-        let mut loading = Loading::of(&StoreOptions::default());
+        let mut loading = Loading::new(State::new());
         for chunk in Checkpoint::of(&state, &Log::new(0)) {
             let chunk = chunk.unwrap();
             assert!(chunk.len() < 2 * CHUNK_BYTES, "{} bytes", chunk.len());
@@ -481,9 +489,15 @@ mod tests {
 
     #[test]
     fn replay_frees_versions_at_each_compaction() {
-        let versions = |state: &State| state.versions().cloned().collect::<Vec<_>>();
+        let versions = |state: &State| -> Vec<Version> {
+            let all = state
+                .index
+                .iter()
+                .flat_map(|(_, history)| history.versions());
+            all.cloned().collect()
+        };
         let keys: Vec<String> = (0..23).map(|number| format!("/k/{number}")).collect();
-        let (mut state, mut loading) = (State::new(), Loading::of(&StoreOptions::default()));
+        let (mut state, mut loading) = (State::new(), Loading::new(State::new()));
         for number in 2..400_usize {
             let (previous, at) = (state.revision, state.revision.next());
             let (key, mut payload) = (keys[number * number % 23].as_bytes(), codec::payload(0));
@@ -543,7 +557,7 @@ mod tests {
             state.set(&Fields::of(record.encoded()).unwrap(), None);
         }
         state.raise_compact_revision(Revision::new(50));
-        let mut loading = Loading::of(&StoreOptions::default());
+        let mut loading = Loading::new(State::new());
         let mut chunks = 0;
         for chunk in Checkpoint::of(&state, &Log::new(0)) {
             chunks += 1;
@@ -558,7 +572,13 @@ mod tests {
         assert_eq!(loaded.bytes, state.bytes);
         assert_eq!(loaded.next_lease, state.next_lease);
         assert_eq!(loaded.lease_keys(LeaseId(9)), state.lease_keys(LeaseId(9)));
-        let versions = |state: &State| state.versions().cloned().collect::<Vec<_>>();
+        let versions = |state: &State| -> Vec<Version> {
+            let all = state
+                .index
+                .iter()
+                .flat_map(|(_, history)| history.versions());
+            all.cloned().collect()
+        };
         assert_eq!(versions(&loaded), versions(&state));
         assert!(matches!(
             loaded.replay(

@@ -42,13 +42,6 @@ pub trait Replication: Send + Sync + 'static {
     /// Whether the log has grown enough for a checkpoint.
     fn is_checkpoint_due(&self) -> bool;
 
-    /// The first batch after the current checkpoint that reaches `revision`, if it can be found.
-    /// Blocks.
-    #[doc(hidden)]
-    fn find_batch(&self, _revision: Revision) -> Option<LoggedBatch> {
-        None
-    }
-
     /// Stores the state after the batch at `position`, and trims the log. Blocks, but may leave
     /// the work after the last chunk to [`Replication::finish_checkpoint`].
     ///
@@ -120,16 +113,6 @@ pub trait Replication: Send + Sync + 'static {
 
     /// Stops following the log.
     fn close(&self);
-}
-
-/// A batch's place in the shared log.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct LoggedBatch {
-    pub position: u64,
-    pub last: Revision,
-    /// The size of the log after it.
-    pub later_bytes: u64,
 }
 
 /// One replica's view of its group.

@@ -138,11 +138,6 @@ impl State {
         self.index.get(key)?.live()
     }
 
-    /// Every version, by key and then by revision.
-    pub(crate) fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.index.iter().flat_map(|(_, it)| it.versions())
-    }
-
     /// Writes the record that `make` builds from the current version. Returns the new and the
     /// previous version.
     pub(crate) fn put(

@@ -55,8 +55,7 @@ pub(crate) async fn take(
             .await?;
     }
     let at = mark_at(&mut journal, &head, position).await?;
-    let mut checkpoint = write(&mut journal, id, at, chunks, paced(&node)).await?;
-    checkpoint.history_bytes = head.end.bytes.saturating_sub(at.bytes);
+    let checkpoint = write(&mut journal, id, at, chunks, paced(&node)).await?;
     let bytes = checkpoint.bytes;
     let replaced = previous.bytes + at.bytes - previous.at.bytes;
     node.swap_as_leader(epoch, Some(checkpoint)).await?;

@@ -95,9 +95,6 @@ pub(crate) struct Checkpoint {
     /// The crc32c of the data of all pieces.
     #[prost(fixed32, tag = "5")]
     pub(crate) digest: u32,
-    /// The size of the log after `at` when it was started. Earlier versions drop this field.
-    #[prost(uint64, tag = "6")]
-    pub(crate) history_bytes: u64,
 }
 
 /// One batch in the log.
@@ -190,14 +187,11 @@ impl Head {
         }
     }
 
-    /// The sizes of the checkpoint with the history that it left in the log, and of the later log.
+    /// The sizes of the checkpoint and of the log after it.
     pub(crate) fn sizes(&self) -> (u64, u64) {
-        let Some(checkpoint) = &self.checkpoint else {
-            return (0, self.end.bytes);
-        };
-        let log = self.end.bytes.saturating_sub(checkpoint.at.bytes);
-        let history = checkpoint.history_bytes.min(log);
-        (checkpoint.bytes + history, log - history)
+        let checkpoint = self.checkpoint.as_ref();
+        let (bytes, start) = checkpoint.map_or((0, 0), |it| (it.bytes, it.at.bytes));
+        (bytes, self.end.bytes.saturating_sub(start))
     }
 }
 

@@ -1,7 +1,5 @@
 //! Turns batches into log entries, and reads them back.
 
-use std::ops::Range;
-
 use bytes::{Bytes, BytesMut};
 use sluice_metastore::Revision;
 use sluice_metastore::engine::Batch;
@@ -121,29 +119,6 @@ impl Tail {
         let is_trimmed = batches.is_empty() && mark != self.head.end;
         Ok((!is_trimmed).then_some((batches, mark)))
     }
-}
-
-/// The first entry that reaches `revision`, or the end of `positions` and an empty entry. A trim may
-/// have stopped anywhere, but it went in order, so bisection works.
-pub(crate) async fn first_entry(
-    journal: &mut Journal,
-    mut positions: Range<u64>,
-    revision: u64,
-) -> Result<(u64, Entry), ReplicaError> {
-    let mut first = Entry::default();
-    while !positions.is_empty() {
-        let middle = u64::midpoint(positions.start, positions.end);
-        let mut page = journal.read(Some(only(entry_key(middle)))).await?;
-        // A damaged entry counts as empty, so that it can be trimmed.
-        let parse = |(key, value): Row| decode::<Entry>(&key, value).unwrap_or_default();
-        match page.rows.pop().map(parse) {
-            Some(entry) if entry.last_revision >= revision => {
-                (positions.end, first) = (middle, entry);
-            }
-            _ => positions.start = middle + 1,
-        }
-    }
-    Ok((positions.end, first))
 }
 
 /// `None` if a part is missing.

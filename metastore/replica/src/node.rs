@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_metastore::engine::{AppendDone, Batch, Epoch};
 use sluice_metastore::replication::{
-    Forwarded, LoggedBatch, Pending, ReplicaCounts, ReplicaStatus, Replication,
+    Forwarded, Pending, ReplicaCounts, ReplicaStatus, Replication,
 };
 use sluice_metastore::stats::Timings;
 use sluice_metastore::txn::{Txn, TxnResult};
@@ -22,10 +22,9 @@ use crate::error::stopped;
 use crate::format::{Checkpoint, Head};
 use crate::forward::{self, Connection, Reachability};
 use crate::head_check::{self, HeadCheck};
-use crate::journal::Journal;
 use crate::marker::Marker;
 use crate::open::TIMEOUTS_PER_LEASE;
-use crate::{ReplicaError, ReplicaOptions, checkpoint, log};
+use crate::{ReplicaError, ReplicaOptions, checkpoint};
 
 /// etcd's own timeout for a request.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(7);
@@ -268,18 +267,6 @@ impl Node {
         head.await.map_err(deposed)
     }
 
-    /// Runs `work` for the checkpoint's thread, which is outside the runtime.
-    fn spawn<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> oneshot::Receiver<T> {
-        let (reply, result) = oneshot::channel();
-        let work = async move { drop(reply.send(work.await)) };
-        let leaving = self.leaving.clone();
-        self.runtime.spawn(leaving.run_until_cancelled_owned(work));
-        result
-    }
-
     pub(crate) async fn save_marker(&self) -> Result<(), ReplicaError> {
         let mut saved = self.saved.lock().await;
         let marker = self.view.lock().marker.clone();
@@ -324,20 +311,7 @@ impl Replication for Node {
                 .is_none_or(|at| at.elapsed() > CHECKPOINT_PAUSE)
     }
 
-    fn find_batch(&self, revision: Revision) -> Option<LoggedBatch> {
-        let head = Head::parse(self.view.lock().stored_head.clone()).ok()?;
-        let start = head.checkpoint.unwrap_or_default().at.position + 1;
-        let positions = start..head.end.position;
-        let mut journal = Journal::bulk(&self.options.engine);
-        let search = async move { log::first_entry(&mut journal, positions, revision.get()).await };
-        let (position, entry) = self.spawn(search).blocking_recv().ok()?.ok()?;
-        (position == entry.end.position).then(|| LoggedBatch {
-            position,
-            last: Revision::new(entry.last_revision),
-            later_bytes: head.end.bytes.saturating_sub(entry.end.bytes),
-        })
-    }
-
+    /// Passes the chunks to a task, because this runs on a thread outside the runtime.
     fn checkpoint(
         &self,
         epoch: Epoch,
@@ -346,7 +320,12 @@ impl Replication for Node {
     ) -> Result<(), Error> {
         let node = self.this.upgrade().ok_or_else(|| stopped("closed"))?;
         let (sender, receiver) = mpsc::channel(2);
-        let result = self.spawn(checkpoint::take(node, epoch.0, position, receiver));
+        let (reply, result) = oneshot::channel();
+        let leaving = self.leaving.clone();
+        self.runtime
+            .spawn(leaving.run_until_cancelled_owned(async move {
+                drop(reply.send(checkpoint::take(node, epoch.0, position, receiver).await));
+            }));
         for chunk in chunks.map(|chunk| chunk.map(Some)).chain([Ok(None)]) {
             if sender.blocking_send(chunk?).is_err() {
                 break;

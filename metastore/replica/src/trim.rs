@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::format::{Checkpoint, Mark, entry_key, part_key, piece_key};
+use crate::ReplicaError;
+use crate::format::{Checkpoint, Entry, Mark, decode, entry_key, only, part_key, piece_key};
 use crate::journal::Journal;
-use crate::{ReplicaError, log};
 
 /// The size of a step. It doubles while there are no pauses, so that a trim can outpace the log.
 const STEP_BYTES_MIN: u64 = 256 << 10;
@@ -40,8 +40,8 @@ impl<'a, P: Fn(Duration, u64) -> Duration> Trim<'a, P> {
     /// Deletes the entries up to and including `end`, with their parts.
     pub(crate) async fn log(&mut self, end: Mark) -> Result<(), ReplicaError> {
         let after = end.position + 1;
-        let (first, entry) = log::first_entry(self.journal, 1..after, 0).await?;
-        let bytes = end.bytes.saturating_sub(entry.end.bytes);
+        let (first, start_bytes) = self.first_entry(after).await?;
+        let bytes = end.bytes.saturating_sub(start_bytes);
         // Empty, unless the log has a gap.
         self.range(entry_key(0)..entry_key(first)).await?;
         self.numbered(first..after, bytes, entry_key).await?;
@@ -96,5 +96,23 @@ impl<'a, P: Fn(Duration, u64) -> Duration> Trim<'a, P> {
             self.step_bytes = STEP_BYTES_MIN;
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// The position of the oldest entry, or `limit` if there is none before that, and the log's size
+    /// up to it. An earlier trim may have stopped anywhere, but it went in order, so bisection works.
+    async fn first_entry(&mut self, limit: u64) -> Result<(u64, u64), ReplicaError> {
+        let (mut low, mut high, mut bytes) = (1, limit, 0);
+        while low < high {
+            let middle = u64::midpoint(low, high);
+            let mut page = self.journal.read(Some(only(entry_key(middle)))).await?;
+            if let Some((key, value)) = page.rows.pop() {
+                // A damaged entry can be deleted too.
+                bytes = decode::<Entry>(&key, value).map_or(bytes, |entry| entry.end.bytes);
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        Ok((high, bytes))
     }
 }

@@ -10,10 +10,7 @@ use super::{Room, Sequencer, panic_message};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
 use crate::inbox::request::{Request, Waiting};
-use crate::index::Version;
 use crate::recovery::Checkpoint;
-use crate::shared::Shared;
-use crate::state::State;
 use crate::stats::add;
 use crate::{Error, Revision};
 
@@ -188,7 +185,7 @@ impl Sequencer {
         let builder = std::thread::Builder::new().name("sluice-checkpoint".to_owned());
         let spawned = builder.spawn(move || {
             let write = || {
-                let state = checkpoint_state(&shared);
+                let state = shared.view();
                 reached(Step::Checkpointing);
                 let mut chunks = Checkpoint::of(&state, &shared.log);
                 let engine = &shared.engine;
@@ -266,25 +263,6 @@ impl Sequencer {
             }
         }
     }
-}
-
-/// The state to write. A replica leaves its history in the log, unless small batches make it much
-/// larger there. The leases stay the newest ones, since replaying their entries changes nothing.
-fn checkpoint_state(shared: &Shared) -> State {
-    let mut state = State::clone(&shared.view());
-    if let Some(replication) = &shared.replication
-        && state.compact_revision > Revision::ZERO
-        && !shared.is_nearly_full()
-        && let Some(batch) = replication.find_batch(state.compact_revision)
-        && batch.position < state.position
-    {
-        let later = state.versions().filter(|it| it.revision() > batch.last);
-        let history: u64 = later.map(Version::bytes).sum();
-        if batch.later_bytes <= history + history / 8 {
-            (state.revision, state.position) = (batch.last, batch.position);
-        }
-    }
-    state
 }
 
 fn closing_error() -> Error {

@@ -6,7 +6,6 @@
 mod checkpoints;
 mod election;
 pub(crate) mod engine;
-mod logged_history;
 mod members;
 mod removal;
 mod timeouts;

@@ -7,7 +7,6 @@ use sluice_e2e::robust::run::{Run, RunOptions};
 
 use crate::replicas::faults::{FLAGS, advance};
 use crate::replicas::operate::etcdctl;
-use crate::replicas::stores::journal;
 use crate::replicas::{get, put};
 
 /// Restarts the other replicas, so that `wanted` wins the election.
@@ -20,41 +19,6 @@ async fn elect(replicas: &mut [Replica], wanted: usize) {
         leader(replicas, None).await;
         for n in others {
             replicas[n].start().await;
-        }
-    }
-}
-
-async fn the_release_finds_the_history_in_the_log(
-    replicas: &mut [Replica],
-    engine: &Engine,
-    released: PathBuf,
-) {
-    // No checkpoint may begin before the compaction.
-    for replica in &mut *replicas {
-        replica.terminate();
-        replica
-            .flags
-            .retain(|it| FLAGS[1] != it && !it.starts_with("--initial"));
-    }
-    replicas[0].start().await;
-    let (url, value) = (replicas[0].url.clone(), "x".repeat(200_000));
-    let compacted = put(&url, "large", &value).await;
-    for _ in 0..5 {
-        put(&url, "large", &value).await;
-    }
-    etcdctl(&url, &["compact", &compacted.to_string()]);
-    etcdctl(&url, &["defrag"]);
-    let keys = Some("log/".to_owned().."log0".to_owned());
-    let log = journal(engine, "default").read(keys).await.unwrap();
-    assert!(log.rows.len() > 5, "{} entries", log.rows.len());
-    // The first release with replicas cannot read today's marker.
-    std::fs::remove_dir_all(&replicas[1].data_dir).unwrap();
-    replicas[1].binary = Some(released);
-    for replica in &mut replicas[1..] {
-        replica.start().await;
-        for revision in compacted..=compacted + 5 {
-            let list = ["get", "--prefix", "", &format!("--rev={revision}")];
-            assert!(etcdctl(&replica.url, &list) == etcdctl(&url, &list));
         }
     }
 }
@@ -94,7 +58,6 @@ async fn rolling_upgrade(dir: &Path, engine: &Engine) {
         .await
         .assert_clean(&format!("a rolling upgrade on {}", engine.name()));
     assert!(counts.writes > 40, "{counts:?}");
-    the_release_finds_the_history_in_the_log(&mut replicas, engine, released).await;
     put(&urls[0], "key", "value").await;
     assert_eq!(get(&urls[1], "key").await, "value");
     for replica in &replicas {
