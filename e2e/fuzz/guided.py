@@ -65,11 +65,12 @@ class Target:
         env = {**os.environ, "SLUICE_FUZZ_TARGET": self.name, "TMPDIR": str(self.scratch), **variables}
         command = [self.binary, "-timeout=60", f"-exact_artifact_path={failure}", *arguments]
         with log.open("w") as output:
-            status = subprocess.call(command, env=env, stdout=output, stderr=output)
+            # SIGPIPE stays ignored, as Rust's own `main` would have it.
+            status = subprocess.call(command, env=env, stdout=output, stderr=output, restore_signals=False)
         text = log.read_text(errors="replace")
         if status == 0 and not failure.exists():
             return text
-        lines = [f"{self.name} FAILED; the end of {log}:", *text.splitlines()[-30:]]
+        lines = [f"{self.name} FAILED with status {status}; the end of {log}:", *text.splitlines()[-30:]]
         if failure.exists():
             shutil.copy(failure, self.state)
             lines += [f"to keep it, add this line to e2e/fuzz/corpus/{self.name}/found.txt:", escape(failure.read_bytes())]
