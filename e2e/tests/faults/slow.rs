@@ -27,7 +27,9 @@ async fn measure_clients<T>(
     connect: impl AsyncFn(&Client) -> T,
 ) -> (Front, Vec<T>) {
     let mut front = Front::for_memory_test().await;
-    let (user, counted) = (front.site.superuser_client(), smoke_or_full(300, 2_000));
+    let user = front.site.superuser_client();
+    // They take 1 GiB at most, or the gateway would shed the last ones.
+    let counted = smoke_or_full(300, 2_000).min(usize::try_from((1 << 20) / kib_max).unwrap());
     let (mut clients, mut resident) = (Vec::new(), Vec::new());
     // The first batch is a warm-up: it pages in code and fills the TLS session cache.
     for count in [smoke_or_full(100, 500), counted] {
