@@ -9,14 +9,14 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689
 export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak audit dist reproduce release-check
+.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # The commit for `sluice version`: empty without git, and never that of a surrounding repository.
 REVISION = $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
-build bench faults soak conformance: export SLUICE_REVISION ?= $(REVISION)
+build bench faults soak soak-heap conformance: export SLUICE_REVISION ?= $(REVISION)
 
 ##@ Every day
 
@@ -126,6 +126,13 @@ faults: ## the faults of a gateway at full length, with limits on time and memor
 soak: ## an hour of churn and faults for each of two seeds, judged by etcd's history; ARGS="--seeds 3", SLUICE= to use a built binary (needs Go, haproxy, python3)
 	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
 	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/bench/fleet/soak.py $(ARGS)
+
+# Unlike GNU ld, lld would also wrap the calls within mimalloc, and count them twice.
+soak-heap: ## the soak with a build that counts its live heap, to tell a leak from the allocator's reserves
+	$(CARGO) rustc --locked --release --target-dir target/live-heap -p sluice-gateway --bin sluice -- \
+		-Clink-arg=e2e/bench/fleet/live-heap.c -Clink-arg=-lc -Clink-arg=-fuse-ld=bfd \
+		-Clink-arg=-Wl,--undefined=mi_usable_size,--wrap=mi_malloc_aligned,--wrap=mi_zalloc_aligned,--wrap=mi_realloc_aligned,--wrap=mi_free
+	SLUICE=target/live-heap/release/sluice e2e/bench/fleet/soak.py $(ARGS)
 
 rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs network namespaces)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --test-threads=1 --ignored --nocapture
