@@ -48,6 +48,8 @@ build_part() {
         skipped "$name" "needs $needed, because $bin is not cached"
         return
     fi
+    # Kubernetes 1.38 needs Go 1.27, which Go downloads.
+    case $writer-$version in kubernetes_module-1.38.*) local -x GOTOOLCHAIN=go1.27.3 ;; esac
     mkdir -p "$dir" || { skipped "$name" "cannot create $dir"; return; }
     # One builder at a time for a part: two suites may ask at once.
     exec 9>"$dir/lock"
