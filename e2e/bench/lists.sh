@@ -1,9 +1,9 @@
-# A consistent list of a quiet resource through a real kube-apiserver, on etcd and on Sluice in
-# turn, read by `run.sh`.
+# Consistent lists and GETs of a quiet resource through a real kube-apiserver, on etcd and on Sluice
+# in turn, read by `run.sh`.
 #
 #   UNRELATED=500           writes a second that concern no list, straight to the store
 #   APISERVERS=1            how many kube-apiservers share the store; the first is asked
-#   SLUICE_K8S_VERSION=...  of which version
+#   SLUICE_K8S_VERSION=...  of which version; from 1.38.0-rc.0 on, GETs wait for the store as lists do
 #
 # The store has core 0, the apiservers and the lister core 1. The writer is where there is room: bound
 # to the store's core it keeps the store from its answers for a turn of the scheduler, 3 ms.
@@ -30,12 +30,19 @@ lists_measure() {
     # Its first half minute an apiserver writes for itself.
     sleep "${SETTLE:-20}"
     ask "$server" "list, quiet store"
+    ask "$server" "GET, quiet store" --single
+    ask "$server" "GET, quiet, after a write" --single --after-write
+    # Each of the five rows also needs time to read the metrics.
     "$OUT/store-load" --endpoint "$URL" --label "$server" --case "unrelated writes" --shape update \
-        --clients 20 --keys 500 --prefix /unrelated/ --rate "$UNRELATED" --seconds $((2 * SECONDS_EACH + 4)) >>"$ROWS" &
+        --clients 20 --keys 500 --prefix /unrelated/ --rate "$UNRELATED" --seconds $((5 * (SECONDS_EACH + 5))) >>"$ROWS" &
     writer=$!
     sleep 2
     ask "$server" "list, busy store"
     ask "$server" "list, busy, each 250 ms" --every 250ms
+    ask "$server" "GET, busy store" --single
+    ask "$server" "GET, busy, each 250 ms" --single --every 250ms
+    ask "$server" "GET, busy, after a write" --single --after-write
+    kill -0 "$writer" 2>/dev/null || { say "the unrelated writes ended before the reads; use an idle machine"; exit 1; }
     wait "$writer"
     for pid in "${apiservers[@]}"; do halt "$pid"; done
     halt "$PID"

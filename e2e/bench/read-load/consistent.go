@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,7 +14,7 @@ import (
 
 const listedMaps = 20
 
-// consistent times lists of a quiet resource. A list that lacks an object is an error, however fast.
+// consistent times lists or GETs of a quiet resource. A stale or incomplete one is an error, however fast.
 func consistent() {
 	c, url := connect(*pair), *server+"/api/v1/namespaces/default/configmaps"
 	for n := range listedMaps {
@@ -21,15 +23,22 @@ func consistent() {
 			fail("POST", url, "returned", code)
 		}
 	}
+	first, counted := url+"/listed-00", "lists"
+	if *single {
+		url, counted = first, "gets"
+	}
+	written := updateMap(c, first)
 	cachedBefore, fallbacksBefore := consistentReads(c)
 	var times []time.Duration
 	failed, cpuBefore, start := 0, cpuTime(*pid), time.Now()
 	for time.Since(start) < runLength() {
+		if *afterPut {
+			written = updateMap(c, first)
+		}
 		began := time.Now()
 		body, ok := readBody(c, url)
 		took := time.Since(began)
-		var list struct{ Items []json.RawMessage }
-		if ok && json.Unmarshal(body, &list) == nil && len(list.Items) >= listedMaps {
+		if ok && isCurrent(body, written) {
 			times = append(times, took)
 		} else {
 			failed++
@@ -38,19 +47,37 @@ func consistent() {
 	}
 	used, elapsed := (cpuTime(*pid) - cpuBefore).Seconds(), time.Since(start).Seconds()
 	if len(times) == 0 {
-		fail("no list succeeded;", failed, "errors")
+		fail("no read succeeded;", failed, "errors")
 	}
 	fromCache, fallbacks := consistentReads(c)
 	row{
-		"lists": len(times), "errors": failed, "rate": round(float64(len(times)) / elapsed),
+		counted: len(times), "errors": failed, "rate": round(float64(len(times)) / elapsed),
 		"p50_ms": percentileMs(times, 50), "p99_ms": percentileMs(times, 99), "max_ms": percentileMs(times, 100),
 		"from_cache": fromCache - cachedBefore, "fallbacks": fallbacks - fallbacksBefore,
-		// Not per list, because it includes the store's other work.
+		// Not per read, because it includes the store's other work.
 		"store_cores": used / elapsed,
 	}.print()
 }
 
-// consistentReads counts the lists of ConfigMaps that the apiserver served from its cache, and from the store.
+// updateMap writes a new value to a ConfigMap, and returns it.
+func updateMap(c *http.Client, url string) string {
+	value := rand.Text()
+	if code := send(c, "PATCH", url, mergePatch, fmt.Sprintf(`{"data":{"stamp":%q}}`, value)); code != 200 {
+		fail("PATCH", url, "returned", code)
+	}
+	return value
+}
+
+// isCurrent reports whether a response has the last written value, and as a list, all objects.
+func isCurrent(body []byte, written string) bool {
+	var list struct{ Items []json.RawMessage }
+	if json.Unmarshal(body, &list) != nil {
+		return false
+	}
+	return bytes.Contains(body, []byte(written)) && (*single || len(list.Items) >= listedMaps)
+}
+
+// consistentReads counts the reads of ConfigMaps that the apiserver's cache served, and that timed out there.
 func consistentReads(c *http.Client) (fromCache, fallbacks float64) {
 	page, ok := readBody(c, *server+"/metrics")
 	if !ok {
