@@ -76,6 +76,8 @@ impl Rig {
                 &format!("--admission-control-config-file={}", admission.display()),
                 "--disable-admission-plugins=ServiceAccount",
                 "--feature-gates=CBORServingAndStorage=true,ShardedListAndWatch=true",
+                // On by default from 1.37. The check in `corrupt` begins without it.
+                "--feature-gates=AllowUnsafeMalformedObjectDeletion=false",
             ],
             ..StackOptions::default()
         };
