@@ -10,7 +10,7 @@
 #         etcd-integration  etcd's tests of its Go client and of the gRPC API 3.7.3
 #         kubectl       Kubernetes' suite of kubectl 1.36.2 through the gateway
 #         e2e           Kubernetes' e2e tests 1.36.2 that need no kubelet, through the gateway
-#         plane         whole control planes 1.36.2, 1.35.4 and 1.37.2, with kwok's nodes
+#         plane         whole control planes 1.36.2, 1.35.4, 1.37.2 and 1.38.0-rc.0, with kwok's nodes
 #         cluster       Kubernetes' conformance tests 1.36.2 with real pods on an emulated node; only
 #                       if named. See cluster/README.md
 #

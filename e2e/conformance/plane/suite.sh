@@ -5,7 +5,7 @@
 # ours; what runs in them is Kubernetes'.
 #
 # PLANE_SECONDS=180   how long each long test goes on
-# PLANE_VERSIONS="1.36.2 1.35.4 1.37.2"
+# PLANE_VERSIONS="1.36.2 1.35.4 1.37.2 1.38.0-rc.0"
 # RUN=NAME            only tests whose name contains it
 set -uo pipefail
 # shellcheck source=e2e/conformance/lib.sh
@@ -16,7 +16,7 @@ set -uo pipefail
 # does: for one package the dependencies would be built once more, with other features.
 unset GOFLAGS
 worst=0 upgraded=
-for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2}; do
+for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2 1.38.0-rc.0}; do
     log=$OUT/plane-$version.log
     # The upgrade and the mixture are over all versions: once is enough.
     without=(${upgraded:+--skip apiservers_are_upgraded --skip apiservers_of_two_versions})
