@@ -9,7 +9,7 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689
 export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
+.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-cluster test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -88,6 +88,9 @@ test-control: test-build ## the ordinary day without the gateway, which checks i
 
 test-node: dist ## the image, chart and archive on an emulated node, NAME= to choose (needs root, qemu and Go)
 	e2e/node/run.sh $(NAME)
+
+test-cluster: $(if $(SLUICE),,build) ## traffic, a drain and the fence on two emulated nodes, NAME= to choose (needs root, qemu and Go)
+	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/node/run-cluster.sh $(NAME)
 
 # The TiKV client brings a second network stack, which the other targets need not compile.
 test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv

@@ -11,7 +11,7 @@
 #         kubectl       Kubernetes' suite of kubectl 1.36.2 through the gateway
 #         e2e           Kubernetes' e2e tests 1.36.2 that need no kubelet, through the gateway
 #         plane         whole control planes 1.36.2, 1.35.4, 1.37.2 and 1.38.0-rc.0, with kwok's nodes
-#         cluster       Kubernetes' conformance tests 1.36.2 with real pods on an emulated node; only
+#         cluster       Kubernetes' conformance tests 1.36.2 with real pods on emulated nodes; only
 #                       if named. See cluster/README.md
 #
 # SLUICE=PATH  the binary to test (built for release otherwise)    JOBS=2   tests at once (e2e: 1)

@@ -6,7 +6,10 @@ unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
 
 # shellcheck disable=SC2034 # the steps use it
 HOST=10.77.0.1
-GUEST=10.77.0.2
+# The guest that `guest` calls. `on` selects another.
+NODE=node GUEST=10.77.0.2 POD_RANGE=10.244.0.0/24
+NODE_NAMES=(node)
+[ "${NODES:-1}" = 1 ] || NODE_NAMES+=(node-2)
 # Emulation on a busy machine is slow. Checks assert states, so this only bounds a failure.
 TIMEOUT=${TIMEOUT:-600}
 
@@ -47,7 +50,27 @@ daemon() {
 
 guest() {
     ssh -F none -i guest/ssh-key -o LogLevel=error -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null \
-        -o ControlPath=ssh.sock -o ConnectTimeout=60 "root@$GUEST" "$@"
+        -o ControlPath="ssh-$NODE.sock" -o ConnectTimeout=60 "root@$GUEST" "$@"
+}
+
+# on NODE COMMAND...
+# shellcheck disable=SC2034 # the command uses them
+on() {
+    local index=0
+    [ "$1" = node ] || index=1
+    local NODE=$1 GUEST=10.77.0.$((index + 2)) POD_RANGE=10.244.$index.0/24
+    "${@:2}"
+}
+
+on_each_node() {
+    local name
+    for name in "${NODE_NAMES[@]}"; do on "$name" "$@"; done
+}
+
+# The runtime's log line for each pod that it has ever started.
+started_pods() {
+    # journalctl exits with 1 if nothing matches.
+    guest journalctl -u containerd -o cat --grep "'RunPodSandbox.*returns sandbox id'" || [ $? = 1 ]
 }
 
 # via ADDRESS ARGUMENT...: kubectl through a gateway.
@@ -80,9 +103,9 @@ reset_node() {
 }
 
 diagnose() {
-    kubectl get pods,jobs,pvc -A -o wide
+    kubectl get nodes,pods,jobs,pvc -A -o wide
     kubectl get events -A --sort-by=.lastTimestamp | tail -n 40
     guest journalctl --no-pager -n 60 -u sluice
-    guest journalctl --no-pager -n 40 -u kubelet
+    on_each_node guest journalctl --no-pager -n 40 -u kubelet
     guest 'tail -n 20 /var/log/containers/sluice*'
 }

@@ -12,9 +12,8 @@ here=$(realpath "$(dirname "$0")")
 checks=(kubelet-joins units stop-after-upgrade crash-after-upgrade upgrade-by-hand socket-restart static-pod
     helm-default host-path labelled-pod typo-in-rules state-claim publish-default)
 [ $# -gt 0 ] || set -- "${checks[@]}"
-for check; do
-    [[ " ${checks[*]} " == *" $check "* ]] || { echo "unknown check '$check': use ${checks[*]}" >&2 && exit 2; }
-done
+require_known "${checks[*]}" "$@"
+export NODES=1
 
 # Everything that downloads comes first, because the namespace has no way out.
 if [ -z "${NODE_RUN:-}" ]; then
@@ -28,21 +27,7 @@ if [ -z "${NODE_RUN:-}" ]; then
 fi
 
 clean_up_at_exit
-for step in start-control-plane start-gateway boot-guest load-release join-node; do
+for step in start-control-plane start-gateway boot-guests load-release join-node; do
     run_step $step || break
 done
-if [ $status = 0 ]; then
-    for check; do
-        run_step "$check" || "$here/step.sh" diagnose >"$NODE_RUN/failure-$check.log" 2>&1 || true
-    done
-else
-    for check; do summary+=("$(printf '%-22s not run' "$check")"); done
-fi
-printf '%s\n' "" "${summary[@]}"
-
-if [ -n "${KEEP:-}" ]; then
-    echo "To run a step again: NODE_RUN=$NODE_RUN nsenter -a -w -t PID $here/step.sh NAME, with the PID of this etcd"
-    sleep infinity &
-    wait
-fi
-exit $status
+run_checks_and_exit "$@"

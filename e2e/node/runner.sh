@@ -12,6 +12,14 @@ require_host() {
     done
 }
 
+# require_known NAMES CHECK...
+require_known() {
+    local check
+    for check in "${@:2}"; do
+        [[ " $1 " == *" $check "* ]] || { echo "unknown check '$check': use $1" >&2 && exit 2; }
+    done
+}
+
 link_parts() {
     local part path
     for part; do
@@ -35,6 +43,15 @@ prepare_run() {
     ln -s "$path" "$NODE_RUN/guest"
 }
 
+# For two gateways of $SLUICE behind HAProxy.
+prepare_run_with_replicas() {
+    command -v haproxy >/dev/null || { echo "haproxy is missing: apt-get install haproxy" >&2 && exit 2; }
+    [ -x "${SLUICE:-}" ] || { echo "SLUICE must name the binary to test, not '${SLUICE:-}'" >&2 && exit 2; }
+    prepare_run
+    # A copy, so that a rebuild does not change the binary that a restart starts.
+    cp "$SLUICE" "$NODE_RUN/bin/sluice"
+}
+
 # With its own process namespace, nothing that the command starts can outlive it.
 enter_namespaces() {
     exec unshare --net --pid --fork --kill-child --mount-proc "$@"
@@ -48,11 +65,30 @@ clean_up_at_exit() {
 summary=()
 status=0
 # run_step NAME [ARGUMENT...]
-# shellcheck disable=SC2034 # the caller exits with the status
 run_step() {
     local began=$SECONDS result=passed
     echo "==> $1"
     "$here/step.sh" "$@" </dev/null 2>&1 | tee "$NODE_RUN/step-$1.log" || result=FAILED status=1
     summary+=("$(printf '%-22s %-7s %5d s' "$1" $result $((SECONDS - began)))")
     [ $result = passed ]
+}
+
+# run_checks_and_exit CHECK...: they run only if the setup has passed.
+run_checks_and_exit() {
+    local check
+    if [ $status = 0 ]; then
+        for check; do
+            run_step "$check" || "$here/step.sh" diagnose >"$NODE_RUN/failure-$check.log" 2>&1 || true
+        done
+    else
+        for check; do summary+=("$(printf '%-22s not run' "$check")"); done
+    fi
+    printf '%s\n' "" "${summary[@]}"
+
+    if [ -n "${KEEP:-}" ]; then
+        echo "To run a step again: NODES=$NODES NODE_RUN=$NODE_RUN nsenter -a -w -t PID $here/step.sh NAME, with the PID of this etcd"
+        sleep infinity &
+        wait
+    fi
+    exit $status
 }

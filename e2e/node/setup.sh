@@ -1,15 +1,16 @@
 # shellcheck shell=bash
-# The setup steps. The control plane and one gateway run natively; only the guest runs a kubelet.
+# The setup steps. The control plane and one gateway run natively; only the guests run kubelets.
 : "${here:?}"
 
 # start_control_plane [APISERVER FLAG...]
 start_control_plane() {
     local name pki=$PWD/pki
     ip link set lo up
-    ip tuntap add tap0 mode tap
-    ip address add "$HOST/24" dev tap0
-    ip link set tap0 up
-    # kubeadm needs a default route. Pods and Services are behind this one.
+    # Without an address of its own, a bridge changes it when a port is added.
+    ip link add nodes address 52:54:00:77:00:01 type bridge
+    ip address add "$HOST/24" dev nodes
+    ip link set nodes up
+    # kubeadm needs a default route. Services are behind this one.
     ip route add default via "$GUEST"
 
     sed "s|@RUN@|$PWD|; s|@VERSION@|$(kubeadm version -o short | grep -oE '^v[0-9.]+')|" "$here/kubeadm.yaml" >kubeadm.yaml
@@ -38,7 +39,7 @@ start_control_plane() {
 
     # An emulated node can miss heartbeats for minutes.
     daemon kube-controller-manager kube-controller-manager --kubeconfig=controller-manager.conf --leader-elect=false \
-        --secure-port=0 --node-monitor-grace-period=10m --controllers='*,bootstrapsigner' --use-service-account-credentials \
+        --secure-port=0 --node-monitor-grace-period="${NODE_GRACE:-10m}" --controllers='*,bootstrapsigner' --use-service-account-credentials \
         --service-account-private-key-file="$pki/sa.key" --root-ca-file="$pki/ca.crt" --flex-volume-plugin-dir="$PWD/flex" \
         --cluster-signing-cert-file="$pki/ca.crt" --cluster-signing-key-file="$pki/ca.key"
     daemon kube-scheduler kube-scheduler --kubeconfig=scheduler.conf --leader-elect=false --secure-port=0
@@ -61,7 +62,7 @@ start_gateway() {
     await_serving "$HOST:8443"
 }
 
-boot_guest() {
+boot_guests() {
     # The programs come on a disk, because unpacking them from images is slow under emulation.
     mkdir -p tools pause
     cp -L bin/{kubeadm,kubelet,kube-proxy,kubectl,coredns} tools/
@@ -69,22 +70,37 @@ boot_guest() {
     "$here/../image.sh" pack pause localhost/pause:1 tools/pause.tar --config.user=65535 \
         --config.entrypoint={/busybox,sh,-c,'trap exit TERM; /busybox sleep 365d & wait'}
     mkfs.ext4 -q -O ^has_journal -d tools tools.img 1G >/dev/null
-    qemu-img create -q -f qcow2 -b "$(realpath guest/root.img)" -F raw root.qcow2
+    on_each_node start_guest
+    on_each_node configure_guest
+    on_each_node route_pods
+}
+
+start_guest() {
+    qemu-img create -q -f qcow2 -b "$(realpath guest/root.img)" -F raw "$NODE.qcow2"
+    ip tuntap add "tap-$NODE" mode tap
+    ip link set "tap-$NODE" master nodes up
 
     local kernel_options="console=ttyS0 quiet net.ifnames=0 mitigations=off"
     # Emulation looks like a stalled CPU and a broken clock.
     kernel_options+=" nosoftlockup no_timer_check tsc=reliable systemd.default_timeout_start_sec=$TIMEOUT"
     # QEMU translates a program again for each address at which it is loaded.
     kernel_options+=" norandmaps"
-    daemon qemu qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp "${GUEST_CPUS:-1}" -m 4G \
-        -kernel guest/vmlinuz -initrd guest/initrd -append "$kernel_options" -display none -serial file:console.log \
-        -drive if=virtio,file=root.qcow2,cache=unsafe -drive if=virtio,file=tools.img,format=raw,readonly=on \
-        -netdev tap,id=eth0,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=eth0 -device virtio-rng-pci
-    await "the guest's sshd" guest true
+    # The guests share one image, so these override its name and address.
+    kernel_options+=" systemd.hostname=$NODE ip=$GUEST::$HOST:255.255.255.0::eth0:off systemd.wants=systemd-network-generator.service"
+    daemon "qemu-$NODE" qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp "${GUEST_CPUS:-1}" -m 4G \
+        -kernel guest/vmlinuz -initrd guest/initrd -append "$kernel_options" -display none -serial "file:console-$NODE.log" \
+        -drive "if=virtio,file=$NODE.qcow2,cache=unsafe" -drive if=virtio,file=tools.img,format=raw,readonly=on \
+        -netdev "tap,id=eth0,ifname=tap-$NODE,script=no,downscript=no" -device "virtio-net-pci,netdev=eth0,mac=52:54:00:77:00:0${GUEST##*.}" \
+        -device virtio-rng-pci -pidfile "$NODE.pid"
+}
+
+configure_guest() {
+    await "the sshd of $NODE" guest true
     # One shared connection spares every later command the handshake.
-    guest -MNf >ssh.log 2>&1
+    guest -MNf >>ssh.log 2>&1
 
     tar -C "$here/rootfs" -c etc | guest tar -xC / --no-same-owner --no-overwrite-dir
+    guest sed -i "s,@POD_RANGE@,$POD_RANGE," /etc/cni/net.d/pods.conflist
     guest bash -e <<<'
         mkdir -p /opt/tools /etc/kubernetes/manifests
         mount -o ro /dev/vdb /opt/tools
@@ -94,6 +110,14 @@ boot_guest() {
         systemctl daemon-reload
         systemctl start containerd
         ctr -n k8s.io images import /opt/tools/pause.tar'
+}
+
+route_pods() {
+    local other route=(ip route add "$POD_RANGE" via "$GUEST")
+    "${route[@]}"
+    for other in "${NODE_NAMES[@]}"; do
+        [ "$other" = "$NODE" ] || on "$other" guest "${route[@]}"
+    done
 }
 
 # As docs/deployment.md says for a node without a registry.
@@ -120,6 +144,6 @@ join_node() {
         jq --arg server "$server" --arg token "$token" '.clusters[0].cluster.server = $server | .users[0].user = {token: $token}' |
         guest 'cat >/etc/kubernetes/kube-proxy.conf && systemctl start kube-proxy'
     # The chart's default selects control-plane nodes.
-    await "the node" kubectl label node node node-role.kubernetes.io/control-plane=
+    await "the node" kubectl label node "$NODE" node-role.kubernetes.io/control-plane=
     kubectl -n kube-system rollout status deployment/coredns --timeout="${TIMEOUT}s" >/dev/null
 }

@@ -14,9 +14,11 @@ cd "${NODE_RUN:?run this through run.sh}"
 . "$here/checks/host.sh"
 # shellcheck source=e2e/node/checks/chart.sh
 . "$here/checks/chart.sh"
+# shellcheck source=e2e/node/checks/two-nodes.sh
+. "$here/checks/two-nodes.sh"
 # shellcheck source=e2e/conformance/cluster/steps.sh
 . "$here/../conformance/cluster/steps.sh"
 
 # Only run.sh's namespace has no other interface.
-! ip -o link | grep -vE '^[0-9]+: (lo|tap0|replicas|replica-[12]@[a-z0-9]+|[a-z0-9_]+@NONE):' >/dev/null || fail "this is not the network namespace of run.sh"
+! ip -o link | grep -vE '^[0-9]+: (lo|nodes|tap-node(-2)?|replicas|replica-[12]@[a-z0-9]+|[a-z0-9_]+@NONE):' >/dev/null || fail "this is not the network namespace of run.sh"
 "${1//-/_}" "${@:2}"

@@ -16,6 +16,8 @@ HERE = Path(__file__).resolve().parent
 STEP = HERE.parents[1] / "node/step.sh"
 JOBS = int(os.environ.get("JOBS") or 3)
 BATCH_SIZE = int(os.environ.get("BATCH") or 12)
+HAS_TWO_NODES = os.environ.get("NODES") == "2"
+NEEDS_TWO_NODES = "at least two untainted nodes|rollback without unnecessary restarts"
 # The files whose tests depend most on the gateway come first, in this order.
 FIRST = [
     "storage/configmap_volume", "storage/secrets_volume", "storage/projected_(configmap|secret|combined)", "auth/service_accounts",
@@ -36,7 +38,8 @@ class Result(NamedTuple):
     # The one that the gateways' binary reports.
     commit: str
     seconds: str
-    # "pods" if the node started a pod in one of its namespaces, and "restarts" if the gateways restarted during its batch.
+    # "pods" if a node started a pod in one of its namespaces, "restarts" if the gateways restarted during its batch,
+    # and "two-nodes" if it ran with NODES=2.
     marks: str
     test: str
     failure: str = ""
@@ -91,12 +94,20 @@ def all_tests() -> list[str]:
 
 
 def reason_not_to_run(test: str) -> str | None:
+    if not HAS_TWO_NODES and re.search(NEEDS_TWO_NODES, test):
+        return "needs NODES=2"
     return next((reason for pattern, reason in read_rows(HERE / "not-run.tsv") if re.search(pattern, test)), None)
+
+
+def unexplained_failures() -> list[Result]:
+    direct = results("direct")
+    return [result for result in results("gateways").values() if result.verdict == "FAIL" and result.test not in direct]
 
 
 def pending(way: str) -> list[str]:
     if way == "direct":
-        wanted = [test for test, result in results("gateways").items() if result.verdict == "FAIL"]
+        # On a cluster of another size, a failure would prove nothing.
+        wanted = [result.test for result in unexplained_failures() if ("two-nodes" in result.marks) == HAS_TWO_NODES]
     else:
         wanted = [test for test in all_tests() if re.search(os.environ.get("RUN", ""), test) and not reason_not_to_run(test)]
     done = results(way)
@@ -141,7 +152,7 @@ def namespaces_with_pods() -> set[str]:
 def result_of(spec: Spec, way: str, namespaces: set[str], had_restarts: bool) -> Result:
     steps = " ".join(event.get("Message", "") for event in spec.get("SpecEvents", []))
     had_pods = not namespaces.isdisjoint(re.findall(r'Destroying namespace "([^"]+)"', steps))
-    marks = [mark for mark, applies in (("pods", had_pods), ("restarts", had_restarts)) if applies]
+    marks = [mark for mark, applies in (("pods", had_pods), ("restarts", had_restarts), ("two-nodes", HAS_TWO_NODES)) if applies]
     failure = " ".join(spec.get("Failure", {}).get("Message", "").split())[:200]
     verdict = {"passed": "PASS", "skipped": "SKIP"}.get(spec["State"], "FAIL")
     return Result(way, verdict, gateway_commit(), str(round(spec["RunTime"] / 1e9)), ",".join(marks), name_of(spec), failure)
@@ -176,8 +187,8 @@ def run(way: str) -> None:
 
 
 def report() -> None:
-    if untried := pending("direct"):
-        sys.exit(f"{len(untried)} failed tests have not run without gateways: run the suite again")
+    if untried := unexplained_failures():
+        sys.exit(f"{len(untried)} failed tests have not run without gateways: run the suite again, with the NODES of their failure")
     through, direct = results("gateways"), results("direct")
     counts: Counter[str] = Counter()
     for test in all_tests():

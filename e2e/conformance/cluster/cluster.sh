@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts a cluster with an emulated node, and runs the tests that have no result yet for this way.
+# Starts a cluster with emulated nodes, and runs the tests that have no result yet for this way.
 #
 # usage: cluster.sh gateways|direct      with SLUICE, RESULTS and OUTCOMES, as suite.sh sets them
 set -euo pipefail
@@ -11,11 +11,8 @@ way=${1:?usage: cluster.sh gateways|direct}
 
 if [ -z "${NODE_RUN:-}" ]; then
     require_host
-    command -v haproxy >/dev/null || { echo "haproxy is missing: apt-get install haproxy" >&2 && exit 2; }
-    prepare_run
+    prepare_run_with_replicas
     link_parts e2e.test ginkgo agnhost
-    # A copy, so that a rebuild does not change the binary that a restart starts.
-    cp "${SLUICE:?}" "$NODE_RUN/bin/sluice"
     "$suite/images.sh" "$NODE_RUN"
     enter_namespaces "$0" "$way"
 fi
@@ -29,7 +26,7 @@ if [ "$way" = gateways ]; then
 else
     run_step start-control-plane $keys
 fi
-run_step boot-guest
+run_step boot-guests
 run_step load-test-images
-run_step join-test-node "$way"
+run_step join-test-nodes "$way"
 run_step run-batches "$way"

@@ -46,19 +46,19 @@ restart_replicas() {
 }
 
 load_test_images() {
-    guest ctr -n k8s.io images import /opt/tools/tests.tar >/dev/null
+    on_each_node guest ctr -n k8s.io images import /opt/tools/tests.tar >/dev/null
 }
 
-# join_test_node WAY
-join_test_node() {
+# join_test_nodes WAY
+join_test_nodes() {
     local address=$HOST:6443
     if [ "$1" = gateways ]; then
         address=$BALANCER
-        # Neither the node nor a pod can then bypass the gateways unnoticed.
-        guest iptables -t raw -A PREROUTING -s "$HOST" -p tcp --sport 6443 -j DROP
+        # Neither a node nor a pod can then bypass the gateways unnoticed.
+        on_each_node guest iptables -t raw -A PREROUTING -s "$HOST" -p tcp --sport 6443 -j DROP
     fi
     sed "s|$HOST:6443|$address|" admin.conf >tests.conf
-    join_node "$address"
+    on_each_node join_node "$address"
 }
 
 run_batches() {
@@ -66,15 +66,15 @@ run_batches() {
 }
 
 namespaces_with_pods() {
-    guest journalctl -u containerd -o cat --grep "'RunPodSandbox.*returns sandbox id'" | grep -oP 'Namespace:\K[^,]+' | sort -u
+    on_each_node started_pods | grep -oP 'Namespace:\K[^,]+' | sort -u
 }
 
 # check_cluster WAY: a batch's results count only if this passes after it.
 check_cluster() {
     local user
-    kubectl wait node/node --for=condition=Ready --timeout="${TIMEOUT}s" >/dev/null
+    kubectl wait nodes "${NODE_NAMES[@]}" --for=condition=Ready --timeout="${TIMEOUT}s" >/dev/null
     [ "$1" = gateways ] || return 0
-    for user in system:node:node system:serviceaccount:kube-system:{kube-proxy,coredns} kubernetes-admin; do
+    for user in "${NODE_NAMES[@]/#/system:node:}" system:serviceaccount:kube-system:{kube-proxy,coredns} kubernetes-admin; do
         grep -qF "\"$user\"" site-?/state/audit*.log* || fail "no gateway has served $user"
     done
     ! grep panicked replica-?.log || fail "a gateway has panicked"
