@@ -7,7 +7,7 @@ set -euo pipefail
 cd "${1:?usage: images.sh DIR}"
 PATH=$PWD/bin:$PATH
 umask 022
-programs=(bash curl dig nc.openbsd getent)
+programs=(curl dig nc.openbsd getent)
 for program in "${programs[@]}"; do
     command -v "$program" >/dev/null || { echo "$program is missing: apt-get install curl bind9-dnsutils netcat-openbsd" >&2 && exit 2; }
 done
@@ -26,16 +26,27 @@ fill_busybox() {
     printf '%s\n' root:x:0: nogroup:x:65534: user-defined-in-image:x:1000: group-defined-in-image:x:50000:user-defined-in-image >"$1/etc/group"
 }
 
-fill_agnhost() {
+# install_programs ROOT PROGRAM...: with their libraries.
+install_programs() {
     local program library
+    for program in "${@:2}"; do install -D "$(command -v "$program")" "$1/usr/bin/${program%.openbsd}"; done
+    for library in $(ldd "$1"/usr/bin/* | grep -oP '/\S+(?= \(0x)' | sort -u); do install -D "$library" "$1$library"; done
+}
+
+# The shell of Debian's busybox drops variables with a hyphen in their name, and prefers its own
+# applets to the programs on PATH.
+fill_bash() {
+    install_programs "$1" bash
+    mkdir "$1/bin"
+    ln -s ../usr/bin/bash "$1/bin/bash"
+    ln -s ../usr/bin/bash "$1/bin/sh"
+}
+
+fill_agnhost() {
     install -D bin/agnhost "$1/agnhost"
     ln -s agnhost "$1/agnhost-2"
-    for program in "${programs[@]}"; do install -D "$(command -v "$program")" "$1/usr/bin/${program%.openbsd}"; done
-    for library in $(ldd "$1"/usr/bin/* | grep -oP '/\S+(?= \(0x)' | sort -u); do install -D "$library" "$1$library"; done
-    mkdir "$1/uploads" "$1/bin"
-    ln -s ../usr/bin/bash "$1/bin/bash"
-    # busybox's shell would prefer its own nc and other applets to the programs on PATH.
-    ln -s ../usr/bin/bash "$1/bin/sh"
+    install_programs "$1" "${programs[@]}"
+    mkdir "$1/uploads"
     install -m644 "$source"/agnhost/porter/localhost.{crt,key} "$1/"
 }
 
@@ -62,11 +73,12 @@ e2e.test --list-images >"$scratch/names"
 umoci init --layout "$layout"
 umoci new --image "$layout:base"
 add_layer busybox
-image busybox --config.cmd=sh
 image nonroot --config.user=1234 --config.cmd=sh
 image pause --config.user=65535:65535 --config.entrypoint={/bin/sh,-c,'trap exit TERM; sleep 365d & wait'}
 # The tests need only that it serves HTTP.
 image nginx --config.cmd={/bin/sh,-c,'trap exit TERM; echo ok >/tmp/index.html; httpd -f -h /tmp & wait'}
+add_layer bash
+image busybox --config.cmd=sh
 add_layer agnhost
 image agnhost --config.entrypoint=/agnhost --config.cmd=pause
 image glibc-dns-testing --config.cmd=sh
