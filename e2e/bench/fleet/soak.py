@@ -107,6 +107,8 @@ class Soak:
 
     def run(self, minutes: float) -> bool:
         self.create_resources()
+        if minutes >= LEVEL_MINUTES_MIN:
+            self.levels.fill_profiles()
         self.start_actors()
         time.sleep(60 * minutes)
         self.trouble.finish()
@@ -160,6 +162,8 @@ def main() -> None:
     if "SOAK_HAS_MOUNTS" not in os.environ:
         as_root = ["--map-root-user"] if os.getuid() else []
         os.execvpe("unshare", ["unshare", "--mount", *as_root, sys.executable, *sys.argv], {**os.environ, "SOAK_HAS_MOUNTS": "1"})
+    # One live block keeps a whole huge page resident, so the size would mostly measure the allocator.
+    os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     if args.sabotage:
         if not run_soak(sluice, args.seeds[0], SABOTAGE_MINUTES, is_sabotaged=True):

@@ -4,16 +4,20 @@ import json
 import os
 import sys
 import time
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
 from statistics import median
 
+from plane import PlaneError
 from soak_actors import Tally
 from soak_plane import STEADY, SoakPlane
 
-# From the third quarter of the run to the last, a median may rise by this share and its allowance.
-GROWTH_MAX = 0.03
-ALLOWANCES = {"resident_mib": 3, "live_heap_kib": 512, "descriptors": 20, "series": 200, "state_kib": 1024, "own_requests_per_second": 5}
+# From the third quarter of the run to the last, a median may rise by this much.
+ALLOWANCES = {"resident_mib": 6, "live_heap_kib": 2048, "descriptors": 20, "series": 300, "state_kib": 1280, "own_requests_per_second": 6}
+# The gateway keeps this many profiles, and drops an eighth of them when it needs another.
+PROFILES_MAX = 100_000
+FILL_CONNECTIONS = 8
 
 
 def live_heap(pid: int) -> dict[str, int]:
@@ -30,6 +34,22 @@ class Levels:
         self.servers, self.tally = servers, tally
         self.samples: list[dict[str, int]] = []
         self.own_requests, self.sampled_at = 0, time.monotonic()
+
+    def fill_profiles(self) -> None:
+        """The churn alone would need 18 hours, and until then the table's growth looks like a leak."""
+        with ThreadPoolExecutor(FILL_CONNECTIONS) as pool:
+            list(pool.map(self.add_profiles, range(FILL_CONNECTIONS)))
+        lines = self.servers.get(STEADY, "/metrics").splitlines()
+        profiles = next(int(line.split()[1]) for line in lines if line.startswith("sluice_profile_clients "))
+        if not PROFILES_MAX // 8 * 7 <= profiles < PROFILES_MAX:
+            raise PlaneError(f"{PROFILES_MAX} clients left {profiles} profiles; check PROFILES_MAX")
+        self.tally.log(f"the table of profiles has reached its limit, and keeps {profiles}")
+
+    def add_profiles(self, first: int) -> None:
+        with closing(self.servers.plane.connect(self.servers.ports[STEADY])) as connection:
+            for number in range(first, PROFILES_MAX + 1, FILL_CONNECTIONS):
+                connection.request("GET", "/version", headers={"Impersonate-User": f"client-{number}"})
+                connection.getresponse().read()
 
     def sample(self) -> None:
         plane, page = self.servers.plane, self.servers.get(STEADY, "/metrics")
@@ -52,4 +72,4 @@ class Levels:
         for figure in self.samples[0]:
             quarters = [median(sample[figure] for sample in self.samples[count * n // 4:count * (n + 1) // 4]) for n in range(4)]
             self.tally.log(f"{figure}, median of each quarter: {quarters}")
-            self.tally.expect("level", quarters[3] <= (1 + GROWTH_MAX) * quarters[2] + ALLOWANCES[figure], f"{figure} still grows")
+            self.tally.expect("level", quarters[3] <= quarters[2] + ALLOWANCES[figure], f"{figure} still grows")
