@@ -54,6 +54,11 @@ fill_agnhost() {
 fill_nautilus() { install -m644 "$source"/nautilus/html/* "$1/"; }
 fill_kitten() { install -m644 "$source"/kitten/html/* "$1/"; }
 
+fill_nonewprivs() {
+    CGO_ENABLED=0 go build -o "$1/usr/bin/nnp" "$source/nonewprivs/nnp.go"
+    chmod +s "$1/usr/bin/nnp"
+}
+
 add_layer() {
     mkdir "$scratch/$1"
     "fill_$1" "$scratch/$1"
@@ -86,6 +91,8 @@ for animal in nautilus kitten; do
     add_layer $animal
     image $animal --config.entrypoint=/agnhost --config.cmd=test-webserver
 done
+add_layer nonewprivs
+image nonewprivs --config.cmd=nnp
 umoci rm --image "$layout:base"
 umoci gc --layout "$layout"
 mkdir -p tools
