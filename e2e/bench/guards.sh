@@ -1,7 +1,7 @@
 # What guards cost, in front of one real kube-apiserver. Sourced by run.sh, after apiserver.sh.
 #
 #   UPDATES=200             updates of an unprotected object, whose upstream calls are counted
-#   BUDGET_BENCH=/path      the example `budget` of sluice-policy, if it is built already
+#   BUDGET_BENCH=/path      the example `budget` of sluice-guard, if it is built already
 # shellcheck shell=bash
 
 UPDATES=${UPDATES:-200}
