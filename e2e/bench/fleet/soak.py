@@ -163,7 +163,7 @@ def main() -> None:
         as_root = ["--map-root-user"] if os.getuid() else []
         os.execvpe("unshare", ["unshare", "--mount", *as_root, sys.executable, *sys.argv], {**os.environ, "SOAK_HAS_MOUNTS": "1"})
     # One live block keeps a whole huge page resident, so the size would mostly measure the allocator.
-    os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
+    huge_pages = os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     if args.sabotage:
         if not run_soak(sluice, args.seeds[0], SABOTAGE_MINUTES, is_sabotaged=True):
@@ -171,7 +171,7 @@ def main() -> None:
         print("every check noticed its sabotage")
         return
     inputs = [Path(sluice), *sorted(HERE.glob("*.py"))]
-    digest = hashlib.sha256(b"".join(file.read_bytes() for file in inputs)).hexdigest()[:12]
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in inputs) + huge_pages.encode()).hexdigest()[:12]
     args.results.mkdir(parents=True, exist_ok=True)
     for seed in args.seeds:
         passed = args.results / f"{digest}-seed-{seed}-{args.minutes:g}-minutes"

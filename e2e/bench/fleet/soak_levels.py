@@ -17,7 +17,11 @@ from soak_plane import STEADY, SoakPlane
 ALLOWANCES = {"resident_mib": 6, "live_heap_kib": 2048, "descriptors": 20, "series": 300, "state_kib": 1280, "own_requests_per_second": 6}
 # The gateway keeps this many profiles, and drops an eighth of them when it needs another.
 PROFILES_MAX = 100_000
-FILL_CONNECTIONS = 8
+# Only this many have details: those with the most requests.
+DETAILED_MAX = 1024
+# More than a client of the churn sends, and too few to count as a burst, which would outrank the writers and readers too.
+DETAILED_REQUESTS = 24
+FILL_CONNECTIONS, FILL_BATCH = 8, 1000
 
 
 def live_heap(pid: int) -> dict[str, int]:
@@ -37,19 +41,22 @@ class Levels:
 
     def fill_profiles(self) -> None:
         """The churn alone would need 18 hours, and until then the table's growth looks like a leak."""
-        with ThreadPoolExecutor(FILL_CONNECTIONS) as pool:
-            list(pool.map(self.add_profiles, range(FILL_CONNECTIONS)))
-        lines = self.servers.get(STEADY, "/metrics").splitlines()
-        profiles = next(int(line.split()[1]) for line in lines if line.startswith("sluice_profile_clients "))
-        if not PROFILES_MAX // 8 * 7 <= profiles < PROFILES_MAX:
-            raise PlaneError(f"{PROFILES_MAX} clients left {profiles} profiles; check PROFILES_MAX")
-        self.tally.log(f"the table of profiles has reached its limit, and keeps {profiles}")
+        for first in range(0, 2 * PROFILES_MAX, FILL_BATCH):
+            shares = [range(first + offset, first + FILL_BATCH, FILL_CONNECTIONS) for offset in range(FILL_CONNECTIONS)]
+            with ThreadPoolExecutor(FILL_CONNECTIONS) as pool:
+                list(pool.map(self.add_profiles, shares))
+            metrics = dict(line.split() for line in self.servers.get(STEADY, "/metrics").splitlines() if line.startswith("sluice_profile_"))
+            if int(metrics["sluice_profile_evictions_total"]) >= (PROFILES_MAX + DETAILED_MAX) // 8:
+                self.tally.log(f"{first + FILL_BATCH} clients have filled the table of profiles, which keeps {metrics['sluice_profile_clients']}")
+                return
+        raise PlaneError(f"{2 * PROFILES_MAX} clients did not fill the table of profiles; check PROFILES_MAX")
 
-    def add_profiles(self, first: int) -> None:
+    def add_profiles(self, numbers: range) -> None:
         with closing(self.servers.plane.connect(self.servers.ports[STEADY])) as connection:
-            for number in range(first, PROFILES_MAX + 1, FILL_CONNECTIONS):
-                connection.request("GET", "/version", headers={"Impersonate-User": f"client-{number}"})
-                connection.getresponse().read()
+            for number in numbers:
+                for _ in range(DETAILED_REQUESTS if number < DETAILED_MAX * 9 // 8 else 1):
+                    connection.request("GET", "/version", headers={"Impersonate-User": f"client-{number}"})
+                    connection.getresponse().read()
 
     def sample(self) -> None:
         plane, page = self.servers.plane, self.servers.get(STEADY, "/metrics")
