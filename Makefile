@@ -33,8 +33,8 @@ run: unoptimized ## the gateway in front of three embedded API servers: prints t
 demo: $(if $(SLUICE),,unoptimized) ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
 	@SLUICE="$(or $(SLUICE),$(UNOPTIMIZED))" e2e/demo.sh
 
-build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV
-	$(CARGO) build --locked --release --bin sluice $(if $(FEATURES),--features sluice-gateway/$(FEATURES))
+build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV; PGO=1 trains a faster one, target/pgo/sluice
+	$(if $(filter 1,$(PGO)),CARGO="$(CARGO)" e2e/bench/pgo.sh,$(CARGO) build --locked --release --bin sluice) $(if $(FEATURES),--features sluice-gateway/$(FEATURES))
 
 # With PROFILE=e2e, the same tests use the build and the runner of test-e2e.
 test: ## the tests that need only Rust and curl, and the README's walk; ARGS= to filter

@@ -6,6 +6,7 @@
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
 #        tool.sh cargo-fuzz|cargo-semver-checks|umoci|kubeadm|kubelet|kube-proxy|coredns
 #        tool.sh matplotlib    prints a Python that has it
+#        tool.sh llvm-profdata prints that of rustc's version of LLVM
 #        tool.sh rustc-macos   prints a rustc with the standard library for aarch64-apple-darwin
 set -euo pipefail
 
@@ -27,6 +28,7 @@ umoci) package=umoci version=0.4.7 ;;
 kubeadm) package=kubernetes-server version=1.34.3 ;;
 kubelet | kube-proxy) package=kubernetes-node version=1.34.3 ;;
 coredns) package=coredns version=1.8.4 ;;
+llvm-profdata) package=llvm-tools version=$(rustc -vV | sed -n 's/^LLVM version: //p') ;;
 oxlint) package=oxlint version=1.99.0 bin=node_modules/.bin ;;
 playwright-core) package=playwright-core version=1.64.1 bin=node_modules/.bin ;;
 rustc-macos)
@@ -38,7 +40,7 @@ tsc)
     extras=(@types/node@20.19.43 playwright-core@1.64.1 preact@10.29.8 uplot@1.6.32)
     ;;
 *)
-    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-fuzz, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
+    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-fuzz, cargo-semver-checks, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, llvm-profdata, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
     exit 2
     ;;
 esac
@@ -74,7 +76,7 @@ install_tool() {
         npm install --prefix "$dir" --save-exact --ignore-scripts --no-audit --no-fund "$package@$version" "${extras[@]}"
         return
     fi
-    if [[ $package == kubernetes-* || $name == coredns || $name == rustc-macos ]]; then
+    if [[ $package == kubernetes-* || $name == coredns || $name == rustc-macos || $name == llvm-profdata ]]; then
         command -v micromamba >/dev/null || { echo "$name comes from conda-forge: install micromamba" && exit 1; }
         micromamba create -qy -p "$dir" -c conda-forge "$package=$version" "${extras[@]}"
         return
