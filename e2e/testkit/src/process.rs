@@ -1,6 +1,7 @@
 //! A child process that logs to a file, and is killed when dropped.
 
 use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -193,11 +194,30 @@ pub fn in_own_process() -> bool {
     }
     let thread = std::thread::current();
     let test = thread.name().expect("a test's thread has its name");
-    let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
-    let output = command.args(["--exact", test]).env(IS_ALONE, "1").output();
-    let output = output.expect("the test starts again");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains("ok. 1 passed"), "{printed}");
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    // Output that the child captured would be lost if it aborted or exited.
+    let mut child = Command::new(std::env::current_exe().expect("a running test has a path"))
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .args(["--color", "never"])
+        .env(IS_ALONE, "1")
+        .stdout(writer.try_clone().expect("a second end of the pipe"))
+        .stderr(writer)
+        .spawn()
+        .expect("the test starts again");
+    let mut has_passed = false;
+    for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
+        let line = String::from_utf8_lossy(&line);
+        // `make test` adds up the summaries, so the child's must not be printed.
+        match line.strip_prefix("test result: ") {
+            Some(summary) => has_passed = summary.starts_with("ok. 1 passed"),
+            None => println!("{line}"),
+        }
+    }
+    let status = child.wait().expect("a child can be waited for");
+    assert!(
+        has_passed && status.success(),
+        "{test} did not pass in its own process ({status})"
+    );
     false
 }
 
