@@ -1,9 +1,9 @@
 //! Runs one target: its corpus, then a fixed number of random inputs, or as many as fit its share
 //! of the time in `make fuzz`.
 //!
-//! If a check fails or panics, also on a thread that it started, the test fails with a minimized
-//! input. An input that runs longer than [`HANG_TIMEOUT`] exits the process, because a thread cannot
-//! be interrupted.
+//! If a check fails or panics, also on a thread or task that it started, the test fails with a
+//! minimized input. An input that runs longer than [`HANG_TIMEOUT`] exits the process, because a
+//! thread cannot be interrupted. Both need the target to be alone in its process.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,13 +43,11 @@ pub(crate) struct FuzzTarget {
     pub(crate) check: Check,
 }
 
-/// Counts panics on threads that checks started. It is shared by all targets in the process, so a
-/// panic may be attributed to the wrong one.
+/// Counts every panic in the process. `catch_unwind` misses those of other threads, and those that
+/// a runtime catches for its tasks.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// Set on a target's own thread, whose panics `catch_unwind` reports.
-    static IS_CHECKING: Cell<bool> = const { Cell::new(false) };
     /// Set while a failing input is minimized, so that its panic is printed only once.
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
 }
@@ -59,9 +57,7 @@ fn count_panics() {
     ONCE.call_once(|| {
         let print = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if !IS_CHECKING.get() {
-                PANICS.fetch_add(1, Ordering::Relaxed);
-            }
+            PANICS.fetch_add(1, Ordering::Relaxed);
             if !IS_QUIET.get() {
                 print(info);
             }
@@ -81,7 +77,6 @@ struct Progress {
 /// Choose a `count` of random inputs that takes about a second.
 pub(crate) fn run(make: fn() -> FuzzTarget, count: u64) {
     count_panics();
-    IS_CHECKING.set(true);
     let FuzzTarget {
         name,
         format,
@@ -146,7 +141,7 @@ fn run_check(check: &mut Check, input: &[u8]) -> Result<Verdict, String> {
     match catch_unwind(AssertUnwindSafe(|| check(input))) {
         Err(_) => Err("it panicked, as shown above".to_owned()),
         Ok(_) if PANICS.load(Ordering::Relaxed) > before => {
-            Err("another thread panicked, as shown above".to_owned())
+            Err("a thread or task panicked, as shown above".to_owned())
         }
         Ok(result) => result,
     }
@@ -193,4 +188,30 @@ fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     let number = text.parse();
     Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+}
+
+#[test]
+fn a_panic_on_a_thread_or_task_fails_only_the_input_that_started_it() {
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
+    fn crash() {
+        panic!("on purpose");
+    }
+    count_panics();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.build().unwrap();
+    let mut check: Check = Box::new(move |input| {
+        match input {
+            b"thread" => drop(std::thread::spawn(crash).join()),
+            b"task" => drop(runtime.block_on(runtime.spawn(async { crash() }))),
+            _ => {}
+        }
+        Ok(Verdict::Accepted)
+    });
+    for input in ["thread", "task"] {
+        let why = run_check(&mut check, input.as_bytes()).unwrap_err();
+        assert!(why.contains("a thread or task panicked"), "{input}: {why}");
+        assert_eq!(run_check(&mut check, b"other"), Ok(Verdict::Accepted));
+    }
 }

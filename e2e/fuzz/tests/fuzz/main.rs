@@ -50,7 +50,10 @@ macro_rules! targets {
         $(
             #[test]
             fn $name() {
-                harness::run($name::target, $count);
+                // The harness blames the current input for any panic in the process.
+                if sluice_testkit::process::in_own_process() {
+                    harness::run($name::target, $count);
+                }
             }
         )*
     };
