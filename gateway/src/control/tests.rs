@@ -298,6 +298,10 @@ async fn fix_in_unwatched_directory(options: ControlOptions, trigger: impl FnOnc
 
 #[tokio::test]
 async fn sighup_triggers_a_reload() {
+    // The signal would make the other tests reload their half-written files.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     fix_in_unwatched_directory(NO_POLLING, || {
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::HUP)
             .unwrap();
