@@ -3,7 +3,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
+use sluice_testkit::ports;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +58,7 @@ pub(crate) struct Fake {
     pub(crate) seen: Arc<Seen>,
     stop: CancellationToken,
     cut: CancellationToken,
+    reservation: Option<UdpSocket>,
 }
 
 #[derive(Default)]
@@ -90,7 +92,14 @@ impl Default for Options {
 
 impl Fake {
     pub(crate) async fn start(options: Options, script: Script) -> Fake {
-        let address = options.address.unwrap_or("127.0.0.1:0".parse().unwrap());
+        let (address, reservation) = match options.address {
+            Some(address) => (address, None),
+            // After a kill, the system could give an ephemeral port to another test.
+            None => {
+                let (port, reservation) = ports::free_while_held();
+                (SocketAddr::from(([127, 0, 0, 1], port)), Some(reservation))
+            }
+        };
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind(address).unwrap();
@@ -101,6 +110,7 @@ impl Fake {
             seen: Arc::default(),
             stop: CancellationToken::new(),
             cut: CancellationToken::new(),
+            reservation,
         };
         let serving = accept(listener, options, script, fake.parts());
         let stop = fake.stop.clone();
@@ -127,7 +137,9 @@ impl Fake {
     }
 
     /// Stops listening and drops every connection, as a killed process does.
-    pub(crate) fn kill(self) -> SocketAddr {
+    pub(crate) fn kill(mut self) -> SocketAddr {
+        // The test goes on using the address, so the port stays reserved.
+        std::mem::forget(self.reservation.take());
         self.stop.cancel();
         self.cut.cancel();
         self.address

@@ -20,8 +20,7 @@ const PODS: &str = "/api/v1/namespaces/n/pods";
 
 /// An address where nobody listens.
 fn nowhere() -> String {
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", socket.local_addr().unwrap())
+    format!("http://127.0.0.1:{}", sluice_testkit::ports::free())
 }
 
 /// Nobody is answered before half of them are there at once, which one connection after the other
