@@ -27,6 +27,10 @@ fn nowhere() -> String {
 /// would never bring about.
 #[tokio::test]
 async fn streams_beyond_the_limit_get_further_connections() {
+    // The process's budget of wide windows divides these lists between two pools.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     let there = Arc::new(AtomicUsize::new(0));
     let may_answer = Arc::new(tokio::sync::Semaphore::new(0));
     let (counted, gate) = (Arc::clone(&there), Arc::clone(&may_answer));

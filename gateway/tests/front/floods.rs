@@ -117,6 +117,10 @@ const UNREAD: usize = 64;
 /// Answers that a client asks for and does not read hold back nobody but itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_reads_nothing_holds_up_nobody() {
+    // The unread lists use up the process's budget of wide windows.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     let large: &'static str = Box::leak("x".repeat(2 << 20).into_boxed_str());
     let large = move |exchange: crate::fake::Exchange| async move {
         let is_large = exchange.request.uri().path().ends_with("/pods");

@@ -32,6 +32,10 @@ async fn with_endless_watches() -> (Fake, Rig) {
 
 #[tokio::test]
 async fn a_burst_of_watches_gets_all_the_connections_that_it_needs() {
+    // Both ends of its connections take most of 1,024 open files.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     let (_fake, rig) = with_endless_watches().await;
     let mut node = rig.http2().await;
     assert_eq!(text(node.get(NODE).await).await, "{}");
@@ -52,6 +56,10 @@ async fn a_burst_of_watches_gets_all_the_connections_that_it_needs() {
 #[tokio::test]
 #[expect(deprecated, reason = "the shortest way to open a watch of the gateway")]
 async fn feeds_that_fill_their_pool_leave_streams_for_probes() {
+    // Both ends of its connections take half of 1,024 open files.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
     let (fake, rig) = with_endless_watches().await;
     let (url, options, mut feeds) = (fake.url(), CallOptions::default(), Vec::new());
     let open = || {
