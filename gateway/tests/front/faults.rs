@@ -360,6 +360,8 @@ async fn answer_that_breaks_later_is_cut_and_not_asked_for_again() {
     let mut client = rig.http2().await;
     let whole = client.get(&format!("{PODS}?in-its-end")).await;
     assert_eq!(text(whole).await, "{} \n");
+    // That connection is about to break, and must not take the next request with it.
+    until(|| rig.cluster.endpoints()[0].connections == 0).await;
     let much = client.get(&format!("{PODS}?in-much")).await;
     assert_eq!(much.status(), StatusCode::OK);
     assert!(much.into_body().collect().await.is_err());
