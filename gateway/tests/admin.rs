@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use http::{HeaderMap, Method, StatusCode};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
@@ -224,7 +224,11 @@ impl Fixture {
         line.extend(args);
         line.extend(["--server", &server, "--certificate-authority", &ca]);
         line.extend(["--client-certificate", &cert, "--client-key", &key]);
-        let command = Command::try_parse_from(line).map_err(|fault| fault.to_string())?;
+        // A user's SLUICE_SERVICE or SLUICE_KUBECONFIG must not reach the command.
+        let parser = Command::command().mut_args(|arg| arg.env(None));
+        let matches = parser.try_get_matches_from(line);
+        let command = matches.and_then(|matches| Command::from_arg_matches(&matches));
+        let command = command.map_err(|fault| fault.to_string())?;
         let mut out = Vec::new();
         match breaker::run(command.args, &mut out).await {
             Ok(()) => Ok(String::from_utf8(out).unwrap()),
