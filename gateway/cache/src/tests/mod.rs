@@ -76,6 +76,7 @@ struct Gateway {
 
 impl Gateway {
     fn cold(apiserver: &ApiServer) -> Self {
+        clock::use_own_grid();
         let cache = Cache::over(Arc::new(apiserver.clone()), Arc::default());
         cache.apply(Settings {
             resources: vec![CachedResource::new("configmaps")],

@@ -2,8 +2,14 @@
 //!
 //! Core logic takes `now` as an argument instead, so that tests can control time.
 
+use std::cell::Cell;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+thread_local! {
+    /// Set only by [`use_own_grid`].
+    static OWN_ORIGIN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// The monotonic clock. It is the one that timers use, so a test can pause both.
 #[must_use]
@@ -32,9 +38,17 @@ pub fn wall() -> Duration {
 #[must_use]
 pub fn round_down(time: Instant, step: Duration) -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
-    let nanos = time.saturating_duration_since(*ORIGIN).as_nanos();
+    let origin = OWN_ORIGIN.get().unwrap_or_else(|| *ORIGIN);
+    let nanos = time.saturating_duration_since(origin).as_nanos();
     let excess = nanos.checked_rem(step.as_nanos()).unwrap_or(0);
     time - Duration::from_nanos(u64::try_from(excess).unwrap_or(0))
+}
+
+/// Gives this thread a grid that starts at the first call. This is for a test on paused time, whose
+/// timers would otherwise depend on when another test first used the process's grid.
+#[doc(hidden)]
+pub fn use_own_grid() {
+    OWN_ORIGIN.set(Some(OWN_ORIGIN.get().unwrap_or_else(now)));
 }
 
 /// The next whole second of that grid, at which all work that is due once a second runs.
