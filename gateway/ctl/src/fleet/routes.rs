@@ -81,7 +81,7 @@ const OBJECTS: Rows = rows(
 const CLIENT: Fields = &[
     (RATES, Sum),
     (TOTALS, Sum),
-    ("sources lastSeen", Max),
+    ("sources lastSeen anomalyAcceptedAt", Max),
     ("firstSeen", Min),
     ("delaySeconds wouldDelaySeconds", Sum),
     ("userAgent topRequest", OfHighest("load")),

@@ -27,10 +27,12 @@ const CLUSTERS_MAX: usize = 512;
 /// How long a client must have been seen before its mean is a baseline.
 const OBSERVED_MIN: f32 = 60.0;
 
-/// How long an abnormal load lasts before it is learned as normal: with a baseline, and without
-/// one, as all clients are when a gateway first starts.
+/// How long an abnormal load lasts before it is learned as normal.
 const ACCEPTED_AFTER: u64 = HOUR;
-const NEW_ACCEPTED_AFTER: u64 = 600;
+
+/// The same for a client that appeared before anybody had a baseline. When a gateway first starts,
+/// or a log begins, its heaviest client is flagged for what is probably its ordinary load.
+const INITIAL_ACCEPTED_AFTER: u64 = 600;
 
 /// The mean follows a load that rises slowly. So a load is also compared with the mean of between
 /// one and two such periods ago, and a client is new for two of them.
@@ -93,6 +95,8 @@ pub(super) struct Client {
     earlier: Option<Earlier>,
     /// It appeared recently, among clients that were known already.
     pub(super) is_new: bool,
+    /// It appeared before any client had a baseline.
+    pub(super) is_initial: bool,
     pub(super) first_seen: u64,
     pub(super) last_seen: u64,
     /// The load so far, fading over hours. It decides what is evicted.
@@ -220,15 +224,28 @@ impl Client {
         };
         if let Some(detail) = &mut self.detail {
             let history = &mut detail.timeline.history;
-            if matches!(change, Some(Change::Raised)) {
-                history.discard_recent_peaks(second);
-            }
             let load = self.meter.sum(second).load / WINDOW as f32;
+            match &change {
+                Some(Change::Raised) => history.discard_recent_peaks(second),
+                // The flag has ended but the load has not, as when others' load hides it.
+                Some(Change::Cleared(flag)) if load >= flag.peak / 2.0 => history.accept(second),
+                _ => {}
+            }
             history.set_elevated(usual.is_some_and(|usual| load > usual * ELEVATED_FACTOR));
         }
+        let is_early = self.is_initial && baseline.is_none() && settings.accepts_initial_load_early;
+        let accepted_after = match is_early {
+            true => INITIAL_ACCEPTED_AFTER,
+            false => ACCEPTED_AFTER,
+        };
+        self.learn(second, accepted_after);
+        change
+    }
+
+    /// Updates the mean, unless the client has been flagged for less than `accepted_after` seconds.
+    fn learn(&mut self, second: u64, accepted_after: u64) {
         // Learning lags by a window, so that the start of a flood is not learned before it is seen.
         let learned = second.saturating_sub(WINDOW);
-        let accepted_after = baseline.map_or(NEW_ACCEPTED_AFTER, |_| ACCEPTED_AFTER);
         match &self.flag {
             Some(flag) if second.saturating_sub(flag.anomaly.since) < accepted_after => {
                 self.mean.next = self.mean.next.max(learned + 1);
@@ -244,10 +261,12 @@ impl Client {
                     seconds: OBSERVED_MIN,
                     next: learned + 1,
                 };
+                if let Some(detail) = &mut self.detail {
+                    detail.timeline.history.accept(second);
+                }
             }
             None => self.mean.add(learned, self.meter.at(learned)),
         }
-        change
     }
 
     fn raise(&mut self, excess: Excess, second: u64) -> Option<Change> {

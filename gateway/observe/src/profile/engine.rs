@@ -54,6 +54,10 @@ pub struct Settings {
     pub is_log: bool,
     /// Multiplies the bounds on clients with details and on their rows.
     pub detail_factor: usize,
+    /// Whether a load that was there before any client had a baseline becomes normal after ten
+    /// minutes, instead of an hour.
+    #[doc(hidden)]
+    pub accepts_initial_load_early: bool,
 }
 
 impl Default for Settings {
@@ -64,6 +68,7 @@ impl Default for Settings {
             capacity: None,
             is_log: false,
             detail_factor: 1,
+            accepts_initial_load_early: true,
         }
     }
 }
@@ -108,6 +113,8 @@ pub(super) struct Engine {
     pub(super) first_second: u64,
     pub(super) past: Vec<(Arc<str>, Flag)>,
     pub(super) counters: Counters,
+    /// Whether any client has had a baseline.
+    has_baselines: bool,
     detailed: usize,
     rows: usize,
     /// The score that earns details while they are scarce.
@@ -222,7 +229,15 @@ impl Engine {
         }
         let mut client = Client::new(name.into(), self.second);
         client.is_new = self.second > self.first_second + START_SECONDS;
+        client.is_initial = !self.has_baselines;
         self.add(client)
+    }
+
+    /// Whether any client has had a baseline by now. Once one has, this searches no more.
+    pub(super) fn find_baselines(&mut self) -> bool {
+        let has_one = |client: &Client| client.baseline(self.second).is_some();
+        self.has_baselines = self.has_baselines || self.clients.iter().any(has_one);
+        self.has_baselines
     }
 
     pub(super) fn add(&mut self, client: Client) -> usize {
@@ -297,6 +312,7 @@ impl Engine {
             self.resume(now);
         }
         self.second = now;
+        self.find_baselines();
         if now / HOUR > before / HOUR {
             self.advance_histories();
             for client in &mut self.clients {

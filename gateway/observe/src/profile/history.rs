@@ -74,6 +74,9 @@ pub(super) struct Hour {
     /// nothing was counted yet, `peaks` stands in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unflagged_peaks: Option<PeakCounts>,
+    /// The first second of this hour in which a flagged load was accepted as normal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    accepted_at: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -135,6 +138,16 @@ impl History {
         self.keep_older_peaks(second);
         self.recent_peaks.clear();
         self.elevated_peaks = None;
+    }
+
+    /// Records that a flagged load counts as normal from `second` on.
+    pub(super) fn accept(&mut self, second: u64) {
+        self.current.accepted_at.get_or_insert(second);
+    }
+
+    /// When a flagged load was last accepted as normal.
+    pub(super) fn accepted_at(&self) -> Option<u64> {
+        self.hours().filter_map(|hour| hour.accepted_at).max()
     }
 
     /// Records whether the load is well above what is usual. A rise that ends without a flag counts.

@@ -148,6 +148,7 @@ impl<'a> Query<'a> {
                     load: rounded(level.load),
                 }),
             anomaly: worst.map(|it| it.anomaly.clone()),
+            anomaly_accepted_at: detail.and_then(|detail| detail.timeline.history.accepted_at()),
         }
     }
 

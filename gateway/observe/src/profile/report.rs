@@ -84,6 +84,9 @@ pub struct ClientSummary {
     pub baseline: Option<Baseline>,
     /// Set while it is flagged.
     pub anomaly: Option<Anomaly>,
+    /// When, in the last week, a load for which it was flagged was last accepted as normal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anomaly_accepted_at: Option<u64>,
 }
 
 /// The most admitted requests for one verb and resource in ten seconds, without heartbeats.

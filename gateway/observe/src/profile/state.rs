@@ -92,5 +92,9 @@ impl State {
         }
         engine.first_second = now;
         engine.resume(now);
+        let is_initial = !engine.find_baselines();
+        for client in &mut engine.clients {
+            client.is_initial = is_initial;
+        }
     }
 }

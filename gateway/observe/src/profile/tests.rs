@@ -268,6 +268,71 @@ fn a_new_client_is_flagged_for_a_flood_but_not_for_a_burst() {
     assert!(new.anomaly.is_none() && new.baseline.unwrap().load == 50.0);
     assert_eq!(profiles.counters().anomalies, 1);
     assert_eq!(unflagged_lists(&profiles, 700), 500);
+    assert_eq!(new.anomaly_accepted_at, Some(START + 612));
+}
+
+/// Floods from `start` on, and checks that the flag lasts for an hour, and no longer.
+fn assert_flagged_for_an_hour(profiles: &Profiles, start: u64) {
+    send(profiles, "agent", start..start + HOUR, 25);
+    let agent = summary(profiles, "agent", start + HOUR);
+    assert!(agent.anomaly.is_some() && agent.anomaly_accepted_at.is_none());
+    assert_eq!(unflagged_lists(profiles, start + HOUR), 0);
+    send(profiles, "agent", start + HOUR..start + HOUR + 30, 25);
+    let agent = summary(profiles, "agent", start + HOUR + 30);
+    assert!(agent.anomaly.is_none());
+    assert_eq!(agent.anomaly_accepted_at, Some(START + start + HOUR + 3));
+}
+
+#[test]
+fn a_client_that_appears_among_known_ones_is_flagged_for_an_hour() {
+    let profiles = Profiles::new();
+    send(&profiles, "known", 0..100, 2);
+    assert_flagged_for_an_hour(&profiles, 100);
+}
+
+#[test]
+fn a_restart_does_not_shorten_the_hour() {
+    // The flood begins with the restart, or just before it.
+    for flooded in [0, 20] {
+        let (before, profiles) = (Profiles::new(), Profiles::new());
+        send(&before, "known", 0..100, 2);
+        send(&before, "agent", 100..100 + flooded, 25);
+        profiles.restore(&before.save(), at(200)).unwrap();
+        assert_flagged_for_an_hour(&profiles, 200);
+    }
+}
+
+#[test]
+fn the_first_client_can_get_the_hour_too() {
+    let profiles = Profiles::with_settings(Settings {
+        accepts_initial_load_early: false,
+        ..Settings::default()
+    });
+    assert_flagged_for_an_hour(&profiles, 0);
+}
+
+#[test]
+fn an_accepted_flood_is_remembered_for_a_week_and_one_that_ended_is_not() {
+    let (before, profiles) = (Profiles::new(), Profiles::new());
+    send(&before, "agent", 0..700, 25);
+    send(&before, "brief", 700..760, 100);
+    before.tick(at(800));
+    profiles.restore(&before.save(), at(900)).unwrap();
+    let accepted_at = |user, second| summary(&profiles, user, second).anomaly_accepted_at;
+    assert_eq!(accepted_at("brief", 900), None);
+    assert_eq!(accepted_at("agent", WEEK - 1), Some(START + 603));
+    assert_eq!(accepted_at("agent", WEEK + 1), None);
+}
+
+#[test]
+fn a_flood_that_a_heavier_one_hides_counts_as_accepted() {
+    let profiles = Profiles::new();
+    for second in 0..60 {
+        send(&profiles, "agent", [second], 25);
+        send(&profiles, "heavier", (second >= 20).then_some(second), 200);
+    }
+    let agent = summary(&profiles, "agent", 60);
+    assert!(agent.anomaly.is_none() && agent.anomaly_accepted_at.is_some());
 }
 
 #[test]

@@ -322,14 +322,21 @@ impl Class {
         }
         let mut peaks: Vec<_> = peaks.into_iter().collect();
         peaks.sort_by_key(|(_, (peak, _))| std::cmp::Reverse(*peak));
-        let rest = peaks.get(NAMED_MAX).map_or(0, |(_, (peak, _))| *peak);
+        let unnamed = peaks.get(NAMED_MAX).map(|(_, highest)| *highest);
+        let rest = unnamed.map_or(0, |(peak, _)| peak);
+        notes.extend(
+            unnamed
+                .iter()
+                .flat_map(|(_, client)| accepted_flood(client)),
+        );
         peaks.truncate(NAMED_MAX);
         for (pattern, (peak, client)) in &peaks {
-            let comments = [format!(
+            let mut comments = vec![format!(
                 "{} had a peak of {peak} {}.",
                 quote(&client.client),
                 self.name
             )];
+            comments.extend(accepted_flood(client));
             let name = self.unique_name(pattern, taken);
             self.rule(out, &comments, &name, &[quote(pattern)], peak * headroom);
         }
@@ -397,6 +404,18 @@ impl Class {
     }
 }
 
+/// The comments for a rule whose limit follows from the peak of `client`, if that may be a flood's.
+fn accepted_flood(client: &ClientSummary) -> Vec<String> {
+    let Some(second) = client.anomaly_accepted_at else {
+        return Vec::new();
+    };
+    let (name, time) = (quote(&client.client), timestamp(second));
+    vec![
+        format!("{name} was flagged for a flood, which lasted and became normal at {time}."),
+        "This limit may allow that load. If it is not legitimate, lower the limit.".to_owned(),
+    ]
+}
+
 /// All nodes share their rules.
 fn pattern_of(user: &str) -> &str {
     if user.starts_with(NODES) {
@@ -432,4 +451,47 @@ fn quote(text: &str) -> String {
         _ => format!("\\U{:08x}", u32::from(c)),
     };
     format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The rule for the lists of a client that floods for `seconds`, an hour after the log begins.
+    fn rule_after_a_flood_of(seconds: u64) -> String {
+        let known = (0..3600).step_by(60).map(|second| ("known", second));
+        let flood = (3600..3600 + seconds).flat_map(|second| [("agent", second); 21]);
+        let events = known.chain(flood).enumerate().map(|(id, (user, second))| {
+            let time = timestamp(1_793_577_600 + second);
+            let event = json!({
+                "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
+                "auditID": id.to_string(), "stage": "ResponseComplete", "verb": "list",
+                "requestURI": "/api/v1/pods", "user": {"username": user},
+                "objectRef": {"resource": "pods", "apiVersion": "v1"},
+                "responseStatus": {"code": 200},
+                "requestReceivedTimestamp": time, "stageTimestamp": time,
+            });
+            format!("{event}\n")
+        });
+        let log = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&log, String::from_iter(events)).unwrap();
+        let yaml = document(&observe_log(&[log.path().into()]).unwrap(), "*", 3);
+        let mut paragraphs = yaml.split("\n\n");
+        let rule = paragraphs.find(|text| text.contains("\"agent\""));
+        rule.unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_new_clients_flood_is_left_out_or_named_beside_its_rule() {
+        let short = rule_after_a_flood_of(900);
+        assert!(short.contains("peak of 210 lists is left out"), "{short}");
+        assert!(!short.contains("name:"), "{short}");
+        let long = rule_after_a_flood_of(3660);
+        let comment = "# \"agent\" was flagged for a flood, which lasted and became normal at \
+                       2026-11-02T02:00:04Z.";
+        assert!(long.contains(comment), "{long}");
+        assert!(long.contains("name: lists-of-agent"), "{long}");
+    }
 }
