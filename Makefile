@@ -2,7 +2,7 @@
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
-RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689
+RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689 e3654e81
 
 # The end-to-end targets build with these flags, so the tree is compiled once. injected-faults adds
 # hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
@@ -28,7 +28,7 @@ unoptimized:
 	$(QUICK_BUILD) $(CARGO) build --locked --bin sluice --test memory
 
 run: unoptimized ## the gateway in front of three embedded API servers: prints the dashboard's address and the next step
-	$(UNOPTIMIZED) run --dev --apiservers 3 $(ARGS)
+	"$(UNOPTIMIZED)" run --dev --apiservers 3 $(ARGS)
 
 demo: $(if $(SLUICE),,unoptimized) ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
 	@SLUICE="$(or $(SLUICE),$(UNOPTIMIZED))" e2e/demo.sh

@@ -134,16 +134,24 @@ impl Reader {
     }
 }
 
+/// Shell commands that name a proxy, as in many companies. Nothing listens at its address.
+pub fn unreachable_proxy() -> String {
+    let proxy = format!("http://127.0.0.1:{}", ports::free());
+    format!("export HTTPS_PROXY={proxy} HTTP_PROXY={proxy} https_proxy={proxy}\n")
+}
+
 /// Leaves `.sluice` behind, and no process.
 pub async fn follow(binary: &Path, home: &Path) {
     let (mut reader, makefile) = (Reader::new(binary, home, "README.md"), read("Makefile"));
+
+    reader.exports = unreachable_proxy();
 
     let block = reader.next("make run");
     let (run, test) = block.split_once('\n').unwrap();
     // It would run this test again.
     assert!(test.starts_with("make test ") && makefile.contains("\ntest:"));
     let run = run.split_once("starts: sluice ").unwrap().1;
-    assert!(makefile.contains(&format!("$(UNOPTIMIZED) {run} $(ARGS)")));
+    assert!(makefile.contains(&format!("\"$(UNOPTIMIZED)\" {run} $(ARGS)")));
     let [api, etcd, admin] = [(); 3].map(|()| ports::free().to_string());
     let run = format!(
         "target/debug/sluice {run} --api-port {api} --etcd-port {etcd} --admin-port {admin}"

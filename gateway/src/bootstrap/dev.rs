@@ -8,7 +8,7 @@ mod upstream;
 
 use std::fs;
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, SanType,
 };
+use serde_saphyr::DoubleQuoted;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::pem::parse_x509_pem;
 
@@ -34,6 +35,12 @@ pub struct DevOptions {
     pub etcd_port: u16,
     /// The admin API's port.
     pub admin_port: u16,
+}
+
+/// Makes a process the development server.
+pub(crate) struct DevServer {
+    /// The sockets that are already bound for the endpoints of the cluster `local`.
+    pub(crate) api_sockets: Vec<TcpListener>,
 }
 
 /// The lock file. It contains the PID of the process that uses the directory.
@@ -112,6 +119,10 @@ pub(crate) fn prepare_with(
 ) -> Result<DevFiles, DevError> {
     // The generated files must work from any working directory.
     let dir = std::path::absolute(&options.dir).unwrap_or_else(|_| options.dir.clone());
+    if dir.to_str().is_none() {
+        let reason = "a configuration file cannot name this path, because it is not UTF-8";
+        return Err(io_error(&dir)(std::io::Error::other(reason)));
+    }
     let pki = dir.join("pki");
     let rules = dir.join("rules");
     let is_first_start = !rules.exists();
@@ -312,22 +323,12 @@ fn config_file(dir: &Path, options: &DevOptions, is_upstream: bool) -> String {
         etcd_port,
         admin_port,
     } = options;
-    let pki = dir.join("pki");
-    let tls = format!(
-        "{{ certFile: {0}/server.crt, keyFile: {0}/server.key, clientCAFile: {0}/ca.crt }}",
-        pki.display()
-    );
-    let (data, rules, audit) = (dir.join("data"), dir.join("rules"), dir.join("audit.log"));
-    let (ca, data, rules, audit) = (
-        pki.join("ca.crt"),
-        data.display(),
-        rules.display(),
-        audit.display(),
-    );
-    let state = dir.join("state");
-    let (ca, state) = (ca.display(), state.display());
+    let path = |name: &str| yaml_scalar(&dir.join(name));
+    let [cert, key, ca] = ["pki/server.crt", "pki/server.key", "pki/ca.crt"].map(path);
+    let tls = format!("{{ certFile: {cert}, keyFile: {key}, clientCAFile: {ca} }}");
+    let [data, rules, audit, state] = ["data", "rules", "audit.log", "state"].map(path);
     let upstream = match is_upstream {
-        true => format!("  upstreamDir: {}\n", dir.join("upstream").display()),
+        true => format!("  upstreamDir: {}\n", path("upstream")),
         false => String::new(),
     };
     format!(
@@ -344,6 +345,20 @@ fn config_file(dir: &Path, options: &DevOptions, is_upstream: bool) -> String {
          drainTimeout: 10s\n\
          log:\n  level: info\n  format: text\n"
     )
+}
+
+/// An absolute path as a YAML value, in quotes if it has unusual characters.
+fn yaml_scalar(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        return text.into_owned();
+    }
+    let quoted = serde_saphyr::to_string(&DoubleQuoted(text));
+    let quoted = quoted.expect("any text can be written in double quotes");
+    quoted.trim_end().to_owned()
 }
 
 fn kubeconfig(pki: &Path, options: &DevOptions) -> String {
@@ -381,7 +396,8 @@ pub fn greeting(files: &DevFiles, options: &DevOptions) -> String {
 pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &str) -> String {
     let rules = files.config.with_file_name("rules");
     let rules = rules.display();
-    let kubeconfig = files.kubeconfig.display();
+    let (kubeconfig, argument) = (files.kubeconfig.display(), shell_word(&files.kubeconfig));
+    let dir = options.dir.display();
     // As it was started, because `make run` leaves the binary outside PATH.
     let program = std::env::args_os().next().unwrap_or("sluice".into());
     let mut traffic = format!("{} traffic", shell_word(program.as_ref()));
@@ -405,9 +421,9 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
          \x20 {traffic}\n\
          \n\
          kubectl works too:\n\
-         \x20 kubectl --kubeconfig {kubeconfig} get namespaces\n\
+         \x20 kubectl --kubeconfig {argument} get namespaces\n\
          \n\
-         Ctrl-C drains and stops; the data stays.\n",
+         Ctrl-C drains and stops; the data stays in {dir}. Delete that directory to start afresh.\n",
         options.api_port, options.etcd_port, options.admin_port
     )
 }
@@ -473,6 +489,53 @@ mod tests {
         let cert = params.signed_by(&key, &issuer).unwrap();
         fs::write(pki.join(format!("{name}.key")), key.serialize_pem()).unwrap();
         fs::write(pki.join(format!("{name}.crt")), cert.pem()).unwrap();
+    }
+
+    fn options(dir: PathBuf) -> DevOptions {
+        DevOptions {
+            dir,
+            api_port: 1,
+            etcd_port: 2,
+            admin_port: 3,
+        }
+    }
+
+    #[test]
+    fn any_directory_name_stays_text_in_the_configuration_and_the_printed_commands() {
+        let home = tempfile::tempdir().unwrap();
+        let long = "a long name ".repeat(20);
+        let names = [
+            "a, [b] #c: {d}",
+            "it's \"$x\" \\ *",
+            "\n\t\u{7f}\u{85}\u{2028}\u{e9}",
+            &long,
+        ];
+        for name in names {
+            let options = options(home.path().join(name));
+            let files = prepare_with(&options, &[([127, 0, 0, 1], 4).into()]).unwrap();
+            let loaded = sluice_config::load(&files.config).unwrap();
+            let state = loaded.process.state_dir.as_ref().unwrap();
+            assert_eq!(state.as_path(), options.dir.join("state"));
+            let greeting = greeting(&files, &options);
+            let (_, command) = greeting.split_once("  kubectl --kubeconfig ").unwrap();
+            let (argument, _) = command.split_once(" get namespaces").unwrap();
+            let mut shell = std::process::Command::new("sh");
+            let printed = shell
+                .args(["-c", &format!("printf %s {argument}")])
+                .output();
+            let expected = files.kubeconfig.to_str().unwrap();
+            assert_eq!(String::from_utf8_lossy(&printed.unwrap().stdout), expected);
+        }
+    }
+
+    #[test]
+    fn a_directory_name_that_is_not_utf8_is_refused_before_anything_is_written() {
+        use std::os::unix::ffi::OsStrExt as _;
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join(std::ffi::OsStr::from_bytes(b"\xff"));
+        let error = prepare(&options(dir.clone())).unwrap_err();
+        assert!(error.to_string().contains("not UTF-8"), "{error}");
+        assert!(!dir.exists());
     }
 
     #[test]

@@ -59,6 +59,7 @@ use sluice_metastore::store::{PreloadedStore, Store};
 use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 
+use self::dev::DevServer;
 use self::handover::{HandoverClient, PassedSocket};
 use self::notify::notify;
 use self::process::Process;
@@ -84,15 +85,15 @@ pub fn run(
     upgrade: bool,
     greeting: Option<String>,
 ) -> Result<Ended, BootstrapError> {
-    run_with(config, upgrade, greeting, Vec::new())
+    run_with(config, upgrade, greeting, None)
 }
 
-/// As [`run`], with the sockets that are already bound for the endpoints of the cluster `local`.
+/// As [`run`], optionally as the development server.
 pub(crate) fn run_with(
     config: &Path,
     upgrade: bool,
     greeting: Option<String>,
-    api_sockets: Vec<TcpListener>,
+    dev: Option<DevServer>,
 ) -> Result<Ended, BootstrapError> {
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -117,7 +118,7 @@ pub(crate) fn run_with(
         loaded,
         (upgrade, activated),
         greeting,
-        api_sockets,
+        dev,
     ));
     shutdown::shut_down(runtime, &result);
     result
@@ -130,7 +131,7 @@ async fn run_until_shutdown(
     loaded: Loaded,
     (upgrade, activated): (bool, Vec<(Role, TcpListener)>),
     greeting: Option<String>,
-    mut api_sockets: Vec<TcpListener>,
+    mut dev: Option<DevServer>,
 ) -> Result<Ended, BootstrapError> {
     let mut signals = ShutdownSignals::listen()?;
     let mut upgrades = signals::upgrade()?;
@@ -151,9 +152,9 @@ async fn run_until_shutdown(
     loop {
         // `Process::start` consumes the sockets, so keep duplicates for a restart.
         let spare = sockets.try_clone()?;
-        let (takeover, bound) = (takeover.take(), std::mem::take(&mut api_sockets));
+        let (takeover, dev) = (takeover.take(), dev.take());
         // Boxed because the future is large.
-        let starting = Box::pin(Process::start(current, sockets, takeover, limits, bound));
+        let starting = Box::pin(Process::start(current, sockets, takeover, limits, dev));
         let process = tokio::select! {
             biased; // nothing is being served yet, so there is nothing to drain
             signal = signals.next() => return Ok(Ended::Cut(signal)),

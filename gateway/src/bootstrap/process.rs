@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::apiservers;
 use super::breakers::{self, Breakers};
 use super::components::Components;
+use super::dev::DevServer;
 use super::handover::{HandoverClient, HandoverError, HandoverServer};
 use super::profiles::SavedProfiles;
 use super::report::{self, SavedReport};
@@ -92,14 +93,14 @@ impl Process {
         sockets: Sockets,
         mut takeover: Option<HandoverClient>,
         limits: Option<Limits>,
-        api_sockets: Vec<std::net::TcpListener>,
+        dev: Option<DevServer>,
     ) -> Result<Self, BootstrapError> {
         let config = loaded.process.value.clone();
         let for_successor = sockets.try_clone()?;
         let listeners = sockets.open(&config).await?;
         guards::create_state_dir(&config)?;
         let (memory, usage) = super::limit_memory(&config);
-        let base = BaseComponents::start(&config, limits, memory)?;
+        let base = BaseComponents::start(&config, limits, memory, dev.is_some())?;
         let (live, recorder) = (&base.limits.live, &base.recorder);
         let takes_over = takeover.is_some();
         let serves_api = config.api.is_some();
@@ -142,7 +143,8 @@ impl Process {
             None => {
                 let api = start_api(store.as_ref()).await?;
                 let stop = base.stop_background.child_token();
-                apiservers::serve(&loaded, api.clone(), api_sockets, stop).await?;
+                let sockets = dev.map(|dev| dev.api_sockets).unwrap_or_default();
+                apiservers::serve(&loaded, api.clone(), sockets, stop).await?;
                 let control = open_control(&loaded, live, api, takes_over).await?;
                 apiservers::until_checked(&control).await;
                 control
@@ -211,8 +213,9 @@ impl<'a> BaseComponents<'a> {
         config: &'a GatewayConfig,
         limits: Option<Limits>,
         memory: Arc<Memory>,
+        is_dev: bool,
     ) -> Result<Self, BootstrapError> {
-        let (profiles, stop_background) = (SavedProfiles::open(config), CancellationToken::new());
+        let profiles = SavedProfiles::open(config, is_dev);
         let (tap, collector) = (admin::tap::Tap::default(), report::collector());
         Ok(BaseComponents {
             config,
@@ -225,7 +228,7 @@ impl<'a> BaseComponents<'a> {
             traces: super::start_traces(config)?,
             memory,
             stop_admin: CancellationToken::new(),
-            stop_background,
+            stop_background: CancellationToken::new(),
         })
     }
 

@@ -37,12 +37,14 @@ pub(super) struct SavedProfiles {
 }
 
 impl SavedProfiles {
-    pub(super) fn open(config: &GatewayConfig) -> Self {
+    pub(super) fn open(config: &GatewayConfig, is_dev: bool) -> Self {
         let configured = &config.profiles;
         let mut settings = Settings::default();
         settings.factor = configured.anomaly.factor.get().get() as f32;
         settings.min_load = configured.anomaly.min_load.get().get() as f32;
         settings.capacity = configured.capacity.map(|it| f64::from(it.get().get()));
+        // The sample flood is there from the start, and must stay flagged while somebody reads on.
+        settings.accepts_initial_load_early = !is_dev;
         let profiles = Profiles::with_settings(settings);
         let directory = config.state_dir.as_ref().filter(|_| configured.enabled);
         let file = directory.map(|it| it.as_path().join(FILE));
@@ -120,5 +122,64 @@ fn restore(profiles: &Profiles, path: &Path) {
             .ok()
             .map(|()| aside.display().to_string());
         tracing::warn!(path = %path.display(), error, moved_to, "cannot read the saved client profiles; starting without history");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderMap, Method, Uri};
+    use sluice_core::context::RequestId;
+    use sluice_core::identity::UserInfo;
+    use sluice_core::request::RequestInfo;
+    use sluice_observe::audit::{AuditAnnotations, Event, EventStage, Sink as _};
+
+    use super::*;
+    use crate::bootstrap::dev::{DevOptions, prepare};
+
+    fn list_by_jane() -> Event {
+        let uri = Uri::from_static("/api/v1/pods");
+        let user = UserInfo {
+            name: "jane".into(),
+            ..UserInfo::default()
+        };
+        Event {
+            stage: EventStage::Complete,
+            id: RequestId(1),
+            received: clock::wall(),
+            took: Duration::ZERO,
+            head_took: Duration::ZERO,
+            info: RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).ok(),
+            raw: None,
+            user: Some(Arc::new(user)),
+            impersonator: None,
+            source: ([127, 0, 0, 1], 1).into(),
+            user_agent: None,
+            code: 200,
+            sent: 0,
+            taken: 0,
+            broken: false,
+            facts: AuditAnnotations::default(),
+        }
+    }
+
+    #[test]
+    fn only_the_development_server_flags_its_first_flood_beyond_ten_minutes() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = prepare(&DevOptions {
+            dir: dir.path().into(),
+            api_port: 1,
+            etcd_port: 2,
+            admin_port: 3,
+        });
+        let loaded = sluice_config::load(&files.unwrap().config).unwrap();
+        for is_dev in [true, false] {
+            let profiles = SavedProfiles::open(&loaded.process, is_dev).profiles;
+            let (mut sink, mut list) = (profiles.sink(), list_by_jane());
+            for _ in 0..15 * 60 * 25 {
+                list.received += Duration::from_millis(40);
+                sink.event(&list);
+            }
+            assert_eq!(profiles.counters().anomalous, u64::from(is_dev));
+        }
     }
 }

@@ -41,7 +41,13 @@ pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
     let client = args.connection.open_all()?;
     // Wrong settings are easier to fix here than from an error page.
     client.get("/admin/v1/config").await?;
-    let (proxy, listener) = Proxy::bind(client, args.port)?;
+    let port = args.port;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+        format!(
+            "cannot serve the dashboard on 127.0.0.1:{port}: {error}; choose another port with --port"
+        )
+    })?;
+    let proxy = Proxy::new(client, &listener)?;
     super::output::print(&format!("Dashboard: {}\n", proxy.url))?;
     super::output::note(
         "Anyone on this machine who has the address can use your credentials. Ctrl-C stops.",
@@ -53,8 +59,8 @@ pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
 }
 
 /// Runs the proxy on a thread of its own until the process exits, and returns its address.
-pub(super) fn spawn(client: Fleet, port: u16) -> io::Result<String> {
-    let (proxy, listener) = Proxy::bind(client, port)?;
+pub(super) fn spawn(client: Fleet, listener: TcpListener) -> io::Result<String> {
+    let proxy = Proxy::new(client, &listener)?;
     let url = proxy.url.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -86,22 +92,15 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn bind(client: Fleet, port: u16) -> io::Result<(Self, TcpListener)> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-            let message = format!("cannot serve the dashboard on 127.0.0.1:{port}: {error}");
-            io::Error::new(error.kind(), message)
-        })?;
+    fn new(client: Fleet, listener: &TcpListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let url = format!("http://{}/{secret}/ui/", listener.local_addr()?);
-        Ok((
-            Proxy {
-                client,
-                secret,
-                url,
-            },
-            listener,
-        ))
+        Ok(Proxy {
+            client,
+            secret,
+            url,
+        })
     }
 
     async fn serve(self, listener: TcpListener) -> io::Result<()> {

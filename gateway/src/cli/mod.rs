@@ -33,7 +33,7 @@ use sluice_ctl::{
     reload, top, usage,
 };
 
-use crate::bootstrap::{BootstrapError, Ended};
+use crate::bootstrap::Ended;
 
 pub use sluice_ctl::{AdminClient, AdminClientError, AdminConnection, OutputFormat};
 
@@ -155,7 +155,7 @@ fn forgo_core_dumps() {
 
 /// The exit code of a process that served: 0 when it drained or was taken over from, 1 when it failed, and what a shell
 /// says of a signal when that cut the end short.
-fn ended(served: Result<Ended, BootstrapError>) -> ExitCode {
+fn ended(served: Result<Ended, impl std::fmt::Display>) -> ExitCode {
     const SIGNALLED: u8 = 128;
     sluice_observe::telemetry::flush_logs();
     match served {

@@ -1,14 +1,17 @@
 //! `sluice run`: the gateway by a process file, or all-in-one by a development directory.
 
 use std::error::Error;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use sluice_proxy::listener::BindError;
 
 use super::{ConnectionArgs, dashboard};
-use crate::bootstrap;
-use crate::bootstrap::dev::{self, DevOptions};
+use crate::bootstrap::dev::{self, DevOptions, DevServer};
+use crate::bootstrap::{self, BootstrapError};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
@@ -85,12 +88,47 @@ fn run_dev(
     apiservers: u8,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let (api, etcd, admin) = (options.api_port, options.etcd_port, options.admin_port);
-    let sockets = dev::bind_apiservers(apiservers, &[api, etcd, admin, dashboard_port])?;
-    let addresses: Result<Vec<_>, _> = sockets.iter().map(|it| it.local_addr()).collect();
+    let api_sockets = dev::bind_apiservers(apiservers, &[api, etcd, admin, dashboard_port])?;
+    let addresses: Result<Vec<_>, _> = api_sockets.iter().map(|it| it.local_addr()).collect();
     // The files, and with them the directory, are held until the end.
     let files = dev::prepare_with(options, &addresses?)?;
     let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open_all()?;
-    let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, dashboard_port)?);
-    let served = bootstrap::run_with(&files.config, false, Some(greeting), sockets);
-    Ok(super::ended(served))
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, dashboard_port));
+    let listener = listener.map_err(|source| PortError {
+        flag: "--dashboard-port",
+        port: dashboard_port,
+        source,
+    })?;
+    let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, listener)?);
+    let dev = DevServer { api_sockets };
+    match bootstrap::run_with(&files.config, false, Some(greeting), Some(dev)) {
+        Err(BootstrapError::Bind(BindError { address, source })) => {
+            let port = address.port();
+            let flag = match port {
+                _ if port == options.etcd_port => "--etcd-port",
+                _ if port == options.admin_port => "--admin-port",
+                _ => "--api-port",
+            };
+            Ok(super::ended(Err(PortError { flag, port, source })))
+        }
+        served => Ok(super::ended(served)),
+    }
+}
+
+/// A port of the development server cannot be listened on, as when kind or minikube has it.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot listen on 127.0.0.1:{port}: {source}; choose another port with {flag}, as in: \
+     make run ARGS=\"{flag} {}\"",
+    another_port(*.port)
+)]
+struct PortError {
+    flag: &'static str,
+    port: u16,
+    source: io::Error,
+}
+
+/// An example that needs no privilege.
+fn another_port(taken: u16) -> u16 {
+    taken.checked_add(10_000).unwrap_or_else(|| taken - 10_000)
 }

@@ -1,6 +1,7 @@
 //! `sluice run --dev --apiservers N`.
 
 use std::fs;
+use std::net::{Ipv4Addr, TcpListener};
 
 use sluice_testkit::ports;
 use sluice_testkit::process::Process;
@@ -17,7 +18,7 @@ fn shell() -> (TempDir, Reader) {
     let [api, etcd, admin] = [(); 3].map(|()| ports::free());
     shell.exports = format!(
         r#"PATH=$PWD/target/debug:$PATH PKI=.sluice/pki
-        API=https://127.0.0.1:{api} ADMIN=https://127.0.0.1:{admin}
+        API=https://127.0.0.1:{api} ADMIN=https://127.0.0.1:{admin} ETCD=https://127.0.0.1:{etcd}
         DEV='--dev --api-port {api} --etcd-port {etcd} --admin-port {admin}'
         api() {{ curl -sS --cacert $PKI/ca.crt --cert $PKI/admin.crt --key $PKI/admin.key -H 'Content-Type: application/json' "$@"; }}
         "#
@@ -57,6 +58,42 @@ async fn a_directory_opens_in_both_modes_with_its_data_and_rules() {
         let log = gateway.log_tail(1000);
         assert!(!log.contains("WARN") && !log.contains("ERROR"), "{log}");
     }
+}
+
+#[test]
+fn a_taken_port_is_reported_with_its_flag() {
+    // A child that another test is starting would keep a closed listener's port busy.
+    if !sluice_testkit::process::in_own_process() {
+        return;
+    }
+    let (_home, shell) = shell();
+    let flags = [
+        "--api-port",
+        "--etcd-port",
+        "--admin-port",
+        "--dashboard-port",
+    ];
+    let ports = flags.map(|flag| (flag, ports::free()));
+    let arguments = ports.map(|(flag, port)| format!("{flag} {port}")).join(" ");
+    for (flag, port) in ports {
+        let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        let error = shell.output(&format!("! sluice run --dev {arguments}"));
+        let hint = format!("make run ARGS=\"{flag} {}\"\n", port + 10_000);
+        assert!(error.contains(&format!("127.0.0.1:{port}: ")), "{error}");
+        assert!(error.ends_with(&hint), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_prints_a_command_that_can_be_pasted() {
+    let (_home, shell) = shell();
+    let _gateway = start(&shell, "").await;
+    shell.output(
+        "sluice metastore snapshot save saved.db --endpoint $ETCD --cacert $PKI/ca.crt \
+         --cert $PKI/etcd-client.crt --key $PKI/etcd-client.key",
+    );
+    let printed = shell.output("sluice metastore snapshot restore saved.db --data-dir 'a, b'");
+    assert!(printed.contains("serve --data-dir 'a, b'"), "{printed}");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! The pages whose commands start from `make run`.
 
 use sluice_testkit::ports;
-use sluice_testkit::readme::{Reader, follow, read, until_jane_gets};
+use sluice_testkit::readme::{Reader, follow, read, unreachable_proxy, until_jane_gets};
 
 use crate::binary;
 
@@ -13,13 +13,15 @@ fn the_readme_has_under_1300_words() {
 
 #[tokio::test]
 async fn every_command_of_the_readme_does_what_it_says() {
-    follow(binary(), tempfile::tempdir().unwrap().path()).await;
+    let home = tempfile::Builder::new().prefix("it's a, [b] #c").tempdir();
+    follow(binary(), home.unwrap().path()).await;
 }
 
 #[tokio::test]
 async fn the_admin_api_page_trips_lists_ramps_and_resets() {
     let dir = tempfile::tempdir().unwrap();
     let mut reader = Reader::new(binary(), dir.path(), "docs/admin-api.md");
+    reader.exports = unreachable_proxy();
     let [api, etcd, admin] = [(); 3].map(|()| ports::free().to_string());
     let sluice = "target/debug/sluice";
     let run =
@@ -33,7 +35,11 @@ async fn the_admin_api_page_trips_lists_ramps_and_resets() {
 
     let function = reader.next("admin()").replace("9443", &admin);
     assert!(reader.output(&function).contains("generation"));
-    reader.exports = format!("{} >/dev/null\n", function.trim_end());
+    reader.exports = format!(
+        "{}{} >/dev/null\n",
+        unreachable_proxy(),
+        function.trim_end()
+    );
     let blocks = ["/trip", "Success", "/breakers", "/ramp", "/reset"];
     let [trip, response, list, ramp, reset] = blocks.map(|words| reader.next(words));
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");

@@ -16,6 +16,7 @@ use super::engine::{EngineError, EngineFlags};
 use crate::cli::output::table;
 use crate::cli::progress::Progress;
 use crate::cli::{fail, runtime};
+use crate::control::live::shell_word;
 
 /// The length of a file with its checksum at the end, modulo a sector.
 const WITH_CHECKSUM: u64 = 32;
@@ -240,7 +241,7 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
     let (target, next_step) = match &engine {
         None => (
             data_dir.display().to_string(),
-            format!("sluice metastore serve --data-dir {}", data_dir.display()),
+            format!("sluice metastore serve --data-dir {}", shell_word(data_dir)),
         ),
         Some(engine) => {
             runtime()?.block_on(Box::pin(sluice_replica::import(engine, dir)))?;
