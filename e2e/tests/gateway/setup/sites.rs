@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use serde_json::json;
 use sluice_e2e::client::Client;
+use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
+use sluice_e2e::sluice::binary;
 
 use super::nodes::{LIMIT, contains, until_status};
 use super::plane::{K3sLikeCluster, RunningGateway, who_am_i};
@@ -34,6 +37,7 @@ async fn init_fits_the_cluster_that_it_finds() {
     plane.kubectl(&format!("create -f {}", plane.path("nodes.json").display()));
 
     mistakes_write_nothing(&plane, &options);
+    printed_commands_work_with_any_directory_name(&plane, &options);
     let (first, printed) = plane.set_up("first", &options).await;
     contains(
         &printed,
@@ -77,6 +81,34 @@ fn mistakes_write_nothing(plane: &K3sLikeCluster, options: &str) {
         contains(&plane.sluice(&format!("init {options}"), 1), &[error]);
         assert!(!plane.path("site").exists());
     }
+}
+
+fn printed_commands_work_with_any_directory_name(plane: &K3sLikeCluster, options: &str) {
+    let kubectl = Parts::require(&["kubectl"]).path("kubectl").to_owned();
+    let shell = |script: &str| {
+        let functions = r#"sluice() { "$SLUICE" "$@"; }; kubectl() { "$KUBECTL" "$@"; }"#;
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("{functions}; {script}")]);
+        bash.env("SLUICE", binary()).env("KUBECTL", &kubectl);
+        bash.env("OUT", r#"it's a, [b] #c: "$d""#)
+            .env("HOME", plane.dir.path());
+        bash.env("KUBECONFIG", &plane.kubectl.config);
+        let output = bash.current_dir(plane.dir.path()).output().unwrap();
+        assert!(output.status.success(), "{script}\n{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let printed = shell(&format!(r#"sluice init --out "$OUT" {options}"#));
+    let (_, commands) = printed.split_once("Next:\n").unwrap();
+    let [apply, check, run] = *Vec::from_iter(commands.lines()) else {
+        panic!("{printed}");
+    };
+    let applied = shell(&format!("{apply} --dry-run=client"));
+    contains(
+        &applied,
+        &["clusterrolebinding", "validatingadmissionpolicy"],
+    );
+    shell(&check.replace(" --live", ""));
+    shell(&run.replace("sluice run", "sluice check"));
 }
 
 async fn a_small_process_shrinks_its_cache(plane: &K3sLikeCluster) {

@@ -252,7 +252,8 @@ async fn validate(
 
 fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -> String {
     let path = |file: &str| control::live::shell_word(&args.out.join(file));
-    let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
+    let manifest = |file: &str| kubectl_filename(&args.out.join(file));
+    let config = path("sluice.yaml");
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
     notes.push(survey.size.note());
@@ -262,9 +263,9 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
             path(render::AUDIT_POLICY)
         ));
     }
-    let (mut objects, policy) = (rbac, path("admission.yaml"));
+    let (mut objects, policy) = (manifest("rbac.yaml"), path("admission.yaml"));
     match survey.has_admission_policies {
-        true => objects += &format!(" -f {policy}"),
+        true => objects += &format!(" -f {}", manifest("admission.yaml")),
         false => notes.push(format!("apply {policy} once you have Kubernetes 1.30")),
     }
     if args.observe {
@@ -317,6 +318,15 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
          sluice check --config {config} --live\n\
          {run}"
     )
+}
+
+/// Quotes a path for the shell, and for kubectl, which reads the value of `-f` as a line of CSV.
+fn kubectl_filename(path: &Path) -> String {
+    let mut text = path.display().to_string();
+    if text.contains([',', '"', '\n']) {
+        text = format!("\"{}\"", text.replace('"', "\"\""));
+    }
+    control::live::shell_word(text.as_ref())
 }
 
 #[cfg(test)]
