@@ -270,6 +270,10 @@ impl WatchStream {
             .view
             .object(&watch_event.value, watch_event.revision)
             .ok_or_else(undecodable)?;
+        if let ResponseFormat::Table(style) = &mut self.format {
+            // An object can be newer than the watch.
+            style.now = (self.storage.sources().now)();
+        }
         let object = self.format.object(self.head, raw)?;
         // Only the first Table event carries column definitions.
         self.head = Head::Bare;

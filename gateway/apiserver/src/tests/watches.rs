@@ -1,5 +1,7 @@
 //! Watches, named after what they guarantee.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use super::*;
 
 fn watch_uri(query: &str) -> String {
@@ -175,6 +177,39 @@ async fn table_watch_names_its_columns_once() {
     assert_eq!(first["object"]["kind"], "Table");
     assert!(first["object"]["columnDefinitions"].is_array());
     assert!(!second["object"]["columnDefinitions"].is_array());
+}
+
+#[tokio::test]
+async fn table_watch_counts_an_age_to_the_time_of_its_event() {
+    let seconds = Arc::new(AtomicI64::new(1_800_000_000));
+    let (clock, mut options) = (Arc::clone(&seconds), ApiOptions::default());
+    let now = move || jiff::Timestamp::from_second(clock.load(Ordering::Relaxed)).unwrap();
+    options.sources.now = Arc::new(now);
+    let client = Client {
+        server: ApiServer::open(store(), options).unwrap(),
+        ..Client::with_store(store())
+    };
+    client.server.start().await.unwrap();
+    let request = Request::get(watch_uri(""))
+        .header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
+        .body(Body::Empty);
+    let mut stream = Stream {
+        body: client.send(request.unwrap()).await.into_body(),
+        rest: Vec::new(),
+    };
+    let mut next_age = async || {
+        let event = stream.next().await.unwrap();
+        let cells = event["object"]["rows"][0]["cells"].as_array().unwrap();
+        cells.last().unwrap().clone()
+    };
+    seconds.fetch_add(60, Ordering::Relaxed);
+    client.create(CONFIGMAPS, named("a")).await;
+    assert_eq!(next_age().await, "0s");
+    seconds.fetch_add(30, Ordering::Relaxed);
+    client
+        .call(Method::DELETE, &format!("{CONFIGMAPS}/a"), None)
+        .await;
+    assert_eq!(next_age().await, "30s");
 }
 
 #[tokio::test]
