@@ -15,6 +15,8 @@ const ANOMALIES_SHOWN: usize = 10;
 const OBJECTS_SHOWN: usize = 10;
 const PODS_SHOWN: usize = 10;
 
+pub(crate) const OBJECT_HEAD: [&str; 4] = ["OBJECT", "WRITES", "STORED", "WRITERS"];
+
 /// A rate, with the decimals that its size needs.
 pub fn number(value: f64) -> String {
     match value {
@@ -104,7 +106,7 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
         );
     }
     text + &clusters(&detail.clusters, limit)
-        + &objects(&detail.objects, OBJECTS_SHOWN)
+        + &object_table(&object_rows(&detail.objects, OBJECTS_SHOWN))
         + &history(&detail.history)
         + &pods(&detail.pods)
 }
@@ -130,9 +132,16 @@ fn bytes(count: u64) -> String {
     or_dash(count > 0, BinaryBytes(count).to_string())
 }
 
-pub(crate) fn objects(objects: &[WrittenObject], limit: usize) -> String {
+pub(crate) fn object_table(rows: &[[String; 4]]) -> String {
+    match rows.is_empty() {
+        true => String::new(),
+        false => format!("\nMost written objects:\n{}", table(OBJECT_HEAD, rows)),
+    }
+}
+
+pub(crate) fn object_rows(objects: &[WrittenObject], limit: usize) -> Vec<[String; 4]> {
     let Some(first) = objects.first() else {
-        return String::new();
+        return Vec::new();
     };
     let has_clusters = objects.iter().any(|object| object.cluster != first.cluster);
     let cells = |object: &WrittenObject| {
@@ -160,9 +169,7 @@ pub(crate) fn objects(objects: &[WrittenObject], limit: usize) -> String {
             Vec::from_iter(writers).join(", "),
         ]
     };
-    let rows = Vec::from_iter(objects.iter().take(limit).map(cells));
-    let columns = ["OBJECT", "WRITES", "STORED", "WRITERS"];
-    format!("\nMost written objects:\n{}", table(columns, &rows))
+    Vec::from_iter(objects.iter().take(limit).map(cells))
 }
 
 fn pods(pods: &[PodCount]) -> String {
@@ -319,7 +326,7 @@ pub fn report(
         lines(&notes),
         table(columns, &rows),
         more(clients.total, rows.len()),
-        objects(&clients.objects, OBJECTS_SHOWN),
+        object_table(&object_rows(&clients.objects, OBJECTS_SHOWN)),
         printable(&traffic.forecast.summary)
     )
 }

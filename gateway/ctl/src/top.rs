@@ -1,5 +1,7 @@
 //! `sluice top`: the clients of a running gateway, by load.
 
+mod layout;
+
 use std::error::Error;
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -10,35 +12,20 @@ use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
 use sluice_policy::breakers::{BreakerFilter, BreakerRow};
 use sluice_policy::overload::Status;
 
+use self::layout::{fitted_objects, fitted_table, shorten, wrap};
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
 use super::keyboard;
-use super::output::{OutputFormat, columns, elide, print, printable, structured, table};
+use super::output::{OutputFormat, print, printable, structured};
 use super::overload::etcd_line;
-use super::profile::{baseline, number, objects};
+use super::profile::{baseline, number};
 
 const TABLE_ROWS: usize = 20;
 const BREAKER_ROWS: usize = 5;
 const OBJECT_ROWS: usize = 5;
-/// The totals, the headings, the objects and two warnings.
-const OTHER_LINES: usize = OBJECT_ROWS + 9;
+/// The clients that are shown however little room the other lines leave.
+const TABLE_ROWS_MIN: usize = 5;
 const STRUCTURED_ROWS: usize = 1000;
-
-const HEAD: [&str; 9] = [
-    "CLIENT",
-    "LOAD",
-    "BASELINE",
-    "REQ/S",
-    "SENT/S",
-    "STORED/S",
-    "REJECTED/S",
-    "WATCHES",
-    "TOP REQUEST",
-];
-
-/// The terminal width from which each column is shown, which leaves about 40 for the two texts.
-const SHOWN_FROM: [usize; 9] = [0, 0, 110, 0, 0, 90, 0, 100, 0];
-const TEXT_WIDTH_MIN: usize = 12;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TopArgs {
@@ -69,15 +56,14 @@ pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
     }
     let limit = args.limit.unwrap_or(TABLE_ROWS);
     if args.once || !std::io::stdout().is_terminal() {
-        return Ok(print(&screen(&admin, limit, None).await?)?);
+        return Ok(print(&screen(&admin, limit, None, None).await?)?);
     }
     let terminal = console::Term::stdout();
     let width = || Some(usize::from(terminal.size().1));
     // Unless a number was given, the objects stay on the screen.
-    let fitting = usize::from(terminal.size().0).saturating_sub(OTHER_LINES);
-    let limit = args.limit.unwrap_or(fitting.clamp(OBJECT_ROWS, TABLE_ROWS));
-    let first = screen(&admin, limit, width()).await?;
-    let next = async || screen(&admin, limit, width()).await;
+    let height = || args.limit.is_none().then(|| usize::from(terminal.size().0));
+    let next = async || screen(&admin, limit, width(), height()).await;
+    let first = next().await?;
     tokio::select! {
         biased; // the terminal is ready for `q` before the first screen appears
         quit = keyboard::wait_for_quit() => Ok(quit?),
@@ -115,11 +101,12 @@ fn path(limit: usize) -> String {
     format!("/admin/v1/clients?limit={limit}")
 }
 
-/// With a `width`, the table of clients is made to fit.
+/// With a `width`, all lines are made to fit. With a `height`, fewer clients may be shown.
 async fn screen(
     admin: &Fleet,
     limit: usize,
     width: Option<usize>,
+    height: Option<usize>,
 ) -> Result<String, Box<dyn Error>> {
     let path = path(limit);
     let (clients, traffic, breakers, etcd) = tokio::join!(
@@ -163,8 +150,14 @@ async fn screen(
         text += &printable(&format!("! {client} {}", it.anomaly.reason));
         text.push('\n');
     }
-    let rows = fitted_table(clients.items.iter().map(cells).collect(), width);
-    let objects = objects(&clients.objects, OBJECT_ROWS);
+    if let Some(width) = width {
+        text = wrap(&text, width);
+    }
+    let objects = fitted_objects(&clients.objects, OBJECT_ROWS, width);
+    // A blank line, the table's heading and the cursor take a line each.
+    let used = text.lines().count() + objects.lines().count() + 3;
+    let shown = height.map_or(limit, |all| all.saturating_sub(used).max(TABLE_ROWS_MIN));
+    let rows = fitted_table(clients.items.iter().take(shown).map(cells).collect(), width);
     Ok(format!("{text}\n{rows}{objects}"))
 }
 
@@ -203,50 +196,6 @@ async fn etcd_lines(admin: &Fleet) -> Option<String> {
     Some(clusters.iter().filter_map(line).collect())
 }
 
-/// A service account as its namespace and name. The `*` keeps it valid in a trip or a rule.
-fn abbreviate(name: &str) -> String {
-    let account = name.strip_prefix("system:serviceaccount:");
-    account.map_or_else(|| name.to_owned(), |account| format!("*:{account}"))
-}
-
-fn shorten(name: &str, width: usize) -> String {
-    match name.chars().count() <= width {
-        true => name.to_owned(),
-        false => elide(&abbreviate(name), width),
-    }
-}
-
-/// A table that is too wide loses some numbers, and its first and last column share what is left.
-fn fitted_table(mut rows: Vec<[String; 9]>, width: Option<usize>) -> String {
-    let whole = table(HEAD, &rows);
-    let is_exceeded = |width: &usize| whole.lines().any(|line| line.chars().count() > *width);
-    let Some(width) = width.filter(is_exceeded) else {
-        return whole;
-    };
-    let mut widths = HEAD.map(str::len);
-    for row in &mut rows {
-        row[0] = abbreviate(&row[0]);
-        for (widest, cell) in widths.iter_mut().zip(row) {
-            *widest = cell.chars().count().max(*widest);
-        }
-    }
-    let [names, .., requests] = widths;
-    let needed: usize = shown(widths, width).iter().map(|cell| cell + 2).sum();
-    let free = width.saturating_sub(needed - 2 - names - requests);
-    let names = names.min(free - requests.min(free / 2));
-    for [name, .., request] in &mut rows {
-        *name = elide(name, names.max(TEXT_WIDTH_MIN));
-        *request = elide(request, (free - names).max(TEXT_WIDTH_MIN));
-    }
-    let rows = Vec::from_iter(rows.into_iter().map(|row| shown(row, width)));
-    columns(&shown(HEAD, width), &rows)
-}
-
-fn shown<T>(row: [T; 9], width: usize) -> Vec<T> {
-    let cells = row.into_iter().zip(SHOWN_FROM);
-    Vec::from_iter(cells.filter_map(|(cell, from)| (width >= from).then_some(cell)))
-}
-
 #[expect(clippy::cast_possible_truncation, reason = "a rate for display")]
 fn cells(client: &ClientSummary) -> [String; 9] {
     let flag = if client.anomaly.is_some() { " !" } else { "" };
@@ -261,51 +210,4 @@ fn cells(client: &ClientSummary) -> [String; 9] {
         client.open_watches.to_string(),
         client.top_request.clone(),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_service_account_loses_its_prefix_before_anything_is_cut() {
-        let name = "system:serviceaccount:ops:agent";
-        for (width, shown) in [(120, name), (100, "*:ops:agent"), (80, "*:ops:agent")] {
-            let row = [name, "80", "2", "80", "6 MiB", "0 B", "0", "7", "list pods"];
-            let text = fitted_table(vec![row.map(str::to_owned)], Some(width));
-            assert!(text.contains(&format!("\n{shown}  ")), "{text}");
-        }
-        assert_eq!(shorten(name, 31), name);
-        assert_eq!(shorten(name, 30), "*:ops:agent");
-    }
-
-    #[test]
-    fn a_long_name_leaves_the_last_column_on_the_screen() {
-        let name = format!("arn:aws:sts::1:assumed-role/{}/jane", "x".repeat(200));
-        for width in 80..=160 {
-            let row = [
-                &name,
-                "800 !",
-                "2.0",
-                "80.0",
-                "120.00 MiB",
-                "0 B",
-                "0",
-                "7",
-                "list pods",
-            ];
-            let mut rows = vec![row.map(str::to_owned); 2];
-            rows[0][8] = "list customresourcedefinitions.apiextensions.k8s.io".to_owned();
-            let text = fitted_table(rows, Some(width));
-            assert!(text.lines().all(|line| line.len() <= width), "{text}");
-            assert!(
-                text.contains("TOP REQUEST\n") && text.ends_with("list pods\n"),
-                "{text}"
-            );
-            assert!(
-                text.contains("\narn:") && text.contains("/jane  800 !"),
-                "{text}"
-            );
-        }
-    }
 }
