@@ -80,6 +80,7 @@ mod tests {
     fn a_difference_on_one_replica_changes_the_advice_for_all() {
         let report = |differences: u64| {
             json!({
+                "from": 0, "to": 86_400,
                 "features": [{"cluster": "c", "feature": "cache", "mode": "observe"}],
                 "comparisons": {"total": 5, "differences": differences},
                 "cost": {"cpuSeconds": 1.5, "peakMemoryBytes": 7 + differences},

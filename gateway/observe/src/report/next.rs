@@ -6,6 +6,10 @@ use sluice_core::mode::Mode;
 
 use super::page::{Feature, Report};
 
+/// A day, which has a cluster's busy hours and its nightly jobs. The first counts of an hour can be
+/// seconds late, so a report of 24 hours may cover a little less.
+const OBSERVED_MIN_SECONDS: u64 = 24 * 3600 - 60;
+
 /// The next feature to turn on.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[non_exhaustive]
@@ -29,14 +33,21 @@ impl Next {
             Feature::Bin => it.mode == Mode::Off.as_str(),
             _ => it.mode == Mode::Observe.as_str(),
         });
-        let first = candidates.min_by_key(|it| it.feature)?;
+        // Rate rules come last, as in the rollout guide.
+        let first =
+            candidates.min_by_key(|row| (row.feature == Feature::RateRules, row.feature))?;
         let (name, step) = match first.feature {
             Feature::Cache => ("the cache", "set `mode: enforce` in its CachePolicy"),
             Feature::Overload => (
                 "overload protection",
                 "set `mode: enforce` in its OverloadPolicy",
             ),
-            Feature::Guards => ("the guards", "set `mode: enforce` on each guard"),
+            Feature::Guards => (
+                "the guards",
+                "set `mode: enforce` on them, and apply the admission policy again. Leave a limit \
+                 on node deletions observing until its numbers fit your cluster, and for good if an \
+                 autoscaler removes nodes",
+            ),
             Feature::RateRules => ("the rate rules", "set `mode: enforce` on each rule"),
             Feature::Bin => (
                 "the recycle bin",
@@ -62,6 +73,11 @@ fn objection(feature: Feature, report: &Report) -> Option<&'static str> {
         Feature::Cache if compared.differences > 0 => Some(
             "find out why it differed from the apiservers; the gateway's log has each difference",
         ),
+        // The bin does not observe.
+        Feature::Bin => None,
+        _ if report.to.saturating_sub(report.from) < OBSERVED_MIN_SECONDS => {
+            Some("observe for a whole day; this report covers less")
+        }
         Feature::Cache if compared.total == 0 => {
             Some("let it observe more reads; it has compared none with the apiservers yet")
         }

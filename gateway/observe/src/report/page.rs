@@ -34,7 +34,7 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// In the order in which they are turned on.
+/// A feature that the report advises on.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema,
 )]

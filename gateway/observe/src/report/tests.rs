@@ -387,6 +387,7 @@ fn the_next_feature_follows_the_order_and_the_counts() {
         let mut report = Report {
             features: Vec::from_iter(features.map(|(it, mode)| FeatureMode::new("a", it, mode))),
             comparisons: Comparisons { total, differences },
+            to: DAY,
             ..Report::default()
         };
         report.protection.would_deny = 1;
@@ -406,6 +407,51 @@ fn the_next_feature_follows_the_order_and_the_counts() {
     );
     assert_eq!(next([Enforce, Off, Enforce, Off], 0, 0), Some((Bin, true)));
     assert_eq!(next([Enforce; 4], 0, 0), None);
+}
+
+#[test]
+fn the_advice_agrees_with_the_rollout_guide() {
+    let next = |modes: &[(Feature, Mode)], seconds| {
+        let features = modes.iter();
+        let features = features.map(|(feature, mode)| FeatureMode::new("a", *feature, *mode));
+        let mut report = Report {
+            from: START,
+            to: START + seconds,
+            features: features.collect(),
+            ..Report::default()
+        };
+        report.comparisons.total = 30;
+        Next::of(&report).unwrap()
+    };
+    for feature in [
+        Feature::Cache,
+        Feature::Overload,
+        Feature::Guards,
+        Feature::RateRules,
+    ] {
+        for seconds in [39, 23 * 3600] {
+            let early = next(&[(feature, Mode::Observe)], seconds);
+            assert!(
+                !early.ready && early.advice.contains("a whole day"),
+                "{early:?}"
+            );
+        }
+        assert!(next(&[(feature, Mode::Observe)], DAY).ready);
+    }
+    let guide = include_str!("../../../../docs/roll-out.md");
+    let cache = next(&[(Feature::Cache, Mode::Observe)], DAY).advice;
+    assert!(guide.contains(&cache.replace("cluster a", "cluster kubernetes")));
+    let guards = next(&[(Feature::Guards, Mode::Observe)], DAY).advice;
+    assert!(
+        guards.contains("Leave a limit on node deletions observing"),
+        "{guards}"
+    );
+    let rest = [
+        (Feature::RateRules, Mode::Observe),
+        (Feature::Bin, Mode::Off),
+    ];
+    let bin = next(&rest, 39);
+    assert_eq!((bin.feature, bin.ready), (Feature::Bin, true));
 }
 
 #[test]
