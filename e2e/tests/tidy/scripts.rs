@@ -206,3 +206,34 @@ fn make_run_needs_no_program_but_cargo() {
     let run = "PATH=$PWD/bin $(command -v make) run 2>errors && [ ! -s errors ]";
     checkout.assert_run(run, 0, "started run --dev");
 }
+
+#[test]
+fn the_manuals_cargo_install_gives_the_binary_its_commit() {
+    let checkout = Checkout::with_table("");
+    checkout.program("git", "[ $1 = rev-parse ] && echo 3f2a9c41d07e");
+    checkout.program("cargo", "echo $1 with commit $SLUICE_REVISION");
+    let page = fs::read_to_string(crate::root().join("docs/deployment.md")).unwrap();
+    let command = page.split('`').find(|code| code.contains("cargo install"));
+    checkout.program("from-the-manual", command.unwrap());
+    checkout.assert_run("from-the-manual", 0, "install with commit 3f2a9c41d07e");
+}
+
+#[test]
+fn the_gate_runs_the_readmes_commands_without_the_callers_settings() {
+    let checkout = Checkout::with_table("");
+    let gate = fs::read_to_string(crate::root().join(".ci/run")).unwrap();
+    checkout.write(".ci/run", &gate);
+    checkout.write(".ci/serve.sh", "#!/bin/sh\nmake run");
+    checkout.program("cargo", "echo cargo $*");
+    let settings = "PROFILE=e2e ARGS=a TEST_THREADS=1 RUST_TEST_THREADS=1 MAKEFLAGS=-i";
+    let make =
+        "echo \"make $* [$(env | grep -E '^(PROFILE|ARGS|MAKEFLAGS|.*_THREADS|SLUICE_|AWS_)')]\"";
+    checkout.program("make", make);
+    let steps = "cargo clean --locked --workspace --profile dev\n\
+                 ==> run\nmake run []\n==> test\nmake test []\n";
+    checkout.assert_run(&format!("{settings} .ci/run readme"), 0, steps);
+    for target in ["run", "test"] {
+        checkout.program("make", &format!("[ $1 != {target} ]"));
+        checkout.assert_run(".ci/run readme", 1, &format!("{target} FAILED"));
+    }
+}
