@@ -161,6 +161,7 @@ pub async fn follow(binary: &Path, home: &Path) {
         .until_shown("cat gateway.log", "the data stays")
         .await;
     assert!(greeting.contains("dashboard:  http://127.0.0.1:"));
+    assert!(greeting.contains("To start afresh, delete .sluice/"));
     reader.output("target/debug/sluice status");
 
     let block = reader.next("traffic");

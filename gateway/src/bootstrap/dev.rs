@@ -397,12 +397,14 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
     let rules = files.config.with_file_name("rules");
     let rules = rules.display();
     let (kubeconfig, argument) = (files.kubeconfig.display(), shell_word(&files.kubeconfig));
-    let dir = options.dir.display();
     // As it was started, because `make run` leaves the binary outside PATH.
     let program = std::env::args_os().next().unwrap_or("sluice".into());
     let mut traffic = format!("{} traffic", shell_word(program.as_ref()));
+    let mut afresh = "delete .sluice/ afterwards";
     if options.dir != Path::new(".sluice") {
         traffic += &format!(" --dir {}", shell_word(&options.dir));
+        // The user's own files may be in it.
+        afresh = "use another --dir";
     }
     let urls = Vec::from_iter(files.apiservers.iter().map(|it| format!("https://{it}")));
     let apiservers = match urls.is_empty() {
@@ -423,7 +425,7 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
          kubectl works too:\n\
          \x20 kubectl --kubeconfig {argument} get namespaces\n\
          \n\
-         Ctrl-C drains and stops; the data stays in {dir}. Delete that directory to start afresh.\n",
+         Ctrl-C drains and stops; the data stays. To start afresh, {afresh}.\n",
         options.api_port, options.etcd_port, options.admin_port
     )
 }
@@ -517,6 +519,10 @@ mod tests {
             let state = loaded.process.state_dir.as_ref().unwrap();
             assert_eq!(state.as_path(), options.dir.join("state"));
             let greeting = greeting(&files, &options);
+            assert!(
+                greeting.ends_with("afresh, use another --dir.\n"),
+                "{greeting}"
+            );
             let (_, command) = greeting.split_once("  kubectl --kubeconfig ").unwrap();
             let (argument, _) = command.split_once(" get namespaces").unwrap();
             let mut shell = std::process::Command::new("sh");

@@ -13,6 +13,10 @@ use super::{ConnectionArgs, dashboard};
 use crate::bootstrap::dev::{self, DevOptions, DevServer};
 use crate::bootstrap::{self, BootstrapError};
 
+const API_PORT: u16 = 6443;
+const ETCD_PORT: u16 = 2379;
+const ADMIN_PORT: u16 = 9443;
+
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
     /// Configuration file (kind: GatewayConfig)
@@ -40,13 +44,13 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "DIR", default_value = ".sluice", requires = "dev")]
     dir: PathBuf,
     /// The Kubernetes API's port on 127.0.0.1
-    #[arg(long, value_name = "PORT", default_value_t = 6443, requires = "dev")]
+    #[arg(long, value_name = "PORT", default_value_t = API_PORT, requires = "dev")]
     api_port: u16,
     /// The etcd API's port on 127.0.0.1
-    #[arg(long, value_name = "PORT", default_value_t = 2379, requires = "dev")]
+    #[arg(long, value_name = "PORT", default_value_t = ETCD_PORT, requires = "dev")]
     etcd_port: u16,
     /// The admin API's port on 127.0.0.1
-    #[arg(long, value_name = "PORT", default_value_t = 9443, requires = "dev")]
+    #[arg(long, value_name = "PORT", default_value_t = ADMIN_PORT, requires = "dev")]
     admin_port: u16,
     /// The dashboard's port on 127.0.0.1; 0 is any free port
     #[arg(long, value_name = "PORT", default_value_t = 0, requires = "dev")]
@@ -93,23 +97,14 @@ fn run_dev(
     // The files, and with them the directory, are held until the end.
     let files = dev::prepare_with(options, &addresses?)?;
     let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open_all()?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, dashboard_port));
-    let listener = listener.map_err(|source| PortError {
-        flag: "--dashboard-port",
-        port: dashboard_port,
-        source,
-    })?;
+    let port_error = |port, source| PortError::new(options, dashboard_port, port, source);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, dashboard_port))
+        .map_err(|source| port_error(dashboard_port, source))?;
     let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, listener)?);
     let dev = DevServer { api_sockets };
     match bootstrap::run_with(&files.config, false, Some(greeting), Some(dev)) {
         Err(BootstrapError::Bind(BindError { address, source })) => {
-            let port = address.port();
-            let flag = match port {
-                _ if port == options.etcd_port => "--etcd-port",
-                _ if port == options.admin_port => "--admin-port",
-                _ => "--api-port",
-            };
-            Ok(super::ended(Err(PortError { flag, port, source })))
+            Ok(super::ended(Err(port_error(address.port(), source))))
         }
         served => Ok(super::ended(served)),
     }
@@ -119,16 +114,39 @@ fn run_dev(
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on 127.0.0.1:{port}: {source}; choose another port with {flag}, as in: \
-     make run ARGS=\"{flag} {}\"",
-    another_port(*.port)
+     make run ARGS=\"{arguments}\""
 )]
 struct PortError {
     flag: &'static str,
     port: u16,
     source: io::Error,
+    /// They keep the ports that were changed before, because several can be taken.
+    arguments: String,
 }
 
-/// An example that needs no privilege.
-fn another_port(taken: u16) -> u16 {
-    taken.checked_add(10_000).unwrap_or_else(|| taken - 10_000)
+impl PortError {
+    fn new(options: &DevOptions, dashboard_port: u16, port: u16, source: io::Error) -> Self {
+        let (mut flag, mut arguments) = ("--api-port", Vec::new());
+        for (name, mut value, default) in [
+            ("--api-port", options.api_port, API_PORT),
+            ("--etcd-port", options.etcd_port, ETCD_PORT),
+            ("--admin-port", options.admin_port, ADMIN_PORT),
+            ("--dashboard-port", dashboard_port, 0),
+        ] {
+            if value == port {
+                // Far enough to need no privilege.
+                value = port.checked_add(10_000).unwrap_or_else(|| port - 10_000);
+                flag = name;
+            }
+            if value != default {
+                arguments.push(format!("{name} {value}"));
+            }
+        }
+        PortError {
+            flag,
+            port,
+            source,
+            arguments: arguments.join(" "),
+        }
+    }
 }

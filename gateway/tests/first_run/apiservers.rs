@@ -78,7 +78,8 @@ fn a_taken_port_is_reported_with_its_flag() {
     for (flag, port) in ports {
         let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let error = shell.output(&format!("! sluice run --dev {arguments}"));
-        let hint = format!("make run ARGS=\"{flag} {}\"\n", port + 10_000);
+        let changed = arguments.replace(&port.to_string(), &(port + 10_000).to_string());
+        let hint = format!("with {flag}, as in: make run ARGS=\"{changed}\"\n");
         assert!(error.contains(&format!("127.0.0.1:{port}: ")), "{error}");
         assert!(error.ends_with(&hint), "{error}");
     }
