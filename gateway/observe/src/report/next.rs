@@ -60,7 +60,13 @@ impl Next {
             cluster: cluster.clone(),
             ready: objection.is_none(),
             advice: match objection {
-                None => format!("Turn on {name} of cluster {cluster}: {step}."),
+                None if first.feature == Feature::Bin => {
+                    format!("Turn on {name} of cluster {cluster}: {step}.")
+                }
+                // The period may include downtime, or time before the feature began to observe.
+                None => format!(
+                    "After a day of observing, turn on {name} of cluster {cluster}: {step}."
+                ),
                 Some(why) => format!("Before you turn on {name} of cluster {cluster}, {why}."),
             },
         })
