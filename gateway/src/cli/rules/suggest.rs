@@ -273,8 +273,11 @@ impl Class {
     ) {
         let floods = clients.iter().filter_map(|it| {
             let peak = (self.peak)(all_peaks.get(&it.client)?);
+            let kept = (self.peak)(&it.peaks);
+            // An accepted flood is in the limit, even if its highest period is not.
+            let is_accepted = it.anomaly_accepted_at.is_some() && kept >= peak / 2;
             let matters =
-                peak > (self.peak)(&it.peaks) && u64::from(peak) * headroom > self.burst_min;
+                peak > kept && !is_accepted && u64::from(peak) * headroom > self.burst_min;
             matters.then_some((peak, &it.client))
         });
         let mut floods: Vec<_> = floods.collect();
@@ -411,7 +414,7 @@ fn accepted_flood(client: &ClientSummary) -> Vec<String> {
     };
     let (name, time) = (quote(&client.client), timestamp(second));
     vec![
-        format!("{name} was flagged for a flood, which lasted and became normal at {time}."),
+        format!("{name} was flagged for a flood, which has counted as normal since {time}."),
         "This limit may allow that load. If it is not legitimate, lower the limit.".to_owned(),
     ]
 }
@@ -463,6 +466,7 @@ mod tests {
     fn rule_after_a_flood_of(seconds: u64) -> String {
         let known = (0..3600).step_by(60).map(|second| ("known", second));
         let flood = (3600..3600 + seconds).flat_map(|second| [("agent", second); 21]);
+        let flood = flood.chain([("agent", 3700); 5]);
         let events = known.chain(flood).enumerate().map(|(id, (user, second))| {
             let time = timestamp(1_793_577_600 + second);
             let event = json!({
@@ -486,10 +490,10 @@ mod tests {
     #[test]
     fn a_new_clients_flood_is_left_out_or_named_beside_its_rule() {
         let short = rule_after_a_flood_of(900);
-        assert!(short.contains("peak of 210 lists is left out"), "{short}");
+        assert!(short.contains("peak of 215 lists is left out"), "{short}");
         assert!(!short.contains("name:"), "{short}");
         let long = rule_after_a_flood_of(3660);
-        let comment = "# \"agent\" was flagged for a flood, which lasted and became normal at \
+        let comment = "# \"agent\" was flagged for a flood, which has counted as normal since \
                        2026-11-02T02:00:04Z.";
         assert!(long.contains(comment), "{long}");
         assert!(long.contains("name: lists-of-agent"), "{long}");
