@@ -12,7 +12,7 @@ use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
 use sluice_policy::breakers::{BreakerFilter, BreakerRow};
 use sluice_policy::overload::Status;
 
-use self::layout::{fitted_objects, fitted_table, shorten, wrap};
+use self::layout::{fitted_table, heaviest_objects, shorten, wrap};
 use super::ConnectionArgs;
 use super::fleet::{self, Fleet};
 use super::keyboard;
@@ -22,7 +22,6 @@ use super::profile::{baseline, number};
 
 const TABLE_ROWS: usize = 20;
 const BREAKER_ROWS: usize = 5;
-const OBJECT_ROWS: usize = 5;
 /// The clients that are shown however little room the other lines leave.
 const TABLE_ROWS_MIN: usize = 5;
 const STRUCTURED_ROWS: usize = 1000;
@@ -101,7 +100,7 @@ fn path(limit: usize) -> String {
     format!("/admin/v1/clients?limit={limit}")
 }
 
-/// With a `width`, all lines are made to fit. With a `height`, fewer clients may be shown.
+/// With a `width`, all lines are made to fit. With a `height`, fewer clients and objects may be shown.
 async fn screen(
     admin: &Fleet,
     limit: usize,
@@ -153,10 +152,15 @@ async fn screen(
     if let Some(width) = width {
         text = wrap(&text, width);
     }
-    let objects = fitted_objects(&clients.objects, OBJECT_ROWS, width);
     // A blank line, the table's heading and the cursor take a line each.
-    let used = text.lines().count() + objects.lines().count() + 3;
-    let shown = height.map_or(limit, |all| all.saturating_sub(used).max(TABLE_ROWS_MIN));
+    let free = height.map_or(usize::MAX, |all| {
+        all.saturating_sub(text.lines().count() + 3)
+    });
+    let lines_max = free.saturating_sub(clients.items.len().min(TABLE_ROWS_MIN));
+    let objects = heaviest_objects(&clients.objects, width, lines_max);
+    let shown = free
+        .saturating_sub(objects.lines().count())
+        .max(TABLE_ROWS_MIN);
     let rows = fitted_table(clients.items.iter().take(shown).map(cells).collect(), width);
     Ok(format!("{text}\n{rows}{objects}"))
 }

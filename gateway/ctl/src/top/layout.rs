@@ -21,6 +21,8 @@ const HEAD: [&str; 9] = [
 const SHOWN_FROM: [usize; 9] = [0, 0, 110, 0, 0, 90, 0, 100, 0];
 const TEXT_WIDTH_MIN: usize = 12;
 
+const OBJECTS_MAX: usize = 5;
+
 /// Begins the further lines of a wrapped one, so that they stand under the text after its `!`.
 const INDENT: &str = "  ";
 
@@ -79,12 +81,21 @@ fn shown<T>(row: [T; 9], width: usize) -> Vec<T> {
     Vec::from_iter(cells.filter_map(|(cell, from)| (width >= from).then_some(cell)))
 }
 
-/// In a table that is too wide, each writer gets a line, and shares it with the object's name.
-pub(super) fn fitted_objects(
+/// The table of as many objects as fit in `lines_max` with all their writers, and at least one.
+pub(super) fn heaviest_objects(
     objects: &[WrittenObject],
-    limit: usize,
     width: Option<usize>,
+    lines_max: usize,
 ) -> String {
+    let mut tables = (2..=OBJECTS_MAX)
+        .rev()
+        .map(|limit| fitted_objects(objects, limit, width));
+    let fitting = tables.find(|table| table.lines().count() <= lines_max);
+    fitting.unwrap_or_else(|| fitted_objects(objects, 1, width))
+}
+
+/// In a table that is too wide, each writer gets a line, and shares it with the object's name.
+fn fitted_objects(objects: &[WrittenObject], limit: usize, width: Option<usize>) -> String {
     let rows = object_rows(objects, limit);
     let whole = object_table(&rows);
     let Some(width) = width.filter(|width| exceeds(&whole, *width)) else {
@@ -176,6 +187,13 @@ mod tests {
                 ":ops:deployer (600)",
             ];
             assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+        }
+        // Three lines come before the first object, and each object takes two.
+        let many = [objects.as_slice(); 9].concat();
+        for (lines_max, shown) in [(0, 1), (8, 2), (9, 3), (99, 5)] {
+            let text = heaviest_objects(&many, Some(80), lines_max);
+            let counts = ["/web ", "deployer"].map(|part| text.matches(part).count());
+            assert_eq!(counts, [shown; 2], "{text}");
         }
     }
 
