@@ -8,9 +8,9 @@ scratch=$(mktemp -d)
 # Characters that mean something to YAML and to the shell.
 dir="$scratch/a, [b]" log=$scratch/log
 server() { cat "$dir/dev.lock" 2>/dev/null; }
+is_running() { [ -n "$(jobs -pr)" ]; }
 finish() {
-    # Its lock file has the server's PID, which is not make's.
-    if [ -n "$(jobs -pr)" ]; then kill -KILL "$(server)" "$make" 2>/dev/null || true; fi
+    if is_running; then kill -KILL -- "-$make"; fi
     cat "$log"
     rm -rf "$scratch"
 }
@@ -23,13 +23,16 @@ for ((port = 20000 + RANDOM % 10000; ${#ports[@]} < 3; port++)); do
 done
 
 : >"$log"
-make run ARGS="--dir '$dir' --api-port ${ports[0]} --etcd-port ${ports[1]} --admin-port ${ports[2]}" >"$log" 2>&1 &
+# In a process group of its own, so that a failure can stop the compilers or the server with it.
+set -m
+make run ARGS="--dir '$dir' --api-port ${ports[0]} --etcd-port ${ports[1]} --admin-port ${ports[2]}" </dev/null >"$log" 2>&1 &
 make=$!
+set +m
 
 # The build has no limit. The start has one, from the moment at which the server locks its directory.
 deadline=
 until grep -q '^dashboard: ' "$log"; do
-    [ -n "$(jobs -pr)" ] || { echo "make run ended before it served" >&2 && exit 1; }
+    is_running || { echo "make run ended before it served" >&2 && exit 1; }
     if server >/dev/null && ((SECONDS > ${deadline:=$((SECONDS + 120))})); then
         echo "make run did not serve within two minutes of its start" >&2
         exit 1
@@ -49,5 +52,10 @@ expect generation "https://127.0.0.1:${ports[2]}/admin/v1/config"
 expect '<title>' "$(sed -n 's/^dashboard: *//p' "$log")"
 
 kill -TERM "$(server)"
+deadline=$((SECONDS + 120))
+while is_running; do
+    ((SECONDS < deadline)) || { echo "make run did not stop within two minutes" >&2 && exit 1; }
+    sleep 0.2
+done
 wait "$make"
 echo "make run served, and stopped cleanly"
