@@ -46,6 +46,16 @@ pub struct Route {
     pub flows: Arc<FlowTable>,
 }
 
+impl Route {
+    /// `None` for the embedded API server.
+    pub(crate) fn cluster(&self) -> Option<&Arc<Cluster>> {
+        match &self.target {
+            Target::Upstream(cluster) => Some(cluster),
+            Target::Api(_) => None,
+        }
+    }
+}
+
 /// All routes of one generation.
 #[derive(Default)]
 pub struct RoutingSnapshot {
@@ -126,10 +136,8 @@ impl RoutingSnapshot {
     }
 
     pub(crate) fn overloads(&self) -> impl Iterator<Item = (&Cluster, &Overload)> {
-        self.routes().filter_map(|route| match &route.target {
-            Target::Upstream(cluster) => Some((&**cluster, &**self.overload(&route.name)?)),
-            Target::Api(_) => None,
-        })
+        self.routes()
+            .filter_map(|route| Some((&**route.cluster()?, &**self.overload(&route.name)?)))
     }
 
     pub(crate) fn guards(&self, cluster: &str) -> Option<&Arc<ClusterGuards>> {

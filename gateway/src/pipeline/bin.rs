@@ -5,25 +5,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use parking_lot::Mutex;
 use sluice_bin::Bin;
 use sluice_bin::inline::{self, Call};
 use sluice_core::body::Body;
-use sluice_core::identity::UserInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue as _;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
-use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_proxy::upstream::Cluster;
 
 use super::backend::Backend;
-use super::confirm::{Unconfirmed, confirm_caller, confirm_token, is_impersonating};
+use super::caller::confirm::{self, Confirmed, MissingProof};
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
 use super::span;
-use crate::snapshot::Target;
 
 /// The part of the bin's five seconds for reviews that may go to the caller's name.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,48 +35,29 @@ impl<B: Backend> Backend for Saving<B> {
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
         let applies = |bin: &&Arc<Bin>| {
-            let (info, user) = (exchange.info.get(), &exchange.caller.get().user);
             !exchange.is_probe
-                && match is_user_unknown(exchange) {
-                    true => inline::applies_to_some_caller(bin, info),
-                    false => inline::applies(bin, info, user),
+                && match exchange.caller.effective_name() {
+                    Some(user) => inline::applies(bin, &exchange.info, user),
+                    None => inline::applies_to_some_caller(bin, &exchange.info),
                 }
         };
-        match exchange.bin.as_ref().filter(applies).cloned() {
+        match exchange.features.bin.as_ref().filter(applies).cloned() {
             None => Either::Left(self.0.call(exchange)),
             Some(bin) => Either::Right(save(bin, exchange, self.0)),
         }
     }
 }
 
-/// In `passThrough` mode, an impersonation is not reviewed until a layer needs that.
-fn is_user_unknown(exchange: &Exchange) -> bool {
-    exchange.is_unverified
-        || (exchange.caller.get().impersonator.is_none() && is_impersonating(exchange))
-}
-
 /// The effective user, unless its reviews fail or are slow.
-async fn identify(exchange: &mut Exchange) -> Result<Option<Arc<UserInfo>>, Refusal> {
+async fn identify(exchange: &mut Exchange) -> Result<Option<Confirmed>, Refusal> {
     // A token can be authorized without its name, so the wait of a guard for that name counts too.
-    let start = match exchange.passed_credential {
-        Some(_) => exchange.trace.received(),
-        None => clock::now(),
+    let start = match exchange.caller.passes_credential() {
+        true => exchange.trace.received(),
+        false => clock::now(),
     };
     let deadline = (start + IDENTIFY_TIMEOUT).into();
-    let confirmed = tokio::time::timeout_at(deadline, confirm_caller(exchange)).await;
+    let confirmed = tokio::time::timeout_at(deadline, confirm::by_reviews(exchange)).await;
     confirmed.unwrap_or(Ok(None))
-}
-
-/// Whether the caller's token may have been revoked since it got its name.
-async fn is_token_in_doubt(exchange: &mut Exchange) -> Result<bool, Refusal> {
-    let Some(Unconfirmed::Token { digest }) = exchange.unconfirmed else {
-        return Ok(false);
-    };
-    match confirm_token(exchange, digest, ReviewWait::Short).await {
-        Ok(Confirmation::Recent | Confirmation::Renewed) => Ok(false),
-        Err(refusal) if refusal.code == StatusCode::UNAUTHORIZED => Err(refusal),
-        _ => Ok(true),
-    }
 }
 
 /// Boxed, so that other requests do not carry this future.
@@ -91,15 +69,15 @@ fn save<B: Backend>(
     Box::pin(async move {
         exchange.trace.switch_span(Some(span::BIN));
         let started = clock::now();
-        if is_user_unknown(exchange)
-            && let Some(user) = identify(exchange).await?
-            && !inline::applies(&bin, exchange.info.get(), &user)
+        if exchange.caller.effective_name().is_none()
+            && let Some(confirmed) = identify(exchange).await?
+            && !inline::applies(&bin, &exchange.info, &confirmed.into_user())
         {
             exchange.trace.switch_span(None);
             return inner.call(exchange).await;
         }
-        let (info, reads) = (exchange.info.get().clone(), Reads::of(exchange));
-        let user = Arc::clone(&exchange.caller.get().user);
+        let (info, reads) = (exchange.info.clone(), Reads::of(exchange));
+        let user = Arc::clone(&exchange.caller.name().user);
         let mut call = Call::new(&bin, &info, &user).sent_by(
             exchange.trace.user_agent().unwrap_or_default(),
             exchange.client.ip().to_canonical(),
@@ -107,18 +85,20 @@ fn save<B: Backend>(
         );
         call = call.identified_in(clock::since(started));
         call = call.arrived(exchange.trace.received(), exchange.trace.wall());
-        if let Some(impersonator) = &exchange.caller.get().impersonator {
+        if let Some(impersonator) = &exchange.caller.name().impersonator {
             call = call.impersonated_by(&impersonator.name);
         }
-        if is_user_unknown(exchange) {
-            call = call.unverified(
-                exchange
-                    .passed_credential
-                    .map(|_| exchange.request.headers()),
-            );
-        } else if is_token_in_doubt(exchange).await? {
-            call = call.reviewed_with(exchange.request.headers());
-        }
+        let proof = confirm::briefly(exchange).await?;
+        let headers = exchange.request.headers();
+        call = match proof {
+            Ok(_confirmed) => call,
+            Err(MissingProof::Name) => {
+                call.unverified(exchange.caller.passes_credential().then_some(headers))
+            }
+            Err(MissingProof::Token) => call.reviewed_with(headers),
+            // Only a read gets this far with an expired proof, and `Dispatch` waits for a new one.
+            Err(MissingProof::Ca) => call,
+        };
         if let Some(reads) = &reads {
             call = call.queued(reads, reads.queue.max_wait());
         }
@@ -149,12 +129,9 @@ struct Reads {
 
 impl Reads {
     fn of(exchange: &Exchange) -> Option<Self> {
-        let Target::Upstream(cluster) = &exchange.route.get().target else {
-            return None;
-        };
         Some(Reads {
             queue: QueuedReads::of(exchange)?,
-            cluster: Arc::clone(cluster),
+            cluster: Arc::clone(exchange.route.cluster()?),
             shed: Mutex::default(),
         })
     }

@@ -15,7 +15,7 @@ use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_policy::overload::{Overload, Permit};
 use tower::{ServiceExt as _, service_fn};
 
-use super::confirm::{Unconfirmed, may_serve};
+use super::caller::confirm;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use super::overload::caller_of;
@@ -24,12 +24,10 @@ use super::span;
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
     service_fn(move |exchange: Box<Exchange>| {
-        let cache = exchange
-            .cache
-            .as_ref()
-            .or(exchange.observing_cache.as_ref());
+        let features = &exchange.features;
+        let cache = (features.cache.as_ref()).or(features.observing_cache.as_ref());
         let is_covered = exchange.request.method() == Method::GET
-            && cache.is_some_and(|it| it.covers(exchange.info.get()));
+            && cache.is_some_and(|it| it.covers(&exchange.info));
         if is_covered {
             // Boxed, so that other requests do not carry the cache's future.
             Either::Left(Box::pin(read(exchange, upstream.clone())))
@@ -43,17 +41,14 @@ async fn read(
     mut exchange: Box<Exchange>,
     upstream: impl ExchangeService,
 ) -> Result<Response<Body>, Infallible> {
-    let Some(cache) = exchange.cache.take() else {
+    let Some(cache) = exchange.features.cache.take() else {
         exchange.observation = observe(&exchange);
         return upstream.oneshot(exchange).await;
     };
     exchange.trace.switch_span(Some(span::CACHE));
     let context = exchange.context();
     // Copies, because confirming the caller needs the whole exchange.
-    let (info, headers) = (
-        exchange.info.get().clone(),
-        exchange.request.headers().clone(),
-    );
+    let (info, headers) = (exchange.info.clone(), exchange.request.headers().clone());
     let mut admission = ReadAdmission {
         exchange: &mut exchange,
         queued_since: None,
@@ -97,13 +92,13 @@ impl ReadAdmission<'_> {
     /// Queues a list for an apiserver while its token's review goes on. Whichever ends first decides,
     /// so a storm of new pods stays in the cache, and a hung review delays nobody.
     async fn is_reviewed_before_its_turn(&mut self) -> bool {
-        let Some(Unconfirmed::Token { digest }) = self.exchange.unconfirmed else {
+        let Some(digest) = self.exchange.caller.passed_token() else {
             return false;
         };
-        if self.exchange.info.get().verb() != Verb::List || !self.has_fair_queue() {
+        if self.exchange.info.verb() != Verb::List || !self.has_fair_queue() {
             return false;
         }
-        let route = self.exchange.route.get().clone();
+        let route = self.exchange.route.clone();
         let headers = self.exchange.request.headers().clone();
         let wall = self.exchange.trace.wall();
         let review = (route.authenticator).confirm_token(digest, &headers, wall, ReviewWait::Long);
@@ -117,30 +112,33 @@ impl ReadAdmission<'_> {
 
 impl Admission for ReadAdmission<'_> {
     fn is_caller_known(&self) -> bool {
-        !self.exchange.is_unverified
+        !self.exchange.caller.is_unverified()
     }
 
     async fn confirm_caller(&mut self, is_stale: bool) -> bool {
-        may_serve(self.exchange, is_stale).await
-            || (Box::pin(self.is_reviewed_before_its_turn()).await
-                && may_serve(self.exchange, is_stale).await)
+        let mut confirmed = confirm::for_local_response(self.exchange, is_stale).await;
+        if confirmed.is_none() && Box::pin(self.is_reviewed_before_its_turn()).await {
+            confirmed = confirm::for_local_response(self.exchange, is_stale).await;
+        }
+        // Without a proof, the cache discards its response and the read is forwarded.
+        confirmed.is_some()
     }
 
     fn is_short_of_capacity(&self) -> bool {
-        let overload = self.exchange.overload.as_deref();
+        let overload = self.exchange.features.overload.as_deref();
         overload.is_some_and(Overload::is_short_of_capacity)
     }
 
     fn has_fair_queue(&self) -> bool {
-        let overload = self.exchange.overload.as_deref();
+        let overload = self.exchange.features.overload.as_deref();
         overload.is_some_and(|overload| overload.settings().mode == Mode::Enforce)
     }
 
     async fn wait_for_seats(&mut self) {
         let exchange = &mut *self.exchange;
-        if let (Some(overload), None) = (&exchange.overload, &self.seats) {
-            let caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
-            let entry = overload.enter(exchange.info.get(), caller, clock::now());
+        if let (Some(overload), None) = (&exchange.features.overload, &self.seats) {
+            let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
+            let entry = overload.enter(&exchange.info, caller, clock::now());
             self.queued_since = entry.is_queued().then(clock::now);
             self.seats = Some(overload.wait(entry).await.map(Box::new));
         }
@@ -163,9 +161,9 @@ impl Drop for ReadAdmission<'_> {
 
 /// What a cache in observe mode would do with the read.
 fn observe(exchange: &Exchange) -> Option<Box<Observation>> {
-    let cache = exchange.observing_cache.as_ref()?;
-    let (info, headers) = (exchange.info.get(), exchange.request.headers());
-    let overload = exchange.overload.as_deref();
+    let cache = exchange.features.observing_cache.as_ref()?;
+    let (info, headers) = (&exchange.info, exchange.request.headers());
+    let overload = exchange.features.overload.as_deref();
     let is_short_of_capacity = || overload.is_some_and(Overload::is_short_of_capacity);
     let observation = cache.observe(&exchange.context(), info, headers, is_short_of_capacity);
     Some(Box::new(observation))

@@ -6,25 +6,38 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
-use sluice_bin::Bin;
-use sluice_cache::{Cache, Observation, Relay};
+use sluice_cache::{Observation, Relay};
 use sluice_core::body::Body;
 use sluice_core::context::{Cancellation, Connection, RequestContext, RequestId};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::log_limit::may_warn;
 use sluice_core::status::{Refusal, Stage};
-use sluice_guard::ClusterGuards;
-use sluice_policy::authn::{Caller, Credential};
-use sluice_policy::overload::{Overload, Permit};
+use sluice_policy::overload::Permit;
 use sluice_policy::rules::Admission;
 
-use super::confirm::Unconfirmed;
+use super::caller::Caller;
+use super::route::Features;
 use super::trace::Trace;
 use crate::snapshot::Route;
 
 pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// The context that all stages share.
+/// A request until it has been parsed, routed and authenticated.
+pub(super) struct Arrival {
+    pub(super) request: Request<Body>,
+    pub(super) connection: Arc<Connection>,
+    pub(super) client: SocketAddr,
+    pub(super) trace: Trace,
+}
+
+impl Arrival {
+    /// Finishes with an error of the gateway's own.
+    pub(super) fn reject(self, refusal: Refusal) -> Response<Body> {
+        Reply::to(&self.request).reject(self.trace, refusal)
+    }
+}
+
+/// An authenticated request: the context that all layers share.
 pub(super) struct Exchange {
     /// Taken by the backend that serves it.
     pub(super) request: Request<Body>,
@@ -35,94 +48,45 @@ pub(super) struct Exchange {
     pub(super) client: SocketAddr,
     /// Collects the audit event, metrics and spans.
     pub(super) trace: Trace,
-    /// Set by the parse stage.
-    pub(super) info: Filled<RequestInfo>,
-    /// Set by the route stage.
-    pub(super) route: Filled<Arc<Route>>,
-    /// Set by the route stage for an upstream cluster, unless its cache only observes.
-    pub(super) cache: Option<Arc<Cache>>,
-    /// Set in place of `cache`, so that the other stages act as they do without one.
-    pub(super) observing_cache: Option<Arc<Cache>>,
+    pub(super) info: RequestInfo,
+    pub(super) route: Arc<Route>,
+    pub(super) features: Features,
+    pub(super) caller: Caller,
     /// Set by the cache for a forwarded watch that it may take over.
     pub(super) relay: Option<Box<Relay>>,
     /// Set by a cache in observe mode for a read that it covers.
     pub(super) observation: Option<Box<Observation>>,
-    /// Set by the route stage for a write to a cluster that has guards.
-    pub(super) guards: Option<Arc<ClusterGuards>>,
-    /// Set by the route stage for a write to a cluster that has a recycle bin.
-    pub(super) bin: Option<Arc<Bin>>,
-    /// Set by the route stage for a cluster that has an `OverloadPolicy`.
-    pub(super) overload: Option<Arc<Overload>>,
     /// Set by the cache for a list that has already passed the overload policy's queue.
     pub(super) seats: Option<Box<Permit>>,
-    /// Set by the authenticate stage.
-    pub(super) caller: Filled<Caller>,
-    /// Set by the authenticate stage if the apiserver gets the caller's own credential.
-    pub(super) passed_credential: Option<Credential>,
-    /// Set by the authenticate stage if the gateway must not act for the caller without a check.
-    pub(super) unconfirmed: Option<Unconfirmed>,
-    /// A layer has waited for the caller's reviews, so no other does.
-    pub(super) has_awaited_reviews: bool,
-    /// Its token or impersonation could not be reviewed, so `caller` is not whom it acts as.
-    pub(super) is_unverified: bool,
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
     pub(super) cancellation: Option<Arc<Cancellation>>,
-    /// Kept for the response, since the request is gone by then.
-    accept: Option<HeaderValue>,
-    client_audit_id: Option<HeaderValue>,
-    is_head: bool,
-}
-
-/// A value that one stage sets and the later ones read.
-pub(super) struct Filled<T>(Option<T>);
-
-impl<T> Filled<T> {
-    pub(super) fn set(&mut self, value: T) {
-        self.0 = Some(value);
-    }
-
-    pub(super) fn get(&self) -> &T {
-        self.0.as_ref().expect("the stack has its stages in order")
-    }
+    reply: Reply,
 }
 
 impl Exchange {
     pub(super) fn new(
-        request: Request<Body>,
-        connection: Arc<Connection>,
-        client: SocketAddr,
-        trace: Trace,
+        arrival: Arrival,
+        info: RequestInfo,
+        route: Arc<Route>,
+        features: Features,
+        caller: Caller,
     ) -> Box<Self> {
         Box::new(Exchange {
-            accept: request.headers().get(ACCEPT).cloned(),
-            client_audit_id: request
-                .headers()
-                .get(AUDIT_ID)
-                .filter(|it| !it.is_empty())
-                .cloned(),
-            is_head: request.method() == Method::HEAD,
-            request,
+            reply: Reply::to(&arrival.request),
+            request: arrival.request,
             is_probe: false,
-            connection,
-            client,
-            trace,
-            info: Filled(None),
-            route: Filled(None),
-            cache: None,
-            observing_cache: None,
+            connection: arrival.connection,
+            client: arrival.client,
+            trace: arrival.trace,
+            info,
+            route,
+            features,
+            caller,
             relay: None,
             observation: None,
-            guards: None,
-            bin: None,
-            overload: None,
             seats: None,
-            caller: Filled(None),
-            passed_credential: None,
-            unconfirmed: None,
-            has_awaited_reviews: false,
-            is_unverified: false,
             admission: Admission::default(),
             cancellation: None,
         })
@@ -130,7 +94,7 @@ impl Exchange {
 
     /// What a backend needs to know about an authenticated request.
     pub(super) fn context(&self) -> RequestContext {
-        let caller = self.caller.get();
+        let caller = self.caller.name();
         RequestContext {
             connection: Arc::clone(&self.connection),
             client: self.client,
@@ -143,43 +107,65 @@ impl Exchange {
         }
     }
 
-    fn audit_id(&self) -> HeaderValue {
-        let from_client = self.client_audit_id.clone();
-        from_client.unwrap_or_else(|| header_value(self.trace.id()))
-    }
-
     /// Finishes with a backend's response, whose body then holds the permits and the audit event.
     pub(super) fn respond(mut self, mut response: Response<Body>) -> Response<Body> {
         if let Some(relay) = self.relay.take() {
             response = relay.attach(response);
         }
         if let Some(observation) = self.observation.take() {
-            let result = observation.finish(self.info.get(), &mut response);
+            let result = observation.finish(&self.info, &mut response);
             self.trace.set_observed_cache_result(result);
         }
         response
             .headers_mut()
             .entry(AUDIT_ID)
-            .or_insert_with(|| self.audit_id());
-        self.trace.set_accept(self.accept.as_ref());
-        let response = without_body_if(self.is_head, response);
+            .or_insert_with(|| self.reply.audit_id(self.trace.id()));
+        self.trace.set_accept(self.reply.accept.as_ref());
+        let response = without_body_if(self.reply.is_head, response);
         let response = self.admission.meter(response, self.trace.is_cache_hit());
         let response = self.admission.release_after_initial_events(response);
         self.trace.attach_to(response, self.admission)
     }
 
     /// Finishes with an error of the gateway's own.
-    pub(super) fn reject(mut self, mut refusal: Refusal) -> Response<Body> {
+    pub(super) fn reject(self, refusal: Refusal) -> Response<Body> {
+        self.reply.reject(self.trace, refusal)
+    }
+}
+
+/// What a response needs from its request, which is gone by then.
+struct Reply {
+    accept: Option<HeaderValue>,
+    client_audit_id: Option<HeaderValue>,
+    is_head: bool,
+}
+
+impl Reply {
+    fn to(request: &Request<Body>) -> Self {
+        let audit_id = request.headers().get(AUDIT_ID);
+        Reply {
+            accept: request.headers().get(ACCEPT).cloned(),
+            client_audit_id: audit_id.filter(|id| !id.is_empty()).cloned(),
+            is_head: request.method() == Method::HEAD,
+        }
+    }
+
+    fn audit_id(&self, id: RequestId) -> HeaderValue {
+        let from_client = self.client_audit_id.clone();
+        from_client.unwrap_or_else(|| header_value(id))
+    }
+
+    fn reject(self, mut trace: Trace, mut refusal: Refusal) -> Response<Body> {
         refusal.shorten();
         let is_failure = refusal.code.is_server_error();
-        if self.info.0.as_ref().is_some_and(RequestInfo::is_watch) {
+        if trace.is_watch() {
             make_watch_back_off(&mut refusal);
         }
-        self.trace.record_refusal(&refusal);
-        let (id, audit_id) = (self.trace.id(), self.audit_id());
+        trace.record_refusal(&refusal);
+        let (id, audit_id) = (trace.id(), self.audit_id(trace.id()));
         // Other errors name their rule, or repeat an apiserver message that clients match on.
         if is_failure || matches!(refusal.stage, Stage::Route | Stage::Forward) {
-            let endpoint = self.trace.served_by().as_ref().map(|it| &*it.endpoint);
+            let endpoint = trace.served_by().as_ref().map(|it| &*it.endpoint);
             let endpoint = endpoint.filter(|it| !refusal.message.contains(it));
             let endpoint = endpoint
                 .map(|it| format!(", upstream={it}"))
@@ -188,14 +174,13 @@ impl Exchange {
         }
         if is_failure && may_warn() {
             let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
-            let trace_id = self.trace.names().trace_id();
+            let trace_id = trace.names().trace_id();
             tracing::warn!(request = %id, trace_id, stage, code, "refused: {:.2048}", refusal.message);
         }
         let accepted: HeaderMap = self.accept.map(|it| (ACCEPT, it)).into_iter().collect();
         let mut response = refusal.into_response(&accepted);
         response.headers_mut().insert(AUDIT_ID, audit_id);
-        self.trace
-            .finish_rejected(without_body_if(self.is_head, response))
+        trace.finish_rejected(without_body_if(self.is_head, response))
     }
 }
 

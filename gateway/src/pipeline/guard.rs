@@ -11,7 +11,7 @@ use sluice_guard::inline::{self, Caller, Upstream};
 use sluice_guard::{ClusterGuards, ReadQueue};
 
 use super::backend::Backend;
-use super::confirm::{confirm_caller, is_impersonating};
+use super::caller::confirm;
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
 use super::span;
@@ -25,8 +25,8 @@ impl<B: Backend> Backend for Guarded<B> {
         self,
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
-        let (info, user) = (exchange.info.get(), presumed_user(exchange));
-        let guards = exchange.guards.as_ref();
+        let (info, user) = (&exchange.info, presumed_user(exchange));
+        let guards = exchange.features.guards.as_ref();
         match guards
             .filter(|it| inline::needs_check(it, info, user))
             .cloned()
@@ -39,9 +39,9 @@ impl<B: Backend> Backend for Guarded<B> {
 
 /// The user that selects the guards before the caller is confirmed.
 fn presumed_user(exchange: &Exchange) -> &UserInfo {
-    match exchange.is_unverified || is_impersonating(exchange) {
-        true => inline::unknown_user(),
-        false => &exchange.caller.get().user,
+    match exchange.caller.own_name() {
+        Some(user) => user,
+        None => inline::unknown_user(),
     }
 }
 
@@ -53,7 +53,7 @@ fn check<B: Backend>(
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
         exchange.trace.switch_span(Some(span::GUARDS));
-        let (info, user) = (exchange.info.get().clone(), presumed_user(exchange).clone());
+        let (info, user) = (exchange.info.clone(), presumed_user(exchange).clone());
         let (request, reads) = (
             std::mem::take(&mut exchange.request),
             QueuedReads::of(exchange),
@@ -73,8 +73,10 @@ impl<B: Backend> Upstream for Inner<'_, B> {
     fn caller(&mut self, headers: &HeaderMap) -> BoxFuture<'_, Result<Caller, Refusal>> {
         self.exchange.request.headers_mut().clone_from(headers);
         Box::pin(async move {
-            let user = confirm_caller(self.exchange).await?;
-            Ok(user.map_or(Caller::Unknown, Caller::Authenticated))
+            Ok(match confirm::by_reviews(self.exchange).await? {
+                Some(confirmed) => Caller::Authenticated(confirmed.into_user()),
+                None => Caller::Unknown,
+            })
         })
     }
 

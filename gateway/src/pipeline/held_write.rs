@@ -11,7 +11,6 @@ use sluice_policy::overload::{EtcdWrite, FinalizerCheck};
 use sluice_proxy::forward::{AuthenticateUpstream, forward_to};
 
 use super::exchange::{AUDIT_ID, Exchange};
-use crate::snapshot::Target;
 
 const METADATA: &str =
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
@@ -32,12 +31,11 @@ pub(super) async fn check(write: &EtcdWrite, exchange: &mut Exchange) -> Result<
 }
 
 async fn may_remove_finalizer(exchange: &mut Exchange) -> Result<bool, Refusal> {
-    if exchange.info.get().verb() == Verb::Create {
+    if exchange.info.verb() == Verb::Create {
         return Ok(false);
     }
     let body = buffer_body(&mut exchange.request).await?;
-    let Some(check) = FinalizerCheck::of(exchange.info.get(), exchange.request.headers(), &body)
-    else {
+    let Some(check) = FinalizerCheck::of(&exchange.info, exchange.request.headers(), &body) else {
         return Ok(false);
     };
     Ok(match read_metadata(exchange).await {
@@ -53,9 +51,7 @@ async fn may_remove_finalizer(exchange: &mut Exchange) -> Result<bool, Refusal> 
 /// Gets the object as the caller, so that the gateway needs no rights to it and reveals nothing.
 /// The read runs on the write's seat.
 async fn read_metadata(exchange: &mut Exchange) -> Option<Response<Body>> {
-    let Target::Upstream(cluster) = &exchange.route.get().target else {
-        return None;
-    };
+    let cluster = exchange.route.cluster()?;
     let mut request = Request::get(exchange.request.uri().path())
         .body(Body::Empty)
         .ok()?;
@@ -65,7 +61,7 @@ async fn read_metadata(exchange: &mut Exchange) -> Option<Response<Body>> {
         headers.remove(name);
     }
     headers.insert(ACCEPT, HeaderValue::from_static(METADATA));
-    if exchange.passed_credential.is_some() {
+    if exchange.caller.passes_credential() {
         request
             .extensions_mut()
             .insert(AuthenticateUpstream::default());

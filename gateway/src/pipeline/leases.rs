@@ -9,6 +9,7 @@ use sluice_core::buffer::buffer_body;
 use sluice_core::status::Refusal;
 
 use super::backend::Backend;
+use super::caller::confirm::{self, Confirmed};
 use super::exchange::Exchange;
 use super::span;
 
@@ -21,15 +22,21 @@ impl<B: Backend> Backend for Renewing<B> {
         self,
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
-        let (caller, headers) = (exchange.caller.get(), exchange.request.headers());
-        let cache = (exchange.cache.as_ref())
-            .filter(|_| caller.impersonator.is_none() && !exchange.is_unverified);
-        let renewal = cache.and_then(|it| it.renewal(exchange.info.get(), &caller.user, headers));
+        let headers = exchange.request.headers();
+        let cache = exchange.features.cache.as_ref();
+        let renewal = cache
+            .zip(exchange.caller.own_name())
+            .and_then(|(cache, user)| cache.renewal(&exchange.info, user, headers));
         match renewal.filter(|_| !headers.contains_key(EXPECT)) {
             None => Either::Left(self.0.call(exchange)),
             Some(renewal) => Either::Right(renew(renewal, exchange, self.0)),
         }
     }
+}
+
+/// No apiserver sees this write, so it takes a confirmed caller.
+async fn write_for(_node: Confirmed, renewal: &mut Renewal, body: &[u8]) -> Option<Response<Body>> {
+    renewal.write(body).await
 }
 
 /// Boxed, so that other requests do not carry this future.
@@ -40,11 +47,11 @@ fn renew<B: Backend>(
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
         let body = buffer_body(&mut exchange.request).await?;
-        if !super::confirm::may_serve(exchange, false).await {
+        let Some(node) = confirm::for_local_response(exchange, false).await else {
             return inner.call(exchange).await;
-        }
+        };
         exchange.trace.switch_span(Some(span::CACHE));
-        if let Some(response) = renewal.write(&body).await {
+        if let Some(response) = write_for(node, &mut renewal, &body).await {
             exchange.trace.set_renewed_locally();
             return Ok(response);
         }

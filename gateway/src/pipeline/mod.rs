@@ -1,29 +1,32 @@
-//! The request path, as a stack of tower layers over one `Exchange`.
+//! The request path: one function whose results make an `Exchange`, then a stack of tower layers.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> cache -> leases -> guards -> bin -> overload -> forward | embedded API server
+//! Gateway::resolve  parse -> route -> authenticate
+//! Gateway::stack    limit -> reauthenticate -> dispatch -> cache -> leases -> guards -> bin -> overload -> forward | embedded API server
 //! ```
-//! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
-//! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
-//! `Exchange::respond` instead of its inner service. Either way the response body carries the audit
-//! event and the permits until its last byte. The layers below the cache are `Backend`s,
-//! which a guard calls several times for one request. Nothing here names a configuration type.
+//! A stage passes the exchange on or rejects the request. A layer that responds by itself, such as
+//! the cache, calls `Exchange::respond` instead of its inner service. Either way the response body
+//! carries the audit event and the permits until its last byte. The layers below the cache are
+//! `Backend`s, which a guard calls several times for one request. Nothing here names a
+//! configuration type.
 
 mod backend;
 mod bin;
 mod cache;
-mod confirm;
+mod caller;
 mod dispatch;
 mod exchange;
 mod guard;
 mod held_write;
 mod layer;
 mod leases;
+mod limit;
 mod open_streams;
 mod overload;
+mod reauthenticate;
 mod reauthentication;
+mod route;
 mod span;
-mod stages;
 mod trace;
 
 use std::sync::Arc;
@@ -36,6 +39,7 @@ use http::header::USER_AGENT;
 use sluice_core::body::Body;
 use sluice_core::context::{CertificateEnd, Connection, RequestId};
 use sluice_core::net::forwarded;
+use sluice_core::request::RequestInfo;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::{Refusal, Stage};
 use sluice_observe::audit::Recorder;
@@ -43,16 +47,19 @@ use sluice_observe::telemetry::{RequestMetrics, Traces};
 use sluice_proxy::listener::{Handler, compress_watch};
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
-use crate::snapshot::RoutingSnapshot;
+use crate::snapshot::{Route, RoutingSnapshot};
 use bin::Saving;
-use dispatch::Forward;
-use exchange::Exchange;
+use caller::{Caller, authenticate};
+use dispatch::Dispatch;
+use exchange::{Arrival, Exchange};
 use guard::Guarded;
 use layer::{ExchangeService, stage};
 use leases::Renewing;
+use limit::Limit;
 use open_streams::OpenStreams;
 use overload::Queued;
-use stages::{Authenticate, Limit, Parse, Reauthenticate, Route};
+use reauthenticate::Reauthenticate;
+use route::{Features, route};
 use trace::{Ids, Trace};
 
 /// Serves every request of a process.
@@ -126,30 +133,46 @@ impl Gateway {
                 let refusal = Refusal::bad_request(Stage::Request, "the connection is unknown");
                 return Either::Left(ready(Ok(refusal.into_response(request.headers()))));
             };
-            Either::Right(stack.clone().oneshot(self.begin(request, connection)))
+            let mut arrival = self.begin(request, connection);
+            let (gateway, stack) = (Arc::clone(&self), stack.clone());
+            Either::Right(async move {
+                let exchange = match gateway.resolve(&mut arrival).await {
+                    Ok((info, route, features, caller)) => {
+                        Exchange::new(arrival, info, route, features, caller)
+                    }
+                    Err(refusal) => return Ok(arrival.reject(refusal)),
+                };
+                stack.oneshot(exchange).await
+            })
         }))
     }
 
-    /// The request path, outermost stage first.
+    /// Finds out what a request asks for, of which cluster, and who makes it.
+    async fn resolve(
+        &self,
+        arrival: &mut Arrival,
+    ) -> Result<(RequestInfo, Arc<Route>, Features, Caller), Refusal> {
+        let info = parse(arrival)?;
+        let (route, mut features) = route(&self.snapshot, arrival)?;
+        let traces = self.traces.as_ref();
+        let caller = authenticate(arrival, &info, &route, &mut features, traces).await?;
+        Ok((info, route, features, caller))
+    }
+
+    /// The rest of the request path, outermost layer first.
     fn stack(&self) -> impl ExchangeService + use<> {
-        let snapshot = || Arc::clone(&self.snapshot);
-        let streams = OpenStreams::new(snapshot(), self.reauthentication_interval);
-        let upstream = backend::service(Renewing(Guarded(Saving(Queued(Forward)))));
+        let streams = OpenStreams::new(Arc::clone(&self.snapshot), self.reauthentication_interval);
+        let (recorder, memory) = (self.recorder.clone(), Arc::clone(&self.memory));
+        let upstream = backend::service(Renewing(Guarded(Saving(Queued(Dispatch)))));
         ServiceBuilder::new()
             .map_response(compress_watch)
-            .layer(stage(Parse))
-            .layer(stage(Route(snapshot())))
-            .layer(stage(Authenticate(self.traces.clone())))
-            .layer(stage(Limit::new(
-                self.recorder.clone(),
-                Arc::clone(&self.memory),
-            )))
+            .layer(stage(Limit { recorder, memory }))
             .layer(stage(Reauthenticate(streams)))
             .service(dispatch::service(cache::cached(upstream)))
     }
 
     /// Starts the request's audit event and trace.
-    fn begin(&self, mut request: Request<Body>, connection: Arc<Connection>) -> Box<Exchange> {
+    fn begin(&self, mut request: Request<Body>, connection: Arc<Connection>) -> Arrival {
         let client = forwarded::client(&connection, request.headers());
         // A client's Audit-ID becomes the request ID, so that both audit logs agree.
         let audit_id = request.headers().get(exchange::AUDIT_ID);
@@ -174,6 +197,19 @@ impl Gateway {
             trace.set_span(span, request.method());
         }
         trace.set_request_size(request.body());
-        Exchange::new(request, connection, client, trace)
+        Arrival {
+            request,
+            connection,
+            client,
+            trace,
+        }
     }
+}
+
+/// Parses the verb and resource of a request, as a kube-apiserver does.
+fn parse(arrival: &mut Arrival) -> Result<RequestInfo, Refusal> {
+    let Arrival { request, trace, .. } = arrival;
+    let info = RequestInfo::parse(request.method(), request.uri(), request.headers())
+        .inspect_err(|_| trace.set_unparsed_request(request.method(), request.uri()))?;
+    Ok(trace.set_request_info(info))
 }

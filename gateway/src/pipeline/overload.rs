@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, Response, Uri};
 use sluice_core::body::Body;
-use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
@@ -57,14 +56,14 @@ pub(super) struct Queued<B>(pub(super) B);
 
 impl<B: Backend> Backend for Queued<B> {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
-        let (overload, mut permit) = (exchange.overload.as_ref(), None);
-        if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
+        let (overload, mut permit) = (exchange.features.overload.as_ref(), None);
+        if let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) {
             let arrived = clock::now();
-            let caller = caller_of(exchange.caller.get(), exchange.client, &exchange.admission);
+            let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
             let admitted = if let Some(seats) = exchange.seats.take() {
                 *seats
             } else {
-                let entry = overload.enter(exchange.info.get(), caller, arrived);
+                let entry = overload.enter(&exchange.info, caller, arrived);
                 if let Some(would_queue) = entry.would_queue() {
                     (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
                 }
@@ -80,7 +79,7 @@ impl<B: Backend> Backend for Queued<B> {
             }
             permit = Some(admitted);
             if !exchange.is_probe
-                && let Some(write) = overload.start_write(exchange.info.get(), caller, arrived)
+                && let Some(write) = overload.start_write(&exchange.info, caller, arrived)
             {
                 if write.is_over_allowance() {
                     // Boxed, so that other requests do not carry this future.
@@ -93,8 +92,7 @@ impl<B: Backend> Backend for Queued<B> {
         // The response to a dry run is not the client's, so it must not set the price.
         if let Some(permit) = permit.filter(|_| !exchange.is_probe) {
             let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
-            let (held, price) =
-                permit.respond(exchange.info.get(), endpoint, response, clock::now());
+            let (held, price) = permit.respond(&exchange.info, endpoint, response, clock::now());
             exchange.trace.set_price(price);
             response = held;
         }
@@ -106,8 +104,7 @@ impl<B: Backend> Backend for Queued<B> {
 /// gateway's own credential and can go to any endpoint, so they belong to no subset.
 pub(super) struct QueuedReads {
     overload: Arc<Overload>,
-    user: Arc<UserInfo>,
-    impersonator: Option<Arc<UserInfo>>,
+    name: authn::Caller,
     source: IpAddr,
     is_exempt: bool,
 }
@@ -115,11 +112,9 @@ pub(super) struct QueuedReads {
 impl QueuedReads {
     /// `None` if the cluster has no overload policy.
     pub(super) fn of(exchange: &Exchange) -> Option<Self> {
-        let verdict = exchange.caller.get();
         Some(QueuedReads {
-            overload: exchange.overload.clone()?,
-            user: Arc::clone(&verdict.user),
-            impersonator: verdict.impersonator.clone(),
+            overload: exchange.features.overload.clone()?,
+            name: exchange.caller.name().clone(),
             source: exchange.client.ip(),
             is_exempt: exchange.admission.is_exempt(),
         })
@@ -138,8 +133,8 @@ impl ReadQueue for QueuedReads {
     ) -> BoxFuture<'a, Result<Result<Response<Body>, sluice_kube::Error>, Refusal>> {
         Box::pin(async move {
             let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new())?;
-            let mut caller = Caller::new(&self.user, self.source);
-            caller.impersonator = self.impersonator.as_ref();
+            let mut caller = Caller::new(&self.name.user, self.source);
+            caller.impersonator = self.name.impersonator.as_ref();
             caller.is_exempt = self.is_exempt;
             let entry = self.overload.enter(&info, caller, clock::now());
             let permit = self.overload.wait(entry).await?;

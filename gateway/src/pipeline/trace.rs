@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use sluice_cache::Outcome;
 use sluice_core::body::{Body, BodyObserver, NoWriteTimeout};
@@ -281,6 +281,12 @@ impl Trace {
         self.event().agent()
     }
 
+    /// False until the request has been parsed.
+    pub(super) fn is_watch(&self) -> bool {
+        let info = self.event().info.as_ref();
+        info.is_some_and(RequestInfo::is_watch)
+    }
+
     /// Records the parsed request, counts it as in flight, and returns it.
     pub(super) fn set_request_info(&mut self, info: RequestInfo) -> RequestInfo {
         let class = if info.is_long_running() {
@@ -323,9 +329,13 @@ impl Trace {
         }
     }
 
-    /// Records a target that anybody could name, so that no profile blames it.
-    pub(super) fn set_unreviewed_impersonation(&mut self, requested: &Caller) {
-        self.set_impersonation(requested);
+    /// Records the caller, with the target of an impersonation that only the apiserver authorizes.
+    /// Anybody could name that target, so no profile blames it.
+    pub(super) fn set_unreviewed_caller(&mut self, real: &Arc<UserInfo>, headers: &HeaderMap) {
+        let Some(requested) = Caller::requested(real, headers) else {
+            return self.set_user(real);
+        };
+        self.set_impersonation(&requested);
         self.details.is_target_unreviewed = true;
     }
 
@@ -382,10 +392,6 @@ impl Trace {
     }
 
     /// Records a wait in a queue since `began`.
-    pub(super) fn record_wait(&mut self, began: Instant) {
-        self.record_wait_in(span::LIMIT_WAIT, began);
-    }
-
     pub(super) fn record_wait_in(&mut self, queue: &'static str, began: Instant) {
         *self.event_mut().facts.waited.get_or_insert_default() += clock::since(began);
         self.end_span(queue, Some(began));

@@ -8,24 +8,19 @@ use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
 use sluice_policy::rules::{Admission, ClientRequest, Entry, Waiting};
 
-use crate::pipeline::confirm::is_impersonating;
-use crate::pipeline::exchange::Exchange;
-use crate::pipeline::layer::RequestStage;
-use crate::pipeline::span;
+use super::exchange::Exchange;
+use super::layer::RequestStage;
+use super::span;
 
-pub(in crate::pipeline) struct Limit {
-    recorder: Recorder,
-    memory: Arc<Memory>,
+pub(super) struct Limit {
+    pub(super) recorder: Recorder,
+    pub(super) memory: Arc<Memory>,
 }
 
 impl Limit {
-    pub(in crate::pipeline) fn new(recorder: Recorder, memory: Arc<Memory>) -> Self {
-        Limit { recorder, memory }
-    }
-
     /// Rejects the request if the audit log or the memory cannot take it.
     fn shed(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let (info, caller) = (exchange.info.get(), exchange.caller.get());
+        let (info, caller) = (&exchange.info, exchange.caller.name());
         // Consecutive ids differ, which spreads the Retry-After of clients that come together.
         let jitter = exchange.trace.id().0;
         let (user, impersonator) = (&caller.user, caller.impersonator.as_deref());
@@ -49,22 +44,9 @@ impl Limit {
     }
 }
 
-/// Whether a `refuse` rule or a breaker could reject the request, whoever its caller turns out to be.
-pub(super) fn could_refuse_some_caller(exchange: &Exchange) -> bool {
-    let (source, agent) = (Some(exchange.client.ip()), exchange.trace.user_agent());
-    let flows = &exchange.route.get().flows;
-    flows.could_refuse_as(
-        source,
-        exchange.info.get(),
-        agent,
-        is_impersonating(exchange),
-        clock::now(),
-    )
-}
-
 impl RequestStage for Limit {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let (info, caller) = (exchange.info.get(), exchange.caller.get());
+        let (info, caller) = (&exchange.info, exchange.caller.name());
         let trace = &mut exchange.trace;
         let started = trace.start_span();
         let mut request = ClientRequest::new(info, &caller.user);
@@ -72,12 +54,8 @@ impl RequestStage for Limit {
         request.impersonator = caller.impersonator.as_deref();
         request.source = Some(exchange.client.ip());
         request.user_agent = trace.user_agent();
-        request.is_unverified = exchange.is_unverified;
-        let entry = exchange
-            .route
-            .get()
-            .flows
-            .enter_request(&request, clock::now());
+        request.is_unverified = exchange.caller.is_unverified();
+        let entry = exchange.route.flows.enter_request(&request, clock::now());
         trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {
@@ -89,7 +67,7 @@ impl RequestStage for Limit {
                 let began = clock::now();
                 // Boxed, so that the future of every other request stays small.
                 let admitted = Box::pin(self.wait(waiting, exchange)).await;
-                exchange.trace.record_wait(began);
+                exchange.trace.record_wait_in(span::LIMIT_WAIT, began);
                 admitted?
             }
         };

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use sluice_core::context::Cancellation;
 use sluice_core::status::Refusal;
 
-use crate::pipeline::exchange::Exchange;
-use crate::pipeline::layer::RequestStage;
-use crate::pipeline::open_streams::OpenStreams;
-use crate::pipeline::reauthentication::Stream;
+use super::exchange::Exchange;
+use super::layer::RequestStage;
+use super::open_streams::OpenStreams;
+use super::reauthentication::Stream;
 use crate::snapshot::Target;
 
-pub(in crate::pipeline) struct Reauthenticate(pub(in crate::pipeline) Arc<OpenStreams>);
+pub(super) struct Reauthenticate(pub(super) Arc<OpenStreams>);
 
 impl RequestStage for Reauthenticate {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let info = exchange.info.get();
+        let info = &exchange.info;
         if !info.is_long_running() && !info.is_upgrade() {
             return Ok(());
         }
-        let (route, verdict) = (exchange.route.get(), exchange.caller.get());
+        let (route, verdict) = (&exchange.route, exchange.caller.name());
         // The check compares with what the authenticator returns, and that does not apply the
         // embedded API server's impersonation.
         let user = match (&route.target, &verdict.impersonator) {
@@ -38,7 +38,7 @@ impl RequestStage for Reauthenticate {
             headers: Arc::new(exchange.request.headers().clone()),
             info: info.clone(),
             user: Arc::clone(user).into(),
-            is_verified: (!exchange.is_unverified).into(),
+            is_verified: (!exchange.caller.is_unverified()).into(),
             route: Arc::clone(&route.name),
             names: exchange.trace.names(),
             impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
