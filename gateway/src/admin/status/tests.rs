@@ -137,6 +137,45 @@ fn numbers(value: &Value, at: &str) -> Vec<String> {
     }
 }
 
+/// The JSON pointer of each outermost object that says which replica it is from.
+fn of_one_replica(value: &Value, at: &str) -> Vec<String> {
+    match value {
+        Value::Object(fields) if fields.contains_key("replica") => vec![at.to_owned()],
+        Value::Object(fields) => (fields.iter())
+            .flat_map(|(name, field)| of_one_replica(field, &format!("{at}/{name}")))
+            .collect(),
+        Value::Array(items) => (items.iter())
+            .flat_map(|item| of_one_replica(item, &format!("{at}/*")))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// `every_merged_number_has_a_rule` cannot see the numbers in these objects.
+#[tokio::test]
+async fn only_the_listed_objects_are_not_merged() {
+    const NOT_MERGED: [&str; 4] = [
+        "/admin/v1/bin#/items/*",
+        "/admin/v1/explain#",
+        "/admin/v1/metastore#",
+        "/admin/v1/traffic#/forecast",
+    ];
+    let body = crate::admin::openapi::document().await.into_body();
+    let body = to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap();
+    let document: Value = serde_json::from_slice(&body).unwrap();
+    let paths = document["paths"].as_object().unwrap().iter();
+    let mut not_merged = Vec::new();
+    for (path, item) in paths.filter(|(path, _)| fleet::is_fleet_read(path)) {
+        let content = &item["get"]["responses"]["200"]["content"];
+        let response = example(&document, &content["application/json"]["schema"]);
+        let merged = fleet::merged(path, &[("a", &response), ("b", &response)]).unwrap();
+        not_merged.extend(of_one_replica(&merged, &format!("{path}#")));
+    }
+    not_merged.sort();
+    not_merged.dedup();
+    assert_eq!(not_merged, NOT_MERGED);
+}
+
 /// A number without a rule is the first replica's, and so depends on the order of the replicas.
 #[tokio::test]
 async fn every_merged_number_has_a_rule() {
