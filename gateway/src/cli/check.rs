@@ -83,10 +83,8 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         return Ok(crate::live::admission::manifest(policy.denies));
     }
     let has_limit = process.memory_limit.is_some() || memory::Source::cgroup().is_some();
-    let notes: String = control::expired(process, clock::wall())
+    let notes: String = control::expired_leaves(process, rules, args.live, clock::wall())
         .into_iter()
-        // The live check reports these as errors.
-        .filter(|_| !args.live)
         .chain(control::looping(process, rules))
         .chain((!has_limit).then(|| format!("for this process, {}", preflight::NO_MEMORY_LIMIT)))
         .map(|note| format!("note: {note}\n"))
@@ -209,6 +207,50 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             let output = check(&valid.replace(old, new)).unwrap_err().to_string();
             assert!(output.starts_with(key), "{new}: {output}");
         }
+    }
+
+    #[test]
+    fn it_notes_each_expired_leaf_certificate_and_passes() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        fs::write(at("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+        params.not_before = rcgen::date_time_ymd(2000, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        fs::write(at("old.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(at("tls.key"), key.serialize_pem()).unwrap();
+        fs::create_dir(at("rules")).unwrap();
+        let credential = "clientCertFile: ../old.crt, clientKeyFile: ../tls.key";
+        let rules = RULES.replace("tokenFile: ../token", credential);
+        fs::write(at("rules/a.yaml"), rules).unwrap();
+        let process = "\
+apiVersion: sluice.io/v1alpha1
+kind: GatewayConfig
+listen: { address: '127.0.0.1:6443', tls: { certFile: ca.crt, keyFile: tls.key } }
+guardWebhook:
+  address: '127.0.0.1:8443'
+  tls: { certFile: old.crt, keyFile: tls.key, clientCAFile: old.crt }
+rulesDir: rules
+";
+        fs::write(at("gateway.yaml"), process).unwrap();
+        let output = check(&CheckArgs {
+            config: at("gateway.yaml"),
+            live: false,
+            print_rbac: None,
+            print_admission: None,
+        })
+        .unwrap();
+        let noted: Vec<_> = output
+            .lines()
+            .filter(|line| line.contains("old.crt has expired at Jan  1"))
+            .filter_map(|line| Some(line.split_once(": the certificate in ")?.0))
+            .collect();
+        let expected = [
+            "note: guardWebhook.tls.certFile",
+            "note: cluster a: spec.credentials.clientCertFile",
+        ];
+        assert_eq!(noted, expected, "{output}");
     }
 
     #[test]

@@ -1,33 +1,37 @@
-//! Lists the configured certificates, for the expiry metric.
-//!
-//! Certificates that only a reload applies are copied, so that a renewed file does not hide the
-//! expiry of the one in use while reloads fail. The others are reloaded by the components that use
-//! them, so their files are read at each scrape.
+//! The one list of the configured certificate files, for the expiry metric and the checks.
 
-use sluice_config::{ClusterSpec, FilePath, GatewayConfig, RuleSet};
+use sluice_config::{ClusterSpec, FilePath, GatewayConfig, RuleSet, UpstreamCluster};
 use sluice_core::net::file_or_inline::FileOrInline;
 
 use super::lower::file_or_inline;
+use crate::live::certificates::CertificateFile;
+use crate::live::certificates::Usage::{self, Authorities, Client, Server, Token};
 use crate::snapshot::Certificate;
+use Read::{AtReload, Live};
 
-/// Whether a file takes effect at a reload, or as soon as it changes.
+pub(super) const WEBHOOK_KEY: &str = "guardWebhook.tls.certFile";
+
+/// When a changed file takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Read {
+    /// The metric uses a copy, so that a renewed file does not hide the expiry of the one in use
+    /// while reloads fail.
     AtReload,
+    /// At once, so the metric reads the file at each scrape.
     Live,
 }
 
-/// A configuration key, its file if it is set, and when that file is read.
-type ConfiguredFile<'a> = (&'static str, Option<&'a FilePath>, Read);
+/// A configuration key, its file if it is set, what that is used for, and when it is read.
+type ConfiguredFile<'a> = (&'static str, Option<&'a FilePath>, Usage, Read);
 
-/// Lists the certificates of the gateway and of every cluster. Blocking.
+/// Lists the certificates of the gateway and of every cluster, for the metric. Blocking.
 pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> {
     let mut all = Vec::new();
-    let mut add = |cluster: &str, (key, file, read): ConfiguredFile<'_>| {
+    let mut add = |cluster: &str, (key, file, _, read): ConfiguredFile<'_>| {
         let Some(mut pem) = file.map(file_or_inline) else {
             return;
         };
-        if read == Read::AtReload
+        if read == AtReload
             && let Ok(bytes) = pem.read()
         {
             pem = FileOrInline::inline(pem.location().to_owned(), bytes.into());
@@ -35,7 +39,7 @@ pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> 
         let cluster = cluster.to_owned();
         all.push(Certificate { cluster, key, pem });
     };
-    for file in gateway_files(config) {
+    for file in [listener_files(config), other_files(config)].concat() {
         add("", file);
     }
     for cluster in &rules.clusters {
@@ -46,50 +50,79 @@ pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> 
     all
 }
 
+pub(super) fn of_listeners(config: &GatewayConfig) -> Vec<CertificateFile> {
+    to_check("", listener_files(config))
+}
+
+/// The rest of the configuration file's, which the live checks leave out.
+pub(super) fn of_others(config: &GatewayConfig) -> Vec<CertificateFile> {
+    to_check("", other_files(config))
+}
+
+pub(super) fn of_cluster(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
+    let prefix = format!("cluster {}: ", cluster.metadata.name.as_str());
+    to_check(&prefix, cluster_files(&cluster.spec))
+}
+
+fn to_check(prefix: &str, files: Vec<ConfiguredFile<'_>>) -> Vec<CertificateFile> {
+    let configured = files.into_iter().filter_map(|(key, file, usage, _)| {
+        Some(CertificateFile {
+            key: format!("{prefix}{key}"),
+            file: file_or_inline(file?),
+            usage,
+        })
+    });
+    configured.collect()
+}
+
 #[rustfmt::skip]
-fn gateway_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
-    use Read::{AtReload, Live};
+fn listener_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
     let listen = &config.listen.tls;
-    let admin = config.admin.as_ref().map(|it| &it.tls);
-    let webhook = config.guard_webhook.as_ref().map(|it| &it.tls);
-    let api = config.api.as_ref();
-    let limits = config.global_limits.as_ref().and_then(|it| it.tls.as_ref());
-    let store = config.metastore.as_ref();
-    let etcd = store.and_then(|it| it.etcd.as_ref()?.tls.as_ref());
-    let engine = store.and_then(|it| it.engine.as_ref()?.tls.as_ref());
-    let replica = store.and_then(|it| it.replica.as_ref()?.tls.as_ref());
+    let admin = config.admin.as_ref().map(|admin| &admin.tls);
+    let webhook = config.guard_webhook.as_ref().map(|webhook| &webhook.tls);
+    let etcd = config.metastore.as_ref().and_then(|store| store.etcd.as_ref()?.tls.as_ref());
     vec![
-        ("listen.tls.certFile", Some(&listen.cert_file), AtReload),
-        ("listen.tls.clientCAFile", listen.client_ca_file.as_ref(), AtReload),
-        ("admin.tls.certFile", admin.map(|it| &it.cert_file), AtReload),
-        ("admin.tls.clientCAFile", admin.map(|it| &it.client_ca_file), AtReload),
-        ("guardWebhook.tls.certFile", webhook.map(|it| &it.cert_file), AtReload),
-        ("guardWebhook.tls.clientCAFile", webhook.map(|it| &it.client_ca_file), AtReload),
-        ("api.clientCAFile", api.and_then(|it| it.client_ca_file.as_ref()), AtReload),
-        ("globalLimits.tls.certFile", limits.map(|it| &it.cert_file), Live),
-        ("globalLimits.tls.caFile", limits.map(|it| &it.ca_file), Live),
-        ("metastore.etcd.tls.certFile", etcd.map(|it| &it.cert_file), Live),
-        ("metastore.etcd.tls.clientCAFile", etcd.map(|it| &it.client_ca_file), Live),
-        ("metastore.engine.tls.certFile", engine.and_then(|it| it.cert_file.as_ref()), Live),
-        ("metastore.engine.tls.caFile", engine.map(|it| &it.ca_file), Live),
-        ("metastore.replica.tls.certFile", replica.map(|it| &it.cert_file), Live),
-        ("metastore.replica.tls.caFile", replica.map(|it| &it.ca_file), Live),
+        ("listen.tls.certFile", Some(&listen.cert_file), Server, AtReload),
+        ("listen.tls.clientCAFile", listen.client_ca_file.as_ref(), Authorities, AtReload),
+        ("admin.tls.certFile", admin.map(|tls| &tls.cert_file), Server, AtReload),
+        ("admin.tls.clientCAFile", admin.map(|tls| &tls.client_ca_file), Authorities, AtReload),
+        (WEBHOOK_KEY, webhook.map(|tls| &tls.cert_file), Server, AtReload),
+        ("guardWebhook.tls.clientCAFile", webhook.map(|tls| &tls.client_ca_file), Authorities, AtReload),
+        ("metastore.etcd.tls.clientCAFile", etcd.map(|tls| &tls.client_ca_file), Authorities, Live),
+        ("metastore.etcd.tls.certFile", etcd.map(|tls| &tls.cert_file), Server, Live),
+    ]
+}
+
+#[rustfmt::skip]
+fn other_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
+    let api = config.api.as_ref();
+    let limits = config.global_limits.as_ref().and_then(|limits| limits.tls.as_ref());
+    let store = config.metastore.as_ref();
+    let engine = store.and_then(|store| store.engine.as_ref()?.tls.as_ref());
+    let replica = store.and_then(|store| store.replica.as_ref()?.tls.as_ref());
+    vec![
+        ("api.clientCAFile", api.and_then(|api| api.client_ca_file.as_ref()), Authorities, AtReload),
+        ("globalLimits.tls.certFile", limits.map(|tls| &tls.cert_file), Client, Live),
+        ("globalLimits.tls.caFile", limits.map(|tls| &tls.ca_file), Authorities, Live),
+        ("metastore.engine.tls.certFile", engine.and_then(|tls| tls.cert_file.as_ref()), Client, Live),
+        ("metastore.engine.tls.caFile", engine.map(|tls| &tls.ca_file), Authorities, Live),
+        ("metastore.replica.tls.certFile", replica.map(|tls| &tls.cert_file), Client, Live),
+        ("metastore.replica.tls.caFile", replica.map(|tls| &tls.ca_file), Authorities, Live),
     ]
 }
 
 #[rustfmt::skip]
 fn cluster_files(spec: &ClusterSpec) -> Vec<ConfiguredFile<'_>> {
-    use Read::{AtReload, Live};
-    let client_cert = spec.credentials.as_ref().and_then(|it| it.client_cert_file.as_ref());
-    let token = spec.credentials.as_ref().and_then(|it| it.token_file.as_ref());
+    let client_cert = spec.credentials.as_ref().and_then(|own| own.client_cert_file.as_ref());
+    let token = spec.credentials.as_ref().and_then(|own| own.token_file.as_ref());
     let front_proxy = spec.clients.front_proxy.as_ref();
     vec![
-        ("spec.serving.certFile", spec.serving.as_ref().map(|it| &it.cert_file), AtReload),
-        ("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), AtReload),
-        ("spec.clients.frontProxy.caFile", front_proxy.map(|it| &it.ca_file), AtReload),
-        ("spec.credentials.clientCertFile", client_cert, Live),
-        (Certificate::TOKEN, token, Live),
-        ("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Live),
-        ("spec.tls.caFile", spec.tls.as_ref().map(|it| &it.ca_file), Live),
+        ("spec.serving.certFile", spec.serving.as_ref().map(|tls| &tls.cert_file), Server, AtReload),
+        ("spec.credentials.clientCertFile", client_cert, Client, Live),
+        (Certificate::TOKEN, token, Token, Live),
+        ("spec.clients.frontProxy.caFile", front_proxy.map(|proxy| &proxy.ca_file), Authorities, AtReload),
+        ("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Authorities, Live),
+        ("spec.tls.caFile", spec.tls.as_ref().map(|tls| &tls.ca_file), Authorities, Live),
+        ("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), Authorities, AtReload),
     ]
 }

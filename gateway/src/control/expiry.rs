@@ -1,47 +1,59 @@
-//! Detects expired certificates of the gateway's own listeners.
+//! Detects expired leaf certificates, at startup and for `sluice check`.
 //!
-//! They are reported at startup and by `sluice check`, but do not prevent a start, because a
-//! running gateway picks up the renewed certificate by itself. Files that cannot be read or parsed
-//! are reported by the code that loads them.
+//! They do not prevent a start, because a running gateway picks up the renewed certificate by
+//! itself. Files that cannot be read or parsed are reported by the code that loads them.
 
-use std::path::Path;
 use std::time::Duration;
 
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
-use sluice_config::GatewayConfig;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer as _;
+use sluice_config::{GatewayConfig, RuleSet};
+use x509_parser::parse_x509_certificate;
 
-/// A warning for each certificate that has expired at `wall`, the time since the Unix epoch.
+use super::certificates::{WEBHOOK_KEY, of_cluster, of_listeners, of_others};
+use crate::live::certificates::{CertificateFile, Usage, parse};
+
+/// A warning for each listener's certificate that has expired at `wall`, the time since the Unix
+/// epoch. That of the guards' webhook is left to the live checks, which log it at each reload.
 #[must_use]
 pub fn expired(config: &GatewayConfig, wall: Duration) -> Vec<String> {
-    let mut files = vec![("listen", config.listen.tls.cert_file.as_path())];
-    let admin = config.admin.as_ref();
-    files.extend(admin.map(|admin| ("admin", admin.tls.cert_file.as_path())));
-    let etcd = config.metastore.as_ref().and_then(|store| {
-        let etcd = store.value.etcd.as_ref()?;
-        let tls = etcd.value.tls.as_ref()?;
-        Some(("metastore.etcd", tls.cert_file.as_path()))
-    });
-    files.extend(etcd);
-    files
-        .into_iter()
-        .filter_map(|(listener, file)| {
-            let not_after = expired_at(file, wall)?;
-            Some(format!(
-                "{listener}.tls.certFile: the certificate in {} has expired at {not_after}; clients reject it until it is renewed",
-                file.display()
-            ))
-        })
-        .collect()
+    let files = of_listeners(config).into_iter();
+    let files = files.filter(|file| file.key != WEBHOOK_KEY);
+    files.filter_map(|file| warning(&file, wall)).collect()
 }
 
-/// The expiry time of the file's leaf certificate, if it has passed.
-fn expired_at(file: &Path, wall: Duration) -> Option<String> {
-    let leaf = CertificateDer::from_pem_file(file).ok()?;
-    let (_, leaf) = X509Certificate::from_der(&leaf).ok()?;
-    let not_after = leaf.validity().not_after;
+/// As [`expired`], for every leaf certificate. With `is_live`, without those that the live checks
+/// report as errors.
+pub(crate) fn expired_leaves(
+    config: &GatewayConfig,
+    rules: &RuleSet,
+    is_live: bool,
+    wall: Duration,
+) -> Vec<String> {
+    let mut files = of_others(config);
+    if !is_live {
+        files.extend(of_listeners(config));
+        files.extend(
+            rules
+                .clusters
+                .iter()
+                .flat_map(|cluster| of_cluster(cluster)),
+        );
+    }
+    let warnings = files.iter().filter_map(|file| warning(file, wall));
+    warnings.collect()
+}
+
+fn warning(certificate: &CertificateFile, wall: Duration) -> Option<String> {
+    let CertificateFile { key, file, usage } = certificate;
+    let peers = match usage {
+        Usage::Server => "clients",
+        Usage::Client => "servers",
+        Usage::Authorities | Usage::Token => return None,
+    };
+    let chain = parse(&file.read().ok()?);
+    let (_, leaf) = parse_x509_certificate(chain.first()?).ok()?;
+    let (path, not_after) = (file.location().display(), leaf.validity().not_after);
     let seconds = u64::try_from(not_after.timestamp()).unwrap_or(0);
-    (Duration::from_secs(seconds) < wall).then(|| not_after.to_string())
+    (Duration::from_secs(seconds) < wall).then(|| {
+        format!("{key}: the certificate in {path} has expired at {not_after}; {peers} reject it until it is renewed")
+    })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures_util::future::join_all;
-use sluice_config::{FilePath, GatewayConfig, RuleSet, Sourced, UpstreamCluster};
+use sluice_config::{GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::runtime::clock;
 use sluice_policy::authn::ClientCas;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
@@ -14,10 +14,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
 use super::cache_memory::fitted_cache;
+use super::certificates::{of_cluster, of_listeners};
 use super::issuer::ClusterKeys;
 use super::lower::{file_or_inline, lower_cluster, lower_guards};
 use crate::direct_api::{Api, text};
-use crate::live::certificates::{self, CertificateFile, Usage};
+use crate::live::certificates;
 use crate::live::client_cas::ClientCaFiles;
 use crate::live::rights::{self, Role};
 use crate::live::status::{Status, Statuses};
@@ -102,7 +103,7 @@ impl Checks {
     ) {
         // Startup has already logged these, so they are not repeated.
         let logged = super::expired(config, clock::wall());
-        for finding in certificates::check_all(&listener_files(config), clock::wall()) {
+        for finding in certificates::check_all(&of_listeners(config), clock::wall()) {
             if !logged.iter().any(|it| it.starts_with(&finding.subject)) {
                 finding.log();
             }
@@ -131,7 +132,7 @@ impl Checks {
 /// Checks every cluster once. The configuration must have passed [`super::unusable`].
 pub(crate) async fn check(config: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
     let mut report = Report {
-        findings: certificates::check_all(&listener_files(config), clock::wall()),
+        findings: certificates::check_all(&of_listeners(config), clock::wall()),
         ..Report::default()
     };
     report.findings.extend(distrust(config, rules));
@@ -266,7 +267,7 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
             .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
         cache: fitted_cache(config, rules, &plan.name),
         state_dir: config.state_dir.as_ref().map(|dir| dir.as_path().into()),
-        certificates: cluster_files(cluster),
+        certificates: of_cluster(cluster),
         pods: is_published.then(|| PodEntry {
             certificate: file_or_inline(&config.listen.tls.cert_file),
             is_default: plan.is_default,
@@ -344,75 +345,4 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         roles.push(Role::guards(needs_all_resources));
     }
     roles
-}
-
-/// A configuration key, its file if it is set, and what the file is used for.
-type ConfiguredFile<'a> = (&'a str, Option<&'a FilePath>, Usage);
-
-fn files(prefix: &str, named: &[ConfiguredFile<'_>]) -> Vec<CertificateFile> {
-    let configured = named.iter().filter_map(|&(key, file, usage)| {
-        Some(CertificateFile {
-            key: format!("{prefix}{key}"),
-            file: file_or_inline(file?),
-            usage,
-        })
-    });
-    configured.collect()
-}
-
-fn listener_files(config: &GatewayConfig) -> Vec<CertificateFile> {
-    let admin = config.admin.as_ref().map(|it| &it.tls);
-    let admin_ca = admin.map(|it| &it.client_ca_file);
-    let admin = admin.map(|it| &it.cert_file);
-    let webhook = config.guard_webhook.as_ref().map(|it| &it.tls.cert_file);
-    let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
-    let etcd = etcd.and_then(|it| Some(&it.tls.as_ref()?.cert_file));
-    let listen = Some(&config.listen.tls.cert_file);
-    let listen_ca = config.listen.tls.client_ca_file.as_ref();
-    let webhook_ca = config.guard_webhook.as_ref();
-    let webhook_ca = webhook_ca.map(|it| &it.tls.client_ca_file);
-    let etcd_ca = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
-    let etcd_ca = etcd_ca.and_then(|it| Some(&it.tls.as_ref()?.client_ca_file));
-    let named = [
-        ("listen.tls.certFile", listen, Usage::Server),
-        ("listen.tls.clientCAFile", listen_ca, Usage::Authorities),
-        ("admin.tls.certFile", admin, Usage::Server),
-        ("admin.tls.clientCAFile", admin_ca, Usage::Authorities),
-        ("guardWebhook.tls.certFile", webhook, Usage::Server),
-        (
-            "guardWebhook.tls.clientCAFile",
-            webhook_ca,
-            Usage::Authorities,
-        ),
-        (
-            "metastore.etcd.tls.clientCAFile",
-            etcd_ca,
-            Usage::Authorities,
-        ),
-        ("metastore.etcd.tls.certFile", etcd, Usage::Server),
-    ];
-    files("", &named)
-}
-
-fn cluster_files(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
-    let spec = &cluster.spec;
-    let serving = spec.serving.as_ref().map(|it| &it.cert_file);
-    let credentials = spec.credentials.as_ref();
-    let token = credentials.and_then(|it| it.token_file.as_ref());
-    let proxy_ca = spec.clients.front_proxy.as_ref().map(|it| &it.ca_file);
-    let serving_ca = spec.clients.serving_ca_file.as_ref();
-    let client_cert = credentials.and_then(|it| it.client_cert_file.as_ref());
-    let upstream_ca = spec.tls.as_ref().map(|it| &it.ca_file);
-    let client_ca = spec.clients.client_ca_file.as_ref();
-    let named = [
-        ("serving.certFile", serving, Usage::Server),
-        ("credentials.clientCertFile", client_cert, Usage::Client),
-        ("credentials.tokenFile", token, Usage::Token),
-        ("clients.frontProxy.caFile", proxy_ca, Usage::Authorities),
-        ("clients.servingCAFile", serving_ca, Usage::Authorities),
-        ("tls.caFile", upstream_ca, Usage::Authorities),
-        ("clients.clientCAFile", client_ca, Usage::Authorities),
-    ];
-    let name = cluster.metadata.name.as_str();
-    files(&format!("cluster {name}: spec."), &named)
 }
