@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [faults, robustness, compat, fuzz]
+        target: [faults, robustness, compat, fuzz, test-tikv, bench]
         include:
           # Five minutes of cargo-fuzz for each of 20 targets.
           - target: fuzz
@@ -49,7 +49,7 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
           DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
-            haproxy iproute2 jq nginx postgresql
+            haproxy iproute2 jq nghttp2-client nginx postgresql
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
@@ -68,9 +68,31 @@ jobs:
           restore-keys: gate-
       # These suites build in target/, and a runner's disk is small.
       - run: rm -rf "${SLUICE_CACHE:?}/ci-target"
-      - if: matrix.target == 'faults' || matrix.target == 'robustness'
+      - if: matrix.target != 'compat' && matrix.target != 'fuzz'
         run: make parts
-      - run: make ${{ matrix.target }} SECONDS=${{ matrix.seconds || 60 }} SEED="$SEED"
+      - if: matrix.target == 'test-tikv'
+        run: rustup component add clippy
+      - if: matrix.target != 'bench'
+        run: make ${{ matrix.target }} SECONDS=${{ matrix.seconds || 60 }} SEED="$SEED"
+      # This shows only that the benchmarks still run. A shared runner's figures mean nothing.
+      - if: matrix.target == 'bench'
+        name: Run the quick benchmark parts
+        shell: bash
+        env:
+          PART: gateway writes store cache guards bin overload rates
+          ROUNDS: "1"
+          SECONDS_EACH: "2"
+          PEERS: haproxy
+          RATES: "0,1000"
+          STORE_GROUPS: writes
+          CACHE_GROUPS: reads
+          OVERLOAD_GROUPS: cpu
+          BIN_CASES: single
+          DELETIONS: "300"
+        run: |
+          make bench PART="$PART" 2>&1 | tee bench.log
+          # A part that lacks a program is skipped without an error.
+          if grep '^SKIPPED: ' bench.log; then exit 1; fi
       - if: failure() && matrix.target == 'fuzz'
         uses: actions/upload-artifact@v4
         with:
