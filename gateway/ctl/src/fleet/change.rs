@@ -14,13 +14,34 @@ use crate::audit_files::warn;
 use crate::output::{OutputFormat, printable, structured};
 
 const GUARDS: &str = "/admin/v1/guards";
-const OVERRIDE: &str = "/admin/v1/guards/override";
 const BREAKERS: &str = "/admin/v1/breakers";
 const BREAKER_RAMP: &str = "/admin/v1/breakers/ramp";
-const BIN_PURGE: &str = "/admin/v1/bin/purge";
-const BREAKER_RESET: &str = "/admin/v1/breakers/reset";
 
-/// Whether a POST of `path` is meant for all replicas. A drain, for one, is not.
+/// What a POST changes, which decides the replicas that get it and the errors that count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    GuardOverride,
+    GuardReset,
+    Ramp,
+    /// A breaker's reset or a purge of the bin. A replica may rightly lack what it removes: an
+    /// earlier attempt or a sharing replica has closed the breaker, and a batch is on one replica.
+    Removal,
+    Other,
+}
+
+impl Change {
+    fn of(path: &str) -> Self {
+        match path {
+            "/admin/v1/guards/override" => Change::GuardOverride,
+            _ if path.starts_with(GUARDS) => Change::GuardReset,
+            BREAKER_RAMP => Change::Ramp,
+            "/admin/v1/breakers/reset" | "/admin/v1/bin/purge" => Change::Removal,
+            _ => Change::Other,
+        }
+    }
+}
+
+/// Whether a POST of `path` is meant for all replicas. A drain, for example, is not.
 pub fn is_fleet_change(path: &str) -> bool {
     path.starts_with("/admin/v1/breakers/") || path.starts_with("/admin/v1/guards/")
 }
@@ -32,15 +53,20 @@ impl Fleet {
             return client.post(path, body).await;
         }
         let replicas = self.replicas().await;
-        let replicas: Vec<&Replica> = replicas.iter().map(|it| &**it).collect();
-        let is_local = body.get("local").is_some_and(|it| *it == true);
-        let (outcomes, is_shared) = if path.starts_with(GUARDS) && !is_local {
-            change_guards(&replicas, path, body).await
-        } else if path == BREAKER_RAMP && text(body, "scope") != "endpoint" {
-            (ramp(&replicas, body).await, false)
-        } else {
-            let sent = replicas.iter().map(|it| send(it, path, body));
-            (join_all(sent).await, false)
+        let replicas: Vec<&Replica> = replicas.iter().map(|replica| &**replica).collect();
+        let is_local = body.get("local").is_some_and(|local| *local == true);
+        let change = Change::of(path);
+        let (outcomes, is_shared) = match change {
+            Change::GuardOverride | Change::GuardReset if !is_local => {
+                change_guards(&replicas, path, body).await
+            }
+            Change::Ramp if text(body, "scope") != "endpoint" => {
+                (ramp(&replicas, body).await, false)
+            }
+            _ => {
+                let sent = replicas.iter().map(|replica| send(replica, path, body));
+                (join_all(sent).await, false)
+            }
         };
         let responses: Vec<_> = outcomes
             .iter()
@@ -50,11 +76,11 @@ impl Fleet {
             return Err(replica::failure(outcomes));
         }
         let mut warnings = warnings(&responses);
-        let is_skipped = |it: &&ReplicaOutcome| it.is_harmless && path == BREAKER_RAMP;
-        let skipped = Vec::from_iter(outcomes.iter().filter(is_skipped).map(|it| &it.replica));
-        let closed = |it| format!("the breaker is closed on {it}, and stays closed");
-        warnings.extend(skipped.iter().map(closed));
-        if path == OVERRIDE && responses.len() > 1 {
+        let is_skipped = |outcome: &&ReplicaOutcome| outcome.is_harmless && change == Change::Ramp;
+        let skipped = Vec::from_iter(outcomes.iter().filter(is_skipped));
+        let closed = |name| format!("the breaker is closed on {name}, and stays closed");
+        warnings.extend(skipped.iter().map(|outcome| closed(&outcome.replica)));
+        if change == Change::GuardOverride && responses.len() > 1 {
             warnings.push(
                 "the override is not shared between replicas, so it can be used once on each"
                     .to_owned(),
@@ -95,12 +121,10 @@ pub fn print_change(status: &Value, format: OutputFormat, out: &mut dyn Write) -
 
 async fn send(replica: &Replica, path: &str, body: &Value) -> ReplicaOutcome {
     let result = async { replica.client()?.post(path, body).await }.await;
-    // Already closed: by an earlier attempt, or through a replica that shares its breakers.
-    // A batch of the recycle bin is on one replica only.
-    let may_be_missing = [BREAKER_RESET, BIN_PURGE].contains(&path);
-    let is_closed = |error| may_be_missing && has_status(error, StatusCode::NOT_FOUND);
+    let is_removal = Change::of(path) == Change::Removal;
+    let is_gone = |error| is_removal && has_status(error, StatusCode::NOT_FOUND);
     ReplicaOutcome {
-        is_harmless: result.as_ref().is_err_and(is_closed),
+        is_harmless: result.as_ref().is_err_and(is_gone),
         ..ReplicaOutcome::new(replica, result)
     }
 }
@@ -111,12 +135,12 @@ async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<ReplicaOutcome> {
     let is_target = |row: &Value| {
         ["scope", "name"]
             .iter()
-            .all(|it| row.get(it) == body.get(it))
+            .all(|key| row.get(key) == body.get(key))
     };
-    let lists = join_all(replicas.iter().map(|it| it.get(BREAKERS))).await;
-    let is_open = |it: Value| list(&it, "items").iter().any(is_target);
-    let states: Vec<_> = lists.into_iter().map(|it| it.map(is_open)).collect();
-    let is_any_open = states.iter().any(|it| matches!(it, Ok(true)));
+    let lists = join_all(replicas.iter().map(|replica| replica.get(BREAKERS))).await;
+    let is_open = |breakers: Value| list(&breakers, "items").iter().any(is_target);
+    let states: Vec<_> = lists.into_iter().map(|read| read.map(is_open)).collect();
+    let is_any_open = states.iter().any(|state| matches!(state, Ok(true)));
     let is_any_unknown = states.iter().any(Result::is_err);
     let sent = replicas.iter().zip(states).map(|(replica, state)| async move {
         match state {
@@ -144,14 +168,13 @@ async fn change_guards(
     body: &Value,
 ) -> (Vec<ReplicaOutcome>, bool) {
     let cluster = text(body, "cluster");
-    let lists = join_all(replicas.iter().map(|it| it.get(GUARDS))).await;
+    let lists = join_all(replicas.iter().map(|replica| replica.get(GUARDS))).await;
     let (mut outcomes, mut sharing, mut separate) = (Vec::new(), Vec::new(), Vec::new());
     for (replica, guards) in replicas.iter().copied().zip(&lists) {
         match guards {
-            Ok(it) if list(it, "shared").iter().any(|it| it == cluster) => {
-                let error = it
-                    .get("sharedErrors")
-                    .and_then(|it| it.get(cluster)?.as_str());
+            Ok(guards) if list(guards, "shared").iter().any(|name| name == cluster) => {
+                let errors = guards.get("sharedErrors");
+                let error = errors.and_then(|errors| errors.get(cluster)?.as_str());
                 sharing.push((replica, error));
             }
             Ok(_) => separate.push(replica),
@@ -162,11 +185,13 @@ async fn change_guards(
         }
     }
     // Those that can use the shared state first.
-    sharing.sort_by_key(|it| it.1.is_some());
-    let targets = sharing.first().map(|it| it.0).into_iter().chain(separate);
-    let sent: Vec<_> = targets.map(|it| send(it, path, body)).collect();
+    sharing.sort_by_key(|(_, error)| error.is_some());
+    let first_sharing = sharing.first().map(|&(replica, _)| replica);
+    let targets = first_sharing.into_iter().chain(separate);
+    let sent: Vec<_> = targets.map(|replica| send(replica, path, body)).collect();
     let sent = join_all(sent).await;
-    let is_shared = !sharing.is_empty() && sent.first().is_some_and(|it| it.result.is_ok());
+    let is_changed = |outcome: &ReplicaOutcome| outcome.result.is_ok();
+    let is_shared = !sharing.is_empty() && sent.first().is_some_and(is_changed);
     let not_sent = |&(replica, error): &(&Replica, Option<&str>)| {
         let why = error.unwrap_or("the shared guard state was not changed");
         ReplicaOutcome {
@@ -174,12 +199,12 @@ async fn change_guards(
             ..ReplicaOutcome::new(replica, Err(replica.unreachable(why)))
         }
     };
-    // Without any change, the error of the replica that was asked says it all.
-    if sent.iter().any(|it| it.result.is_ok()) {
+    // If nothing changed, the error of the replica that got the request is enough.
+    if sent.iter().any(is_changed) {
         outcomes.extend(sharing.iter().skip(1).map(not_sent));
     }
     outcomes.extend(sent);
-    outcomes.sort_by_key(|it| replicas.iter().position(|own| own.name == it.replica));
+    outcomes.sort_by_key(|outcome| replicas.iter().position(|own| own.name == outcome.replica));
     (outcomes, is_shared)
 }
 
@@ -187,8 +212,8 @@ async fn change_guards(
 fn distinct(texts: &[(&str, &str)], replicas: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for (_, text) in texts {
-        let same = texts.iter().filter(|it| it.1 == *text);
-        let same: Vec<&str> = same.map(|it| it.0).collect();
+        let same = texts.iter().filter(|(_, other)| other == text);
+        let same: Vec<&str> = same.map(|&(replica, _)| replica).collect();
         let line = if same.len() == replicas {
             (*text).to_owned()
         } else {
@@ -207,8 +232,8 @@ fn warnings(responses: &[Part<'_>]) -> Vec<String> {
     let mut texts = Vec::new();
     for &(replica, response) in responses {
         let own = list(response, "warnings").iter().filter_map(Value::as_str);
-        let own = own.filter(|it| !is_known || *it != text(response, "unknownClient"));
-        texts.extend(own.map(|it| (replica, it)));
+        let own = own.filter(|warning| !is_known || *warning != text(response, "unknownClient"));
+        texts.extend(own.map(|warning| (replica, warning)));
     }
     distinct(&texts, responses.len())
 }
@@ -219,9 +244,11 @@ fn status(
     skipped: usize,
     is_shared: bool,
 ) -> Value {
-    let messages = responses.iter().map(|it| (it.0, text(it.1, "message")));
+    let messages = responses
+        .iter()
+        .map(|&(name, body)| (name, text(body, "message")));
     let done = distinct(&messages.collect::<Vec<_>>(), responses.len()).join("; ");
-    let missed = |it: &ReplicaOutcome| Some(format!("\n  {}: {}", it.replica, it.error()?));
+    let missed = |sent: &ReplicaOutcome| Some(format!("\n  {}: {}", sent.replica, sent.error()?));
     let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
     let done = printable(&done);
     let (all, reached) = (outcomes.len(), outcomes.len() - missed.len() - skipped);
@@ -237,7 +264,11 @@ fn status(
     for flag in ["saved", "shared"] {
         let values = column(responses, flag);
         if !values.is_empty() {
-            put(&mut status, flag, values.iter().all(|it| *it.1 == true));
+            put(
+                &mut status,
+                flag,
+                values.iter().all(|&(_, value)| *value == true),
+            );
         }
     }
     if !missed.is_empty() {
