@@ -40,6 +40,23 @@ pub(super) struct Rows {
     pub(super) names_replicas: bool,
 }
 
+pub(super) const fn rows(key: &'static str, fields: Fields, order: Order) -> Rows {
+    Rows {
+        key,
+        fields,
+        order,
+        names_replicas: false,
+    }
+}
+
+/// Rows that name the replicas that have them. Their state is in the key, so a difference shows.
+pub(super) const fn states(key: &'static str, fields: Fields) -> Rows {
+    Rows {
+        names_replicas: true,
+        ..rows(key, fields, Order::AsReported)
+    }
+}
+
 /// By numeric fields, separated by spaces.
 pub(super) enum Order {
     AsReported,

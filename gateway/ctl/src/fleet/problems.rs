@@ -3,14 +3,9 @@
 use serde_json::{Value, json};
 
 use super::SectionName::Replicas;
-use super::merge::{Order, Part, Rows, column, elements, list, text};
+use super::merge::{Part, Rows, column, elements, list, states, text};
 
-const PROBLEMS: Rows = Rows {
-    key: "section text",
-    fields: &[],
-    order: Order::AsReported,
-    names_replicas: true,
-};
+const PROBLEMS: Rows = states("section text", &[]);
 
 /// Stands in for the response of a gateway that lacks the route.
 pub fn problems_of_older_release() -> Value {

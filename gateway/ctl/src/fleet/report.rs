@@ -5,24 +5,19 @@ use serde_json::{Value, json};
 use sluice_observe::report::{Next, Report};
 
 use super::merge::Rule::{self, Custom, Max, Min, Object, Sum};
-use super::merge::{Fields, Order, Part, Rows, elements, object, put};
+use super::merge::{Fields, Order, Part, Rows, elements, object, put, rows};
 
 const SHARE: Rule = Object(&[("total served wouldServe", Sum)]);
 
-const RANKING: Rule = Rule::Rows(&Rows {
-    key: "name",
-    fields: &[("count bytes cost", Sum)],
-    order: Order::Descending("cost bytes"),
-    names_replicas: false,
-});
+const RANKED: Rows = rows(
+    "name",
+    &[("count bytes cost", Sum)],
+    Order::Descending("cost bytes"),
+);
+const RANKING: Rule = Rule::Rows(&RANKED);
 
 /// The mode is in the key, so a feature that any replica still observes shows as observed.
-const FEATURES: Rule = Rule::Rows(&Rows {
-    key: "cluster feature mode",
-    fields: &[],
-    order: Order::AsReported,
-    names_replicas: false,
-});
+const FEATURES: Rows = rows("cluster feature mode", &[], Order::AsReported);
 
 const OFFLOAD: Fields = &[
     ("reads bytes watchSeconds openWatches", SHARE),
@@ -43,7 +38,7 @@ const COST: Fields = &[
 const REPORT: Fields = &[
     ("from", Min),
     ("to", Max),
-    ("features", FEATURES),
+    ("features", Rule::Rows(&FEATURES)),
     ("offload", Object(OFFLOAD)),
     ("protection", Object(PROTECTION)),
     ("comparisons", Object(&[("total differences", Sum)])),

@@ -13,27 +13,11 @@ use sluice_observe::profile::{LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX};
 
 use super::merge::Rule::{Any, Custom, Max, Min, Object, OfHighest, Sum, Unless};
 use super::merge::{
-    Fields, Order, Part, Rows, Rule, column, elements, field, list, names, object, put, text,
+    Fields, Order, Part, Rows, Rule, column, elements, field, list, names, object, put, rows,
+    states, text,
 };
 use super::replica::{Replica, ReplicaOutcome};
 use super::{differences, has_status};
-
-const fn rows(key: &'static str, fields: Fields, order: Order) -> Rows {
-    Rows {
-        key,
-        fields,
-        order,
-        names_replicas: false,
-    }
-}
-
-/// Rows that name the replicas that have them. Their state is in the key, so a difference shows.
-const fn states(key: &'static str, fields: Fields) -> Rows {
-    Rows {
-        names_replicas: true,
-        ..rows(key, fields, Order::AsReported)
-    }
-}
 
 const RATES: &str = "load ratePerSecond costPerSecond bytesPerSecond storedBytesPerSecond \
     rejectedPerSecond errorsPerSecond";
