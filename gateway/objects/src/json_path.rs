@@ -15,16 +15,16 @@ pub fn path(dotted: &str) -> Vec<String> {
         .collect()
 }
 
-/// The plain value at a path as text: booleans and numbers in their JSON form; empty for what is
-/// absent, null, an object or a list.
+/// The scalar at a path as text, with booleans and numbers in their JSON form. Empty if the value
+/// is missing, null, an object or an array.
 #[must_use]
 pub fn text(json: &[u8], path: &[String]) -> String {
     let mut reader = serde_json::Deserializer::from_slice(json);
-    let found = Seek { path }.deserialize(&mut reader);
+    let found = ScalarAt { path }.deserialize(&mut reader);
     found.ok().flatten().unwrap_or_default()
 }
 
-/// The value at a path of an object at hand.
+/// The value at a path of a parsed object.
 #[must_use]
 pub fn value<'o>(object: &'o Map<String, Value>, dotted: &str) -> Option<&'o Value> {
     let mut parts = dotted.split('.').filter(|part| !part.is_empty());
@@ -35,7 +35,7 @@ pub fn value<'o>(object: &'o Map<String, Value>, dotted: &str) -> Option<&'o Val
     Some(value)
 }
 
-/// Puts a value at a path, making the objects on the way; `false` when something else is in it.
+/// Sets the value at a path, and creates missing parents. `false` if a parent is not an object.
 pub fn put(object: &mut Map<String, Value>, dotted: &str, value: Value) -> bool {
     let Some((parents, last)) = dotted.rsplit_once('.') else {
         object.insert(dotted.to_owned(), value);
@@ -53,11 +53,11 @@ pub fn put(object: &mut Map<String, Value>, dotted: &str, value: Value) -> bool 
     true
 }
 
-struct Seek<'p> {
+struct ScalarAt<'p> {
     path: &'p [String],
 }
 
-impl<'de> DeserializeSeed<'de> for Seek<'_> {
+impl<'de> DeserializeSeed<'de> for ScalarAt<'_> {
     type Value = Option<String>;
 
     fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<Self::Value, D::Error> {
@@ -65,13 +65,13 @@ impl<'de> DeserializeSeed<'de> for Seek<'_> {
     }
 }
 
-impl Seek<'_> {
-    fn plain(&self, value: impl fmt::Display) -> Option<String> {
+impl ScalarAt<'_> {
+    fn scalar(&self, value: impl fmt::Display) -> Option<String> {
         self.path.is_empty().then(|| value.to_string())
     }
 }
 
-impl<'de> Visitor<'de> for Seek<'_> {
+impl<'de> Visitor<'de> for ScalarAt<'_> {
     type Value = Option<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,24 +79,24 @@ impl<'de> Visitor<'de> for Seek<'_> {
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Self::Value, E> {
-        Ok(self.plain(value))
+        Ok(self.scalar(value))
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<Self::Value, E> {
-        Ok(self.plain(value))
+        Ok(self.scalar(value))
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<Self::Value, E> {
-        Ok(self.plain(value))
+        Ok(self.scalar(value))
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Self::Value, E> {
-        // As it is written: "1e9" is stored as "1000000000.0", which is no integer.
-        Ok(self.plain(Value::from(value)))
+        // Keeps the fraction: 1e9 is stored as 1000000000.0, which must not match an integer.
+        Ok(self.scalar(Value::from(value)))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Self::Value, E> {
-        Ok(self.plain(value))
+        Ok(self.scalar(value))
     }
 
     fn visit_unit<E>(self) -> Result<Self::Value, E> {
@@ -113,7 +113,7 @@ impl<'de> Visitor<'de> for Seek<'_> {
         while let Some(key) = map.next_key::<std::borrow::Cow<'de, str>>()? {
             match self.path.split_first() {
                 Some((first, rest)) if *first == key => {
-                    found = map.next_value_seed(Seek { path: rest })?;
+                    found = map.next_value_seed(ScalarAt { path: rest })?;
                 }
                 _ => {
                     map.next_value::<IgnoredAny>()?;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn put_makes_the_way() {
+    fn put_creates_missing_parents() {
         let mut object = Map::new();
         assert!(put(&mut object, "a.b.c", 1.into()));
         assert_eq!(value(&object, "a.b.c"), Some(&1.into()));

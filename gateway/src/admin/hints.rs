@@ -1,13 +1,13 @@
 //! Warnings about a trip that probably does not do what the operator meant.
 //!
-//! Clients come and go, so an unknown name is no error. It is compared with the client profiles.
+//! Clients come and go, so an unknown name is not an error. It is compared with the client profiles.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use sluice_policy::breakers::{BreakerFilter, Breakers};
 
-/// Names in one hint: enough to see the typing error.
+/// Names in one hint: enough to spot a typo.
 const NAMES_MAX: usize = 3;
 const RESOURCES_MAX: usize = 10;
 
@@ -26,7 +26,7 @@ impl Hint {
 
 /// A warning if no recent client has the name, or none of those has used the filter's resources.
 pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) -> Option<Hint> {
-    let clients = || items(profiles).filter_map(|it| Some((it.get("client")?.as_str()?, it)));
+    let clients = || items(profiles).filter_map(|item| Some((item.get("client")?.as_str()?, item)));
     let named = clients().filter(|(client, _)| Breakers::names_client(name, client));
     let named: Vec<_> = named.map(|(_, profile)| profile).collect();
     if named.is_empty() {
@@ -38,10 +38,11 @@ pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) ->
         let text = format!("no recent client of this replica matches {name:?}{hint}");
         return Some(Hint::UnknownClient(text));
     }
-    let rows = named.iter().filter_map(|it| it.get("rows")).flat_map(items);
-    let used = rows.filter_map(|it| it.get("resource")?.as_str());
-    let used: BTreeSet<_> = used.map(plural).collect();
-    let is_unused = |it: &&String| !it.starts_with(['-', '!', '*']) && !used.contains(plural(it));
+    let lists = named.iter().filter_map(|profile| profile.get("rows"));
+    let resources = lists.flat_map(items).filter_map(|row| row.get("resource"));
+    let used: BTreeSet<_> = resources.filter_map(Value::as_str).map(plural).collect();
+    let is_unused =
+        |name: &&String| !name.starts_with(['-', '!', '*']) && !used.contains(plural(name));
     let unused = filter.resources.iter().find(is_unused)?;
     (!used.is_empty()).then(|| {
         let used = quoted(used.into_iter().take(RESOURCES_MAX)).join(", ");
@@ -62,23 +63,24 @@ pub(super) fn plural(resource: &str) -> &str {
 
 /// Clients choose these texts, so control characters are escaped.
 fn quoted<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    texts.into_iter().map(|it| format!("{it:?}")).collect()
+    texts.into_iter().map(|text| format!("{text:?}")).collect()
 }
 
-/// The names that contain most of `name`'s letter pairs. That finds both a typing error and the
-/// short name of a service account.
+/// The names that contain most of `name`'s letter pairs. That finds both a typo and the short name
+/// of a service account.
 fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let pairs = |text: &str| -> BTreeSet<Vec<u8>> {
         let framed = format!(":{}:", text.to_lowercase().replace('*', ""));
         framed.as_bytes().windows(2).map(<[u8]>::to_vec).collect()
     };
     let wanted = pairs(name);
-    let scored = known.map(|it| (wanted.difference(&pairs(it)).count(), it.len(), it));
-    let mut near: Vec<_> = scored.filter(|it| it.0 * 5 <= wanted.len() * 3).collect();
-    near.sort_unstable();
-    let best = near.first().map(|it| it.0);
-    let near = near.into_iter().filter(|it| Some(it.0) == best);
-    near.map(|it| it.2).take(NAMES_MAX).collect()
+    let missing_pairs = |client: &str| wanted.difference(&pairs(client)).count();
+    let mut scored = Vec::from_iter(known.map(|client| (missing_pairs(client), client)));
+    scored.sort_unstable_by_key(|&(missing, client)| (missing, client.len(), client));
+    let fewest = scored.first().map(|&(missing, _)| missing);
+    scored.retain(|&(missing, _)| Some(missing) == fewest && missing * 5 <= wanted.len() * 3);
+    let names = scored.into_iter().map(|(_, client)| client);
+    names.take(NAMES_MAX).collect()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::side::Item;
 use super::walk::{Walk, weight};
 
 /// Limits the missing leased keys that are held in memory. Any more count as differences.
-const LEASED_MOST: usize = 100_000;
+const MISSING_LEASED_MAX: usize = 100_000;
 /// Keys between two reports.
 const REPORT_EVERY: u64 = 1000;
 
@@ -49,6 +49,7 @@ pub(super) struct Compare<'a> {
     bytes: u64,
     leased: u64,
     differing: u64,
+    /// The first key that differs, and how.
     first: Option<(String, String)>,
     /// Keys on a lease that only the source has: key and lease.
     missing: Vec<(Vec<u8>, i64)>,
@@ -72,42 +73,42 @@ impl<'a> Compare<'a> {
     /// Reads both sides to the end, and returns the leases of keys that the target lacks. Such a
     /// key is a difference only if its lease still exists in the target.
     pub(super) async fn run(&mut self, left: Walk, right: Walk) -> Result<Vec<i64>, MigrateError> {
-        let (mut left, mut right) = (left, right);
-        let (mut source, mut other) = (left.next().await?, right.next().await?);
-        while source.is_some() || other.is_some() {
-            let order = match (&source, &other) {
-                (Some(one), Some(two)) => one.key.cmp(&two.key),
+        let (mut sources, mut targets) = (left, right);
+        let (mut next_source, mut next_target) = (sources.next().await?, targets.next().await?);
+        loop {
+            let order = match (&next_source, &next_target) {
+                (Some(source), Some(target)) => source.key.cmp(&target.key),
                 (Some(_), None) => std::cmp::Ordering::Less,
-                _ => std::cmp::Ordering::Greater,
+                (None, Some(_)) => std::cmp::Ordering::Greater,
+                (None, None) => break,
             };
-            let one = if order.is_le() { source.take() } else { None };
-            let two = if order.is_ge() { other.take() } else { None };
-            self.look(one.as_ref(), two.as_ref());
-            if one.is_some() {
-                source = left.next().await?;
+            let source = next_source.take_if(|_| order.is_le());
+            let target = next_target.take_if(|_| order.is_ge());
+            self.compare_key(source.as_ref(), target.as_ref());
+            if source.is_some() {
+                next_source = sources.next().await?;
             }
-            if two.is_some() {
-                other = right.next().await?;
+            if target.is_some() {
+                next_target = targets.next().await?;
             }
         }
         self.report.at(self.keys + self.leased, self.bytes);
         Ok(self.missing.iter().map(|(_, lease)| *lease).collect())
     }
 
-    fn look(&mut self, source: Option<&Item>, other: Option<&Item>) {
-        let Some(seen) = source.or(other) else {
+    fn compare_key(&mut self, source: Option<&Item>, target: Option<&Item>) {
+        let Some(item) = source.or(target) else {
             return;
         };
         if (self.keys + self.leased).is_multiple_of(REPORT_EVERY) {
             self.report.at(self.keys + self.leased, self.bytes);
         }
-        let loose = self.strict == Strict::Values;
         let is_leased = |item: Option<&Item>| item.is_some_and(|item| item.lease != 0);
-        if loose && (is_leased(source) || is_leased(other)) {
+        if self.strict == Strict::Values && (is_leased(source) || is_leased(target)) {
             self.leased += 1;
-            match (source, other) {
-                (Some(one), None) if self.missing.len() < LEASED_MOST => {
-                    self.missing.push((one.key.to_vec(), one.lease));
+            match (source, target) {
+                (Some(source), None) if self.missing.len() < MISSING_LEASED_MAX => {
+                    self.missing.push((source.key.to_vec(), source.lease));
                     return;
                 }
                 // It expired at the source after the copy, and will expire in the target too.
@@ -116,34 +117,32 @@ impl<'a> Compare<'a> {
             }
         } else {
             self.keys += 1;
-            self.bytes += weight(seen) as u64;
-            for (sum, item) in self.sums.iter_mut().zip([source, other]) {
+            self.bytes += weight(item) as u64;
+            for (sum, item) in self.sums.iter_mut().zip([source, target]) {
                 if let Some(item) = item {
-                    add(sum, item, self.strict);
+                    hash_item(sum, item, self.strict);
                 }
             }
         }
-        if let Some(how) = difference(source, other, self.strict) {
-            self.differ(&seen.key, how);
+        if let Some(how) = difference(source, target, self.strict) {
+            self.add_difference(&item.key, how);
         }
     }
 
-    fn differ(&mut self, key: &[u8], how: String) {
+    fn add_difference(&mut self, key: &[u8], how: String) {
         self.differing += 1;
         self.first.get_or_insert_with(|| (shown(key), how));
     }
 
-    /// The result. `lives` tells whether a lease still exists in the target.
+    /// The result. `is_live` returns whether a lease still exists in the target.
     ///
     /// # Errors
     /// `Differs` with the first key.
-    pub(super) fn verdict(mut self, lives: impl Fn(i64) -> bool) -> Result<Equal, MigrateError> {
+    pub(super) fn verdict(mut self, is_live: impl Fn(i64) -> bool) -> Result<Equal, MigrateError> {
         for (key, lease) in std::mem::take(&mut self.missing) {
-            if lives(lease) {
-                self.differ(
-                    &key,
-                    "it is missing although its lease has not expired".to_owned(),
-                );
+            if is_live(lease) {
+                let how = "it is missing although its lease has not expired";
+                self.add_difference(&key, how.to_owned());
             }
         }
         let [left, right] = self.sums.map(|sum| format!("{:x}", sum.finalize()));
@@ -165,7 +164,7 @@ impl<'a> Compare<'a> {
     }
 }
 
-fn add(sum: &mut Sha256, item: &Item, strict: Strict) {
+fn hash_item(sum: &mut Sha256, item: &Item, strict: Strict) {
     for part in [&item.key, &item.value] {
         // It came in a gRPC message, whose length fits in 32 bits.
         let length = u32::try_from(part.len()).unwrap_or(u32::MAX);
@@ -185,23 +184,27 @@ fn add(sum: &mut Sha256, item: &Item, strict: Strict) {
     }
 }
 
-fn difference(source: Option<&Item>, other: Option<&Item>, strict: Strict) -> Option<String> {
-    let (one, two) = match (source, other) {
-        (Some(one), Some(two)) => (one, two),
+fn difference(source: Option<&Item>, target: Option<&Item>, strict: Strict) -> Option<String> {
+    let (source, target) = match (source, target) {
+        (Some(source), Some(target)) => (source, target),
         (Some(_), None) => return Some("it is missing on the other side".to_owned()),
         (None, _) => return Some("the source does not have it".to_owned()),
     };
-    if one.value != two.value {
-        let (was, is) = (one.value.len(), two.value.len());
+    if source.value != target.value {
+        let (was, is) = (source.value.len(), target.value.len());
         return Some(format!(
             "its values are not the same ({was} and {is} bytes)"
         ));
     }
     let fields = [
-        ("create revision", one.create_revision, two.create_revision),
-        ("mod revision", one.mod_revision, two.mod_revision),
-        ("version", one.version, two.version),
-        ("lease", one.lease, two.lease),
+        (
+            "create revision",
+            source.create_revision,
+            target.create_revision,
+        ),
+        ("mod revision", source.mod_revision, target.mod_revision),
+        ("version", source.version, target.version),
+        ("lease", source.lease, target.lease),
     ];
     let fields = fields.iter().filter(|_| strict == Strict::Exact);
     let (name, was, is) = fields.copied().find(|(_, was, is)| was != is)?;

@@ -1,62 +1,62 @@
-//! Values that others keep anyway, read when the text is asked for.
+//! Metrics whose values other components already keep. They are read at each scrape.
 
 use std::sync::Arc;
 
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::Meter;
 
-/// What can be read so.
+/// A counter or gauge that is read from a [`GaugeSource`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Gauge {
-    /// Connections of clients that were accepted.
+    /// Accepted client connections.
     Connections,
-    /// Those of them that were given up.
+    /// Client connections that were dropped, as after a failed handshake.
     ConnectionsGivenUp,
-    /// Requests a rule admitted.
+    /// Requests that a rule admitted.
     RuleAdmitted,
-    /// Requests a rule refused.
+    /// Requests that a rule rejected.
     RuleRefused,
-    /// Requests a rule would have refused.
+    /// Requests that a rule in observe mode would have rejected.
     RuleWouldRefuse,
-    /// Requests that had to wait for their turn under a rule.
+    /// Requests that waited for a rule's token or in its queue.
     RuleWaited,
-    /// Requests that wait now.
+    /// Requests that are waiting under a rule.
     RuleWaiting,
-    /// Whether global rates are counted with the other replicas.
+    /// 1 while global rates are shared with the other replicas.
     GlobalInTouch,
-    /// Reports of replicas that were read.
+    /// Usage reports that were read from the replicas.
     GlobalReports,
-    /// A breaker that is not closed.
+    /// 1 for each breaker that is not closed.
     BreakerOpen,
-    /// Whether an endpoint is ready.
+    /// 1 while an endpoint is ready.
     EndpointReady,
-    /// 1 while an endpoint is left out for failed or slow requests, whatever its probes say.
+    /// 1 while an endpoint is ejected for failed or slow requests, even if its probes pass.
     EndpointEjected,
-    /// Requests at an endpoint.
+    /// Requests in flight at an endpoint.
     EndpointInflight,
-    /// Requests an endpoint was given.
+    /// Requests sent to an endpoint.
     EndpointRequests,
-    /// Requests that were sent once more, or would have been but for the budget.
+    /// Retries that were sent, or skipped because the retry budget was used up.
     Retries,
-    /// Tunnels that stand.
+    /// Open tunnels.
     TunnelsOpen,
     /// Bytes that tunnels have carried.
     TunnelBytes,
     /// Bytes of memory in use.
     MemoryUsed,
-    /// Bytes of memory there are.
+    /// The memory limit, in bytes.
     MemoryLimit,
-    /// How little of it is left.
+    /// The memory pressure, from 0 to 3.
     MemoryLevel,
-    /// Requests refused for it.
+    /// Requests rejected because of memory pressure.
     MemoryShed,
-    /// Audit events lost.
+    /// Dropped audit events.
     AuditDropped,
     /// The configuration's generation.
     ConfigGeneration,
-    /// Whether the files on disk have faults.
+    /// 1 while the configuration files on disk are invalid.
     ConfigFaulty,
-    /// Reloads that were refused; the same fault counts once while it lasts.
+    /// Failed reloads. An error counts once for as long as it persists.
     ConfigRefused,
     /// Bytes of the store on disk.
     StoreSize,
@@ -64,13 +64,13 @@ pub enum Gauge {
     StoreInUse,
     /// The store's newest revision.
     StoreRevision,
-    /// The store's compacted floor.
+    /// The store's compact revision.
     StoreCompacted,
     /// Scheduled snapshots saved.
     Snapshots,
     /// Scheduled snapshots that failed.
     SnapshotsFailed,
-    /// When the last one was saved.
+    /// When the last scheduled snapshot was saved, in Unix seconds.
     SnapshotAt,
 }
 
@@ -118,7 +118,7 @@ pub(super) const METRICS: &[(Gauge, &str)] = &[
     (Gauge::SnapshotAt, "sluice_store_snapshot_timestamp_seconds"),
 ];
 
-/// One value with its labels; labels come from what operators named, never from callers.
+/// One value with its labels. Label values come from the configuration, never from requests.
 #[derive(Clone, Debug)]
 pub struct Reading {
     /// The value.
@@ -127,7 +127,7 @@ pub struct Reading {
     pub labels: Vec<(&'static str, String)>,
 }
 
-/// Answers the present values of a gauge.
+/// Returns the current values of a gauge.
 pub type GaugeSource = Arc<dyn Fn(Gauge) -> Vec<Reading> + Send + Sync>;
 
 pub(super) fn register_all<M: Copy + Send + Sync + 'static>(

@@ -115,26 +115,30 @@ impl Cluster {
             } else {
                 Method::GET
             },
-            path: parse(path)?,
+            path: parse_path(path)?,
             json,
-            headers: accepting(ACCEPT_JSON),
-            reading: Reading::UpTo(options.answer_max),
+            headers: accept_header(ACCEPT_JSON),
+            body_mode: BodyMode::Buffered(options.answer_max),
             preferred: None,
         };
-        let opened = self.within(options.timeout, &call).await?;
+        let opened = self.send_call(options.timeout, &call).await?;
         // The body is already buffered.
         let body = opened.body.collect_up_to(options.answer_max).await;
         let body = body.map_err(|error| CallError::Unavailable(error.to_string()))?;
         Ok((opened.status, body))
     }
 
-    pub(super) async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
-        // A review may outwait a webhook, but must get past a silent endpoint as quickly as ever.
+    pub(super) async fn send_call(
+        &self,
+        timeout: Duration,
+        call: &Call,
+    ) -> Result<Opened, CallError> {
+        // A review's long timeout allows for a slow webhook, and must not delay the hedged attempt.
         let expected = match call.method {
             Method::GET => timeout,
             _ => timeout.min(CallOptions::default().timeout),
         };
-        let calling = self.call_somewhere(call, expected / ATTEMPTS_MAX);
+        let calling = self.send_hedged(call, expected / ATTEMPTS_MAX);
         match tokio::time::timeout(timeout, calling).await {
             Ok(response) => response,
             Err(_) => Err(CallError::Timeout(timeout)),
@@ -142,17 +146,13 @@ impl Cluster {
     }
 
     /// After `hedge_after`, also calls another endpoint. The first usable response wins.
-    async fn call_somewhere(
-        &self,
-        call: &Call,
-        hedge_after: Duration,
-    ) -> Result<Opened, CallError> {
+    async fn send_hedged(&self, call: &Call, hedge_after: Duration) -> Result<Opened, CallError> {
         let view = self.view();
-        let mut criteria = PickCriteria::any(match call.reading {
-            Reading::UpTo(_) => LoadClass::Short,
-            Reading::AsItComes => LoadClass::Long,
+        let mut criteria = PickCriteria::any(match call.body_mode {
+            BodyMode::Buffered(_) => LoadClass::Short,
+            BodyMode::Streamed => LoadClass::Long,
         });
-        criteria.preferred = call.preferred.as_ref().map(|it| &*it.0);
+        criteria.preferred = call.preferred.as_ref().map(|endpoint| &*endpoint.0);
         let (mut tried, mut attempts) = (Tried::default(), 0);
         let mut pending = FuturesUnordered::new();
         let mut last = Err(CallError::Unavailable(String::new()));
@@ -175,15 +175,15 @@ impl Cluster {
             may_repeat = matches!(next, Ok(Some(Err(_))));
             match next {
                 Ok(Some(Ok(opened))) if !is_retryable(opened.status) => return Ok(opened),
-                Ok(Some(called)) => last = called.map_err(CallError::from),
+                Ok(Some(result)) => last = result.map_err(CallError::from),
                 Ok(None) => return last,
-                Err(_silent) => {}
+                Err(_elapsed) => {}
             }
         }
     }
 }
 
-fn parse(path: &str) -> Result<PathAndQuery, CallError> {
+fn parse_path(path: &str) -> Result<PathAndQuery, CallError> {
     PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
 }
 
@@ -192,7 +192,7 @@ pub(super) fn common_headers() -> HeaderMap {
     HeaderMap::from_iter([(VIA, via::own()), (USER_AGENT, agent)])
 }
 
-fn accepting(media_types: &'static str) -> HeaderMap {
+fn accept_header(media_types: &'static str) -> HeaderMap {
     HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(media_types))])
 }
 
@@ -203,7 +203,7 @@ pub(super) struct Call {
     json: Option<Bytes>,
     /// They override the gateway's own.
     headers: HeaderMap,
-    reading: Reading,
+    body_mode: BodyMode,
     preferred: Option<PreferredEndpoint>,
 }
 
@@ -217,22 +217,22 @@ impl Call {
         let info = RequestInfo::parse(&self.method, &self.path.clone().into(), &self.headers);
         self.method == Method::GET
             && !self.has_client_token()
-            && info.is_ok_and(|it| !it.is_long_running())
+            && info.is_ok_and(|info| !info.is_long_running())
     }
 
     pub(super) fn streaming(path: &str, accept: &'static str) -> Result<Self, CallError> {
         Ok(Call {
             method: Method::GET,
-            path: parse(path)?,
+            path: parse_path(path)?,
             json: None,
-            headers: accepting(accept),
-            reading: Reading::AsItComes,
+            headers: accept_header(accept),
+            body_mode: BodyMode::Streamed,
             preferred: None,
         })
     }
 
     /// Any request that is safe to repeat.
-    pub(super) fn of_request(request: Request<Bytes>, reading: Reading) -> Self {
+    pub(super) fn of_request(request: Request<Bytes>, body_mode: BodyMode) -> Self {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path_and_query().cloned();
         Call {
@@ -240,7 +240,7 @@ impl Call {
             json: (parts.method != Method::GET).then_some(body),
             method: parts.method,
             headers: parts.headers,
-            reading,
+            body_mode,
             preferred: parts.extensions.get().cloned(),
         }
     }
@@ -248,11 +248,11 @@ impl Call {
 
 /// How a call's response body is read.
 #[derive(Clone, Copy)]
-pub(super) enum Reading {
-    /// Buffered, up to this many bytes.
-    UpTo(usize),
-    /// Streamed by the caller.
-    AsItComes,
+pub(super) enum BodyMode {
+    /// Read whole, up to this many bytes.
+    Buffered(usize),
+    /// Read by the caller as it arrives.
+    Streamed,
 }
 
 /// A response that has started. It counts as load of its endpoint until dropped.
@@ -296,15 +296,15 @@ impl From<AttemptError> for CallError {
 }
 
 impl View {
-    /// Calls one endpoint, and lets the outcome count for or against it.
+    /// Calls one endpoint, and records the outcome for outlier detection.
     pub(super) async fn attempt(
         &self,
         ticket: Ticket,
         call: &Call,
     ) -> Result<Opened, AttemptError> {
         let endpoint = Arc::clone(&ticket.endpoint);
-        let called = self.call(ticket, call).await;
-        let outcome = match &called {
+        let result = self.call(ticket, call).await;
+        let outcome = match &result {
             // A client must not be able to eject an endpoint.
             _ if call.has_client_token() => AttemptOutcome::Neutral,
             Ok(opened) if opened.status.is_server_error() => AttemptOutcome::Neutral,
@@ -312,14 +312,14 @@ impl View {
             Err(error) => error.outcome(),
         };
         endpoint.observe(outcome, &self.spec, clock::now());
-        called
+        result
     }
 
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, AttemptError> {
         let endpoint = &ticket.endpoint;
-        let (pool, connector) = match (&call.method, call.reading) {
+        let (pool, connector) = match (&call.method, call.body_mode) {
             _ if call.has_client_token() => (&endpoint.self_reviews, &self.token_connector),
-            (&Method::GET, Reading::AsItComes) => (&endpoint.feeds, &self.own_connector),
+            (&Method::GET, BodyMode::Streamed) => (&endpoint.feeds, &self.own_connector),
             (&Method::GET, _) => (&endpoint.own_reads, &self.own_connector),
             _ => (&endpoint.own_reviews, &self.own_connector),
         };
@@ -347,7 +347,7 @@ impl View {
         let response = lease.send(request).await?;
         let (parts, body) = response.into_parts();
         let mut body = Body::boxed(body);
-        if let Reading::UpTo(limit) = call.reading {
+        if let BodyMode::Buffered(limit) = call.body_mode {
             body = match body.collect_up_to(limit).await {
                 Ok(whole) => Body::from(whole),
                 // Not retried, because it would be as large at any endpoint. The reader gets the error.

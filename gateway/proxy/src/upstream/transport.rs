@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use sluice_core::body::{Body, BodyError};
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 
-use super::call::{Call, CallError, Opened, Reading};
+use super::call::{BodyMode, Call, CallError, Opened};
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
 use super::unserved::is_unserved;
@@ -53,9 +53,9 @@ impl Transport for Cluster {
         Box::pin(async move {
             let is_read = request.method() == Method::GET;
             // An attempt includes its body, so a response that breaks off is retried too.
-            let reading = options.body_bytes_max.map(Reading::UpTo);
-            let call = call(request, options, reading.unwrap_or(Reading::AsItComes))?;
-            let mut opened = self.within(options.timeout, &call).await?;
+            let mode = options.body_bytes_max.map(BodyMode::Buffered);
+            let call = call(request, options, mode.unwrap_or(BodyMode::Streamed))?;
+            let mut opened = self.send_call(options.timeout, &call).await?;
             let Some(limit) = options.body_bytes_max else {
                 return Ok(streamed(opened, options));
             };
@@ -78,16 +78,16 @@ impl Transport for Cluster {
 impl Transport for AtEndpoint<'_> {
     fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let call = call(request, options, Reading::AsItComes)?;
+            let call = call(request, options, BodyMode::Streamed)?;
             let opened = self.cluster.call_at(self.endpoint, &call, options.timeout);
             Ok(streamed(opened.await?, options))
         })
     }
 }
 
-fn call(request: Request<Bytes>, options: SendOptions, reading: Reading) -> Result<Call, Error> {
+fn call(request: Request<Bytes>, options: SendOptions, mode: BodyMode) -> Result<Call, Error> {
     match options.is_repeatable {
-        true => Ok(Call::of_request(request, reading)),
+        true => Ok(Call::of_request(request, mode)),
         false => Err(Error::InvalidRequest("a write needs a direct connection")),
     }
 }
