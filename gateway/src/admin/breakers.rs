@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -109,14 +111,31 @@ impl BreakerItem {
 }
 
 /// What a handler acts on. A router without a [`Manual`] keeps breakers in memory only.
-struct Context {
+pub(super) struct Context {
     handles: AdminHandles,
     caller: Caller,
     manual: Arc<Manual>,
     is_kept: bool,
 }
 
-type Process = Option<Extension<Arc<Manual>>>;
+impl FromRequestParts<AdminHandles> for Context {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        handles: &AdminHandles,
+    ) -> Result<Self, Self::Rejection> {
+        let Extension(caller) = Extension::<Caller>::from_request_parts(parts, handles).await?;
+        let manual = parts.extensions.get::<Arc<Manual>>().cloned();
+        let in_memory = || Arc::new(Manual::in_memory(handles.live.breakers_handle()));
+        Ok(Context {
+            is_kept: manual.is_some(),
+            manual: manual.unwrap_or_else(in_memory),
+            handles: handles.clone(),
+            caller,
+        })
+    }
+}
 
 pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
     let endpoints = handles.endpoint_breakers.list();
@@ -136,38 +155,17 @@ pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
     items(&all.map(item).collect::<Vec<_>>())
 }
 
-pub(super) async fn trip(
-    State(handles): State<AdminHandles>,
-    Extension(caller): Extension<Caller>,
-    manual: Process,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    let context = Context::new(handles, caller, manual);
+pub(super) async fn trip(context: Context, headers: HeaderMap, body: Body) -> Response {
     let answered = async { context.trip(read(body).await?).await }.await;
     answered.unwrap_or_else(|it| refusal(it, &headers))
 }
 
-pub(super) async fn reset(
-    State(handles): State<AdminHandles>,
-    Extension(caller): Extension<Caller>,
-    manual: Process,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    let context = Context::new(handles, caller, manual);
+pub(super) async fn reset(context: Context, headers: HeaderMap, body: Body) -> Response {
     let answered = async { context.reset(read(body).await?).await }.await;
     answered.unwrap_or_else(|it| refusal(it, &headers))
 }
 
-pub(super) async fn ramp(
-    State(handles): State<AdminHandles>,
-    Extension(caller): Extension<Caller>,
-    manual: Process,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    let context = Context::new(handles, caller, manual);
+pub(super) async fn ramp(context: Context, headers: HeaderMap, body: Body) -> Response {
     let answered = async { context.ramp(read(body).await?).await }.await;
     answered.unwrap_or_else(|it| refusal(it, &headers))
 }
@@ -232,18 +230,6 @@ fn unmatchable(kind: PatternKind, terms: &[String]) -> impl Iterator<Item = Stri
 }
 
 impl Context {
-    fn new(handles: AdminHandles, caller: Caller, manual: Process) -> Self {
-        Context {
-            is_kept: manual.is_some(),
-            manual: manual.map_or_else(
-                || Arc::new(Manual::in_memory(handles.live.breakers_handle())),
-                |it| it.0,
-            ),
-            handles,
-            caller,
-        }
-    }
-
     async fn trip(&self, body: TripBody) -> Result<Response, Refusal> {
         let by = &self.caller.user.name;
         let (terms, lasting) = (body.terms(by)?, body.lasting()?);
