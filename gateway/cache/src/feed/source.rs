@@ -42,6 +42,10 @@ const PAGE_GROWTH_MAX: usize = 4;
 
 /// For discovery documents, probes and single objects.
 const SMALL_BYTES_MAX: usize = 4 << 20;
+const SMALL_READ: Limits = Limits {
+    timeout: PAGE_TIMEOUT,
+    bytes: SMALL_BYTES_MAX,
+};
 
 const DEFINITIONS: Resource<'static> =
     Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
@@ -168,13 +172,9 @@ pub(crate) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) async fn discover(self) -> Result<ApiResource, SourceError> {
-        let limits = Limits {
-            timeout: PAGE_TIMEOUT,
-            bytes: SMALL_BYTES_MAX,
-        };
         let transport = self.cluster.at(self.endpoint);
         let resources =
-            Client::new(&*transport, limits).resources(&self.key.group, &self.key.version);
+            Client::new(&*transport, SMALL_READ).resources(&self.key.group, &self.key.version);
         let mut resources = resources.await?.into_iter();
         resources
             .find(|it| it.name == self.key.resource)
@@ -266,13 +266,9 @@ impl<'a> Source<'a> {
             .replace('=', "\\=");
         let one =
             (self.key.collection(object.namespace())).fields(&format!("metadata.name={name}"));
-        let limits = Limits {
-            timeout: PAGE_TIMEOUT,
-            bytes: SMALL_BYTES_MAX,
-        };
         let transport = self.cluster.at(self.endpoint);
         let mut pages = sluice_kube::Pages::new(one).at_version(revision);
-        let page = Box::pin(pages.next(Client::new(&*transport, limits), 1)).await?;
+        let page = Box::pin(pages.next(Client::new(&*transport, SMALL_READ), 1)).await?;
         let item = page.and_then(|mut it| it.list.items.pop());
         Ok(item.map(|item| codec.decode_item(&item)).transpose()?)
     }
