@@ -102,11 +102,9 @@ impl Dependents {
     pub(super) fn skip_accepted(&self, plan: &mut Plan, report: &mut Report) {
         for step in plan.waves.iter_mut().flatten() {
             if self.accepted.contains(&step.entry.key) {
-                let item = Item {
-                    outcome: RestoreOutcome::Skipped(*step.skip.get_or_insert(Skip::Draining)),
-                    uid: None,
-                    notes: Vec::new(),
-                };
+                let item = Item::new(RestoreOutcome::Skipped(
+                    *step.skip.get_or_insert(Skip::Draining),
+                ));
                 report.items.insert(step.entry.key.clone(), item);
             }
         }

@@ -126,11 +126,7 @@ pub(super) fn stop_restore(
     }
     preview.items.retain(|_, item| item.failure().is_some());
     for (key, failure) in pending {
-        let item = Item {
-            outcome: RestoreOutcome::Failed(failure),
-            uid: None,
-            notes: Vec::new(),
-        };
+        let item = Item::new(RestoreOutcome::Failed(failure));
         preview.items.insert(key, item);
     }
     true

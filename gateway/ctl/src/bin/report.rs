@@ -248,6 +248,15 @@ pub(super) struct Item {
 }
 
 impl Item {
+    /// A result without a UID or notes.
+    pub(super) fn new(outcome: RestoreOutcome) -> Self {
+        Item {
+            outcome,
+            uid: None,
+            notes: Vec::new(),
+        }
+    }
+
     pub(super) fn failure(&self) -> Option<&Failure> {
         match &self.outcome {
             RestoreOutcome::Failed(failure) => Some(failure),

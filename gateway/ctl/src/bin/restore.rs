@@ -286,11 +286,7 @@ fn record_late_results(
         .steps()
         .filter(|step| step.needs.iter().any(|need| lost.contains(need)))
     {
-        let item = Item {
-            outcome: RestoreOutcome::Failed(Failure::Vanished),
-            uid: None,
-            notes: Vec::new(),
-        };
+        let item = Item::new(RestoreOutcome::Failed(Failure::Vanished));
         report.items.insert(step.entry.key.clone(), item);
         session.made_progress();
     }
