@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use opentelemetry::KeyValue;
-use opentelemetry::metrics::{BoundCounter, BoundHistogram, Counter, Histogram, Meter};
+use opentelemetry::metrics::{
+    AsyncInstrument, BoundCounter, BoundHistogram, Counter, Histogram, Meter,
+};
 use opentelemetry_sdk::metrics::{Instrument, Stream};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Stage;
@@ -130,42 +132,36 @@ impl RequestMetrics {
             serving: Default::default(),
         });
         inner.start_at_zero();
-        let read = Arc::downgrade(&inner);
-        meter
-            .i64_observable_gauge("apiserver_current_inflight_requests")
-            .with_callback(move |observer| {
-                if let Some(inner) = read.upgrade() {
-                    for (class, kind) in [
-                        (ServedAs::ReadOnly, "readOnly"),
-                        (ServedAs::Mutating, "mutating"),
-                    ] {
-                        let now = inner.slot(class).load(Ordering::Relaxed);
-                        observer.observe(now, &[KeyValue::new("request_kind", kind)]);
+        let gauge = |name: &'static str, read: fn(&Inner, &dyn AsyncInstrument<i64>)| {
+            let weak = Arc::downgrade(&inner);
+            meter
+                .i64_observable_gauge(name)
+                .with_callback(move |observer| {
+                    if let Some(inner) = weak.upgrade() {
+                        read(&inner, observer);
                     }
-                }
-            })
-            .build();
-        let read = Arc::downgrade(&inner);
-        meter
-            .i64_observable_gauge("apiserver_longrunning_requests")
-            .with_callback(move |observer| {
-                if let Some(inner) = read.upgrade() {
-                    let now = inner.slot(ServedAs::LongRunning).load(Ordering::Relaxed);
-                    observer.observe(now, &[]);
-                }
-            })
-            .build();
-        let read = Arc::downgrade(&inner);
-        meter
-            .i64_observable_gauge("sluice_request_inflight")
-            .with_callback(move |observer| {
-                let Some(inner) = read.upgrade() else { return };
-                let kinds = ["read_only", "mutating", "long_running"];
-                for (now, kind) in inner.serving.iter().zip(kinds) {
-                    observer.observe(now.load(Ordering::Relaxed), &[KeyValue::new("kind", kind)]);
-                }
-            })
-            .build();
+                })
+                .build();
+        };
+        gauge("apiserver_current_inflight_requests", |inner, observer| {
+            for (class, kind) in [
+                (ServedAs::ReadOnly, "readOnly"),
+                (ServedAs::Mutating, "mutating"),
+            ] {
+                let now = inner.slot(class).load(Ordering::Relaxed);
+                observer.observe(now, &[KeyValue::new("request_kind", kind)]);
+            }
+        });
+        gauge("apiserver_longrunning_requests", |inner, observer| {
+            let now = inner.slot(ServedAs::LongRunning).load(Ordering::Relaxed);
+            observer.observe(now, &[]);
+        });
+        gauge("sluice_request_inflight", |inner, observer| {
+            let kinds = ["read_only", "mutating", "long_running"];
+            for (now, kind) in inner.serving.iter().zip(kinds) {
+                observer.observe(now.load(Ordering::Relaxed), &[KeyValue::new("kind", kind)]);
+            }
+        });
         RequestMetrics { inner }
     }
 
