@@ -123,14 +123,11 @@ impl Components {
 
     fn rules(&self, value: impl Fn(&sluice_policy::rules::RuleCounts) -> u64) -> Vec<Reading> {
         let counts = self.limits.live.counts();
-        let reading = |counts: &sluice_policy::rules::RuleCounts| Reading {
-            value: value(counts),
-            labels: vec![
-                ("cluster", counts.cluster.to_string()),
-                ("rule", counts.rule.to_string()),
-            ],
+        let read = |counts: &sluice_policy::rules::RuleCounts| {
+            let labels = [("cluster", &*counts.cluster), ("rule", &*counts.rule)];
+            reading(value(counts), &labels)
         };
-        counts.iter().map(reading).collect()
+        counts.iter().map(read).collect()
     }
 
     fn breakers(&self) -> Vec<Reading> {
