@@ -79,7 +79,7 @@ jobs:
         name: Run the quick benchmark parts
         shell: bash
         env:
-          PART: gateway writes store cache guards bin overload rates
+          PART: gateway writes store cache guards bin overload
           ROUNDS: "1"
           SECONDS_EACH: "2"
           PEERS: haproxy

@@ -96,7 +96,7 @@ fn save<B: Backend>(
                 call.unverified(exchange.caller.passes_credential().then_some(headers))
             }
             Err(MissingProof::Token) => call.reviewed_with(headers),
-            // Only a read gets this far with an expired proof, and `Dispatch` waits for a new one.
+            // Only a read can have an expired proof, and `Dispatch` would wait for a new one.
             Err(MissingProof::Ca) => call,
         };
         if let Some(reads) = &reads {
