@@ -322,12 +322,6 @@ impl Drop for Ticket {
     }
 }
 
-impl std::fmt::Debug for Ticket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Ticket({})", self.endpoint.id)
-    }
-}
-
 pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
     let invalid = || UpstreamError::Url {
         url: url.to_owned(),

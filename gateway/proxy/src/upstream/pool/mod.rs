@@ -493,12 +493,6 @@ impl Drop for Lease {
     }
 }
 
-impl std::fmt::Debug for Lease {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Lease")
-    }
-}
-
 /// Counts a waiter until dropped.
 struct Waiting<'a> {
     pool: &'a Inner,
