@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sluice_core::mode::Mode;
 use sluice_core::net::dns_names::is_label;
+use sluice_objects::resource::qualified;
 
 use crate::budget::Budget;
 use crate::feed::FeedKey;
@@ -130,13 +131,5 @@ impl CachedResource {
 
     pub(crate) fn name(&self) -> String {
         qualified(&self.plural, self.group.as_deref().unwrap_or_default())
-    }
-}
-
-/// `pods` or `deployments.apps`.
-pub(crate) fn qualified(plural: &str, group: &str) -> String {
-    match group {
-        "" => plural.to_owned(),
-        group => format!("{plural}.{group}"),
     }
 }

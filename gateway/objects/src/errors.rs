@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use sluice_core::status::{Refusal, Stage};
 
-use super::resource::ResourceKind;
+use super::resource::{ResourceKind, qualified};
 
 /// Wrong fields reported of one object; a list of a thousand wrong items is told by its first ones.
 pub const CAUSES_MAX: usize = 64;
@@ -149,11 +149,7 @@ pub fn invalid_as(group: &str, kind: &str, name: &str, causes: &[Cause]) -> Refu
         [only] => only.clone(),
         many => format!("[{}]", many.join(", ")),
     };
-    let dotted = if group.is_empty() {
-        kind.to_owned()
-    } else {
-        format!("{kind}.{group}")
-    };
+    let dotted = qualified(kind, group);
     let message = format!("{dotted} {} is invalid: {list}", quoted(name));
     let mut refusal = of(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
     let causes: Vec<Value> = causes.iter().map(Cause::to_json).collect();

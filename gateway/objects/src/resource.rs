@@ -98,6 +98,16 @@ pub struct ResourceKind {
     pub is_custom: bool,
 }
 
+/// A resource or kind with its API group: `pods` or `deployments.apps`.
+#[doc(hidden)]
+#[must_use]
+pub fn qualified(name: &str, group: &str) -> String {
+    match group {
+        "" => name.to_owned(),
+        group => format!("{name}.{group}"),
+    }
+}
+
 /// What can be done to the objects of every kind; see [`ResourceKind::verbs`] for the exception.
 pub const VERBS: [&str; 8] = [
     "create",
@@ -131,11 +141,7 @@ impl ResourceKind {
     /// `pods` or `deployments.apps`, as messages name a kind.
     #[must_use]
     pub fn qualified(&self) -> String {
-        if self.group.is_empty() {
-            self.plural.clone()
-        } else {
-            format!("{}.{}", self.plural, self.group)
-        }
+        qualified(&self.plural, &self.group)
     }
 
     /// Whether its objects live in a namespace.

@@ -5,6 +5,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::status::{Refusal, Stage};
 
 use super::Attributes;
+use crate::resource;
 
 /// The 403 for a request that was not allowed.
 #[must_use]
@@ -39,11 +40,7 @@ pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> 
 }
 
 fn resource_message(user: &UserInfo, attributes: &Attributes<'_>) -> String {
-    let qualified = if attributes.group.is_empty() {
-        attributes.resource.to_owned()
-    } else {
-        format!("{}.{}", attributes.resource, attributes.group)
-    };
+    let qualified = resource::qualified(attributes.resource, attributes.group);
     let what = if attributes.name.is_empty() {
         format!("{qualified} is forbidden")
     } else {

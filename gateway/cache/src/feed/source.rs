@@ -13,12 +13,12 @@ use sluice_kube::{
     SendOptions, Transport, Watch,
 };
 use sluice_objects::raw;
+use sluice_objects::resource::qualified;
 
 use crate::aggregation::is_built_in;
 use crate::cache::PagePermit;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
 use crate::object::Object;
-use crate::settings::qualified;
 use crate::upstream::Upstream;
 
 /// The time for a watch's response headers, and the limit of client-go for one event.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
 use sluice_core::terms::ResourceTerm;
+use sluice_objects::resource::qualified;
 
 /// The name of a caller whose credential or impersonation could not be reviewed.
 pub(crate) const UNKNOWN_USER: &str = "system:sluice:unverified";
@@ -65,10 +66,7 @@ impl<'a> Resource<'a> {
     /// As kubectl takes it: `pods`, `deployments.apps`.
     #[must_use]
     pub fn qualified(&self) -> String {
-        match self.group {
-            "" => self.plural.to_owned(),
-            group => format!("{}.{group}", self.plural),
-        }
+        qualified(self.plural, self.group)
     }
 
     /// The path of an object, or of the collection if `name` is empty.

@@ -8,6 +8,7 @@ use std::hash::BuildHasher as _;
 
 use foldhash::HashMap;
 use sluice_core::request::Verb;
+use sluice_objects::resource::qualified;
 
 use super::report::{ObjectWriter, WrittenObject};
 use super::row::cut;
@@ -151,10 +152,7 @@ impl Object {
         writers.sort_by_key(|writer| Reverse((writer.stored_bytes, writer.writes)));
         WrittenObject {
             cluster,
-            resource: match group.as_str() {
-                "" => resource,
-                _ => format!("{resource}.{group}"),
-            },
+            resource: qualified(&resource, &group),
             subresource,
             namespace,
             name,

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Limits, Verdict};
+use sluice_objects::resource::qualified;
 use tokio::time::sleep;
 
 use super::{Basis, Local};
 use crate::access::AccessRequest;
 use crate::access::trust::Fallback;
-use crate::settings::qualified;
 
 /// One local decision is reviewed this often, if there was any.
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::{Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
+use sluice_objects::resource::qualified;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -18,7 +19,6 @@ use super::takeovers::Takeovers;
 use crate::access::{AccessRequest, Agreement, Suspects};
 use crate::cache::Cache;
 use crate::feed::Feed;
-use crate::settings::qualified;
 
 /// The pause after a comparison. It is taken once more for each MiB, which keeps the work at a few
 /// milliseconds a second.
