@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sluice_kube::Path;
+use sluice_objects::resource::group_version;
 
 /// A resource in one version of its API group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -165,10 +166,7 @@ pub(crate) fn whole(
     let fields = std::str::from_utf8(json).ok()?.trim().strip_prefix('{')?;
     let mut text = String::from("{");
     if head.kind.is_empty() {
-        let version = match resource.group.as_str() {
-            "" => resource.version.clone(),
-            group => format!("{group}/{}", resource.version),
-        };
+        let version = group_version(&resource.group, &resource.version);
         let [version, kind] = [version.as_str(), kind].map(serde_json::Value::from);
         text += &format!("\"apiVersion\":{version},\"kind\":{kind},");
     }

@@ -98,6 +98,16 @@ pub struct ResourceKind {
     pub is_custom: bool,
 }
 
+/// An `apiVersion`: `v1` or `apps/v1`.
+#[doc(hidden)]
+#[must_use]
+pub fn group_version(group: &str, version: &str) -> String {
+    match group {
+        "" => version.to_owned(),
+        group => format!("{group}/{version}"),
+    }
+}
+
 /// A resource or kind with its API group: `pods` or `deployments.apps`.
 #[doc(hidden)]
 #[must_use]
@@ -131,11 +141,7 @@ impl ResourceKind {
     /// `v1` or `apps/v1`.
     #[must_use]
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() {
-            self.version.clone()
-        } else {
-            format!("{}/{}", self.group, self.version)
-        }
+        group_version(&self.group, &self.version)
     }
 
     /// `pods` or `deployments.apps`, as messages name a kind.

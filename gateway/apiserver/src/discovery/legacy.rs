@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::groups::{Group, GroupVersion, Resource, groups};
 use crate::documents::Document;
-use crate::resource::Table;
+use crate::resource::{Table, group_version};
 
 /// Builds every document, keyed by path without the leading slash.
 pub(crate) fn legacy(table: &Table) -> HashMap<String, Document> {
@@ -55,14 +55,6 @@ pub(crate) fn path_of(group: &str, version: &str) -> String {
         format!("api/{version}")
     } else {
         format!("apis/{group}/{version}")
-    }
-}
-
-fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() {
-        version.to_owned()
-    } else {
-        format!("{group}/{version}")
     }
 }
 

@@ -13,7 +13,7 @@ use sluice_kube::{
     SendOptions, Transport, Watch,
 };
 use sluice_objects::raw;
-use sluice_objects::resource::qualified;
+use sluice_objects::resource::{group_version, qualified};
 
 use crate::aggregation::is_built_in;
 use crate::cache::PagePermit;
@@ -82,10 +82,7 @@ impl FeedKey {
     }
 
     pub(crate) fn api_version(&self) -> String {
-        match self.group.as_str() {
-            "" => self.version.clone(),
-            group => format!("{group}/{}", self.version),
-        }
+        group_version(&self.group, &self.version)
     }
 
     pub(crate) fn collection(&self, namespace: &str) -> Collection {
