@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-pub(super) use sluice_objects::table::cells::{at, list, text};
+pub(super) use sluice_objects::table::cells::{at, has_condition, list, text};
 
 use super::schema::Structural;
 use crate::builtin;
@@ -32,13 +32,6 @@ pub(super) fn texts(value: &Value, path: &str) -> Vec<String> {
         .filter_map(Value::as_str)
         .map(str::to_owned)
         .collect()
-}
-
-/// Whether the condition of this type is `True`.
-pub(super) fn has_condition(object: &Value, condition: &str) -> bool {
-    list(object, "status.conditions")
-        .iter()
-        .any(|c| text(c, "type") == condition && text(c, "status") == "True")
 }
 
 /// Whether a CRD would share storage keys with a built-in kind. Keys contain no version.

@@ -27,6 +27,13 @@ pub fn text<'v>(object: &'v Value, path: &str) -> &'v str {
     at(object, path).and_then(Value::as_str).unwrap_or_default()
 }
 
+/// Whether the condition of this type is `True`.
+pub fn has_condition(object: &Value, condition: &str) -> bool {
+    list(object, "status.conditions")
+        .iter()
+        .any(|c| text(c, "type") == condition && text(c, "status") == "True")
+}
+
 /// The whole number at a dotted path, or 0.
 pub(super) fn number(object: &Value, path: &str) -> i64 {
     at(object, path).and_then(Value::as_i64).unwrap_or(0)
@@ -352,11 +359,7 @@ pub(super) fn controller(object: &Value, _: Timestamp) -> Value {
 }
 
 pub(super) fn job_status(object: &Value, _: Timestamp) -> Value {
-    let holds = |wanted: &str| {
-        list(object, "status.conditions")
-            .iter()
-            .any(|c| text(c, "type") == wanted && text(c, "status") == "True")
-    };
+    let holds = |condition| has_condition(object, condition);
     let status = if holds("Complete") {
         "Complete"
     } else if holds("Failed") {
