@@ -19,14 +19,7 @@ impl JsonPrefix {
     /// For a standalone object, which has `kind` and `apiVersion`.
     #[must_use]
     pub fn standalone(kind: &ResourceKind) -> Self {
-        JsonPrefix(
-            format!(
-                "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{{",
-                kind.kind,
-                kind.api_version()
-            )
-            .into_bytes(),
-        )
+        JsonPrefix(opening(kind))
     }
 
     /// For a list item. Items of built-in kinds have no `kind` or `apiVersion`.

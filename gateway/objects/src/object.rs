@@ -58,15 +58,18 @@ pub fn depth_of(object: &Map<String, Value>) -> usize {
     object.values().map(depth).max().unwrap_or(0) + 1
 }
 
+/// The start of an object's JSON, up to the opening brace of `metadata`.
+#[doc(hidden)]
+#[must_use]
+pub fn opening(kind: &ResourceKind) -> Vec<u8> {
+    let (name, version) = (&kind.kind, kind.api_version());
+    format!("{{\"kind\":\"{name}\",\"apiVersion\":\"{version}\",\"metadata\":{{").into_bytes()
+}
+
 /// Writes an object as it is stored.
 #[must_use]
 pub fn encode(kind: &ResourceKind, object: &Map<String, Value>) -> Bytes {
-    let mut out = format!(
-        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{{",
-        kind.kind,
-        kind.api_version()
-    )
-    .into_bytes();
+    let mut out = opening(kind);
     let empty = Map::new();
     let metadata = object.get("metadata").and_then(Value::as_object);
     let metadata = metadata.unwrap_or(&empty);
