@@ -16,6 +16,7 @@ use http::{HeaderMap, Response, StatusCode};
 use serde_json::Value;
 use sha2::{Digest, Sha512};
 use sluice_core::body::Body;
+use sluice_objects::raw::Encoding;
 
 use super::crd::Definitions;
 use super::openapi::protobuf;
@@ -126,12 +127,6 @@ impl Documents {
         self.built.store(Some(Arc::clone(&built)));
         built
     }
-}
-
-#[derive(Clone, Copy)]
-enum Encoding {
-    Json,
-    Protobuf,
 }
 
 /// The encoding of OpenAPI v2 that `Accept` prefers; `None` if it allows neither.
