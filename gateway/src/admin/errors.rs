@@ -6,20 +6,21 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use axum::Router;
 use axum::routing::get;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::AdminHandles;
 use super::answer::json;
 use crate::snapshot::{RoutingSnapshot, Target};
 
-#[derive(Serialize)]
-struct UpstreamError {
-    cluster: Arc<str>,
-    code: u16,
+#[derive(Serialize, Deserialize)]
+pub(super) struct UpstreamError {
+    pub(super) cluster: Arc<str>,
+    pub(super) code: u16,
+    /// Absent for the gateway's own errors, and in older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
-    api: Option<String>,
-    cause: String,
-    count: u64,
+    pub(super) api: Option<String>,
+    pub(super) cause: String,
+    pub(super) count: u64,
 }
 
 pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {

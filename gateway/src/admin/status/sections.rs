@@ -16,6 +16,7 @@ use sluice_policy::overload;
 
 use super::{Line, Readiness};
 use crate::admin::BreakerItem;
+use crate::admin::errors::UpstreamError;
 use crate::admin::problems::Problem;
 
 /// Fewer 5xx responses than this in five minutes are normal, as when an apiserver restarts.
@@ -335,16 +336,6 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
                 .map(|text| Line::problem(text, fix)),
         )
         .collect()
-}
-
-#[derive(Deserialize)]
-pub(super) struct UpstreamError {
-    cluster: String,
-    code: u16,
-    /// Absent for the gateway's own errors, and in older releases.
-    api: Option<String>,
-    cause: String,
-    count: u64,
 }
 
 #[derive(Deserialize)]
