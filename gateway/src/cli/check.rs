@@ -112,8 +112,7 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
 
 /// Runs the part of a command that contacts clusters.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build()?;
+    let runtime = super::runtime()?;
     let done = runtime.block_on(work);
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();

@@ -62,9 +62,7 @@ pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
 pub(super) fn spawn(client: Fleet, listener: TcpListener) -> io::Result<String> {
     let proxy = Proxy::new(client, &listener)?;
     let url = proxy.url.clone();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = super::runtime()?;
     let thread = std::thread::Builder::new().name("dashboard".to_owned());
     thread.spawn(move || runtime.block_on(proxy.serve(listener)))?;
     Ok(url)
