@@ -92,13 +92,22 @@ impl RateRule {
         !self.send_to.is_empty() && !self.has_limit() && !*self.exempt && self.refuse.is_none()
     }
 
+    /// The `key` of each limit that it has.
+    #[doc(hidden)]
+    pub fn limit_keys(&self) -> impl Iterator<Item = &Located<Vec<KeyField>>> {
+        let keys = [
+            self.rate.as_ref().map(|limit| &limit.key),
+            self.in_flight.as_ref().map(|limit| &limit.key),
+            self.long_running.as_ref().map(|limit| &limit.key),
+            self.cost.as_ref().map(|limit| &limit.key),
+            self.bytes.as_ref().map(|limit| &limit.key),
+            self.stored_bytes.as_ref().map(|limit| &limit.key),
+        ];
+        keys.into_iter().flatten()
+    }
+
     pub(crate) fn has_limit(&self) -> bool {
-        self.rate.is_some()
-            || self.in_flight.is_some()
-            || self.long_running.is_some()
-            || self.cost.is_some()
-            || self.bytes.is_some()
-            || self.stored_bytes.is_some()
+        self.limit_keys().next().is_some()
     }
 }
 

@@ -63,14 +63,6 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         let help = "give `rate`, `cost`, `bytes`, `storedBytes`, `inFlight` or `longRunning`, or set `exempt: true`, `refuse` or `sendTo`";
         report.error(name.at, format!("rule `{}` has no limit", **name), help);
     }
-    let keys = [
-        rule.rate.as_ref().map(|rate| &rate.key),
-        rule.in_flight.as_ref().map(|limit| &limit.key),
-        rule.long_running.as_ref().map(|limit| &limit.key),
-        rule.cost.as_ref().map(|limit| &limit.key),
-        rule.bytes.as_ref().map(|limit| &limit.key),
-        rule.stored_bytes.as_ref().map(|limit| &limit.key),
-    ];
     for (field, limit) in [("bytes", &rule.bytes), ("storedBytes", &rule.stored_bytes)] {
         if let Some(limit) = limit.as_ref().filter(|limit| limit.per_second.bytes() == 0) {
             let help = "write a size such as 10Mi, or use `refuse`";
@@ -81,7 +73,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
             );
         }
     }
-    for key in keys.into_iter().flatten() {
+    for key in rule.limit_keys() {
         check_key(key, report);
     }
     if let Some(rate) = &rule.rate

@@ -18,14 +18,6 @@ pub(crate) fn hidden_addresses(config: &GatewayConfig, rules: &RuleSet) -> Optio
 }
 
 fn uses_address(rule: &RateRule) -> bool {
-    let keys = [
-        rule.rate.as_ref().map(|limit| &limit.key),
-        rule.cost.as_ref().map(|limit| &limit.key),
-        rule.bytes.as_ref().map(|limit| &limit.key),
-        rule.stored_bytes.as_ref().map(|limit| &limit.key),
-        rule.in_flight.as_ref().map(|limit| &limit.key),
-        rule.long_running.as_ref().map(|limit| &limit.key),
-    ];
-    let mut keys = keys.into_iter().flatten();
+    let mut keys = rule.limit_keys();
     rule.matches.source_networks.is_some() || keys.any(|key| key.contains(&KeyField::SourceAddress))
 }
