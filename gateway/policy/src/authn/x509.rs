@@ -282,13 +282,10 @@ fn read_subject(parsed: &X509Certificate<'_>) -> Result<UserInfo, CertificateRej
         }
     };
     // kube-apiserver adds the same fingerprint, which identifies the certificate in audit logs.
-    let digest: String = Sha256::digest(parsed.as_raw())
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect();
+    let digest = Sha256::digest(parsed.as_raw());
     let credential = (
         "authentication.kubernetes.io/credential-id".to_owned(),
-        vec![format!("X509SHA256={digest}")],
+        vec![format!("X509SHA256={digest:x}")],
     );
     Ok(UserInfo {
         name,
