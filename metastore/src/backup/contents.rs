@@ -157,7 +157,7 @@ impl Contents {
         let read = self.tree.read_at(row.value_at, row.value_bytes);
         let value = read.map_err(|error| describe(&self.path, ReadError::Io(error)))?;
         // Re-encode it, so that equal versions have equal bytes whichever server wrote them.
-        parse(&value).map_or_else(
+        Record::decode(&value).map_or_else(
             || {
                 let what = "a version has changed since the file was scanned";
                 let read_error = ReadError::Corrupt(row.value_at, what.to_owned());
@@ -178,10 +178,6 @@ fn canonical(record: &Record) -> Record {
         record.version(),
         record.lease(),
     )
-}
-
-fn parse(value: &[u8]) -> Option<Record> {
-    Record::decode(value)
 }
 
 /// Converts a read error into one that names the file.
@@ -282,7 +278,7 @@ impl Scan {
             // A restore that raised the revision leaves an empty row to record it.
             return Ok(());
         }
-        let record = parse(entry.value).ok_or("a version does not parse")?;
+        let record = Record::decode(entry.value).ok_or("a version does not parse")?;
         let revision_matches = at.is_deletion || record.mod_revision() == at.revision;
         if record.key().is_empty() || !revision_matches {
             return Err("a version is not of the revision that names it, or of no key");
