@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use super::proto::etcdserverpb::maintenance_server::Maintenance;
+use super::response::number;
 use super::shared::{CLUSTER_SEMVER, CLUSTER_VERSION, Shared, VERSION};
 use super::{access, alarms, errors};
 
@@ -50,17 +51,17 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::StatusResponse {
             header: self.0.header(revision),
             version: VERSION.to_owned(),
-            db_size: bytes(size.on_disk.max(EMPTY_BYTES)),
+            db_size: number(size.on_disk.max(EMPTY_BYTES)),
             leader,
             // Without Raft, the revision stands in for the index.
             raft_index: revision.get(),
             raft_applied_index: revision.get(),
             raft_term: term,
             errors: problems,
-            db_size_in_use: bytes(size.in_use),
+            db_size_in_use: number(size.in_use),
             is_learner: false,
             storage_version: CLUSTER_SEMVER.to_owned(),
-            db_size_quota: bytes(self.0.store.quota_bytes()),
+            db_size_quota: number(self.0.store.quota_bytes()),
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))
     }
@@ -136,8 +137,4 @@ fn is_version(text: &str) -> bool {
     let parts: Vec<&str> = text.split('.').collect();
     let is_number = |part: &&str| part.parse::<u32>().is_ok();
     (2..=3).contains(&parts.len()) && parts.iter().all(is_number)
-}
-
-fn bytes(size: u64) -> i64 {
-    i64::try_from(size).unwrap_or(i64::MAX)
 }

@@ -110,6 +110,6 @@ fn inner_header(revision: Revision) -> Option<pb::ResponseHeader> {
     })
 }
 
-fn number(count: u64) -> i64 {
+pub(super) fn number(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
