@@ -159,24 +159,26 @@ impl Bucket {
         let fill = self.refill_times().fill;
         let ceiling = fill.saturating_add(fill.saturating_mul(bursts).min(nanos(OWED_MAX)));
         let now = now.as_nanos();
-        let take = |at: Option<Nanos>| {
-            let at = at.map_or(0, Nanos::as_u64).max(now);
+        self.update_full_at(|at| {
+            let at = at.max(now);
             let charged = at.saturating_add(spent).min(now.saturating_add(ceiling));
-            Ok::<_, ()>(((), Nanos::from(charged.max(at))))
-        };
-        // The closure never fails.
-        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, take);
+            charged.max(at)
+        });
     }
 
     /// Returns the token of a request that another limit has rejected.
     pub fn refund(&self) {
         let interval = self.refill_times().interval;
-        let refund = |at: Option<Nanos>| {
+        self.update_full_at(|at| at.saturating_sub(interval));
+    }
+
+    fn update_full_at(&self, update: impl Fn(u64) -> u64) {
+        let replace = |at: Option<Nanos>| {
             let at = at.map_or(0, Nanos::as_u64);
-            Ok::<_, ()>(((), Nanos::from(at.saturating_sub(interval))))
+            Ok::<_, ()>(((), Nanos::from(update(at))))
         };
         // The closure never fails.
-        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, refund);
+        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, replace);
     }
 
     /// The number of tokens left.
@@ -240,12 +242,7 @@ impl Bucket {
             interval: quota.interval_nanos(),
             fill: quota.fill_nanos(),
         };
-        let rewrite = |at: Option<Nanos>| {
-            let at = at.map_or(0, Nanos::as_u64);
-            Ok::<_, ()>(((), Nanos::from(convert(at, old, new, now.as_nanos()))))
-        };
-        // The closure never fails.
-        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, rewrite);
+        self.update_full_at(|at| convert(at, old, new, now.as_nanos()));
         self.interval_nanos.store(new.interval, Ordering::Release);
         self.burst.store(quota.burst().get(), Ordering::Release);
     }
