@@ -191,13 +191,16 @@ async fn a_slow_aggregated_api_does_not_eject_its_apiserver() {
 #[derive(Default)]
 struct Expiring {
     has_expired: AtomicBool,
-    reviews: AtomicUsize,
+    /// Before that, their number depends on whether an acceptance outlasts the start of a request.
+    reviews_after_expiry: AtomicUsize,
 }
 
 impl Reviewer for Expiring {
     fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
-        self.reviews.fetch_add(1, Ordering::Relaxed);
         let is_valid = !self.has_expired.load(Ordering::Relaxed);
+        if !is_valid {
+            self.reviews_after_expiry.fetch_add(1, Ordering::Relaxed);
+        }
         let status = json!({"status": {"authenticated": is_valid, "user": {"username": "bot"}}});
         Box::pin(async move { Ok(status.to_string().into()) })
     }
@@ -258,7 +261,7 @@ async fn a_log_ends_with_a_reason_when_its_token_expires_unless_that_is_off() {
                     .await
                     .is_err()
             );
-            assert_eq!(reviewer.reviews.load(Ordering::Relaxed), 1);
+            assert_eq!(reviewer.reviews_after_expiry.load(Ordering::Relaxed), 0);
         }
     }
 }
