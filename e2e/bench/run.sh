@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|commands|rates|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
+# usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|churn|commands|rates|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -202,6 +202,7 @@ declare -A FLEET_PARTS=(
     [daemonset]="daemonset.py --rounds $ROUNDS ${DAEMONSET:-}"
     [informers]="informers.py --rounds $ROUNDS ${INFORMERS:-}"
     [failover]="failover.py --rounds $ROUNDS ${FAILOVER:-}"
+    [churn]="churn.py --rounds $ROUNDS ${CHURN:-}"
     [commands]="commands.py --rounds $ROUNDS"
     [rates]="rates.py --rounds $ROUNDS"
     [kubemark]=hollow_nodes.py
@@ -220,9 +221,9 @@ run_fleet_part() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers commands rates overload observe guards bin profiles writes gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers churn commands rates overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do
     if [[ -v FLEET_PARTS[$part] ]]; then run_fleet_part "$part"; else "bench_$part"; fi

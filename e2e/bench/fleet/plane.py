@@ -93,6 +93,19 @@ def pod_spec(application: str) -> dict[str, object]:
     return {"containers": [container], "volumes": volumes}
 
 
+def application_objects(name: str, replicas: int) -> dict[str, dict[str, object]]:
+    """A Deployment with a Service, whose pods mount a ConfigMap and a Secret, by collection."""
+    labels = {"app": name}
+    template = {"metadata": {"labels": labels}, "spec": pod_spec(name)}
+    objects: dict[str, dict[str, object]] = {
+        "/api/v1/namespaces/default/configmaps": {"data": {"settings": "x" * 1000}},
+        "/api/v1/namespaces/default/secrets": {"stringData": {"key": "x" * 100}},
+        "/api/v1/namespaces/default/services": {"spec": {"selector": labels, "ports": [{"port": 80}]}},
+        "/apis/apps/v1/namespaces/default/deployments": {"spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}},
+    }
+    return {path: {"metadata": {"name": name}, **body} for path, body in objects.items()}
+
+
 class Plane:
     """Use it in a `with` statement, which stops its processes. KEEP=1 keeps its files and logs."""
 
@@ -144,9 +157,10 @@ class Plane:
             "users": [{"name": "u", "user": {"client-certificate": f"{user}.crt", "client-key": f"{user}.key"}}]}))
         return str(path)
 
-    def connect(self, port: int, ca: str = "ca", user: str = "admin", timeout: float = 60) -> http.client.HTTPSConnection:
+    def connect(self, port: int, ca: str = "ca", user: str | None = "admin", timeout: float = 60) -> http.client.HTTPSConnection:
         tls = ssl.create_default_context(cafile=self.dir / f"{ca}.crt")
-        tls.load_cert_chain(self.dir / f"{user}.crt", self.dir / f"{user}.key")
+        if user:
+            tls.load_cert_chain(self.dir / f"{user}.crt", self.dir / f"{user}.key")
         return http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=timeout)
 
     def call(self, port: int, method: str, path: str, body: object = None) -> bytes:
@@ -261,17 +275,8 @@ class Plane:
         until(f"{path} exists", lambda: self.call(port, "GET", path), 180, 0.5)
 
     def create_application(self, port: int, name: str, replicas: int) -> None:
-        """A Deployment with a Service, whose pods mount a ConfigMap and a Secret."""
-        labels = {"app": name}
-        template = {"metadata": {"labels": labels}, "spec": pod_spec(name)}
-        objects: dict[str, dict[str, object]] = {
-            "/api/v1/namespaces/default/configmaps": {"data": {"settings": "x" * 1000}},
-            "/api/v1/namespaces/default/secrets": {"stringData": {"key": "x" * 100}},
-            "/api/v1/namespaces/default/services": {"spec": {"selector": labels, "ports": [{"port": 80}]}},
-            "/apis/apps/v1/namespaces/default/deployments": {"spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}},
-        }
-        for path, body in objects.items():
-            self.call(port, "POST", path, {"metadata": {"name": name}, **body})
+        for path, body in application_objects(name, replicas).items():
+            self.call(port, "POST", path, body)
 
     def ready_pods(self, port: int) -> int:
         return sum(it["status"].get("readyReplicas", 0) for it in self.items(port, "/apis/apps/v1/deployments?resourceVersion=0"))
