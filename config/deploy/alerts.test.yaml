@@ -263,6 +263,24 @@ tests:
     eval_time: 30m
     exp_samples: []
 
+- name: a mass deletion fires at once, for its cluster, and ends with its note
+  interval: 1m
+  input_series:
+  - series: 'sluice_bin_mass_deletions{job="sluice",instance="a",cluster="prod"}'
+    values: 0x4 1x59 0x9
+  - series: 'sluice_bin_mass_deletions{job="sluice",instance="a",cluster="test"}'
+    values: 0x74
+  alert_rule_test:
+  - { alertname: "SluiceMassDeletion", eval_time: 4m, exp_alerts: [] }
+  - alertname: SluiceMassDeletion
+    eval_time: 5m
+    exp_alerts:
+    - exp_labels: { severity: warning, job: sluice, instance: a, cluster: prod }
+      exp_annotations:
+        summary: One caller has deleted most objects of a kind in cluster prod; sluice status names it.
+        runbook_url: docs/troubleshooting.md#sluicemassdeletion
+  - { alertname: "SluiceMassDeletion", eval_time: 65m, exp_alerts: [] }
+
 - name: the alerts of a metastore replica fire for the one that has the problems
   interval: 1m
   input_series:

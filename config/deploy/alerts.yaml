@@ -141,6 +141,13 @@ groups:
       summary: "{{ $labels.instance }} did not save deletions in cluster {{ $labels.cluster }} ({{ $labels.reason }})."
       runbook_url: docs/troubleshooting.md#sluicerecyclebinfailing
 
+  - alert: SluiceMassDeletion
+    expr: sluice_bin_mass_deletions > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "One caller has deleted most objects of a kind in cluster {{ $labels.cluster }}; sluice status names it."
+      runbook_url: docs/troubleshooting.md#sluicemassdeletion
+
   - alert: SluiceCacheNotReady
     expr: sluice_cache_ready == 0
     for: 15m

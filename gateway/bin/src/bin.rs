@@ -16,6 +16,7 @@ use crate::disk::{Bounds, Store};
 use crate::error::{REASONS, SaveError};
 use crate::identity::Identity;
 use crate::keys::Keys;
+use crate::mass_deletion::Tallies;
 use crate::recent::Recent;
 use crate::scope::Scope;
 use crate::unconfirmed::UnconfirmedDeletion;
@@ -98,6 +99,9 @@ pub(crate) struct Live {
     pub(crate) identity: Identity,
     /// The records of Helm releases as they were before the uninstallation began, by UID.
     pub(crate) releases: Mutex<Recent<Bytes>>,
+    /// The same releases, by user, namespace and name.
+    pub(crate) uninstalls: Mutex<Recent<()>>,
+    pub(crate) tallies: Tallies,
     pub(crate) unconfirmed: Mutex<Vec<UnconfirmedDeletion>>,
     /// When to look for retained volumes; `None` once there can be none.
     pub(crate) volumes_due: Mutex<Option<Instant>>,
@@ -137,6 +141,8 @@ impl Bin {
                 searches: Semaphore::new(SEARCH_LISTS_MAX),
                 identity: Identity::default(),
                 releases: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
+                uninstalls: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
+                tallies: Tallies::default(),
                 unconfirmed: Mutex::default(),
                 // An earlier process may have had `retainVolumes`.
                 volumes_due: Mutex::new(Some(Instant::now() + VOLUMES_INTERVAL)),

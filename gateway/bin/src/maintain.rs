@@ -1,8 +1,8 @@
-//! Background work: scanning, applying the bounds, verifying deletions, and releasing volumes.
+//! Background work: scanning, applying the bounds, verifying and counting deletions, and releasing volumes.
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::log_limit::may_warn;
 use tokio::time::{Instant, sleep};
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bin::VOLUMES_INTERVAL;
 use crate::error::SaveError;
-use crate::{Bin, Bins, volumes};
+use crate::{Bin, Bins, mass_deletion, volumes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,15 @@ pub(crate) async fn run(bins: Bins, wall: impl Fn() -> Duration) {
             sleep(INTERVAL).await;
         }
     };
-    join3(files, unconfirmed, volumes).await;
+    let tallies = async {
+        loop {
+            for bin in bins().into_values() {
+                bin.live.tallies.review(&*bin.cluster).await;
+            }
+            sleep(mass_deletion::STEP).await;
+        }
+    };
+    join4(files, unconfirmed, volumes, tallies).await;
 }
 
 async fn tidy(bin: &Bin, now: Duration) {
@@ -60,6 +68,7 @@ async fn tidy(bin: &Bin, now: Duration) {
     }
     bin.store.trim(now).await;
     bin.live.releases.lock().expire(now);
+    bin.live.uninstalls.lock().expire(now);
 }
 
 /// One read at a time, which is no burden for an apiserver.
@@ -72,7 +81,7 @@ async fn verify(bin: &Bin) {
             .extract_if(.., |it| it.due <= now),
     );
     for deletion in due {
-        let open = deletion.verify(&*bin.cluster, &bin.store).await;
+        let open = deletion.verify(bin).await;
         bin.live.unconfirmed.lock().extend(open);
     }
 }

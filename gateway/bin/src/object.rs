@@ -56,6 +56,7 @@ pub(crate) struct Metadata {
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) resource_version: String,
+    creation_timestamp: Option<String>,
     deletion_timestamp: Option<String>,
     owner_references: Option<Vec<Owner>>,
     labels: Option<Labels>,
@@ -90,6 +91,12 @@ struct Annotations {
 }
 
 impl Metadata {
+    /// `wall` is a time since the Unix epoch.
+    pub(crate) fn is_created_before(&self, wall: std::time::Duration) -> bool {
+        let created = self.creation_timestamp.as_deref().unwrap_or_default();
+        (created.parse()).is_ok_and(|it: jiff::Timestamp| it.as_duration().unsigned_abs() < wall)
+    }
+
     pub(crate) fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }

@@ -9,7 +9,9 @@ use sluice_kube::Transport;
 use sluice_objects::raw;
 use tokio::time::Instant;
 
-use crate::disk::{Name, Saved, Store, Ticket};
+use crate::Bin;
+use crate::disk::{Name, Saved, Ticket};
+use crate::mass_deletion::Loss;
 use crate::object::Head;
 use crate::reader::{List, READ_TIMEOUT, Reader};
 use crate::recent::Key;
@@ -24,6 +26,8 @@ const RECHECK_AFTER: Duration = Duration::from_secs(5);
 /// A saved deletion that may not have happened.
 pub(crate) struct UnconfirmedDeletion {
     pub(crate) due: Instant,
+    /// Until it is recorded.
+    pub(crate) loss: Loss,
     settled: Instant,
     /// Until it is listed.
     unlisted: Option<Saved>,
@@ -37,6 +41,7 @@ impl UnconfirmedDeletion {
     pub(crate) fn new(saved: Saved, target: DeletionTarget, uids: HashSet<Key>) -> Self {
         UnconfirmedDeletion {
             due: Instant::now(),
+            loss: Loss::default(),
             settled: Instant::now() + SETTLED_AFTER,
             unlisted: Some(saved),
             listed: None,
@@ -53,14 +58,17 @@ impl UnconfirmedDeletion {
     }
 
     /// Returns the deletion if it needs another check.
-    pub(crate) async fn verify(mut self, cluster: &dyn Transport, store: &Store) -> Option<Self> {
+    pub(crate) async fn verify(mut self, bin: &Bin) -> Option<Self> {
         let is_last = self.settled <= Instant::now();
-        if !all_remain(cluster, &self.target, &self.uids).await {
+        if !all_remain(&*bin.cluster, &self.target, &self.uids).await {
             self.list();
+            if let Some((_, ticket)) = &self.listed {
+                (bin.live.tallies).record(std::mem::take(&mut self.loss), ticket.batch());
+            }
         } else if is_last {
             self.unlisted = None;
             if let Some((name, ticket)) = &self.listed {
-                store.retract(*name, ticket);
+                bin.store.retract(*name, ticket);
             }
         } else {
             self.due = Instant::now() + RECHECK_AFTER;

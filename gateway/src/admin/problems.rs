@@ -25,6 +25,8 @@ pub(crate) struct Problems {
     pub(crate) cut_off: bool,
     /// Without those that it cannot reach.
     pub(crate) stores: Vec<SharedStore>,
+    /// Callers that have deleted most of a kind within the last hour.
+    pub(crate) mass_deletions: Vec<sluice_bin::MassDeletion>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]

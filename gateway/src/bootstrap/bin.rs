@@ -31,6 +31,9 @@ fn readings(bins: &Bins, metric: BinMetric) -> Vec<Reading> {
             BinMetric::SavedObjects => readings.push(reading(statistics.saved_objects, None)),
             BinMetric::EvictedBatches => readings.push(reading(statistics.evicted_batches, None)),
             BinMetric::Bytes => readings.push(reading(statistics.bytes, None)),
+            BinMetric::MassDeletions => {
+                readings.push(reading(bin.mass_deletions(&cluster).len() as u64, None));
+            }
             BinMetric::Failures => {
                 let failures = statistics.failures.into_iter();
                 readings.extend(failures.map(|(reason, count)| reading(count, Some(reason))));

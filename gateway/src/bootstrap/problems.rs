@@ -285,6 +285,7 @@ fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Proble
         }
     }
     for (cluster, bin) in &snapshot.bins {
+        found.mass_deletions.extend(bin.mass_deletions(cluster));
         if let Some(error) = bin.recent_failure() {
             let why = if names_objects {
                 &error

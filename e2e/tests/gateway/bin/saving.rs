@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 mod fairness;
+mod mass_deletion;
 
 use std::fs;
 use std::path::PathBuf;
@@ -294,6 +295,7 @@ async fn deletions_are_saved() {
         fairness::the_real_caller_is_recorded(&rig).await;
         fairness::a_denied_deletion_is_never_read_or_listed(&rig).await;
         fairness::a_purge_erases_the_files(&rig).await;
+        mass_deletion::the_commands_of_its_note_undo_a_mass_deletion(&rig).await;
         only_operators_read_objects_and_are_audited(&rig).await;
         a_failure_warns_or_denies(&rig).await;
         the_webhook_saves_what_bypasses_the_gateway(&rig).await;

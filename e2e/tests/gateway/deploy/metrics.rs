@@ -56,8 +56,8 @@ pub(super) async fn check(stack: &Stack) {
     known.extend(ReplicaStatus::default().metrics().map(|it| it.0.to_owned()));
     // Nor does it have a token. The tests of `init` check these.
     known.extend(["expiration", "issued"].map(|it| format!("sluice_token_{it}_timestamp_seconds")));
-    // Nor a recycle bin, whose tests check this.
-    known.insert("sluice_bin_failures_total".to_owned());
+    // Nor a recycle bin, whose tests check these.
+    known.extend(["sluice_bin_failures_total", "sluice_bin_mass_deletions"].map(str::to_owned));
     // Nor an etcd that is filling up. The test of etcd's space checks these.
     known.extend(crate::report::etcd_space::ALERT_METRICS.map(str::to_owned));
     let (panels, alerts) = (dashboard_queries("expr"), alert_queries());

@@ -326,9 +326,9 @@ impl<'a> Call<'a> {
         let record = self.reader().get(request::target(self.info).path()).await;
         let record = record.ok()??;
         let object = raw::typed::<Head>(&record).ok()?.metadata;
-        object
-            .records()
-            .filter(|it| !it.1.starts_with("uninstall"))?;
+        let release = object.records().filter(|it| !it.1.starts_with("uninstall"));
+        let key = Key::of((&self.user.name, (&object.namespace, release?.0)));
+        (self.bin.live.uninstalls.lock()).insert(key, (), clock::wall());
         let uid = Key::of(&object.uid);
         Some(Step::Uninstall { uid, record })
     }

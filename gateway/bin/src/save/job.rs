@@ -17,6 +17,7 @@ use crate::Bin;
 use crate::disk::format::Entry;
 use crate::disk::{Draft, Link, Phase, Subject, Ticket};
 use crate::error::SaveError;
+use crate::mass_deletion::Loss;
 use crate::object::{self, CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS, SERVICES};
 use crate::reader::{Items, Reader};
 use crate::recent::Key;
@@ -64,6 +65,7 @@ struct State {
     services: Vec<(String, String)>,
     claims: Vec<Claim>,
     retained: Vec<Retained>,
+    loss: Loss,
 }
 
 impl<'a> Job<'a> {
@@ -125,6 +127,9 @@ impl<'a> Job<'a> {
             }
             draft.push(&entry).await?;
             self.link(&draft.ticket, resource, object, role);
+            if role == Role::Target {
+                state.loss.add(self.bin, self.deletion, &entry, object);
+            }
             // Some aggregated APIs assign no UIDs.
             state
                 .saved
@@ -373,6 +378,7 @@ impl<'a> Job<'a> {
         let mut outcome = SaveOutcome::new(self.bin, self.deletion.target.clone(), state.targets);
         outcome.failure = state.failure;
         outcome.retained = state.retained;
+        outcome.loss = state.loss;
         // An apiserver has authorized a request that it sends for review, and reports no result.
         outcome.is_likely = self.deletion.reviewed.is_some();
         outcome.has_seen_target = state.has_seen_target;

@@ -10,6 +10,7 @@ use crate::Bin;
 use crate::bin::Live;
 use crate::disk::{Saved, Store};
 use crate::error::SaveError;
+use crate::mass_deletion::Loss;
 use crate::recent::Key;
 use crate::target::DeletionTarget;
 use crate::unconfirmed::{UnconfirmedDeletion, all_remain};
@@ -26,6 +27,7 @@ pub(crate) struct SaveOutcome {
     pub(super) saved: Option<Saved>,
     /// The volumes whose policy this deletion has changed.
     pub(super) retained: Vec<Retained>,
+    pub(super) loss: Loss,
     /// Whether it is listed even before it is verified.
     pub(super) is_likely: bool,
     target: DeletionTarget,
@@ -42,6 +44,7 @@ impl SaveOutcome {
             has_seen_target: false,
             saved: None,
             retained: Vec::new(),
+            loss: Loss::default(),
             is_likely: false,
             target,
             uids,
@@ -54,7 +57,8 @@ impl SaveOutcome {
     /// The deletion has happened.
     pub(crate) async fn keep(mut self) {
         if let Some(saved) = self.saved.take() {
-            saved.keep(clock::wall());
+            let (_, ticket) = saved.keep(clock::wall());
+            (self.live.tallies).record(std::mem::take(&mut self.loss), ticket.batch());
             self.store.sweep().await;
         }
     }
@@ -85,6 +89,7 @@ impl Drop for SaveOutcome {
         };
         let mut deletion =
             UnconfirmedDeletion::new(saved, self.target.clone(), std::mem::take(&mut self.uids));
+        deletion.loss = std::mem::take(&mut self.loss);
         if self.is_likely {
             deletion.list();
         }

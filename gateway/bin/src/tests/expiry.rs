@@ -6,7 +6,7 @@ const POLICY: &str = "persistentVolumeReclaimPolicy";
 
 impl Rig {
     /// Runs the background work. Deletions read the real wall clock, so they must come first.
-    async fn maintain_for(&self, time: Duration) {
+    pub(super) async fn maintain_for(&self, time: Duration) {
         let bins = BTreeMap::from([("main".to_owned(), Arc::clone(&self.bin))]);
         let wall = || self.started.1 + self.started.0.elapsed();
         let work = Box::pin(crate::maintain::run(Arc::new(move || bins.clone()), wall));

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal as _, Write};
 
 use serde_json::Value;
-use sluice_kube::fields::{items, text};
 
 use super::BinError;
 use super::batch::{Entry, Key};
 use super::plan::{Plan, is_custom};
-use super::prepare::{Skip, has_condition};
+use super::prepare::Skip;
 use super::session::Session;
 use crate::output::printable;
 
@@ -153,36 +152,4 @@ pub(super) fn prompt(subject: &str, input: impl BufRead, mut output: impl Write)
 
 pub(super) fn has_status(key: &Key, object: &Value) -> bool {
     is_custom(&key.group) && object.get("status").is_some_and(|status| !status.is_null())
-}
-
-/// Whether a custom resource seems to be an order that has ended. The phases `Succeeded` and `Failed`
-/// are no evidence: an installed operator has the first, and a database can have the second.
-pub(super) fn looks_finished(object: &Value) -> bool {
-    let ends = [
-        "complete",
-        "completed",
-        "completedAt",
-        "completionTime",
-        "completionTimestamp",
-        "finishedAt",
-        "readyToUse",
-    ];
-    let has_end = |field| match object.pointer(&format!("/status/{field}")) {
-        Some(Value::String(time)) => !time.is_empty(),
-        value => value == Some(&Value::Bool(true)),
-    };
-    let says = |pointer, word| text(object, pointer).eq_ignore_ascii_case(word);
-    let is_result = |condition: &Value| {
-        matches!(
-            (text(condition, "/type"), text(condition, "/status")),
-            ("Succeeded", "True" | "False") | ("Complete" | "Finished", "True")
-        )
-    };
-    let has_ended = ends.into_iter().any(has_end)
-        || says("/status/phase", "Completed")
-        || says("/status/state", "Completed")
-        || says("/status/state", "Succeeded")
-        || items(object, "/status/conditions").iter().any(is_result);
-    // What is ready as well keeps running, and reports only its last operation.
-    has_ended && !has_condition(object, "Ready")
 }

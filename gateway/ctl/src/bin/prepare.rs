@@ -1,10 +1,10 @@
 //! Turns a saved object into one that an apiserver and the controllers accept.
 
 use serde_json::{Value, json};
+use sluice_bin::status::{has_condition, looks_finished};
 use sluice_kube::fields::{items, text};
 
 use super::batch::Key;
-use super::kinds::looks_finished;
 use super::plan::{CLAIM, REVISION, SECRET, VOLUME, is_custom};
 use super::report::Note;
 
@@ -93,11 +93,6 @@ pub(super) fn is_controlled(object: &Value) -> bool {
 
 pub(super) fn is_terminating(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()
-}
-
-pub(super) fn has_condition(object: &Value, kind: &str) -> bool {
-    let mut conditions = items(object, "/status/conditions").iter();
-    conditions.any(|it| text(it, "/type") == kind && text(it, "/status") == "True")
 }
 
 /// Removes fields from the map at a JSON pointer, and returns whether there were any.

@@ -3,9 +3,19 @@
 use serde_json::{Value, json};
 
 use super::SectionName::Replicas;
-use super::merge::{Part, Rows, column, elements, list, states, text};
+use super::merge::{Order, Part, Rows, Rule, column, elements, list, rows, states, text};
+use super::routes::distinct_texts;
 
 const PROBLEMS: Rows = states("section text", &[]);
+const MASS_DELETIONS: Rows = rows(
+    "cluster user kind",
+    &[
+        ("deleted", Rule::Sum),
+        ("remaining", Rule::Min),
+        ("batches", Rule::Custom(distinct_texts)),
+    ],
+    Order::Descending("deleted"),
+);
 
 /// Stands in for the response of a gateway that lacks the route.
 pub fn problems_of_older_release() -> Value {
@@ -58,7 +68,8 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
             }
         }
     }
-    json!({ "items": items })
+    let mass_deletions = MASS_DELETIONS.merge(&column(parts, "massDeletions"));
+    json!({"items": items, "massDeletions": mass_deletions})
 }
 
 fn is_same_store(one: &Value, other: &Value) -> bool {

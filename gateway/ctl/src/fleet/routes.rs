@@ -372,7 +372,7 @@ fn named(parts: &[Part<'_>]) -> Value {
     first.map(|it| format!("{it} (on {replicas})")).into()
 }
 
-fn distinct_texts(parts: &[Part<'_>]) -> Value {
+pub(super) fn distinct_texts(parts: &[Part<'_>]) -> Value {
     let all = parts.iter().flat_map(|(_, texts)| elements(texts));
     let texts = std::collections::BTreeSet::from_iter(all.filter_map(Value::as_str));
     texts.into_iter().collect()

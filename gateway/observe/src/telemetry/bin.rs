@@ -16,6 +16,8 @@ pub enum BinMetric {
     EvictedBatches,
     /// Disk space in use.
     Bytes,
+    /// Callers that have recently deleted most of a kind, once for each kind.
+    MassDeletions,
 }
 
 /// Returns the current values of a metric.
@@ -29,4 +31,5 @@ pub(super) const METRICS: &[(BinMetric, &str)] = &[
         "sluice_bin_evicted_batches_total",
     ),
     (BinMetric::Bytes, "sluice_bin_size_bytes"),
+    (BinMetric::MassDeletions, "sluice_bin_mass_deletions"),
 ];

@@ -4,6 +4,7 @@
 //! own routes, and in a client on the merged routes of all replicas, whatever their release. A route
 //! that fails does not hide the other sections.
 
+mod mass_deletions;
 mod sections;
 #[cfg(test)]
 mod tests;

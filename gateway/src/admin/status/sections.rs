@@ -14,7 +14,7 @@ use sluice_ctl::overload::etcd_line;
 use sluice_observe::profile::Traffic;
 use sluice_policy::overload;
 
-use super::{Line, Readiness};
+use super::{Line, Readiness, mass_deletions};
 use crate::admin::BreakerItem;
 use crate::admin::errors::UpstreamError;
 use crate::admin::problems::Problem;
@@ -46,7 +46,7 @@ pub(super) fn problems(list: &Value) -> Vec<(SectionName, Line)> {
         }
         Err(error) => (SectionName::Replicas, Line::unreadable(&error)),
     });
-    lines.collect()
+    lines.chain(mass_deletions::notes(list)).collect()
 }
 
 /// Names the replicas only if their versions differ.

@@ -225,3 +225,62 @@ async fn only_an_open_breaker_is_told_to_ramp() {
         assert_eq!(text.contains("breaker ramp"), is_told, "{text}");
     }
 }
+
+fn mass_deletion(user: &str, deleted: u64, batch: &str) -> Value {
+    json!({"items": [], "massDeletions": [{
+        "cluster": "prod", "user": user, "kind": "Application.argoproj.io", "deleted": deleted,
+        "remaining": 50 - deleted, "batches": [batch],
+    }]})
+}
+
+/// The only line of the section `Deletions`.
+async fn deletions_note(problems: Value) -> Line {
+    let health = status(json!({}), json!({"problems": problems})).await;
+    assert_eq!(health["needsAttention"], false);
+    let mut sections = health["sections"].as_array().unwrap().iter();
+    let section = sections.find(|it| it["name"] == "Deletions").unwrap();
+    let [line] = <[Line; 1]>::deserialize(&section["lines"]).unwrap();
+    line
+}
+
+#[tokio::test]
+async fn a_mass_deletion_is_one_note_with_the_batches_of_all_replicas() {
+    let (a, b) = (
+        mass_deletion("argo", 26, "0a"),
+        mass_deletion("argo", 30, "0b"),
+    );
+    let older = fleet::problems_of_older_release();
+    let merged = fleet::merged("/admin/v1/problems", &[("c", &older), ("a", &a), ("b", &b)]);
+    let mut merged = merged.unwrap();
+    merged["items"] = json!([]);
+    let note = deletions_note(merged).await;
+    let text = "argo deleted 56 Application.argoproj.io in prod, which has 20 left";
+    assert_eq!(note.text, text);
+    let fix = note.fix.unwrap();
+    let commands = [
+        "sluice breaker trip client argo --cluster prod --verb delete --reason 'mass deletion'",
+        "sluice bin restore 0a 0b --target ~/.kube/config",
+        "sluice bin list --user argo",
+    ];
+    assert_eq!(Vec::from_iter(fix.split('`').skip(1).step_by(2)), commands);
+}
+
+#[tokio::test]
+async fn a_callers_name_cannot_change_the_commands() {
+    for (user, argument) in [
+        ("o'neil $(id)", r"'o'\''neil $(id)'"),
+        ("system:*", "USER"),
+        ("a` or `b", "USER"),
+        ("a\nfix: b", "USER"),
+        ("--help", "USER"),
+    ] {
+        let note = deletions_note(mass_deletion(user, 30, "0a")).await;
+        assert!(!note.text.contains('\n'));
+        let fix = note.fix.unwrap();
+        assert!(
+            fix.contains(&format!("client {argument} --cluster")),
+            "{fix}"
+        );
+        assert!(fix.contains(&format!("--user {argument}`")), "{fix}");
+    }
+}

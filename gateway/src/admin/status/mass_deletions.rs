@@ -1,0 +1,42 @@
+//! The note about a caller that has deleted most of a kind, with the commands that undo it.
+
+use serde::Deserialize as _;
+use serde_json::Value;
+use sluice_bin::MassDeletion;
+use sluice_ctl::fleet::SectionName;
+use sluice_ctl::output::printable;
+use sluice_kube::fields::items;
+
+use super::Line;
+use crate::control::live::shell_word;
+
+/// `problems` is the response of that route. A deletion may be intended, so none needs attention.
+pub(super) fn notes(problems: &Value) -> impl Iterator<Item = (SectionName, Line)> {
+    let rows = items(problems, "/massDeletions").iter();
+    let lines = rows.map(|row| MassDeletion::deserialize(row).map(|it| note(&it)));
+    let lines = lines.map(|line| line.unwrap_or_else(|error| Line::unreadable(&error)));
+    lines.map(|line| (SectionName::Deletions, line))
+}
+
+fn note(found: &MassDeletion) -> Line {
+    let user = argument(&found.user, "USER");
+    let cluster = argument(&found.cluster, "CLUSTER");
+    let batches = Vec::from_iter(found.batches.iter().map(|it| argument(it, "BATCH"))).join(" ");
+    let text = format!(
+        "{} deleted {} {} in {}, which has {} left",
+        found.user, found.deleted, found.kind, found.cluster, found.remaining
+    );
+    Line::new(false, printable(&text)).with_fix(format!(
+        "if that was not intended, run \
+         `sluice breaker trip client {user} --cluster {cluster} --verb delete --reason 'mass deletion'`, \
+         then `sluice bin restore {batches} --target ~/.kube/config`; \
+         `sluice bin list --user {user}` shows any other batches"
+    ))
+}
+
+/// A name as one argument. Quotes would not keep it from being a pattern of `breaker trip` or a
+/// flag, or from ending the command's backticks, so such a name is left to the operator.
+fn argument(name: &str, placeholder: &str) -> String {
+    let is_unsafe = name.contains(['*', '`']) || name.starts_with('-') || printable(name) != name;
+    shell_word(if is_unsafe { placeholder } else { name }.as_ref())
+}
