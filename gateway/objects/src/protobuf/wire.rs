@@ -70,7 +70,8 @@ impl<'b> Fields<'b> {
     }
 
     fn field(&mut self) -> Option<(u64, Content<'b>)> {
-        let tag = varint(&mut self.0)?;
+        // Go cuts a longer tag short, and would take it for a field that it knows.
+        let tag = u64::from(u32::try_from(varint(&mut self.0)?).ok()?);
         let content = match tag & 7 {
             0 => Content::Number(varint(&mut self.0)?),
             1 => Content::Eight(u64::from_le_bytes(self.take(8)?.try_into().ok()?)),

@@ -48,7 +48,10 @@ fn ambiguous_items_are_refused() {
     assert!(item(Encoding::Json, array, &[]).is_err());
     let once = b"\x0a\x03\x32\x011";
     assert!(item(Encoding::Protobuf, once, &[]).is_ok());
-    for twice in [&once.repeat(2)[..], b"\x0a\x06\x32\x011\x32\x012"] {
+    // To Go, the field number 2^32 + 6 is another `resourceVersion`.
+    let overlong = b"\x0a\x0b\x32\x011\xb2\x80\x80\x80\x80\x01\x012";
+    let repeated = b"\x0a\x06\x32\x011\x32\x012";
+    for twice in [&once.repeat(2)[..], repeated, overlong] {
         assert!(item(Encoding::Protobuf, twice, &[]).is_err());
     }
 }
