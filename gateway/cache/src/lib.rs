@@ -57,5 +57,7 @@ pub use serve::{Admission, Forwarding, Observation, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
 pub use sizes::{estimate_feeds, estimate_sizes};
 pub use status::{FeedStatus, RequestCount};
+#[doc(hidden)]
+pub use view::FeedEntry;
 pub use view::View;
 pub use warm::FeedName;

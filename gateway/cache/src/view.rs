@@ -19,7 +19,57 @@ pub struct View {
     revision: u64,
 }
 
+/// One object as a feed has it. It may lag behind the apiservers.
+#[doc(hidden)]
+pub struct FeedEntry {
+    contents: Arc<Contents>,
+    object: Arc<Object>,
+}
+
+impl FeedEntry {
+    /// In either encoding, so [`Object::json`] must not be used.
+    #[must_use]
+    pub fn object(&self) -> &Object {
+        &self.object
+    }
+
+    /// `metadata.uid`.
+    #[must_use]
+    pub fn uid(&self) -> Option<String> {
+        self.contents.codec.uid(&self.object)
+    }
+
+    /// As [`View::is_terminating`].
+    #[must_use]
+    pub fn is_terminating(&self, uid: &str) -> Option<bool> {
+        self.contents.codec.is_terminating(&self.object, uid)
+    }
+
+    /// `spec.nodeName`, unless it is empty.
+    #[must_use]
+    pub fn node_name(&self) -> Option<&str> {
+        let name = self.object.field(0);
+        (self.contents.codec.has_node_name() && !name.is_empty()).then_some(name)
+    }
+}
+
 impl Cache {
+    /// The newest version of a core object in any running feed. Unlike a view, this starts no feed
+    /// and keeps none running.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peek(&self, resource: &str, namespace: &str, name: &str) -> Option<FeedEntry> {
+        let entry = |encoding| {
+            let contents = self.feed("", "v1", resource, encoding)?.current()?;
+            let object = contents.get(&object::key(namespace, name))?;
+            Some(FeedEntry { contents, object })
+        };
+        let entries = [Encoding::Json, Encoding::Protobuf].into_iter();
+        entries
+            .filter_map(entry)
+            .max_by_key(|entry| entry.object.resource_version())
+    }
+
     /// A resource's objects as JSON, whether or not the policy names it. The first call starts the
     /// feed. `None` while the feed is loading, disconnected, behind or over the memory limit.
     #[must_use]

@@ -180,13 +180,20 @@ impl Codec {
         self.decode_item(&item).ok()
     }
 
+    pub(crate) fn uid(&self, object: &Object) -> Option<String> {
+        Some(match self.encoding {
+            Encoding::Json => json_path::text(&object.bytes, &json_path::path("metadata.uid")),
+            Encoding::Protobuf => protobuf::uid(&object.bytes)?.to_owned(),
+        })
+    }
+
     /// `None` if the object has another UID.
     pub(crate) fn is_terminating(&self, object: &Object, uid: &str) -> Option<bool> {
-        if self.encoding == Encoding::Protobuf {
-            return protobuf::is_terminating(&object.bytes, uid);
-        }
         let text = |path| json_path::text(&object.bytes, &json_path::path(path));
-        (text("metadata.uid") == uid).then(|| !text("metadata.deletionTimestamp").is_empty())
+        (self.uid(object)? == uid).then(|| match self.encoding {
+            Encoding::Json => !text("metadata.deletionTimestamp").is_empty(),
+            Encoding::Protobuf => protobuf::is_terminating(&object.bytes),
+        })
     }
 
     pub(crate) fn decode_event(&self, event: &raw::Event) -> Result<Event, Malformed> {

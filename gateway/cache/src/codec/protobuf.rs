@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use sluice_objects::protobuf::wire::{MAGIC, find};
+use sluice_objects::protobuf::wire::{Content, MAGIC, find};
 
 use super::{Codec, INITIAL_EVENTS_END, ListMeta};
 use crate::object::Object;
@@ -74,10 +74,17 @@ pub(super) fn only_metadata(item: &[u8]) -> &[u8] {
     metadata.unwrap_or_default()
 }
 
-pub(super) fn is_terminating(item: &[u8], uid: &str) -> Option<bool> {
+fn metadata_field(item: &[u8], number: u32) -> Option<Content<'_>> {
     let metadata = find(item, METADATA)?.1.bytes().ok()?;
-    let is_same = find(metadata, UID)?.1.text().ok()? == uid;
-    is_same.then(|| find(metadata, DELETION_TIMESTAMP).is_some())
+    Some(find(metadata, number)?.1)
+}
+
+pub(super) fn uid(item: &[u8]) -> Option<&str> {
+    metadata_field(item, UID)?.text().ok()
+}
+
+pub(super) fn is_terminating(item: &[u8]) -> bool {
+    metadata_field(item, DELETION_TIMESTAMP).is_some()
 }
 
 pub(super) fn type_prefix(api_version: &str, kind: &str) -> Vec<u8> {

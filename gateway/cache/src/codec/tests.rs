@@ -122,6 +122,7 @@ fn the_uid_and_the_deletion_timestamp_are_read_in_both_encodings() {
             let object = codec.decode_item(&item).unwrap();
             assert_eq!(codec.is_terminating(&object, "u"), Some(is_terminating));
             assert_eq!(codec.is_terminating(&object, "earlier"), None);
+            assert_eq!(codec.uid(&object).unwrap(), "u");
         }
     }
 }

@@ -62,3 +62,21 @@ async fn guards_read_json_from_a_server_without_protobuf() {
     assert!(view().is_some());
     assert_eq!(gateway.feeds(), ["configmaps ready guards"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn peeking_reads_a_running_feed_and_starts_none() {
+    let (gateway, apiserver) = Gateway::start(1).await;
+    apiserver.replace_pod(Some(POD));
+    let peek = |resource, name| gateway.cache.peek(resource, "default", name);
+    let feeds = gateway.feeds();
+    assert!(peek("pods", "web").is_none() && peek("secrets", "a").is_none());
+    sleep(SECOND).await;
+    assert_eq!(gateway.feeds(), feeds);
+
+    gateway.start_node_volumes();
+    gateway.cache.loaded().await;
+    assert!(peek("pods", "web").unwrap().node_name().is_some());
+    let map = peek("configmaps", "a").unwrap();
+    assert_eq!(map.object().label("color"), Some("red"));
+    assert_eq!(map.node_name(), None);
+}
