@@ -125,6 +125,7 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
             kind: request.kind.kind.clone(),
             objects: vec![json],
         }),
+        read: None,
     };
     // Not queued in the overload policy: the request under review may hold a seat.
     let max_wait = bin.settings.max_wait.min(MAX_WAIT);

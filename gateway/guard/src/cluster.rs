@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use sluice_cache::{Cache, View};
+use sluice_cache::{Cache, FeedEntry, View};
 use sluice_core::json::Share;
 use sluice_core::runtime::clock;
 use sluice_core::runtime::log_limit::may_warn;
@@ -137,6 +137,11 @@ impl ClusterGuards {
         is_followed
             .then(|| live::view(&self.cache, resource))
             .flatten()
+    }
+
+    /// The operation's object, which is of the core group, if a feed of it happens to run.
+    pub(crate) fn peek(&self, op: &Operation<'_>) -> Option<FeedEntry> {
+        self.cache.peek(op.resource.plural, op.namespace, op.name)
     }
 
     /// Starts a feed. Call it only after a successful request, so that callers without rights

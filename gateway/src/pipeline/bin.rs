@@ -13,6 +13,7 @@ use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue as _;
+use sluice_guard::inline::Checked;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use sluice_proxy::upstream::Cluster;
 
@@ -34,18 +35,22 @@ impl<B: Backend> Backend for Saving<B> {
         self,
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
-        let applies = |bin: &&Arc<Bin>| {
-            !exchange.is_probe
-                && match exchange.caller.effective_name() {
-                    Some(user) => inline::applies(bin, &exchange.info, user),
-                    None => inline::applies_to_some_caller(bin, &exchange.info),
-                }
-        };
-        match exchange.features.bin.as_ref().filter(applies).cloned() {
+        match applicable(exchange).cloned() {
             None => Either::Left(self.0.call(exchange)),
             Some(bin) => Either::Right(save(bin, exchange, self.0)),
         }
     }
+}
+
+/// The bin, if it may have something to save for this request.
+pub(super) fn applicable(exchange: &Exchange) -> Option<&Arc<Bin>> {
+    exchange.features.bin.as_ref().filter(|bin| {
+        !exchange.is_probe
+            && match exchange.caller.effective_name() {
+                Some(user) => inline::applies(bin, &exchange.info, user),
+                None => inline::applies_to_some_caller(bin, &exchange.info),
+            }
+    })
 }
 
 /// The effective user, unless its reviews fail or are slow.
@@ -89,9 +94,13 @@ fn save<B: Backend>(
             call = call.impersonated_by(&impersonator.name);
         }
         let proof = confirm::briefly(exchange).await?;
+        let checked = exchange.request.extensions_mut().remove::<Checked>();
         let headers = exchange.request.headers();
         call = match proof {
-            Ok(_confirmed) => call,
+            Ok(_confirmed) => match checked {
+                Some(checked) => call.authorized(checked.read),
+                None => call,
+            },
             Err(MissingProof::Name) => {
                 call.unverified(exchange.caller.passes_credential().then_some(headers))
             }

@@ -14,7 +14,7 @@ use super::backend::Backend;
 use super::caller::confirm;
 use super::exchange::Exchange;
 use super::overload::QueuedReads;
-use super::span;
+use super::{bin, span};
 
 /// Checks guarded writes, and passes everything else on.
 #[derive(Clone, Copy)]
@@ -78,6 +78,10 @@ impl<B: Backend> Upstream for Inner<'_, B> {
                 None => Caller::Unknown,
             })
         })
+    }
+
+    fn is_saved(&self) -> bool {
+        bin::applicable(self.exchange).is_some()
     }
 
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {

@@ -75,6 +75,8 @@ pub struct Call<'a> {
     review_timeout: Duration,
     is_unverified: bool,
     as_caller: Option<AsCaller<'a>>,
+    is_authorized: bool,
+    read: Option<Vec<Bytes>>,
 }
 
 /// What to do once the apiserver has responded.
@@ -119,6 +121,8 @@ impl<'a> Call<'a> {
             review_timeout: READ_TIMEOUT,
             is_unverified: false,
             as_caller: None,
+            is_authorized: false,
+            read: None,
         }
     }
 
@@ -160,6 +164,15 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Says that an apiserver has just allowed the user this very request. `read` is the result of a
+    /// live read of its object since then, as JSON: one object or none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authorized(mut self, read: Option<Vec<Bytes>>) -> Self {
+        (self.is_authorized, self.read) = (true, read);
+        self
+    }
+
     /// Takes the time that identifying the caller took from the time for authorizing it.
     #[must_use]
     pub fn identified_in(mut self, time: Duration) -> Self {
@@ -195,6 +208,7 @@ impl<'a> Call<'a> {
             is_collection: self.info.verb() == Verb::DeleteCollection,
             is_unverified: self.is_unverified,
             reviewed: None,
+            read: self.read.clone(),
         };
         let is_required = deletion.is_required(self.bin);
         match is_authorized {
@@ -269,6 +283,9 @@ impl<'a> Call<'a> {
 
     /// Whether the caller may make this request; `None` if no apiserver says.
     async fn review(&self) -> Option<bool> {
+        if self.is_authorized {
+            return Some(true);
+        }
         // An apiserver authorizes this group before it asks any authorizer.
         if self.as_caller.is_none() && self.user.is_member("system:masters") {
             return Some(true);

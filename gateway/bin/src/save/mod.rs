@@ -37,6 +37,8 @@ pub(crate) struct Deletion<'a> {
     pub(crate) is_unverified: bool,
     /// The object, if an admission review has supplied it.
     pub(crate) reviewed: Option<Items>,
+    /// The object or its absence, if guards have just read it.
+    pub(crate) read: Option<Vec<Bytes>>,
 }
 
 impl Deletion<'_> {
@@ -98,7 +100,10 @@ async fn run(job: &Job<'_>) -> Result<(), SaveError> {
     } else {
         let items = Items {
             kind: String::new(),
-            objects: Vec::<Bytes>::from_iter(reader.get(target.path()).await?),
+            objects: match &job.deletion.read {
+                Some(objects) => objects.clone(),
+                None => Vec::from_iter(reader.get(target.path()).await?),
+            },
         };
         job.add(&target.resource, &items, Role::Target).await?;
     }

@@ -181,6 +181,7 @@ impl Rig {
             is_collection: false,
             is_unverified: false,
             reviewed: None,
+            read: None,
         };
         Box::pin(save(
             &self.bin,

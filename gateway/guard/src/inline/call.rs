@@ -16,7 +16,7 @@ use sluice_core::status::{Refusal, Stage};
 use super::body::{self, ANY_TYPE, JSON};
 use super::options::{NO_UID, UNSAFE};
 use super::query::Query;
-use super::{Access, Caller, Upstream, access};
+use super::{Access, Caller, Checked, Upstream, access};
 use crate::live::{LiveReader, ReadQueue};
 use crate::rules::{Case, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
@@ -39,6 +39,8 @@ pub(super) struct Call<'a> {
     pub(super) query: Query,
     pub(super) body: Bytes,
     pub(super) access: Access,
+    /// For the [`Checked`] of the next request that is sent.
+    pub(super) read: Option<Vec<Bytes>>,
 }
 
 impl<'a> Call<'a> {
@@ -61,6 +63,7 @@ impl<'a> Call<'a> {
             query,
             body,
             access: Access::Pending,
+            read: None,
         })
     }
 
@@ -111,8 +114,15 @@ impl<'a> Call<'a> {
     }
 
     pub(super) async fn send(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
-        let request = self.request(variant)?;
+        let (mut request, read) = (self.request(variant)?, self.read.take());
+        if self.access == Access::Allowed {
+            request.extensions_mut().insert(Checked { read });
+        }
         self.upstream.send(request).await
+    }
+
+    pub(super) fn is_saved(&self) -> bool {
+        self.upstream.is_saved()
     }
 
     pub(super) async fn caller(&mut self) -> Result<Caller, Refusal> {

@@ -14,7 +14,7 @@ use super::call::{Call, Variant};
 use super::options::{NO_UID, Options, Pin};
 use crate::ClusterGuards;
 use crate::live::LiveReader;
-use crate::rules::{Decision, Deletion, List, Operation, ReadError, Reader as _, text, uid};
+use crate::rules::{Decision, Deletion, List, Operation, ReadError, text, uid};
 
 /// Parameters of a collection delete that are certainly no `DeleteOptions`.
 const LIST_OPTIONS: &[&str] = &[
@@ -30,6 +30,17 @@ struct Targets {
     objects: Vec<Value>,
     /// Of the object, or of the list.
     resource_version: String,
+    /// The apiserver's bytes of `objects`, unless they are from a list.
+    encoded: Option<Vec<Bytes>>,
+}
+
+/// The result of one check.
+struct Attempt {
+    pin: Pin,
+    decision: Decision,
+    encoded: Option<Vec<Bytes>>,
+    /// Whether the decision may have waited for further reads.
+    is_concerned: bool,
 }
 
 impl Targets {
@@ -55,13 +66,18 @@ async fn read(
     op: &Operation<'_>,
 ) -> Result<Targets, ReadError> {
     if !op.is_collection() {
-        let object = reader.get(op.object()).await?;
+        let encoded = reader.fetch(op.object(), JSON).await?;
+        let object = match &encoded {
+            Some(bytes) => Some(reader.decode(op.object(), bytes).await?),
+            None => None,
+        };
         let version = object
             .as_ref()
             .map(|it| text(it, "/metadata/resourceVersion"));
         return Ok(Targets {
             resource_version: version.unwrap_or_default().to_owned(),
             objects: object.into_iter().collect(),
+            encoded: Some(encoded.into_iter().collect()),
         });
     }
     let selector = |key| info.query_value(key).unwrap_or_default();
@@ -76,12 +92,18 @@ async fn read(
     Ok(Targets {
         objects,
         resource_version,
+        encoded: None,
     })
 }
 
 /// The request, restricted to what was read where that is possible, and whether that added a
 /// precondition.
-fn pinned(call: &Call<'_>, op: &Operation<'_>, options: &Options, pin: &Pin) -> (Variant, bool) {
+pub(super) fn pinned(
+    call: &Call<'_>,
+    op: &Operation<'_>,
+    options: &Options,
+    pin: &Pin,
+) -> (Variant, bool) {
     let (mut request, mut query) = (call.original(), call.query.clone());
     if !call.guards.table.enforces(op) || op.is_eviction() {
         return (request, false);
@@ -121,7 +143,7 @@ async fn check(
     op: &Operation<'_>,
     options: &Options,
     (conflicted, is_last): (Option<&Pin>, bool),
-) -> Result<Option<(Pin, Decision)>, ReadError> {
+) -> Result<Option<Attempt>, ReadError> {
     let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
     let (table, reader) = (&guards.table, call.reader(&share));
     if op.is_collection() && table.is_cleanup(op, &reader, guards.now()).await? {
@@ -135,15 +157,22 @@ async fn check(
         return Ok(None);
     }
     // A request for an earlier object of this name can only fail.
-    if !op.is_collection() && !options.uid.is_empty() && options.uid != pin.uid {
-        return Ok(Some((pin, Decision::default())));
-    }
-    let deletion = Deletion::new(op, &targets.objects)
-        .orphaning(options.orphans)
-        .with_options(options.fields.as_ref())
-        .by_manager(&manager);
-    let case = table.examine_deletion(deletion, &reader, guards.now());
-    Ok(Some((pin, call.decide(case.await?).await?)))
+    let decision = if !op.is_collection() && !options.uid.is_empty() && options.uid != pin.uid {
+        Decision::default()
+    } else {
+        let deletion = Deletion::new(op, &targets.objects)
+            .orphaning(options.orphans)
+            .with_options(options.fields.as_ref())
+            .by_manager(&manager);
+        let case = table.examine_deletion(deletion, &reader, guards.now());
+        call.decide(case.await?).await?
+    };
+    Ok(Some(Attempt {
+        pin,
+        decision,
+        encoded: targets.encoded,
+        is_concerned,
+    }))
 }
 
 pub(super) async fn run(
@@ -155,7 +184,7 @@ pub(super) async fn run(
     let mut conflict: Option<(Pin, Response<Body>)> = None;
     for attempt in 1..=ATTEMPTS {
         let retry = (conflict.as_ref().map(|it| &it.0), attempt == ATTEMPTS);
-        let (pin, decision) = match check(call, &op, &options, retry).await {
+        let checked = match check(call, &op, &options, retry).await {
             Ok(Some(checked)) => checked,
             Ok(None) => break,
             Err(ReadError::Shed(refusal)) if call.guards.table.enforces(&op) => {
@@ -168,8 +197,12 @@ pub(super) async fn run(
             }
             Err(why) => return call.unverified(&op, &why.to_string()).await,
         };
+        let pin = checked.pin;
         let (request, is_pinned) = pinned(call, &op, &options, &pin);
-        let response = call.execute(&op, decision, &request).await?;
+        // The bin must not save an object that has changed during a slow decision.
+        let is_current = !checked.is_concerned || (is_pinned && !pin.version.is_empty());
+        call.read = checked.encoded.filter(|_| is_current);
+        let response = call.execute(&op, checked.decision, &request).await?;
         if response.status() != StatusCode::CONFLICT || !is_pinned {
             return Ok(response);
         }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   not a guarded write, or the cache shows an unprotected object ... no check
+//!   the apiserver will confirm what a feed shows (`shortcut`) ....... send
 //!   else: authorize -> read the object live -> preview an update -> decide -> send
 //! ```
 //! A caller whom the review rejects causes no read of the object, and learns
@@ -15,11 +16,13 @@ mod estimate;
 mod options;
 mod predict;
 mod query;
+mod shortcut;
 mod update;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use sluice_core::body::Body;
@@ -41,11 +44,26 @@ const ATTEMPTS: usize = 5;
 /// guards would act on goes on waiting for them.
 const REVIEW_WAIT: Duration = Duration::from_millis(250);
 
+/// An extension of a request whose caller has been authorized for it, with what the check has read.
+#[doc(hidden)]
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Checked {
+    /// What a live read of a DELETE's object returned, as JSON: one object or none.
+    pub read: Option<Vec<Bytes>>,
+}
+
 /// The rest of the request path. A check sends one request at a time through it, as the caller.
 pub trait Upstream: Send {
     /// Who sent the request with these headers. An error rejects the request.
     fn caller(&mut self, _headers: &HeaderMap) -> BoxFuture<'_, Result<Caller, Refusal>> {
         Box::pin(std::future::ready(Ok(Caller::Authorized)))
+    }
+
+    /// Whether the recycle bin will review and read for this request, unless it is [`Checked`].
+    #[doc(hidden)]
+    fn is_saved(&self) -> bool {
+        false
     }
 
     /// Sends the client's request, or one derived from it.
@@ -121,6 +139,9 @@ pub async fn check_and_send(
     let mut call = Call::new(guards, queue, info, request, upstream).await?;
     if update::is_harmless(&call, &op) {
         return call.send(&call.original()).await;
+    }
+    if let Some(response) = shortcut::send(&mut call, &op).await? {
+        return Ok(response);
     }
     let reviewed = tokio::time::timeout(REVIEW_WAIT, access::authorize(&mut call)).await;
     let caller = match reviewed {

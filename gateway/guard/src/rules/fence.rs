@@ -84,7 +84,7 @@ async fn among_deleted_pods<'a>(
         let node = text(pod, "/spec/nodeName");
         // Options that cannot be read may force the deletion.
         let is_immediate = options.is_none_or(|options| grace_period(options, pod) == 0);
-        if is_immediate && may_run(guard, pod) && !is_kubelet_of(op, node) {
+        if is_immediate && may_run(guard, pod) && !op.is_by_kubelet(node) {
             by_node.entry(node).or_default().insert(full_name(pod));
         }
     }
@@ -104,7 +104,7 @@ async fn on_deleted_node<'a>(
     reader: &impl Reader,
 ) -> Result<Found<'a>, ReadError> {
     for node in nodes {
-        if !is_silent(node) || is_terminating(node) || is_kubelet_of(op, node.name()) {
+        if !is_silent(node) || is_terminating(node) || op.is_by_kubelet(node.name()) {
             continue;
         }
         let mut pages = List::new(PODS, "", "", &format!("spec.nodeName={}", node.name()));
@@ -151,10 +151,6 @@ fn is_silent(node: &Value) -> bool {
     let mut taints = items(node, "/spec/taints").iter();
     conditions.any(|entry| text(entry, "/type") == "Ready" && text(entry, "/status") == "Unknown")
         && !taints.any(|taint| text(taint, "/key") == OUT_OF_SERVICE)
-}
-
-fn is_kubelet_of(op: &Operation<'_>, node: &str) -> bool {
-    op.user.name.strip_prefix("system:node:") == Some(node)
 }
 
 fn full_name(pod: &Value) -> String {

@@ -139,6 +139,10 @@ impl Operation<'_> {
         name == "system:kube-controller-manager" || account.is_some_and(|it| accounts.contains(&it))
     }
 
+    pub(crate) fn is_by_kubelet(&self, node: &str) -> bool {
+        self.user.name.strip_prefix("system:node:") == Some(node)
+    }
+
     pub(super) fn has_unknown_caller(&self) -> bool {
         self.user.name == UNKNOWN_USER
     }
