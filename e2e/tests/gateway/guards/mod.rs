@@ -4,6 +4,7 @@
 
 mod admission;
 mod corrupt;
+mod costs;
 mod differential;
 mod fence;
 mod harmless;

@@ -69,6 +69,8 @@ async fn guards_check_every_form_of_request() {
         operators::a_failed_dry_run_neither_stops_nor_admits(&rig).await;
         operators::an_aggregated_server_gets_only_the_clients_writes(&rig).await;
         operators::secrets_are_checked_without_a_feed(&rig).await;
+        costs::writes_cost_what_the_manual_says(&rig).await;
+        costs::a_feed_that_is_held_back_admits_nothing(&rig).await;
         restore::a_deleted_crd_comes_back_alone(&rig).await;
         admission::a_failed_review_stops_only_what_guards_would(&rig).await;
         a_failed_read_denies_until_overridden(&rig).await;
