@@ -281,6 +281,22 @@ tests:
         runbook_url: docs/troubleshooting.md#sluicemassdeletion
   - { alertname: "SluiceMassDeletion", eval_time: 65m, exp_alerts: [] }
 
+- name: a stuck apiserver is named until it is drained, and one that recovers at once is not
+  interval: 1m
+  input_series:
+  - series: 'sluice_endpoint_stuck{job="sluice",instance="a",cluster="a",endpoint="stuck"}'
+    values: 0x1 1x7 0x5
+  - series: 'sluice_endpoint_stuck{job="sluice",instance="a",cluster="a",endpoint="brief"}'
+    values: 0x1 1 0x12
+  promql_expr_test:
+  - expr: count by (alertname, endpoint) (count_over_time(ALERTS{alertstate="firing"}[4m]))
+    eval_time: 3m
+    exp_samples:
+    - { labels: '{alertname="SluiceApiserverStuck",endpoint="stuck"}', value: 1 }
+  - expr: ALERTS
+    eval_time: 10m
+    exp_samples: []
+
 - name: the alerts of a metastore replica fire for the one that has the problems
   interval: 1m
   input_series:

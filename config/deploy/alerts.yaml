@@ -27,6 +27,14 @@ groups:
       summary: "{{ $labels.instance }} cannot use the apiserver {{ $labels.endpoint }}."
       runbook_url: docs/troubleshooting.md#sluiceapiserverunused
 
+  - alert: SluiceApiserverStuck
+    expr: sluice_endpoint_stuck == 1
+    for: 1m
+    labels: { severity: critical }
+    annotations:
+      summary: "The apiserver {{ $labels.endpoint }} has stopped following etcd, and {{ $labels.instance }} still uses it."
+      runbook_url: docs/troubleshooting.md#sluiceapiserverstuck
+
   - alert: SluiceHighErrorRate
     expr: |
       rate(sluice_request_errors_total[5m])

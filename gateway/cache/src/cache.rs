@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::bounds::Bound;
@@ -28,6 +28,7 @@ use crate::release::release_watches;
 use crate::serve::{OverlappingLists, Sampler};
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
+use crate::stuck::find_stuck_apiservers;
 use crate::upstream::Upstream;
 
 /// More than the resources of a large cluster in both encodings.
@@ -54,6 +55,8 @@ pub(crate) struct Shared {
     pub(crate) responses: Responses,
     pub(crate) demands: Demands,
     pub(crate) group: Mutex<Group>,
+    /// The apiservers that had stopped following etcd at the last check.
+    pub(crate) stuck: Mutex<Vec<Arc<str>>>,
     /// Notified when a feed may have watches that must end.
     pub(crate) release_wanted: Notify,
     /// Each has half of the memory for pages, in equal parts. They are apart so that a custom
@@ -165,6 +168,7 @@ impl Cache {
                 responses: Responses::new(&budget),
                 demands: Demands::default(),
                 group: Mutex::default(),
+                stuck: Mutex::default(),
                 release_wanted: Notify::new(),
                 built_in_pages: Semaphore::new(PAGES_MAX as usize),
                 custom_pages: Semaphore::new(PAGES_MAX as usize),
@@ -180,7 +184,9 @@ impl Cache {
         tokio::spawn(maintain(Arc::downgrade(&cache)));
         let shared = Arc::clone(&cache.shared);
         tokio::spawn(async move {
-            let running = join(shared.responses.run(), Box::pin(release_watches(&shared)));
+            let releasing = Box::pin(release_watches(&shared));
+            let checking = Box::pin(find_stuck_apiservers(&shared));
+            let running = join3(shared.responses.run(), releasing, checking);
             shared.stop.run_until_cancelled(running).await;
         });
         cache

@@ -37,6 +37,7 @@ mod serve;
 mod settings;
 mod sizes;
 mod status;
+mod stuck;
 mod upstream;
 mod view;
 mod warm;

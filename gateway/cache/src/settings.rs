@@ -42,6 +42,9 @@ pub struct Settings {
     pub authorizes_node_volumes: bool,
     /// Renewals of node Leases may be written straight to the metastore.
     pub renews_node_leases: bool,
+    /// Another feature asks for the right to list every resource.
+    #[doc(hidden)]
+    pub may_list_all: bool,
 }
 
 impl Default for Settings {
@@ -61,6 +64,7 @@ impl Default for Settings {
             authorizes_locally: false,
             authorizes_node_volumes: false,
             renews_node_leases: false,
+            may_list_all: false,
         }
     }
 }

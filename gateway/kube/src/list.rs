@@ -47,6 +47,13 @@ impl Collection {
         self
     }
 
+    /// A list is then not consistent, but whatever the apiserver's own cache has.
+    #[doc(hidden)]
+    pub fn any_version(mut self) -> Self {
+        self.request = self.request.param("resourceVersion", 0);
+        self
+    }
+
     /// Only those that match a field selector, which may be empty.
     pub fn fields(mut self, selector: &str) -> Self {
         self.request = self.request.param("fieldSelector", selector);

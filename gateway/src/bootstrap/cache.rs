@@ -17,7 +17,7 @@ use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::gauges::reading;
+use super::gauges::{clusters, reading};
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
@@ -185,6 +185,7 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
     let value: fn(&FeedStatus) -> u64 = match metric {
         CacheMetric::Requests => return requests(snapshot),
         CacheMetric::LeaseRenewals => return lease_renewals(snapshot),
+        CacheMetric::EndpointStuck => return stuck_endpoints(snapshot),
         CacheMetric::AllowedLocally => return by_cluster(snapshot, |it| it.allowed_locally),
         CacheMetric::Reviews => return by_cluster(snapshot, |it| it.reviews),
         CacheMetric::AuthorizationFallback => {
@@ -235,6 +236,20 @@ fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> V
         kinds.map(move |(kind, value)| reading(value, &[("cluster", cluster), ("kind", kind)]))
     });
     readings.collect()
+}
+
+fn stuck_endpoints(snapshot: &RoutingSnapshot) -> Vec<Reading> {
+    let mut readings = Vec::new();
+    for cluster in clusters(snapshot) {
+        let name = cluster.name();
+        let stuck = snapshot.cache(&name).map(|cache| cache.stuck_endpoints());
+        for view in cluster.endpoints() {
+            let is_stuck = stuck.as_ref().is_some_and(|it| it.contains(&view.id));
+            let labels = [("cluster", &*name), ("endpoint", &*view.id)];
+            readings.push(reading(is_stuck.into(), &labels));
+        }
+    }
+    readings
 }
 
 fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {

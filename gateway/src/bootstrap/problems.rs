@@ -44,6 +44,7 @@ impl Components {
         self.sharing(&mut found);
         self.access(&snapshot, &mut found);
         self.host(&mut found);
+        stuck_apiservers(&snapshot, &mut found);
         bounds::find(&mut found);
         // `--apiservers` has no unit, and rewrites its configuration file at each start.
         if self.memory.limit().is_none() && self.config.upstream_dir().is_none() {
@@ -220,6 +221,21 @@ impl Components {
             let text = format!("over {USED_PERCENT_MAX}% of {limit} file descriptors are in use");
             let fix = "raise LimitNOFILE, or find the client that leaks connections with `ss -tn`";
             found.add(Section::Host, text, fix);
+        }
+    }
+}
+
+fn stuck_apiservers(snapshot: &RoutingSnapshot, found: &mut Problems) {
+    for (cluster, cache) in snapshot.caches() {
+        for endpoint in cache.stuck_endpoints() {
+            let text = format!(
+                "{endpoint} of {cluster} has stopped following etcd, so its watches miss changes"
+            );
+            let url = control::live::shell_word(Path::new(&*endpoint));
+            let fix = format!(
+                "run `sluice breaker trip endpoint {url} --reason stuck`, and restart that apiserver"
+            );
+            found.add(Section::Apiservers, text, &fix);
         }
     }
 }

@@ -404,6 +404,11 @@ impl Contents {
         !state.is_retired && state.ring.since(position).is_some()
     }
 
+    /// The revision of the newest change in the history that is not above `revision`.
+    pub(crate) fn last_write_until(&self, revision: u64) -> Option<u64> {
+        self.state.read().ring.last_write_until(revision)
+    }
+
     /// The changes after `after` up to `through`; `None` if some are gone.
     pub(crate) fn changes(&self, after: u64, through: u64) -> Option<Vec<Change>> {
         let state = self.state.read();

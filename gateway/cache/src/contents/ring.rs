@@ -144,6 +144,11 @@ impl Ring {
         (revision >= self.floor.0).then_some(self.first_position + before as u64)
     }
 
+    pub(super) fn last_write_until(&self, revision: u64) -> Option<u64> {
+        let before = self.changes.partition_point(|it| it.revision <= revision);
+        Some(self.changes.get(before.checked_sub(1)?)?.revision)
+    }
+
     /// The changes from `position` on; `None` if some are gone.
     pub(super) fn since(&self, position: u64) -> Option<impl ExactSizeIterator<Item = &Change>> {
         let skipped = usize::try_from(position.checked_sub(self.first_position)?).ok()?;

@@ -360,6 +360,12 @@ impl Feed {
             .filter(|at| clock::since(*at) < AVOID_FOR)
     }
 
+    /// Whether it avoids any apiserver.
+    pub(crate) fn has_fallen_behind(&self) -> bool {
+        let avoided = &self.health.lock().avoided;
+        avoided.iter().any(|(_, at)| clock::since(*at) < AVOID_FOR)
+    }
+
     pub(crate) fn set_avoided(&self, endpoint: &Arc<str>) {
         let avoided = &mut self.health.lock().avoided;
         avoided.retain(|(it, at)| it != endpoint && clock::since(*at) < AVOID_FOR);

@@ -90,6 +90,13 @@ impl FeedKey {
         Collection::new(resource.collection(namespace), self.encoding)
     }
 
+    /// One key that has no object.
+    pub(crate) fn absent(&self, is_namespaced: bool) -> Collection {
+        // Without a namespace the apiserver would scan the resource.
+        let namespace = if is_namespaced { "default" } else { "" };
+        (self.collection(namespace)).fields("metadata.name=sluice-cache-probe")
+    }
+
     /// Events share resource versions when they expire, and their watches send no bookmarks.
     /// ComponentStatuses are computed for each read.
     pub(crate) fn is_supported(group: &str, resource: &str) -> bool {
@@ -240,9 +247,7 @@ impl<'a> Source<'a> {
         is_namespaced: bool,
         timeout: Duration,
     ) -> Result<u64, SourceError> {
-        // Without a namespace the apiserver would scan the resource.
-        let namespace = if is_namespaced { "default" } else { "" };
-        let absent = (self.key.collection(namespace)).fields("metadata.name=sluice-cache-probe");
+        let absent = self.key.absent(is_namespaced);
         let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
         let client = Client::new(&*transport, Limits { timeout, bytes });
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)

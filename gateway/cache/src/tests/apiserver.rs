@@ -167,7 +167,8 @@ impl ApiServer {
         self.requests.lock().push(info.uri().to_string());
         let delay = self.state.borrow().delay;
         let is_stored = matches!(info.resource(), "configmaps" | "secrets" | "pods")
-            || info.group().starts_with("rbac.");
+            || info.group().starts_with("rbac.")
+            || (info.resource() == "leases" && self.state.borrow().lease_renewed_at.is_some());
         let (slow_pages, page_delay) = match info.resource() {
             "pods" => self.state.borrow().slow_pod_pages,
             _ => self.state.borrow().slow_map_pages,
@@ -260,6 +261,9 @@ impl ApiServer {
         let revision = match info.resource_version().parse() {
             Ok(future) if future > state.revision => {
                 return respond(StatusCode::GATEWAY_TIMEOUT, Body::default());
+            }
+            Ok(0) if info.name() == "sluice-cache-probe" || info.resource() == "leases" => {
+                state.cached_at(index, info.resource())
             }
             Ok(exact @ 1..)
                 if info.limit().is_some() || info.resource_version_match() == "Exact" =>

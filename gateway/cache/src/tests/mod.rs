@@ -17,6 +17,7 @@ mod restart;
 mod secrets;
 mod sizes;
 mod state;
+mod stuck;
 mod takeover;
 mod views;
 mod volumes;

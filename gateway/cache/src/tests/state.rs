@@ -31,6 +31,8 @@ pub(super) struct Endpoint {
     pub(super) is_stuck: bool,
     /// The same for pods.
     pub(super) are_pods_stuck: bool,
+    /// By resource, the revision at which its own cache says that it has stopped.
+    pub(super) frozen_at: BTreeMap<&'static str, u64>,
     /// It answers all reads of Secrets with 500, as without its key service.
     pub(super) fails_secrets: bool,
     /// A change ends its open watches.
@@ -86,6 +88,8 @@ pub(super) struct State {
     pub(super) pod_events: Vec<PodEvent>,
     /// Watches of pods stay open and deliver nothing.
     pub(super) are_pods_stuck: bool,
+    /// The revision of the only Lease. Without one, the gateway may not list Leases.
+    pub(super) lease_renewed_at: Option<u64>,
     /// No endpoint has been ready since it went down.
     pub(super) is_starting: bool,
 }
@@ -112,6 +116,10 @@ impl State {
                 .filter(|(name, (color, _))| selects(info, name, color))
                 .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
                 .collect(),
+            ("leases", _) => {
+                let renewed = self.lease_renewed_at.unwrap_or(0).min(revision);
+                json!([{"metadata": metadata("apiserver", "red", renewed)}])
+            }
             ("clusterroles", "") => json!([{
                 "metadata": {"name": "reader", "resourceVersion": "1"},
                 "rules": [{"apiGroups": [""], "resources": ["*"], "verbs": ["*"]}],
@@ -134,9 +142,19 @@ impl State {
         match resource {
             "configmaps" | "secrets" => self.writes.last().map(|write| write.revision),
             "pods" => self.pod_events.last().map(|event| event.revision),
+            "leases" => self.lease_renewed_at,
             "clusterrolebindings" => self.guests_unbound_at,
             _ => None,
         }
+    }
+
+    /// How far an apiserver's own cache of a resource has come.
+    pub(super) fn cached_at(&self, index: usize, resource: &str) -> u64 {
+        let endpoint = &self.endpoints[index];
+        let listed_at = endpoint.listed_at.get(resource).copied();
+        let known = listed_at.max(self.changed_at(resource)).unwrap_or(1);
+        let frozen_at = endpoint.frozen_at.get(resource).copied();
+        frozen_at.unwrap_or(known.max(endpoint.history_from))
     }
 
     /// The first line that a watch gets above `after`, with its revision.

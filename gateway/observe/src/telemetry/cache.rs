@@ -38,6 +38,8 @@ pub enum CacheMetric {
     Comparisons,
     /// Those that found a difference.
     Differences,
+    /// Whether an apiserver has stopped following etcd.
+    EndpointStuck,
 }
 
 /// Returns the current values of a metric.
@@ -64,6 +66,7 @@ pub(super) const METRICS: &[(CacheMetric, &str)] = &[
         CacheMetric::LeaseRenewals,
         "sluice_cache_lease_renewals_total",
     ),
+    (CacheMetric::EndpointStuck, "sluice_endpoint_stuck"),
     (CacheMetric::Reviews, "sluice_cache_reviews_total"),
     (CacheMetric::Comparisons, "sluice_cache_comparisons_total"),
     (CacheMetric::Differences, "sluice_cache_differences_total"),

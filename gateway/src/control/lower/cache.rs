@@ -3,11 +3,13 @@
 use sluice_cache::{CachedResource, Settings};
 use sluice_config::{Mode, RuleSet};
 
+use super::lower_guards;
 use super::rate::lower_mode;
 
 /// The settings of a cluster's cache. Without a policy, the cache serves no client.
 pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Settings {
     let mut settings = Settings::default();
+    settings.may_list_all = !lower_guards(rules, cluster).is_empty();
     let policy = rules
         .caches
         .iter()
