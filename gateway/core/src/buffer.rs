@@ -1,5 +1,6 @@
 //! Buffers the body of a request, for a layer that must read it before it is forwarded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
 use http::{Request, StatusCode};
 
 use crate::body::{Body, BodyError};
+use crate::runtime::memory::Upload;
 use crate::status::{Refusal, Stage};
 
 /// A kube-apiserver's own limits.
@@ -16,10 +18,19 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Reads the whole body and puts it back, so that the request can still be forwarded.
 ///
 /// # Errors
-/// The body is too large, truncated or too slow. The request has then lost its body.
+/// The body is too large, truncated or too slow, or too many wait. The request has then lost its body.
 pub async fn buffer_body(request: &mut Request<Body>) -> Result<Bytes, Refusal> {
-    let reading = std::mem::take(request.body_mut()).collect_up_to(BODY_BYTES_MAX);
-    let (code, reason, problem) = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
+    let mut body = std::mem::take(request.body_mut());
+    // Removed, so that the next layer which buffers the body does not count it again.
+    let upload = request.extensions_mut().remove::<Arc<Upload>>();
+    if let Some(upload) = &upload {
+        body = body.watched(Arc::clone(upload));
+    }
+    let read = tokio::time::timeout(BODY_TIMEOUT, body.collect_up_to(BODY_BYTES_MAX)).await;
+    if let Some(upload) = upload.filter(|it| it.is_rejected()) {
+        return Err(upload.rejected().await);
+    }
+    let (code, reason, problem) = match read {
         Ok(Ok(body)) => {
             // The body has arrived and its length is known, so these no longer apply.
             let headers = request.headers_mut();
@@ -60,6 +71,24 @@ mod tests {
         assert_eq!(request.headers().len(), 1);
         assert_eq!(request.headers().get(CONTENT_LENGTH).unwrap(), "2");
         assert_eq!(request.into_body().collect_up_to(2).await.unwrap(), "{}");
+    }
+
+    #[tokio::test]
+    async fn a_buffered_body_counts_once_and_until_its_request_ends() {
+        // A client may hold 4 MiB.
+        let memory = crate::runtime::memory::Memory::of(64 << 20);
+        let buffer = async || {
+            let mut request = Request::new(Body::from(vec![0; BODY_BYTES_MAX]));
+            let upload = Upload::of(request.body(), &memory).unwrap();
+            request.extensions_mut().insert(Arc::clone(&upload));
+            buffer_body(&mut request).await?;
+            buffer_body(&mut request).await.map(|_| upload)
+        };
+        let first = buffer().await.unwrap();
+        let refusal = buffer().await.unwrap_err();
+        assert_eq!(refusal.code, StatusCode::TOO_MANY_REQUESTS);
+        drop(first);
+        buffer().await.unwrap();
     }
 
     #[tokio::test]

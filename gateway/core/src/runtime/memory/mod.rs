@@ -24,6 +24,7 @@ mod reclaim;
 mod reservations;
 mod shed;
 mod source;
+mod upload;
 
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,8 @@ pub use reclaim::trigger_collection;
 pub use reservations::Reservation;
 #[doc(hidden)]
 pub use source::Source;
+#[doc(hidden)]
+pub use upload::Upload;
 
 pub use crate::compat::{Newcomer, give_back, stir};
 
@@ -72,6 +75,7 @@ pub struct Memory {
     level: AtomicU8,
     passing: AtomicU32,
     reservations: Reservations,
+    uploads: parking_lot::Mutex<upload::Ledger>,
     shed: [AtomicU64; 4],
 }
 
