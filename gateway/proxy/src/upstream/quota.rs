@@ -4,6 +4,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::pool::replay;
 use super::pool::window::{WIDE_STREAMS_MAX, wide_streams_within};
 
 /// Pooled connections for clients' requests.
@@ -31,10 +32,11 @@ pub fn limit_sockets(pooled_connections: usize, tunnels: usize) {
     TUNNELS.max.store(tunnels, Ordering::Relaxed);
 }
 
-/// Fits the HTTP/2 windows to the process's memory limit.
+/// Fits the HTTP/2 windows, and the bodies kept for retries, to the process's memory limit.
 pub fn limit_windows(memory_bytes: u64) {
     let streams = wide_streams_within(memory_bytes);
     WIDE_STREAMS.max.store(streams, Ordering::Relaxed);
+    replay::limit_to(memory_bytes);
 }
 
 /// A count with an adjustable limit. Nothing waits for it.

@@ -23,7 +23,13 @@ use sluice_core::body::{Body, BodyError};
 const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// For all requests of a cluster: a burst of two hundred writes of 300 KB.
-const CLUSTER_BYTES_MAX: usize = 64 * 1024 * 1024;
+static CLUSTER_BYTES_MAX: AtomicUsize = AtomicUsize::new(64 * 1024 * 1024);
+
+/// Lowers that to a sixteenth of a small memory limit, since stalled uploads can fill it.
+pub(in crate::upstream) fn limit_to(memory_bytes: u64) {
+    let bytes = usize::try_from(memory_bytes / 16).unwrap_or(usize::MAX);
+    CLUSTER_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
+}
 
 /// The overhead of buffering a frame, however small it is.
 const FRAME_BYTES_MIN: usize = 96;
@@ -126,7 +132,8 @@ impl Shared {
         self.bytes += cost;
         self.frames.push_back(data.clone());
         self.position = self.frames.len();
-        if self.bytes > REQUEST_BYTES_MAX || all + cost > CLUSTER_BYTES_MAX {
+        if self.bytes > REQUEST_BYTES_MAX || all + cost > CLUSTER_BYTES_MAX.load(Ordering::Relaxed)
+        {
             self.stop_buffering();
         }
     }
