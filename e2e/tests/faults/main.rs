@@ -29,5 +29,6 @@ mod rolling;
 mod routes;
 mod slow;
 mod storms;
+mod uploads;
 mod upstreams;
 mod workers;

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use crate::neighbour;
 use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, smoke_or_full};
 
-const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
+pub(crate) const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
 const VITAL: &str = "/api/v1/namespaces/vital/configmaps";
 
@@ -29,13 +29,13 @@ const EXEMPT: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata:
 const STREAMS: usize = 100;
 
 /// Samples a process's anonymous resident memory, and keeps the peak.
-struct PeakMemory {
+pub(crate) struct PeakMemory {
     peak: Arc<AtomicUsize>,
     sampler: tokio::task::JoinHandle<()>,
 }
 
 impl PeakMemory {
-    fn of(process: u32) -> PeakMemory {
+    pub(crate) fn of(process: u32) -> PeakMemory {
         let peak = Arc::new(AtomicUsize::new(0));
         let seen = Arc::clone(&peak);
         let sampler = tokio::spawn(async move {
@@ -49,6 +49,10 @@ impl PeakMemory {
             }
         });
         PeakMemory { peak, sampler }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.peak.load(Ordering::Relaxed)
     }
 }
 
@@ -254,7 +258,7 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
     })
     .await;
     let (took, worst) = (ended.elapsed(), worst.get());
-    let peak = memory.peak.load(Ordering::Relaxed) >> 20;
+    let peak = memory.bytes() >> 20;
     println!("peak {peak} of {limit_mib} MiB; recovered after {took:?}");
     println!("the worst of 100 reads: {baseline:?} before, {worst:?} after");
     benchmark("recovery", took, 5_000);

@@ -4,6 +4,7 @@
 //! borrows it, and each call is one request to an apiserver.
 
 use std::convert::Infallible;
+use std::pin::pin;
 
 use http::Response;
 use sluice_core::body::Body;
@@ -12,6 +13,7 @@ use tower::service_fn;
 
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
+use super::upload;
 
 /// Sends requests as the exchange's caller. A layer wraps an inner backend.
 pub(super) trait Backend: Copy + Send + Sync + 'static {
@@ -25,7 +27,9 @@ pub(super) trait Backend: Copy + Send + Sync + 'static {
 /// The service that calls `backend` once, and finishes the exchange with the result.
 pub(super) fn service(backend: impl Backend) -> impl ExchangeService {
     service_fn(move |mut exchange: Box<Exchange>| async move {
-        Ok::<_, Infallible>(match backend.call(&mut exchange).await {
+        let upload = upload::of(&exchange.request);
+        let result = upload::unless_rejected(upload, pin!(backend.call(&mut exchange))).await;
+        Ok::<_, Infallible>(match result {
             Ok(response) => exchange.respond(response),
             Err(refusal) => exchange.reject(refusal),
         })

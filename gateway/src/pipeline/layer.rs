@@ -1,6 +1,7 @@
 //! Makes a tower layer of a stage of the request path.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -11,6 +12,7 @@ use tower::layer::layer_fn;
 use tower::{Layer, Service, ServiceExt as _, service_fn};
 
 use super::exchange::Exchange;
+use super::upload;
 
 /// Any part of the request path. Rejections are responses, so it cannot fail.
 pub(super) trait ExchangeService:
@@ -48,7 +50,9 @@ pub(super) fn stage<S: ExchangeService>(
             let shared = Arc::clone(&shared);
             let running = async move {
                 let (stage, inner) = &*shared;
-                if let Err(refusal) = stage.run(&mut exchange).await {
+                let upload = upload::of(&exchange.request);
+                let result = upload::unless_rejected(upload, pin!(stage.run(&mut exchange))).await;
+                if let Err(refusal) = result {
                     return Ok(exchange.reject(refusal));
                 }
                 inner.clone().oneshot(exchange).await

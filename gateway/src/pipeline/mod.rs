@@ -1,7 +1,7 @@
 //! The request path: one function whose results make an `Exchange`, then a stack of tower layers.
 //!
 //! ```text
-//! Gateway::resolve  parse -> route -> authenticate
+//! Gateway::resolve  parse -> route -> upload -> authenticate
 //! Gateway::stack    limit -> reauthenticate -> dispatch -> cache -> leases -> guards -> bin -> overload -> forward | embedded API server
 //! ```
 //! A stage passes the exchange on or rejects the request. A layer that responds by itself, such as
@@ -28,7 +28,9 @@ mod reauthentication;
 mod route;
 mod span;
 mod trace;
+mod upload;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -155,7 +157,15 @@ impl Gateway {
         let info = parse(arrival)?;
         let (route, mut features) = route(&self.snapshot, arrival)?;
         let traces = self.traces.as_ref();
-        let caller = authenticate(arrival, &info, &route, &mut features, traces).await?;
+        upload::begin(&mut arrival.request, &info, &self.memory);
+        let upload = upload::of(&arrival.request);
+        let caller = {
+            let naming = pin!(authenticate(arrival, &info, &route, &mut features, traces));
+            upload::unless_rejected(upload.clone(), naming).await?
+        };
+        if let Some(upload) = upload {
+            upload.assign(&route.name, caller.real_user());
+        }
         Ok((info, route, features, caller))
     }
 

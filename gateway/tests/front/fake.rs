@@ -72,6 +72,8 @@ pub(crate) struct Seen {
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) streams_max: u32,
+    /// As kube-apiserver's: 256 KiB for each stream, and their sum for the connection.
+    pub(crate) has_real_windows: bool,
     pub(crate) address: Option<SocketAddr>,
     pub(crate) upgrade: UpgradeAnswer,
 }
@@ -81,6 +83,7 @@ impl Default for Options {
         let head = "HTTP/1.1 403 Forbidden\r\ncontent-length: 2\r\n\r\nno".to_owned();
         Options {
             streams_max: 100,
+            has_real_windows: false,
             address: None,
             upgrade: UpgradeAnswer {
                 head,
@@ -197,6 +200,11 @@ async fn serve(
     builder
         .max_concurrent_streams(options.streams_max)
         .max_header_list_size(1024 * 1024);
+    if options.has_real_windows {
+        builder
+            .initial_window_size(256 * 1024)
+            .initial_connection_window_size(options.streams_max * 256 * 1024);
+    }
     let Ok(mut connection) = builder
         .handshake::<_, Bytes>(Linger(Some(stream), Arc::clone(&control.is_abrupt)))
         .await

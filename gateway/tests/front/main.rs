@@ -35,6 +35,7 @@ mod stalls;
 mod threats;
 mod transparency;
 mod tunnels;
+mod uploads;
 mod watches;
 mod windows;
 

@@ -17,6 +17,7 @@ mod linger;
 mod options;
 mod paced;
 mod proxy_protocol;
+mod read_ahead;
 mod request_body;
 mod slots;
 mod tls;
@@ -38,6 +39,8 @@ pub use http1::{guard::POISON, strict::Strict};
 pub use options::ListenerOptions;
 #[doc(hidden)] // For e2e/fuzz.
 pub use proxy_protocol::{Peek, source as proxied_source};
+#[doc(hidden)]
+pub use read_ahead::read_ahead;
 pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
 use connection::Serving;

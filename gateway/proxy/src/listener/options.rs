@@ -34,7 +34,7 @@ pub struct ListenerOptions {
     pub streams_max: u32,
     /// HTTP/2: bytes of a request body that are buffered unread, per stream.
     pub stream_window: u32,
-    /// The same for the connection: seven stuck uploads do not stop the eighth.
+    /// The same for the connection. The pipeline reads waiting bodies ahead, so they do not fill it.
     pub connection_window: u32,
     /// HTTP/2: a client that is silent for this long is pinged, and must respond within
     /// `ping_timeout`. Zero sends no pings, because they cut streams that would survive an outage.

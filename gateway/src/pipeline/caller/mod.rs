@@ -73,7 +73,7 @@ impl Caller {
         }
     }
 
-    fn real_user(&self) -> &Arc<UserInfo> {
+    pub(super) fn real_user(&self) -> &Arc<UserInfo> {
         self.name.impersonator.as_ref().unwrap_or(&self.name.user)
     }
 }

@@ -1,8 +1,8 @@
 //! Between hyper and the handler: checks each HTTP/2 request against its connection's header limits.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
@@ -14,6 +14,7 @@ use sluice_core::body::{Body, Overdue};
 use sluice_core::context::{CertificateEnd, Connection};
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
+use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 
 use super::stream::ResponseBody;
@@ -22,6 +23,7 @@ use crate::forward::AUDIT_ID;
 use crate::header_size;
 use crate::listener::Handler;
 use crate::listener::connection::Serving;
+use crate::listener::read_ahead::UnreadBodies;
 use crate::listener::request_body::RequestBody;
 
 /// The open requests of a connection may together hold this many times the limit of one.
@@ -34,6 +36,9 @@ const UNCOUNTED_HEADER_BYTES: usize = 16 * 1024;
 /// clients that wait longer than this get an error instead of hanging.
 const EXPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Six of the eight stream windows that a connection's holds. The rest is for all other requests.
+const UNREAD_BODIES_MAX: usize = 6;
+
 /// The handler as hyper calls it for one connection.
 pub(super) struct Http2Service {
     handler: Handler,
@@ -43,6 +48,7 @@ pub(super) struct Http2Service {
     backpressure: Arc<Backpressure>,
     header_names_max: usize,
     header_budget: usize,
+    unread_bodies: OnceLock<UnreadBodies>,
 }
 
 #[derive(Default)]
@@ -86,6 +92,7 @@ impl Http2Service {
             backpressure,
             header_names_max: options.header_count_max,
             header_budget: options.header_bytes_max as usize * HEADER_BUDGET_FACTOR,
+            unread_bodies: OnceLock::new(),
         }
     }
 
@@ -138,6 +145,11 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
         };
         request.extensions_mut().insert(Arc::clone(&self.info));
         request.extensions_mut().insert(self.certificate_end);
+        if !request.body().is_end_stream() {
+            let new = || UnreadBodies(Arc::new(Semaphore::new(UNREAD_BODIES_MAX)));
+            let unread = self.unread_bodies.get_or_init(new);
+            request.extensions_mut().insert(unread.clone());
+        }
         let handler = self.handler.clone();
         Box::pin(async move {
             let request = if request.body().is_end_stream() {
