@@ -470,6 +470,10 @@ impl Outgoing {
         match sent {
             Ok(response) => {
                 self.recorder.record_headers();
+                let status = response.status();
+                if let Some(works) = attribution::of_storage(&self.shape, &self.method, status) {
+                    lease.record_storage(works);
+                }
                 if self.shape.is_point_read {
                     let now = clock::now();
                     endpoint.measure(now.saturating_duration_since(began), now);

@@ -330,6 +330,10 @@ impl View {
             }
             leased => leased?,
         };
+        // These connections must not stay: an apiserver without etcd would confirm revoked tokens.
+        if call.has_client_token() {
+            lease.record_storage(false);
+        }
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
         let mut headers = match call.has_client_token() {
             true => common_headers(),

@@ -274,6 +274,7 @@ impl Cluster {
     }
 
     fn probe(&self, endpoint: &Arc<Endpoint>) {
+        endpoint.address.cluster.get_or_init(|| self.me.clone());
         tokio::spawn(run_probes(Arc::clone(endpoint), self.me.clone()));
     }
 

@@ -1,8 +1,8 @@
 //! The live state of one endpoint, which survives every reload that keeps its URL.
 
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::Uri;
@@ -353,6 +353,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
         _ => return Err(invalid()),
     };
     Ok(Address {
+        cluster: OnceLock::new(),
         resolver: Resolver::new(&host, port),
         dialer: Dialer::default(),
         is_local: false.into(),

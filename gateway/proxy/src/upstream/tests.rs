@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use http::header::AUTHORIZATION;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Response};
 use parking_lot::Mutex;
+use sluice_core::net::file_or_inline::FileOrInline;
 use sluice_kube::{Client, Collection, Encoding, Limits, Path, Watch};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -22,6 +24,10 @@ struct Balancer {
     current: Option<usize>,
     /// The apiservers below this number have lost etcd.
     first_healthy: usize,
+    /// The next health checks that a failed apiserver passes, by repeating its previous result.
+    stale_checks: usize,
+    /// A request without a token closes its connection, as at a kube-apiserver.
+    closes_anonymous: bool,
     open_connections: usize,
 }
 
@@ -35,7 +41,14 @@ async fn serve(socket: TcpStream, balancer: Arc<Mutex<Balancer>>) -> Option<()> 
     balancer.lock().open_connections += 1;
     while let Some(Ok((request, mut respond))) = connection.accept().await {
         let is_watch = request.uri().query().is_some();
-        let is_served = is_watch || number >= balancer.lock().first_healthy;
+        let mut state = balancer.lock();
+        let mut is_served = is_watch || number >= state.first_healthy;
+        if !is_served && request.uri().path() == "/readyz" && state.stale_checks > 0 {
+            (is_served, state.stale_checks) = (true, state.stale_checks - 1);
+        }
+        if state.closes_anonymous && !request.headers().contains_key(AUTHORIZATION) {
+            connection.graceful_shutdown();
+        }
         let response = Response::builder().status(if is_served { 200 } else { 500 });
         let stream = respond.send_response(response.body(()).unwrap(), !is_watch);
         watches.extend(is_watch.then_some(stream));
@@ -45,6 +58,10 @@ async fn serve(socket: TcpStream, balancer: Arc<Mutex<Balancer>>) -> Option<()> 
 }
 
 async fn start() -> (Arc<Cluster>, Arc<Mutex<Balancer>>) {
+    start_with(CredentialsSpec::default()).await
+}
+
+async fn start_with(credentials: CredentialsSpec) -> (Arc<Cluster>, Arc<Mutex<Balancer>>) {
     // Paused time jumps to the next timer even while a socket has data, so keep the jumps short.
     tokio::spawn(async {
         loop {
@@ -61,10 +78,9 @@ async fn start() -> (Arc<Cluster>, Arc<Mutex<Balancer>>) {
             tokio::spawn(serve(socket, Arc::clone(&shared)));
         }
     });
-    (
-        Cluster::spawn(ClusterSpec::new("test", [url])).unwrap(),
-        balancer,
-    )
+    let mut spec = ClusterSpec::new("test", [url]);
+    spec.credentials = credentials;
+    (Cluster::spawn(spec).unwrap(), balancer)
 }
 
 async fn lease(cluster: &Cluster, class: LoadClass) -> Lease {
@@ -77,7 +93,8 @@ async fn lease(cluster: &Cluster, class: LoadClass) -> Lease {
 async fn status(cluster: &Cluster, lease: &Lease) -> u16 {
     let (view, path) = (cluster.view(), PathAndQuery::from_static("/api"));
     let address = &view.endpoints().next().unwrap().address;
-    let request = address.request(Method::GET, path, HeaderMap::new(), SendBody::Empty);
+    let headers = HeaderMap::from_iter([(AUTHORIZATION, "Bearer client".parse().unwrap())]);
+    let request = address.request(Method::GET, path, headers, SendBody::Empty);
     lease.send(request).await.unwrap().status().as_u16()
 }
 
@@ -132,6 +149,73 @@ async fn no_request_waits_for_a_replacement_that_hangs() {
     balancer.lock().current = Some(1);
     sleep(MINUTE / 2).await;
     assert_eq!(statuses(&cluster).await, [200, 200, 200, 500]);
+}
+
+/// The connection of a client whose token is passed on, which has no certificate.
+async fn token_lease(cluster: &Cluster) -> Lease {
+    let (view, mode) = (cluster.view(), IdentityMode::PassThrough);
+    let endpoint = view.endpoints().next().unwrap();
+    let leased = view.lease(mode, endpoint, LoadClass::Short, PoolKind::Ordinary);
+    leased.await.unwrap()
+}
+
+async fn token_status(cluster: &Cluster) -> u16 {
+    status(cluster, &token_lease(cluster).await).await
+}
+
+/// Leaves the open connections at a healthy apiserver, and sends new ones to a failed one.
+async fn start_before_failed(credentials: CredentialsSpec) -> (Arc<Cluster>, Arc<Mutex<Balancer>>) {
+    let (cluster, balancer) = start_with(credentials).await;
+    balancer.lock().current = Some(1);
+    assert_eq!(statuses(&cluster).await, [200; 4]);
+    assert_eq!(token_status(&cluster).await, 200);
+    balancer.lock().first_healthy = 1;
+    balancer.lock().current = Some(0);
+    (cluster, balancer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_request_moves_to_a_connection_that_fails_its_check() {
+    let token = FileOrInline::inline("token".into(), b"gateway".as_slice().into());
+    let credentials = CredentialsSpec {
+        token_file: Some(token),
+        ..CredentialsSpec::default()
+    };
+    let (cluster, balancer) = start_before_failed(credentials).await;
+    balancer.lock().closes_anonymous = true;
+    balancer.lock().stale_checks = 1;
+    for _ in 0..90 {
+        assert_eq!(statuses(&cluster).await, [200; 4]);
+        assert_eq!(token_status(&cluster).await, 200);
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(balancer.lock().stale_checks, 0);
+    // The gateway's token also proves a connection without a certificate.
+    balancer.lock().first_healthy = 2;
+    balancer.lock().current = Some(2);
+    sleep(MINUTE / 2).await;
+    assert_eq!(statuses(&cluster).await, [200, 200, 200, 500]);
+    assert_eq!(token_status(&cluster).await, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_cannot_be_checked_stays_until_it_fails() {
+    let (cluster, balancer) = start_before_failed(CredentialsSpec::default()).await;
+    // One client's reads time out, but a leader can write.
+    for _ in 0..9 {
+        let lease = token_lease(&cluster).await;
+        assert_eq!(status(&cluster, &lease).await, 200);
+        lease.record_storage(false);
+        lease.record_storage(true);
+        sleep(Duration::from_secs(10)).await;
+    }
+    balancer.lock().first_healthy = 2;
+    balancer.lock().current = Some(2);
+    sleep(MINUTE).await;
+    assert_eq!(token_status(&cluster).await, 500);
+    token_lease(&cluster).await.record_storage(false);
+    sleep(MINUTE).await;
+    assert_eq!(token_status(&cluster).await, 200);
 }
 
 #[tokio::test(start_paused = true)]

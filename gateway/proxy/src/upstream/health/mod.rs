@@ -8,4 +8,5 @@ mod latency;
 pub(super) mod outlier;
 pub(super) mod peer;
 pub(super) mod probe;
+pub(super) mod proof;
 mod stall;

@@ -2,8 +2,8 @@
 //! HTTP/1.1 for a tunnel. Each call is one attempt; callers decide about retries.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use super::io::Stream;
 use super::resolve::Resolver;
 use super::send::SendBody;
 use super::window::Window;
+use crate::upstream::cluster::Cluster;
 use crate::upstream::spec::PingSpec;
 
 /// rustls reads one record at a time; this buffer saves most of those system calls.
@@ -62,6 +63,8 @@ pub(crate) struct Address {
     pub(crate) is_tls: bool,
     /// The name to verify, if it differs from the host.
     pub(crate) tls_name: Option<String>,
+    /// Has the current settings and token for a health check.
+    pub(crate) cluster: OnceLock<Weak<Cluster>>,
     pub(crate) resolver: Resolver,
     pub(crate) dialer: Dialer,
     /// Whether a connection has shown that it is on the gateway's own host.

@@ -26,8 +26,8 @@ impl<C: Clone> Index<C> {
         self.all.len()
     }
 
-    pub(super) fn contains(&self, number: u64) -> bool {
-        self.all.contains_key(&number)
+    pub(super) fn get(&self, number: u64) -> Option<&C> {
+        self.all.get(&number).map(|(_, connection)| connection)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &C> {

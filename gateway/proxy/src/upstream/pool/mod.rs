@@ -25,7 +25,7 @@ pub(super) mod window;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
@@ -34,7 +34,6 @@ use parking_lot::{Mutex, RwLock};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::workers::{self, WorkerId};
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -42,9 +41,11 @@ use self::connect::{Address, ConnectError, Connector};
 use self::http2::{Http2, Http2Driver};
 use self::index::Index;
 use self::metering::{Metering, Socket};
+use self::rotation::{STORAGE_FAILS, STORAGE_WORKS};
 use self::send::{SendBody, SendFailure};
 use self::window::Window;
 use super::endpoint::LoadClass;
+use super::health::proof::Proof;
 use super::quota::{self, Permit};
 
 /// Concurrent connects of a pool, so that a burst of watches does not flood an apiserver with
@@ -82,9 +83,8 @@ struct Opening {
     /// The total of failed connects. A waiter gives up when one fails after it began to wait.
     failures: u64,
     last_failure: Option<ConnectError>,
-    /// `failures` at the last sweep. After a newer failure, connections are opened only for
-    /// waiters.
-    failures_swept: u64,
+    /// The workers that are opening a connection of their own, or have failed to since the last sweep.
+    lanes: Vec<WorkerId>,
 }
 
 /// One connection.
@@ -100,6 +100,7 @@ struct Pooled {
     streams_max: AtomicUsize,
     is_closed: AtomicBool,
     was_used: AtomicBool,
+    storage: AtomicU8,
     opened_at: Instant,
     retired: CancellationToken,
     pool: Arc<Inner>,
@@ -210,7 +211,7 @@ impl Pool {
     pub(crate) fn sweep(&self, generation: u64) {
         let inner = &self.inner;
         let mut opening = inner.opening.lock();
-        opening.failures_swept = opening.failures;
+        opening.lanes.clear();
         let all = Vec::from_iter(inner.connections.read().all().cloned());
         let mut has_kept = false;
         for connection in all {
@@ -274,7 +275,7 @@ impl Inner {
         let streams = opening.streams.map_or(STREAMS_EXPECTED, NonZeroUsize::get);
         let wanted = self.waiters.load(Ordering::Relaxed).div_ceil(streams);
         while opening.in_progress < wanted.min(CONNECTS_MAX) {
-            if self.open(&mut opening, to, connector).is_none() {
+            if !self.open(&mut opening, to, connector) {
                 break;
             }
         }
@@ -285,37 +286,75 @@ impl Inner {
         Ok(())
     }
 
-    /// Starts a background connect for the current worker, one at a time.
+    /// Starts a background connect for the current worker.
     #[cold]
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
-        let mut opening = self.opening.lock();
-        let is_calm = opening.in_progress == 0 && opening.failures == opening.failures_swept;
+        let (mut opening, here) = (self.opening.lock(), workers::here());
+        let is_calm = opening.in_progress == 0 && !opening.lanes.contains(&here);
         // This connection only saves CPU, so it leaves the last descriptors to those that are needed.
         if is_calm && quota::CONNECTIONS.is_ample() {
-            self.open(&mut opening, to, connector);
+            opening.lanes.push(here);
+            let (inner, to, connector) = (Arc::clone(self), Arc::clone(to), Arc::clone(connector));
+            tokio::spawn(async move {
+                let proof = Proof::of(&to, &connector);
+                if inner.open_spare(&to, &connector, proof).await {
+                    inner.opening.lock().lanes.retain(|lane| *lane != here);
+                }
+            });
         }
     }
 
-    /// Starts a connect, whose task returns whether it has succeeded. `None` if the quota is used up.
+    /// Opens a connection that no request waits for, and adds it unless it fails the proof.
+    async fn open_spare(
+        self: &Arc<Self>,
+        to: &Arc<Address>,
+        connector: &Arc<Connector>,
+        proof: Option<Proof>,
+    ) -> bool {
+        if proof.as_ref().is_some_and(Proof::is_premature) {
+            return false;
+        }
+        let count = self.connections.read().len();
+        let Some(socket) = self.metering.admit(count, false) else {
+            return false;
+        };
+        let Ok((sender, mut driver)) = connector.http2(to, self.window).await else {
+            return false;
+        };
+        if let Some(proof) = proof {
+            tokio::select! {
+                () = &mut driver => return false,
+                is_healthy = proof.passes(&sender) => if !is_healthy { return false },
+            }
+        }
+        let (to, opened) = (Arc::clone(to), Ok((sender, driver)));
+        self.finish_opening(&mut self.opening.lock(), opened, to, connector, socket);
+        true
+    }
+
+    /// Starts a connect for waiting requests. Returns false if the quota is used up.
     fn open(
         self: &Arc<Self>,
         opening: &mut Opening,
         to: &Arc<Address>,
         connector: &Arc<Connector>,
-    ) -> Option<JoinHandle<bool>> {
+    ) -> bool {
         let count = self.connections.read().len() + opening.in_progress;
         let is_empty = opening.in_progress == 0 && self.is_empty(connector);
-        let socket = self.metering.admit(count, is_empty)?;
+        let Some(socket) = self.metering.admit(count, is_empty) else {
+            return false;
+        };
         opening.in_progress += 1;
         let inner = Arc::clone(self);
         let (to, connector) = (Arc::clone(to), Arc::clone(connector));
         // A separate task, so that the connection outlives the request that needed it.
-        Some(tokio::spawn(async move {
+        tokio::spawn(async move {
             let opened = connector.http2(&to, inner.window).await;
-            let is_open = opened.is_ok();
-            inner.finish_opening(opened, to, &connector, socket);
-            is_open
-        }))
+            let mut opening = inner.opening.lock();
+            opening.in_progress -= 1;
+            inner.finish_opening(&mut opening, opened, to, &connector, socket);
+        });
+        true
     }
 
     /// Whether no connection can take this connector's requests, even once its streams end.
@@ -328,13 +367,12 @@ impl Inner {
 
     fn finish_opening(
         self: &Arc<Self>,
+        opening: &mut Opening,
         opened: Result<(Http2, Http2Driver), ConnectError>,
         to: Arc<Address>,
         connector: &Arc<Connector>,
         socket: Socket,
     ) {
-        let mut opening = self.opening.lock();
-        opening.in_progress -= 1;
         match opened {
             Ok(_) if self.is_shut.load(Ordering::Relaxed) => {}
             Ok((sender, driver)) => {
@@ -349,6 +387,7 @@ impl Inner {
                     streams_max: AtomicUsize::new(streams),
                     is_closed: AtomicBool::new(false),
                     was_used: AtomicBool::new(true),
+                    storage: AtomicU8::new(0),
                     opened_at: clock::now(),
                     retired: CancellationToken::new(),
                     pool: Arc::clone(self),
@@ -453,6 +492,12 @@ impl Lease {
 
     pub(crate) fn take_window(&mut self) -> Option<Permit> {
         self.window.take()
+    }
+
+    /// Records whether the apiserver's storage works, for a connection that [`rotation`] cannot check.
+    pub(crate) fn record_storage(&self, works: bool) {
+        let bit = if works { STORAGE_WORKS } else { STORAGE_FAILS };
+        self.connection.storage.fetch_or(bit, Ordering::Relaxed);
     }
 
     pub(super) fn sender(&self) -> &Http2 {
