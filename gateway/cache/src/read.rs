@@ -9,7 +9,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::ACCEPT;
-use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use sluice_core::request::{RequestInfo, Verb};
 
@@ -125,14 +124,6 @@ fn converts_annotations(info: &RequestInfo) -> bool {
             | ("autoscaling", "v1", _)
             | ("flowcontrol.apiserver.k8s.io", "v1beta3", _)
     )
-}
-
-/// How long the client waits for a response.
-pub(crate) fn client_timeout(info: &RequestInfo) -> Option<Duration> {
-    let text = info.has_timeout().then(|| info.query_value("timeout"))??;
-    let timeout = Duration::try_from(text.parse::<SignedDuration>().ok()?).ok()?;
-    // Zero means none, and a day is as good as none.
-    (!timeout.is_zero() && timeout.as_secs() < 86_400).then_some(timeout)
 }
 
 /// Excludes the deprecated `/watch/` paths, trailing slashes and extra segments.
@@ -326,25 +317,6 @@ mod tests {
         ] {
             let found = parse(&format!("/api/v1/pods?{query}"), "*/*");
             assert_eq!(found, Ok((expected, Encoding::Json)), "{query}");
-        }
-    }
-
-    #[test]
-    fn the_clients_timeout_is_read_as_client_go_writes_it() {
-        for (text, millis) in [
-            ("1m2.5s", Some(62_500)),
-            ("500ms", Some(500)),
-            ("0s", None),
-            ("-1s", None),
-            ("x", None),
-        ] {
-            let uri = format!("/api/v1/pods?timeout={text}").parse().unwrap();
-            let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
-            assert_eq!(
-                client_timeout(&info),
-                millis.map(Duration::from_millis),
-                "{text}"
-            );
         }
     }
 

@@ -19,5 +19,7 @@ pub mod rbac;
 pub mod resource;
 pub mod selectors;
 pub mod table;
+#[doc(hidden)]
+pub mod timeout;
 
 pub use compat::seek;

@@ -27,13 +27,14 @@ use sluice_core::context::RequestContext;
 use sluice_core::mode::Mode;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
+use sluice_objects::timeout::client_timeout;
 
 use crate::access::{AccessRequest, is_anonymous};
 use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::feed::{CountedRead, Feed, FeedKey};
-use crate::read::{Read, Version, client_timeout};
+use crate::read::{Read, Version};
 use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
 use attempt::Attempt;

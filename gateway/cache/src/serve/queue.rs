@@ -8,6 +8,7 @@ use sluice_core::context::RequestContext;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
+use sluice_objects::timeout::client_timeout;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
@@ -15,7 +16,6 @@ use super::attempt::{Attempt, Served};
 use super::{Outcome, PAGE_ITEMS};
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::read::client_timeout;
 use crate::selector::is_narrow;
 use crate::status::Miss;
 
