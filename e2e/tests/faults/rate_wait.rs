@@ -1,9 +1,16 @@
-//! Requests that wait for a token, when their client leaves or the gateway stops.
+//! Requests that wait in the gateway, when their client leaves, is stopped, or the gateway stops.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::Signal;
+use sluice_e2e::fake::{self, Fake};
+use sluice_e2e::metrics::Metrics;
 use sluice_e2e::process::eventually;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
-use crate::rig::{Front, QUICK, TIMEOUT};
+use crate::rig::{CONFIGMAPS, Front, QUICK, TIMEOUT};
 
 /// The second request of a verb waits for 50 seconds, which outlasts the test.
 const RULES: &str = "\
@@ -87,4 +94,97 @@ async fn the_delay_of_an_observing_rule_reaches_the_profile() {
         assert_eq!(user.send("GET", QUICK, "").await.unwrap().status, 200);
     }
     until_profiled(&front, "its requests would wait").await;
+}
+
+const QUEUE: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: limits }
+spec:
+  cluster: main
+  rules:
+  - { name: all, inFlight: { max: 1, queue: { max: 200, wait: 60s } } }
+";
+
+const SEATS: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: { name: default }
+spec: { cluster: main, maxWait: 60s }
+";
+
+const BAN: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: ban }
+spec:
+  cluster: main
+  rules:
+  - { name: all, refuse: forbidden }
+";
+
+/// Replaces the upstream with one that holds all lists until the switch is set, and counts them.
+async fn hold_lists(front: &mut Front) -> (Fake, watch::Sender<bool>, Arc<AtomicUsize>) {
+    front.upstreams[0].stop().await;
+    let ((release, released), arrived) = (watch::channel(false), Arc::<AtomicUsize>::default());
+    let (leaf, count) = (front.site.own.issue("held", &[], &[]), Arc::clone(&arrived));
+    let fake = Fake::start(front.upstreams[0].port, &leaf, move |request| {
+        let (mut released, count) = (released.clone(), Arc::clone(&count));
+        async move {
+            if request.uri().path() == CONFIGMAPS {
+                count.fetch_add(1, Ordering::SeqCst);
+                let _ = released.wait_for(|is_released| *is_released).await.is_ok();
+            }
+            fake::answer(200, "{}")
+        }
+    });
+    (fake.await, release, arrived)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trip_or_a_new_ban_stops_the_requests_in_a_queue() {
+    const LISTS: usize = 200;
+    let trip = r#"{"scope": "client", "name": "admin", "reason": "a runaway script"}"#;
+    for (limit, gauge, is_ban) in [
+        (QUEUE, "sluice_rule_waiting_requests", false),
+        (SEATS, "sluice_overload_waiting_requests", false),
+        (SEATS, "sluice_overload_waiting_requests", true),
+    ] {
+        let mut front = Front::of(1).await;
+        let (_upstream, release, arrived) = hold_lists(&mut front).await;
+        front.site.write("rules/limits.yaml", limit);
+        front.gateway.start();
+        front.gateway.ready().await;
+        let user = front.site.superuser_client().http2().await.unwrap();
+        let mut lists = JoinSet::new();
+        for _ in 0..LISTS {
+            let user = user.clone();
+            lists.spawn(async move { user.send("GET", CONFIGMAPS, "").await.unwrap() });
+        }
+        let admin = &front.gateway.admin;
+        eventually("every list to wait or to be held", TIMEOUT, || async {
+            let held = arrived.load(Ordering::SeqCst);
+            let waiting: usize = Metrics::fetch(admin).await.sum(gauge, &[]);
+            (waiting > 0 && held + waiting >= LISTS)
+                .then_some(())
+                .ok_or(format!("{waiting} wait, {held} are held"))
+        })
+        .await;
+        let (stopped, code) = if is_ban {
+            front.site.write("rules/ban.yaml", BAN);
+            (admin.once("POST", "/admin/v1/reload", "").await, 403)
+        } else {
+            (
+                admin.once("POST", "/admin/v1/breakers/trip", trip).await,
+                429,
+            )
+        };
+        assert_eq!(stopped.unwrap().status, 200);
+        let waiting: usize = Metrics::fetch(admin).await.sum(gauge, &[]);
+        release.send_replace(true);
+        let responses = lists.join_all().await;
+        let refused = responses.iter().filter(|list| list.status == code).count();
+        assert!(refused >= waiting && refused > 0, "{refused} of {waiting}");
+        assert_eq!(arrived.load(Ordering::SeqCst), LISTS - refused);
+    }
 }

@@ -19,7 +19,7 @@ use super::caller::confirm;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use super::overload::caller_of;
-use super::span;
+use super::{limit, span};
 
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
@@ -62,7 +62,11 @@ async fn read(
     exchange.trace.set_cache_result(&outcome);
     exchange.trace.switch_span(None);
     match outcome {
-        Outcome::Served(response, _) => Ok(exchange.respond(response)),
+        // A list can be served from a queue.
+        Outcome::Served(response, _) => Ok(match limit::recheck(&exchange) {
+            Ok(()) => exchange.respond(response),
+            Err(refusal) => exchange.reject(refusal),
+        }),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
         Outcome::Forward(mut forwarding) => {
             match seats.transpose() {

@@ -11,6 +11,7 @@ use super::backend::{self, Backend};
 use super::caller::confirm;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
+use super::limit;
 use crate::snapshot::Target;
 
 /// Calls the layers of `upstream` for a real cluster. The embedded API server has none.
@@ -28,6 +29,8 @@ pub(super) struct Dispatch;
 impl Backend for Dispatch {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
         confirm::require_ca_proof(exchange).await?;
+        // It may have waited for seats, also for those of a guard's or the bin's reads.
+        limit::recheck(exchange)?;
         let context = exchange.context();
         let mut request = std::mem::take(&mut exchange.request);
         let cluster = match &exchange.route.target {

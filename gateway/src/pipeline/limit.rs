@@ -10,11 +10,34 @@ use sluice_policy::rules::{Admission, ClientRequest, Entry, Waiting};
 
 use super::exchange::Exchange;
 use super::layer::RequestStage;
+use super::reauthentication::current_route;
 use super::span;
 
 pub(super) struct Limit {
     pub(super) recorder: Recorder,
     pub(super) memory: Arc<Memory>,
+}
+
+fn request_of(exchange: &Exchange) -> ClientRequest<'_> {
+    let caller = exchange.caller.name();
+    let mut request = ClientRequest::new(&exchange.info, &caller.user);
+    // A tripped client stays tripped whatever name it acts under.
+    request.impersonator = caller.impersonator.as_deref();
+    request.source = Some(exchange.client.ip());
+    request.user_agent = exchange.trace.user_agent();
+    request.is_unverified = exchange.caller.is_unverified();
+    request
+}
+
+/// Rejects an admitted request for a trip or a ban that has come while it waited.
+pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
+    let (published, route) = (&exchange.features.published, &exchange.route);
+    if published.load().generation == exchange.features.generation && !route.flows.has_breakers() {
+        return Ok(());
+    }
+    let newest = current_route(published, &route.name);
+    let flows = &newest.as_ref().unwrap_or(route).flows;
+    flows.recheck(&request_of(exchange), clock::now())
 }
 
 impl Limit {
@@ -40,23 +63,16 @@ impl Limit {
             }
             self.shed(exchange)?;
         }
-        waiting.turn(clock::now).await
+        let admission = waiting.turn(clock::now).await?;
+        recheck(exchange).map(|()| admission)
     }
 }
 
 impl RequestStage for Limit {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let (info, caller) = (&exchange.info, exchange.caller.name());
-        let trace = &mut exchange.trace;
-        let started = trace.start_span();
-        let mut request = ClientRequest::new(info, &caller.user);
-        // A tripped client stays tripped whatever name it acts under.
-        request.impersonator = caller.impersonator.as_deref();
-        request.source = Some(exchange.client.ip());
-        request.user_agent = trace.user_agent();
-        request.is_unverified = exchange.caller.is_unverified();
-        let entry = exchange.route.flows.enter_request(&request, clock::now());
-        trace.end_span(span::MATCH, started);
+        let started = exchange.trace.start_span();
+        let entry = (exchange.route.flows).enter_request(&request_of(exchange), clock::now());
+        exchange.trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {
             self.shed(exchange)?;

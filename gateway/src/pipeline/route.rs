@@ -1,4 +1,4 @@
-//! Finds the cluster of a request. This is the one time that it reads the routing snapshot.
+//! Finds the cluster of a request. Only bans are read from a later routing snapshot.
 
 use std::sync::Arc;
 
@@ -29,16 +29,19 @@ pub(super) struct Features {
     /// Set only for a write, as is `bin`.
     pub(super) guards: Option<Arc<ClusterGuards>>,
     pub(super) bin: Option<Arc<Bin>>,
+    /// The generation that these come from, and where later ones appear.
+    pub(super) generation: u64,
+    pub(super) published: Arc<ArcSwap<RoutingSnapshot>>,
 }
 
 pub(super) fn route(
-    snapshot: &ArcSwap<RoutingSnapshot>,
+    published: &Arc<ArcSwap<RoutingSnapshot>>,
     arrival: &mut Arrival,
 ) -> Result<(Arc<Route>, Features), Refusal> {
     let request = &arrival.request;
     let host = request.uri().authority().map(Authority::as_str);
     let host = host.or_else(|| request.headers().get(HOST)?.to_str().ok());
-    let snapshot = snapshot.load();
+    let snapshot = published.load();
     let destination = snapshot
         .destination(arrival.connection.server_name.as_deref(), host)
         .map_err(|misrouted| {
@@ -77,6 +80,8 @@ pub(super) fn route(
         overload: snapshot.overload(&route.name).cloned(),
         guards: guards.cloned(),
         bin: bin.cloned(),
+        generation: snapshot.generation,
+        published: Arc::clone(published),
     };
     Ok((Arc::clone(route), features))
 }

@@ -424,8 +424,23 @@ impl Breakers {
             entry.terms.filter.close_watches
                 && entry.has_in_scope(who, rules)
                 && entry.selection.contains(who)
-                && matches!(self.phase(entry, now), PhaseView::Open { .. })
+                && self.is_open(entry, now)
         })
+    }
+
+    /// Asks the open breakers about an admitted request, which must not have to win a ramp's draw twice.
+    pub(crate) fn recheck(
+        &self,
+        who: &Who<'_>,
+        rules: &[&str],
+        now: Instant,
+    ) -> Result<(), Refusal> {
+        let concerns = |entry: &Entry| entry.has_in_scope(who, rules) && self.is_open(entry, now);
+        self.ask(who, now, 0, concerns)
+    }
+
+    fn is_open(&self, entry: &Entry, now: Instant) -> bool {
+        matches!(self.phase(entry, now), PhaseView::Open { .. })
     }
 
     pub(crate) fn closing_trips(&self) -> watch::Receiver<()> {

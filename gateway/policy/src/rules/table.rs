@@ -20,6 +20,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
 use sluice_core::{cost, priority};
+use sluice_objects::timeout::client_timeout;
 use sluice_ratelimit::{
     Bucket, Idle, InFlight, Key, Keyed, Moment, Quota, Reason, Rejection, RuleId,
 };
@@ -332,6 +333,31 @@ impl FlowTable {
         self.live.breakers().could_stop(&who, &rules, now)
     }
 
+    /// Whether any breaker is open or ramping up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_breakers(&self) -> bool {
+        self.live.breakers().any_open()
+    }
+
+    /// Checks an admitted request again for bans and open breakers, but for no ramp or limit.
+    ///
+    /// # Errors
+    /// The [`Refusal`] that a new request would get from that ban or breaker.
+    #[doc(hidden)]
+    pub fn recheck(&self, request: &ClientRequest<'_>, now: Instant) -> Result<(), Refusal> {
+        let breakers = self.live.breakers();
+        let input = RuleInput::new(request, &self.live, now);
+        let who = Who::new(&self.cluster, &input.subject, request.impersonator);
+        breakers.recheck(&who, &[], now)?;
+        for (rule, _) in Walk::new(self, &input.subject, request.is_unverified) {
+            let passed = breakers.recheck(&who, &[&*rule.state.id], now);
+            passed.inspect_err(|_| rule.state.count_refusal(Reason::BreakerOpen))?;
+            rule.check_ban(&input)?;
+        }
+        Ok(())
+    }
+
     /// Whether an open breaker closes this watch.
     #[must_use]
     pub fn closes_watch(&self, watch: &ClientRequest<'_>, now: Instant) -> bool {
@@ -424,11 +450,28 @@ impl Rule {
         self.mode == Mode::Enforce && !self.wait.is_zero()
     }
 
+    /// How long this request may wait. A token that is due after its timeout would be wasted.
+    fn wait_for(&self, input: &RuleInput<'_>) -> Duration {
+        if self.wait.is_zero() {
+            return self.wait;
+        }
+        client_timeout(input.subject.info).map_or(self.wait, |timeout| timeout.min(self.wait))
+    }
+
     fn concurrency_for(&self, input: &RuleInput<'_>) -> Option<&Concurrency> {
         match input.is_long_running {
             true => self.long_running.as_ref(),
             false => self.in_flight.as_ref(),
         }
+    }
+
+    fn check_ban(&self, input: &RuleInput<'_>) -> Result<(), Refusal> {
+        let Some(refuse) = self.refuse.filter(|_| self.mode == Mode::Enforce) else {
+            return Ok(());
+        };
+        self.state.count_refused_always();
+        let message = self.message.as_deref();
+        Err(refuse::always(&self.state.id, refuse, message, input.noise))
     }
 
     #[cold]
@@ -438,7 +481,11 @@ impl Rule {
             Reason::InFlight => self.concurrency_for(input).map(|limit| &*limit.text),
             _ => self.rate.as_ref().map(|limit| &*limit.text),
         };
-        refuse::by_limit(&self.state.id, limit.unwrap_or_default(), rejection)
+        let mut refusal = refuse::by_limit(&self.state.id, limit.unwrap_or_default(), rejection);
+        if rejection.reason == Reason::Rate && self.wait_for(input) < self.wait {
+            refusal.message += ", but the request's timeout is shorter";
+        }
+        refusal
     }
 
     fn view(&self) -> FlowView {

@@ -1,6 +1,6 @@
 //! A request that has passed all bans and rates, and waits for a token or for permits.
 //!
-//! It refers to no table, so a reload does not affect it.
+//! It refers to no table, so a reload does not affect its wait. `FlowTable::recheck` follows that.
 
 use std::sync::Arc;
 use std::time::Instant;

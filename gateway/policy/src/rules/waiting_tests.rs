@@ -7,9 +7,10 @@ use http::Method;
 use sluice_core::identity::UserInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_ratelimit::Quota;
+use sluice_ratelimit::{Percent, Quota, Ramp};
 
 use super::*;
+use crate::breakers::{BreakerTerms, Scope};
 use crate::test_request;
 
 const PODS: &str = "/api/v1/pods";
@@ -195,4 +196,104 @@ async fn an_observing_rule_reports_the_delay_and_causes_none() {
     assert_eq!(delays, [None, Some(SECOND / 2), Some(SECOND), None]);
     let counts = table.flows().remove(0).counts;
     assert_eq!((counts.waited, counts.would_refuse), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_that_is_due_after_the_timeout_is_not_taken() {
+    let table = table(&[rate("fast", 4, 1), rate("slow", 2, 1)]);
+    let within = |timeout| format!("{PODS}?timeout={timeout}");
+    admitted(&table, &within("1ms"));
+    let (info, user) = (
+        test_request(Method::GET, &within("499ms")),
+        UserInfo::default(),
+    );
+    for _ in 0..10 {
+        let refusal = get(&table, &within("499ms")).unwrap_err();
+        assert_eq!(refusal.rule.as_deref(), Some("slow"));
+        assert!(
+            refusal
+                .message
+                .ends_with("the request's timeout is shorter")
+        );
+    }
+    let explained = table.explain(&info, &user, None, None, clock::now());
+    assert_eq!(explained.rules[1].outcome, RuleOutcome::Reject);
+    delayed(&table, &within("500ms"), SECOND / 2);
+    // Zero means no timeout, and a long one does not extend the rule's wait.
+    delayed(&table, &within("0s"), SECOND);
+    let refusal = get(&table, &within("1m")).unwrap_err();
+    assert!(refusal.message.ends_with("with a wait of up to 1s"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_timeout_does_not_keep_a_request_out_of_a_queue() {
+    let table = table(&[one_at_once(Some(QueueSpec {
+        max: 1,
+        wait: SECOND,
+    }))]);
+    let _running = admitted(&table, PODS);
+    let entry = get(&table, "/api/v1/pods?timeout=1ms");
+    assert!(matches!(entry, Ok(Entry::Waiting(_))));
+}
+
+/// The rule or breaker that stops a waiting request of jane's.
+fn stopped_by(table: &FlowTable, method: Method, path: &str) -> Option<String> {
+    let jane = UserInfo {
+        name: "jane".into(),
+        ..UserInfo::default()
+    };
+    let info = test_request(method, path);
+    let checked = table.recheck(&ClientRequest::new(&info, &jane), clock::now());
+    checked.err().map(|refusal| refusal.rule.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_check_obeys_trips_with_their_exemptions_but_no_ramp_or_rate() {
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
+    for (scope, name) in [
+        (Scope::Cluster, "prod"),
+        (Scope::Client, "jane"),
+        (Scope::Rule, "all"),
+    ] {
+        let (now, terms) = (clock::now(), BreakerTerms::of_ramp("operator"));
+        let live = LiveState::new(now, 7);
+        let table = FlowTable::new(&[rate("all", 2, 1)], "prod", &live).unwrap();
+        live.breakers()
+            .open(scope, name, &terms, None, now)
+            .unwrap();
+        let breaker = format!("breaker/{}/{name}", scope.as_str());
+        assert_eq!(stopped_by(&table, Method::DELETE, PODS), Some(breaker));
+        assert_eq!(stopped_by(&table, Method::PUT, lease), None);
+        assert_eq!(live.breakers().list(now)[0].refused, 1);
+        let counted = table.flows()[0].counts.refused_breaker;
+        assert_eq!(counted, u64::from(scope == Scope::Rule));
+
+        let ramp = Ramp {
+            from: Percent::NONE,
+            over: SECOND,
+        };
+        live.breakers()
+            .ramp(scope, name, ramp, "operator", now)
+            .unwrap();
+        assert_eq!(stopped_by(&table, Method::DELETE, PODS), None);
+        live.breakers().reset(scope, name).unwrap();
+        admitted(&table, PODS);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_check_obeys_enforced_bans_after_their_exemptions() {
+    let mut exempt = RuleSpec::new("exempt");
+    exempt.matches.resources = vec!["secrets".to_owned()];
+    let mut ban = RuleSpec::new("ban");
+    ban.refuse = Some(Refuse::Forbidden);
+    for (mode, expected) in [(Mode::Enforce, Some("ban")), (Mode::Observe, None)] {
+        ban.mode = mode;
+        let table = table(&[exempt.clone().into(), ban.clone().into()]);
+        assert_eq!(
+            stopped_by(&table, Method::DELETE, PODS).as_deref(),
+            expected
+        );
+        assert_eq!(stopped_by(&table, Method::DELETE, "/api/v1/secrets"), None);
+    }
 }

@@ -149,13 +149,8 @@ impl<'a> Entering<'a> {
         input: &RuleInput<'_>,
         mut verbs: Verbs,
     ) -> Result<bool, Refusal> {
-        if let Some(refuse) = rule.refuse {
-            if rule.mode != Mode::Enforce {
-                return Ok(false);
-            }
-            rule.state.count_refused_always();
-            let message = rule.message.as_deref();
-            return Err(refuse::always(&rule.state.id, refuse, message, input.noise));
+        if rule.refuse.is_some() {
+            return rule.check_ban(input).map(|()| false);
         }
         let mut is_counted = false;
         for (earlier, counted) in &self.shares {
@@ -285,7 +280,7 @@ impl<'a> Entering<'a> {
         let Some(rate) = rule.rate.as_ref().filter(|_| input.takes_token) else {
             return Ok(());
         };
-        let (token, delay) = rate.take(&self.table.live, input, rule.wait)?;
+        let (token, delay) = rate.take(&self.table.live, input, rule.wait_for(input))?;
         if !delay.is_zero() {
             if rule.mode != Mode::Enforce {
                 self.admission.observe_wait(&rule.state, delay);

@@ -147,7 +147,7 @@ impl FlowTable {
 impl Rule {
     fn inspect(&self, live: &LiveState, input: &RuleInput<'_>, verbs: Verbs) -> MatchedRule {
         let rate = self.rate.as_ref();
-        let rate = rate.map(|limit| limit.inspect(live, input, self.wait));
+        let rate = rate.map(|limit| limit.inspect(live, input, self.wait_for(input)));
         let volumes: Vec<_> = self
             .volumes_for(input)
             .map(|it| it.inspect(input))
