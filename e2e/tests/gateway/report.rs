@@ -220,6 +220,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
         identity: "frontProxy",
         rules: Some(RULES),
         tokens: &[("patcher", "patcher", &[])],
+        apiserver_flags: &["--etcd-count-metric-poll-period=3s"],
         ..StackOptions::default()
     };
     let mut it = Replicas::start(Stack::new(&parts, dir.path(), &options)).await;
@@ -247,6 +248,7 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
     check_errors(&it);
     etcd_space::a_patcher_and_a_creator_are_named_and_held_back(&it).await;
     etcd_space::an_unverified_impersonation_is_held_back(&it.stack).await;
+    etcd_space::a_slow_leak_is_named_among_busier_writers(&it).await;
 }
 
 async fn send_traffic(it: &Replicas, seen: &mut Seen) {

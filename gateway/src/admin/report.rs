@@ -8,8 +8,10 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use axum::routing::get;
+use indicatif::{BinaryBytes, HumanCount};
 use sluice_core::status::{Refusal, Stage};
-use sluice_observe::report::{KEPT_DAYS, Report};
+use sluice_ctl::output::printable;
+use sluice_observe::report::{KEPT_DAYS, LargeResource, Report};
 
 use super::answer::{bad_request, json, refusal};
 use super::{AdminHandles, query};
@@ -45,6 +47,16 @@ async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
     let lock = READING.lock().await;
     let made = tokio::task::spawn_blocking(move || (reporter(period), lock).0).await;
     made.map_err(|_| Refusal::unavailable(Stage::Admin, "the process is stopping"))
+}
+
+/// As `status` and `report` print it.
+pub(crate) fn large_resource_text(resource: &LargeResource) -> String {
+    let (name, objects) = (&resource.name, HumanCount(resource.objects));
+    let bytes = resource.bytes.map(|it| format!(", {}", BinaryBytes(it)));
+    let creator = resource.creator.as_ref();
+    let creator = creator.map(|client| format!(", main creator {client}"));
+    let [bytes, creator] = [bytes, creator].map(Option::unwrap_or_default);
+    printable(&format!("{name} (objects: {objects}{bytes}){creator}"))
 }
 
 /// The text is no period, or longer than reports are kept.

@@ -1,4 +1,4 @@
-//! Reads the size of etcd's database, and its object counts, from an apiserver's metrics.
+//! Reads the size of etcd's database, and of each resource, from an apiserver's metrics.
 //!
 //! The apiserver asks its store at each scrape, so this works for the metastore too.
 
@@ -18,6 +18,12 @@ const LIMITS: Limits = Limits {
 /// Since Kubernetes 1.28.
 const METRIC: &str = "apiserver_storage_size_bytes";
 
+/// Kubernetes 1.34 deprecates the first for the second.
+const OBJECTS: [&str; 2] = ["apiserver_storage_objects", "apiserver_resource_objects"];
+
+/// Since Kubernetes 1.34. It is -1 or absent for a resource without a watch cache, such as events.
+const RESOURCE_BYTES: &str = "apiserver_resource_size_estimate_bytes";
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SizeError {
     #[error("no apiserver is available")]
@@ -30,7 +36,14 @@ pub(super) enum SizeError {
     NoMetric,
 }
 
-pub(super) async fn read(cluster: &Cluster) -> Result<(u64, BTreeMap<String, u64>), SizeError> {
+/// The maps are by `resource[.group]`.
+pub(super) struct Sizes {
+    pub(super) database: u64,
+    pub(super) objects: BTreeMap<String, u64>,
+    pub(super) bytes: BTreeMap<String, u64>,
+}
+
+pub(super) async fn read(cluster: &Cluster) -> Result<Sizes, SizeError> {
     // One endpoint and no retries, because a scrape is expensive.
     let endpoints = cluster.endpoints_by_preference();
     let transport = cluster.at(endpoints.first().ok_or(SizeError::NoEndpoint)?);
@@ -41,8 +54,11 @@ pub(super) async fn read(cluster: &Cluster) -> Result<(u64, BTreeMap<String, u64
     }
     let body = response.success()?.body;
     let metrics = String::from_utf8_lossy(&body);
-    let size = largest(&metrics).ok_or(SizeError::NoMetric)?;
-    Ok((size, object_counts(&metrics)))
+    Ok(Sizes {
+        database: largest(&metrics).ok_or(SizeError::NoMetric)?,
+        objects: by_resource(&metrics, &OBJECTS),
+        bytes: by_resource(&metrics, &[RESOURCE_BYTES]),
+    })
 }
 
 /// The labels and value of each series of a metric, if the value is positive.
@@ -64,8 +80,7 @@ fn largest(metrics: &str) -> Option<u64> {
     series(metrics, METRIC).map(|(_, bytes)| bytes).max()
 }
 
-/// By `resource[.group]`. Kubernetes 1.34 deprecates the first metric for the second.
-fn object_counts(metrics: &str) -> BTreeMap<String, u64> {
+fn by_resource(metrics: &str, names: &[&str]) -> BTreeMap<String, u64> {
     let named = |(labels, count): (&str, u64)| {
         let label = |key: &str| labels.split(',').find_map(|pair| pair.strip_prefix(key));
         let resource = label("resource=")?.trim_matches('"');
@@ -74,8 +89,7 @@ fn object_counts(metrics: &str) -> BTreeMap<String, u64> {
             group => Some((format!("{resource}.{group}"), count)),
         }
     };
-    let names = ["apiserver_storage_objects", "apiserver_resource_objects"];
-    let all = names.into_iter().flat_map(|name| series(metrics, name));
+    let all = names.iter().flat_map(|name| series(metrics, name));
     all.filter_map(named).collect()
 }
 
@@ -92,7 +106,7 @@ apiserver_resource_objects{group="batch",resource="jobs"} 7
 apiserver_resource_objects{group="",resource="secrets"} 1.2e+06
 "#;
         let expected = [("jobs.batch".into(), 7), ("secrets".into(), 1_200_000)];
-        assert_eq!(object_counts(metrics), BTreeMap::from(expected));
+        assert_eq!(by_resource(metrics, &OBJECTS), BTreeMap::from(expected));
     }
 
     #[test]

@@ -84,9 +84,10 @@ async fn read_etcd_size(snapshot: Arc<RoutingSnapshot>, index: usize) {
         return;
     };
     match super::etcd_size::read(cluster).await {
-        Ok((size, objects)) => {
-            overload.record_etcd_size(Ok::<_, Infallible>(size), clock::now());
-            overload.record_etcd_objects(objects);
+        Ok(sizes) => {
+            overload.record_etcd_size(Ok::<_, Infallible>(sizes.database), clock::now());
+            overload.record_resource_sizes(&sizes.objects, &sizes.bytes);
+            overload.record_etcd_objects(sizes.objects);
         }
         Err(error) => overload.record_etcd_size(Err(error), clock::now()),
     }

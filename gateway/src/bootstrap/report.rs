@@ -118,7 +118,7 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
     readings
 }
 
-/// Adds the recycle bin totals, each feature's mode and the suggested next step.
+/// Adds the recycle bin totals, the largest resources, each feature's mode and the suggested next step.
 fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
     for bin in snapshot.bins.values() {
         let (batches, objects) = sluice_bin::admin::count_since(bin, report.from);
@@ -130,6 +130,10 @@ fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
             continue;
         };
         let name = &*route.name;
+        let largest = snapshot.overload(name).map(|it| it.largest_resources());
+        for (resource, objects, bytes) in largest.into_iter().flatten() {
+            report.stored.add_largest(name, resource, objects, bytes);
+        }
         let guards = snapshot.guards(name).map(|it| it.table().status());
         let guards = strictest_mode(guards.iter().flatten().map(|it| it.mode.as_str()));
         let modes = [

@@ -247,3 +247,47 @@ pub(super) async fn an_unverified_impersonation_is_held_back(stack: &Stack) {
         .await;
     assert!(errors.unwrap().json()["unverified"].as_u64() > Some(0));
 }
+
+/// The others store more than the leak, one of them in the same resource, but add only one object.
+pub(super) async fn a_slow_leak_is_named_among_busier_writers(replicas: &Replicas) {
+    let direct = &replicas.stack.apiservers[0].direct;
+    assert_eq!(send(direct, "DELETE", MAPS, &json!({})).await.status, 200);
+    let object = |name: &str, n: usize| {
+        let annotations = json!({"n": n.to_string(), "padding": "x".repeat(8000)});
+        json!({"metadata": {"name": name, "annotations": annotations}})
+    };
+    let write = async |client: &Client, method: &str, path: &str, body: Value| {
+        let response = send(client, method, path, &body).await;
+        assert!(response.status.is_success(), "{}", response.json());
+    };
+    for resource in ["configmaps", "endpoints", "serviceaccounts"] {
+        let [busy, _] = replicas.user(&format!("busy-{resource}"));
+        let all = format!("/api/v1/namespaces/default/{resource}");
+        write(&busy, "POST", &all, object("state", 0)).await;
+        for n in 1..40 {
+            write(&busy, "PUT", &format!("{all}/state"), object("state", n)).await;
+        }
+    }
+    let leak = replicas.user("leak");
+    for n in 0..30 {
+        let namespace = ["default", "kube-public", "kube-system"][n % 3];
+        let all = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
+        write(&leak[n % 2], "POST", &all, object(&format!("leak-{n}"), n)).await;
+    }
+
+    let policy = replicas.stack.rules.join("limits.yaml");
+    let text = fs::read_to_string(&policy).unwrap();
+    fs::write(policy, text.replace(&QUOTA.to_string(), "1MiB")).unwrap();
+    for (command, label) in [("status", "large: "), ("report", "main: ")] {
+        eventually("the leak to be named first", 2 * LIMIT, || async {
+            let text = String::from_utf8(replicas.run(command).stdout).unwrap();
+            let first = text.lines().find_map(|line| line.split_once(label));
+            let is_named = first.is_some_and(|(_, it)| {
+                it.starts_with("serviceaccounts (objects: 31, ")
+                    && it.ends_with(" KiB), main creator leak")
+            });
+            is_named.then_some(()).ok_or(text)
+        })
+        .await;
+    }
+}

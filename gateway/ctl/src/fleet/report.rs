@@ -4,7 +4,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use sluice_observe::report::{Next, Report};
 
-use super::merge::Rule::{self, Custom, Max, Min, Object, Sum};
+use super::merge::Rule::{self, Custom, Max, Min, Object, OfHighest, Sum};
 use super::merge::{Fields, Order, Part, Rows, elements, object, put, rows};
 
 const SHARE: Rule = Object(&[("total served wouldServe", Sum)]);
@@ -30,7 +30,20 @@ const PROTECTION: Fields = &[
     ),
     ("clients wouldStopClients", RANKING),
 ];
-const STORED: Fields = &[("bytes", Sum), ("clients resources objects", RANKING)];
+/// All replicas read the same database.
+const LARGEST: Rows = rows(
+    "cluster name",
+    &[
+        ("objects bytes createdBytes", Max),
+        ("creator", OfHighest("createdBytes")),
+    ],
+    Order::AsReported,
+);
+const STORED: Fields = &[
+    ("bytes", Sum),
+    ("clients resources objects", RANKING),
+    ("largest", Rule::Rows(&LARGEST)),
+];
 const COST: Fields = &[
     ("cpuSeconds ownRequests", Sum),
     ("peakMemoryBytes addedLatencySeconds", Max),

@@ -86,7 +86,7 @@ pub(super) struct Counts {
     /// Requests that were shed or limited, or would have been, by client.
     pub(super) stopped: Ranking,
     pub(super) would_stop: Ranking,
-    /// Stored bytes by client, by resource, and by object and client.
+    /// Stored bytes by client, by resource with or without its creator, and by object and client.
     pub(super) writers: Ranking<0>,
     pub(super) written_resources: Ranking<0>,
     pub(super) written_objects: Ranking<0>,
@@ -149,7 +149,7 @@ impl Counts {
         self.stopped.truncate(KEPT_MAX);
         self.would_stop.truncate(KEPT_MAX);
         self.writers.truncate(KEPT_MAX);
-        self.written_resources.truncate(KEPT_MAX);
+        self.written_resources.truncate(2 * KEPT_MAX);
         self.written_objects.truncate(KEPT_MAX);
     }
 }

@@ -21,7 +21,7 @@ use super::counts::{Counts, DAY, Hours, merge_hours};
 /// Version 2 adds stored bytes. A file of version 1 is read, and never changed.
 const VERSION: u32 = 2;
 
-/// Twice what a day takes if every name has the greatest length and needs escapes throughout.
+/// Well above what a day takes if every name has the greatest length and needs escapes throughout.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// In the name of a file that was set aside.

@@ -22,7 +22,8 @@ pub use counts::Counter;
 pub use log::{LogEstimate, LogOffload};
 pub use next::Next;
 pub use page::{
-    Comparisons, Cost, Feature, FeatureMode, Offload, Protection, Ranked, Report, Share, Stored,
+    Comparisons, Cost, Feature, FeatureMode, LargeResource, Offload, Protection, Ranked, Report,
+    Share, Stored,
 };
 
 #[cfg(test)]

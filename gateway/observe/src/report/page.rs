@@ -6,6 +6,7 @@ use sluice_core::mode::Mode;
 
 use super::counts::{Counter, Counts};
 use super::next::Next;
+use super::writes::{BY, IN};
 
 /// What a gateway did in a period, over all its clusters.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -170,6 +171,47 @@ pub struct Stored {
     pub resources: Vec<Ranked>,
     /// By object and writer, such as `configmaps default/a by jane`.
     pub objects: Vec<Ranked>,
+    /// What holds the most now, in each cluster whose `OverloadPolicy` has `etcd`.
+    pub largest: Vec<LargeResource>,
+    #[serde(skip)]
+    creators: Vec<Ranked>,
+}
+
+/// A resource that takes much of etcd's space.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LargeResource {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The plural name, with its group.
+    pub name: String,
+    /// The number of its objects.
+    pub objects: u64,
+    /// The apiserver's estimate of their size; null before Kubernetes 1.34.
+    pub bytes: Option<u64>,
+    /// The client whose creates stored the most in the period, if any is known.
+    pub creator: Option<String>,
+    /// What they stored; of several replicas, the highest.
+    pub created_bytes: u64,
+}
+
+impl Stored {
+    /// Adds a resource to `largest`, with its creator. Updates do not make a resource accumulate.
+    #[doc(hidden)]
+    pub fn add_largest(&mut self, cluster: &str, name: String, objects: u64, bytes: Option<u64>) {
+        let prefix = [name.as_str(), IN, cluster, BY].concat();
+        let mut creators = self.creators.iter();
+        let creator = creators.find_map(|it| Some((it.name.strip_prefix(&prefix)?, it.bytes)));
+        self.largest.push(LargeResource {
+            cluster: cluster.to_owned(),
+            name,
+            objects,
+            bytes,
+            creator: creator.map(|(client, _)| client.to_owned()),
+            created_bytes: creator.map_or(0, |(_, created)| created),
+        });
+    }
 }
 
 /// Comparisons of the cache's results and authorization decisions with an apiserver's.
@@ -209,8 +251,10 @@ impl Report {
             stored: Stored {
                 bytes: get(Counter::StoredBytes),
                 clients: counts.writers.heaviest(),
-                resources: counts.written_resources.heaviest(),
+                resources: counts.written_resources.heaviest_of(|it| !it.contains(IN)),
                 objects: counts.written_objects.heaviest(),
+                largest: Vec::new(),
+                creators: counts.written_resources.heaviest_of(|it| it.contains(IN)),
             },
             protection: Protection {
                 shed: get(Counter::Shed),

@@ -51,7 +51,11 @@ impl<const REQUEST_BYTES: u64> Ranking<REQUEST_BYTES> {
     }
 
     pub(super) fn heaviest(&self) -> Vec<Ranked> {
-        let mut all = Vec::from_iter(&self.0);
+        self.heaviest_of(|_| true)
+    }
+
+    pub(super) fn heaviest_of(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Ranked> {
+        let mut all = Vec::from_iter(self.0.iter().filter(|(name, _)| is_wanted(name)));
         all.sort_by_key(|&(name, counts)| Self::order(name, *counts));
         let ranked = |(name, &[count, bytes]): (&String, &[u64; 2])| Ranked {
             name: name.clone(),

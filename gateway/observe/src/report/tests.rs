@@ -202,6 +202,35 @@ fn rejections_are_counted_by_cause_and_are_no_reads() {
 }
 
 #[test]
+fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let it = Gateway::start(Some(dir.path()));
+    let write = |user: &str, cluster: &str, uri: &str, code, bytes| {
+        it.send(user, uri, |event, details| {
+            event.facts.cluster = Some(cluster.into());
+            (event.code, details.stored_bytes) = (code, Some(bytes));
+        });
+    };
+    // Each namespace's share is too small for the list of objects.
+    for n in 0..100 {
+        let secrets = format!("/api/v1/namespaces/{n}/secrets");
+        write("leak", "a", &secrets, 201, 10);
+        write("busy", "a", &format!("{secrets}/state"), 200, 500);
+        write("elsewhere", "b", &secrets, 201, 20);
+    }
+    write("jane", "a", "/api/v1/namespaces/0/secrets", 201, 900);
+    write("busy", "a", "/api/v1/nodes/n", 200, 500);
+    assert!(it.archive.save());
+    let mut stored = Gateway::start(Some(dir.path())).report(1).stored;
+    assert_eq!(names(&stored.resources), [("secrets", 301), ("nodes", 1)]);
+    for name in ["secrets", "nodes"] {
+        stored.add_largest("a", name.to_owned(), 1, None);
+    }
+    let creators = stored.largest.iter().map(|it| it.creator.as_deref());
+    assert_eq!(Vec::from_iter(creators), [Some("leak"), None]);
+}
+
+#[test]
 fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
     let it = Gateway::start(None);
     for micros in 1..=1000 {

@@ -4,6 +4,7 @@
 //! own routes, and in a client on the merged routes of all replicas, whatever their release. A route
 //! that fails does not hide the other sections.
 
+mod etcd;
 mod mass_deletions;
 mod sections;
 #[cfg(test)]
@@ -153,7 +154,7 @@ pub(crate) async fn collect(
     replicas.extend(describe(&problems, |_: Value| Vec::new()));
     let mut apiservers = describe(&endpoints, sections::apiservers);
     apiservers.extend(describe(&overload, sections::overloaded));
-    let mut etcd = describe(&overload, sections::etcd);
+    let mut etcd = etcd::lines(routes, &overload).await;
     etcd.extend(describe(&store, sections::metastore));
     let mut problems = sections::problems(&problems.unwrap_or_default());
     let may_restart = problems

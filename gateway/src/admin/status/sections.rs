@@ -12,12 +12,14 @@ use sluice_ctl::fleet::{self, SectionName};
 use sluice_ctl::output::plural;
 use sluice_ctl::overload::etcd_line;
 use sluice_observe::profile::Traffic;
+use sluice_observe::report::LargeResource;
 use sluice_policy::overload;
 
 use super::{Line, Readiness, mass_deletions};
 use crate::admin::BreakerItem;
 use crate::admin::errors::UpstreamError;
 use crate::admin::problems::Problem;
+use crate::admin::report::large_resource_text;
 
 /// Fewer 5xx responses than this in five minutes are normal, as when an apiserver restarts.
 const SERVER_ERRORS_MIN: u64 = 10;
@@ -240,21 +242,27 @@ pub(super) fn cache(cache: Cache) -> Vec<Line> {
     lines
 }
 
-pub(super) fn etcd(list: List<overload::Status>) -> Vec<Line> {
+pub(super) fn etcd(list: List<overload::Status>, largest: &[LargeResource]) -> Vec<Line> {
     let line = |status: overload::Status| {
         let etcd = status.etcd?;
         let text = format!("{}: {}", status.cluster, etcd_line(&etcd).trim_end());
         let sizes = etcd.size_bytes.zip(etcd.quota_bytes);
         let percent = sizes.and_then(|(size, quota)| size.saturating_mul(100).checked_div(quota));
-        Some(match percent {
+        let mut line = match percent {
             Some(percent @ ETCD_PERCENT_MAX..) => {
-                let fix = "compact and defragment etcd, or raise its quota and spec.etcd.quota; `sluice top` names the writers";
+                let fix = "delete objects that have piled up, compact and defragment etcd, or raise its quota and spec.etcd.quota; `sluice top` names the writers";
                 Line::problem(format!("{text}; {percent}% of the quota is used"), fix)
             }
             _ if !etcd.needs_attention() => Line::new(false, text),
             None => Line::problem(text, "let the gateway read the apiservers' /metrics"),
             Some(_) => Line::problem(text, "find the writer with `sluice top`, and stop it"),
-        })
+        };
+        if line.needs_attention {
+            let own = largest.iter().filter(|it| it.cluster == status.cluster);
+            line.text
+                .extend(own.map(|it| format!("\nlarge: {}", large_resource_text(it))));
+        }
+        Some(line)
     };
     list.items.into_iter().filter_map(line).collect()
 }

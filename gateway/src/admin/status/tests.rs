@@ -78,6 +78,38 @@ async fn an_unproven_feed_needs_no_attention() {
 }
 
 #[tokio::test]
+async fn a_warning_about_etcd_names_the_largest_resources_of_its_cluster() {
+    let cluster = |name: &str, size: u64| {
+        let mut status = json!(sluice_policy::overload::Status::default());
+        status["cluster"] = json!(name);
+        status["etcd"] = json!({"sizeBytes": size, "quotaBytes": 100});
+        status
+    };
+    let report = |creator: &str, created: u64| {
+        json!({"stored": {"largest": [
+            {"cluster": "full", "name": "reports", "objects": 1200, "bytes": 70,
+                "creator": creator, "createdBytes": created},
+            {"cluster": "full", "name": "events", "objects": 9},
+            {"cluster": "roomy", "name": "pods", "objects": 5},
+        ]}})
+    };
+    let replicas = [("a", &report("jane", 1)), ("b", &report("scanner", 9))];
+    let routes = json!({
+        "overload": {"items": [cluster("full", 95), cluster("roomy", 5)]},
+        "report": fleet::merged("/admin/v1/report", &replicas),
+    });
+    let health = status(json!({}), routes).await;
+    let lines = &health["sections"][5]["lines"];
+    assert_eq!(
+        lines[0]["text"],
+        "full: 95 B of 100 B; 95% of the quota is used\n\
+         large: reports (objects: 1,200, 70 B), main creator scanner\n\
+         large: events (objects: 9)"
+    );
+    assert_eq!(lines[1]["text"], "roomy: 5 B of 100 B");
+}
+
+#[tokio::test]
 async fn a_restart_that_would_fail_is_not_advised() {
     for (section, is_advised) in [("Reload", false), ("Host", true)] {
         let health = status(json!({"restartNeeded": true}), problem_in(section)).await;

@@ -5,6 +5,7 @@ use sluice_core::mode::Mode;
 use sluice_ctl::profile::number;
 use sluice_observe::report::{Cost, Feature, LogOffload, Offload, Ranked, Report, Share};
 
+use crate::admin::report::large_resource_text;
 use crate::cli::audit_files::timestamp;
 use crate::cli::output::printable;
 
@@ -77,6 +78,10 @@ pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
     protection(&mut page, report);
     let stored = &report.stored;
     page.heading("Stored in etcd");
+    for (n, it) in stored.largest.iter().enumerate() {
+        let text = format!("{}: {}", it.cluster, large_resource_text(it));
+        page.line(if n == 0 { "Largest now" } else { "" }, &text);
+    }
     page.line("All writes", &BinaryBytes(stored.bytes).to_string());
     page.list("By client", &stored.clients);
     page.list("By resource", &stored.resources);

@@ -9,6 +9,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -26,6 +27,12 @@ use super::{Caller, Overload, RETRY_AFTER_MAX};
 pub use finalizers::FinalizerCheck;
 use space::Allowance;
 pub(super) use space::Space;
+
+/// As many as a warning has room for.
+const LARGEST_MAX: usize = 3;
+
+/// About an event's size. It only ranks a resource for which the apiserver gives no bytes.
+const USUAL_OBJECT_BYTES: u64 = 1024;
 
 /// The `etcd` of an `OverloadPolicy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,6 +191,33 @@ impl Overload {
     /// Takes the number of objects of each resource; to be called after the size is recorded.
     pub fn record_etcd_objects(&self, counts: BTreeMap<String, u64>) {
         self.update_space(|space| space.record_objects(counts));
+    }
+
+    /// Takes the objects of each resource, and their bytes where the apiserver estimates them.
+    #[doc(hidden)]
+    pub fn record_resource_sizes(
+        &self,
+        objects: &BTreeMap<String, u64>,
+        bytes: &BTreeMap<String, u64>,
+    ) {
+        let size =
+            |(name, count): (&String, &u64)| (name.clone(), *count, bytes.get(name).copied());
+        let mut all = Vec::from_iter(objects.iter().map(size));
+        all.sort_by_key(|&(_, count, bytes)| {
+            Reverse(bytes.unwrap_or(count.saturating_mul(USUAL_OBJECT_BYTES)))
+        });
+        self.space.lock().largest = all.into_iter().take(LARGEST_MAX).collect();
+    }
+
+    /// The name, objects and bytes of the largest resources at the last reading.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn largest_resources(&self) -> Vec<(String, u64, Option<u64>)> {
+        let largest = self
+            .settings()
+            .etcd
+            .map(|_| self.space.lock().largest.clone());
+        largest.unwrap_or_default()
     }
 
     fn update_space(&self, update: impl FnOnce(&mut Space)) {

@@ -115,6 +115,7 @@ pub(in crate::overload) struct Space {
     /// By resource, the number of objects before the warning began.
     objects: BTreeMap<String, u64>,
     growing: Vec<String>,
+    pub(super) largest: Vec<(String, u64, Option<u64>)>,
     pub(super) rejected: u64,
     pub(super) would_reject: u64,
 }

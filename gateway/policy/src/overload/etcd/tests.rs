@@ -325,3 +325,37 @@ fn a_busy_client_is_released_once_its_writes_fit_into_the_file() {
     cluster.factor = 0;
     assert!(!cluster.run(3600, &[("busy", MB)]).needs_attention());
 }
+
+#[test]
+fn the_largest_resources_are_ranked_by_bytes_or_else_by_objects() {
+    let overload = Cluster::new(Mode::Enforce).overload;
+    let map = |all: &[(&str, u64)]| {
+        BTreeMap::from_iter(all.iter().map(|&(name, value)| (name.to_owned(), value)))
+    };
+    let objects = map(&[
+        ("events", 50_000),
+        ("leases", 5000),
+        ("pods", 9000),
+        ("reports", 900),
+    ]);
+    let largest = |bytes: &[(&str, u64)]| {
+        overload.record_resource_sizes(&objects, &map(bytes));
+        json!(overload.largest_resources())
+    };
+    assert_eq!(
+        largest(&[("leases", 2 * MB), ("pods", 40 * MB), ("reports", 90 * MB)]),
+        json!([
+            ["reports", 900, 90 * MB],
+            ["events", 50_000, null],
+            ["pods", 9000, 40 * MB]
+        ])
+    );
+    assert_eq!(
+        largest(&[]),
+        json!([
+            ["events", 50_000, null],
+            ["pods", 9000, null],
+            ["leases", 5000, null]
+        ])
+    );
+}
