@@ -68,7 +68,7 @@ def served_requests(cluster: Cluster) -> collections.Counter[str]:
     counts: collections.Counter[str] = collections.Counter()
     for port in cluster.apiservers.values():
         for resource, subresource, verb, count in REQUESTS.findall(cluster.plane.call(port, "GET", "/metrics").decode()):
-            counts[f"{verb} {resource}/{subresource}".rstrip("/ ")] += int(float(count))
+            counts[f"{verb} {resource}/{subresource.lstrip('/')}".rstrip("/ ")] += int(float(count))
     return counts
 
 
