@@ -16,7 +16,7 @@ use crate::disk::{Bounds, Store};
 use crate::error::{REASONS, SaveError};
 use crate::identity::Identity;
 use crate::keys::Keys;
-use crate::mass_deletion::Tallies;
+use crate::mass_deletion::{MassDeletion, Tallies};
 use crate::recent::Recent;
 use crate::scope::Scope;
 use crate::unconfirmed::UnconfirmedDeletion;
@@ -180,6 +180,12 @@ impl Bin {
             evicted_batches: index.catalog.evicted,
             bytes: index.catalog.bytes(),
         }
+    }
+
+    /// Who has deleted most of a kind within the last hour. `cluster` is this bin's.
+    #[must_use]
+    pub fn mass_deletions(&self, cluster: &str) -> Vec<MassDeletion> {
+        self.live.tallies.noticed(cluster)
     }
 
     /// Why the last deletion that was not saved failed, if that was within 15 minutes.

@@ -81,7 +81,8 @@ async fn verify(bin: &Bin) {
             .extract_if(.., |it| it.due <= now),
     );
     for deletion in due {
-        let open = deletion.verify(bin).await;
+        let tallies = &bin.live.tallies;
+        let open = deletion.verify(&*bin.cluster, &bin.store, tallies).await;
         bin.live.unconfirmed.lock().extend(open);
     }
 }

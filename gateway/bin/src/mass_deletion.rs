@@ -11,13 +11,9 @@ use sluice_kube::{Encoding, Request, Transport};
 use sluice_objects::raw;
 use tokio::time::Instant;
 
-use crate::Bin;
 use crate::disk::format::Entry;
 use crate::object::{Head, Metadata, Resource};
 use crate::reader::{READ_TIMEOUT, Reader};
-use crate::recent::Key;
-use crate::save::Deletion;
-use crate::scope::Class;
 use crate::status::has_ended;
 
 /// Fewer deletions within the window are everyday work.
@@ -61,20 +57,15 @@ pub(crate) struct Loss {
 }
 
 impl Loss {
-    /// Adds an object that the request names, unless its deletion is everyday work.
-    pub(crate) fn add(&mut self, bin: &Bin, by: &Deletion<'_>, entry: &Entry, object: &Metadata) {
-        let (user, uninstalls) = (&by.user.name, &bin.live.uninstalls);
-        // A chart can hold all objects of a kind, and whoever uninstalls it means to delete them.
-        let is_uninstalled = |release| uninstalls.lock().get(Key::of((user, release))).is_some();
-        if by.class() != Class::Routine
-            && entry.not_saved.is_none()
-            && object.is_created_before(by.arrived.1.saturating_sub(AGE_MIN))
-            && !object.installed_by().is_some_and(is_uninstalled)
+    /// Adds a saved object, unless it was new or finished. `now` is the time since the Unix epoch.
+    pub(crate) fn add(&mut self, user: &str, entry: &Entry, object: &Metadata, now: Duration) {
+        if entry.not_saved.is_none()
+            && object.is_created_before(now.saturating_sub(AGE_MIN))
             && !entry.object.as_deref().is_some_and(has_ended)
         {
             let kind = format!("{}.{}", entry.kind, entry.group);
-            self.user_and_kind = (user.clone(), kind.trim_end_matches('.').to_owned());
-            self.resource = by.target.resource.clone();
+            self.user_and_kind = (user.to_owned(), kind.trim_end_matches('.').to_owned());
+            self.resource = Resource::new(&entry.group, &entry.version, &entry.resource);
             self.objects += 1;
         }
     }
@@ -135,13 +126,9 @@ impl Tallies {
             }
         }
     }
-}
 
-impl Bin {
-    /// Who has deleted most of a kind within the last hour. `cluster` is this bin's.
-    #[must_use]
-    pub fn mass_deletions(&self, cluster: &str) -> Vec<MassDeletion> {
-        let all = self.live.tallies.0.lock();
+    pub(crate) fn noticed(&self, cluster: &str) -> Vec<MassDeletion> {
+        let all = self.0.lock();
         let noticed = all.iter().filter_map(|((user, kind), tally)| {
             tally.noticed.map(|(_, remaining)| MassDeletion {
                 cluster: cluster.to_owned(),

@@ -9,9 +9,8 @@ use sluice_kube::Transport;
 use sluice_objects::raw;
 use tokio::time::Instant;
 
-use crate::Bin;
-use crate::disk::{Name, Saved, Ticket};
-use crate::mass_deletion::Loss;
+use crate::disk::{Name, Saved, Store, Ticket};
+use crate::mass_deletion::{Loss, Tallies};
 use crate::object::Head;
 use crate::reader::{List, READ_TIMEOUT, Reader};
 use crate::recent::Key;
@@ -58,17 +57,22 @@ impl UnconfirmedDeletion {
     }
 
     /// Returns the deletion if it needs another check.
-    pub(crate) async fn verify(mut self, bin: &Bin) -> Option<Self> {
+    pub(crate) async fn verify(
+        mut self,
+        cluster: &dyn Transport,
+        store: &Store,
+        tallies: &Tallies,
+    ) -> Option<Self> {
         let is_last = self.settled <= Instant::now();
-        if !all_remain(&*bin.cluster, &self.target, &self.uids).await {
+        if !all_remain(cluster, &self.target, &self.uids).await {
             self.list();
             if let Some((_, ticket)) = &self.listed {
-                (bin.live.tallies).record(std::mem::take(&mut self.loss), ticket.batch());
+                tallies.record(std::mem::take(&mut self.loss), ticket.batch());
             }
         } else if is_last {
             self.unlisted = None;
             if let Some((name, ticket)) = &self.listed {
-                bin.store.retract(*name, ticket);
+                store.retract(*name, ticket);
             }
         } else {
             self.due = Instant::now() + RECHECK_AFTER;

@@ -1,13 +1,13 @@
 //! Derives from the configuration what [`crate::live`] checks, and starts those checks.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures_util::future::join_all;
 use sluice_config::{GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::runtime::clock;
+pub(crate) use sluice_ctl::output::shell_word;
 use sluice_policy::authn::ClientCas;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
 use tokio_util::task::AbortOnDropHandle;
@@ -224,16 +224,6 @@ pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, C
     };
     let is_front_proxy = spec.identity == IdentityMode::FrontProxy;
     Ok(Some(user).filter(|it| !is_front_proxy || it == identity::FRONT_PROXY_USER))
-}
-
-/// Quotes a path for a shell command that a user may copy.
-pub(crate) fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-".contains(it);
-    match text.chars().all(is_plain) {
-        true => text,
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
 
 fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCluster) -> Needs {

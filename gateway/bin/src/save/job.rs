@@ -127,8 +127,10 @@ impl<'a> Job<'a> {
             }
             draft.push(&entry).await?;
             self.link(&draft.ticket, resource, object, role);
-            if role == Role::Target {
-                state.loss.add(self.bin, self.deletion, &entry, object);
+            if role == Role::Target && !self.is_expected(object) {
+                state
+                    .loss
+                    .add(&self.deletion.user.name, &entry, object, clock::wall());
             }
             // Some aggregated APIs assign no UIDs.
             state
@@ -160,6 +162,13 @@ impl<'a> Job<'a> {
             Class::Automation => !target.has_controller() && !target.is_owned_by("Pod"),
             Class::Routine => false,
         }
+    }
+
+    /// Whether it is no part of a mass deletion. One Helm release can hold all objects of a kind.
+    fn is_expected(&self, target: &Metadata) -> bool {
+        let (user, uninstalls) = (&self.deletion.user.name, &self.bin.live.uninstalls);
+        let is_uninstalled = |release| uninstalls.lock().get(Key::of((user, release))).is_some();
+        self.deletion.class() == Class::Routine || target.installed_by().is_some_and(is_uninstalled)
     }
 
     /// Whether another deletion has this object already, and this request only carries it out.

@@ -4,11 +4,10 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use sluice_bin::MassDeletion;
 use sluice_ctl::fleet::SectionName;
-use sluice_ctl::output::printable;
+use sluice_ctl::output::{printable, shell_word};
 use sluice_kube::fields::items;
 
 use super::Line;
-use crate::control::live::shell_word;
 
 /// `problems` is the response of that route. A deletion may be intended, so none needs attention.
 pub(super) fn notes(problems: &Value) -> impl Iterator<Item = (SectionName, Line)> {
