@@ -127,7 +127,6 @@ impl ClusterGuards {
             cache: &self.cache,
             queue,
             share,
-            is_background: false,
         }
     }
 
@@ -202,8 +201,7 @@ async fn recount(clusters: &Clusters) {
         let (began, mut pause) = (clock::now(), MAINTAIN_EVERY);
         for guards in clusters().into_values() {
             let share = Share::default();
-            let mut reader = guards.reader(None, &share);
-            reader.is_background = true;
+            let reader = guards.reader(None, &share);
             let lacks_room = |resource: &str| guards.cache.lacks_room_for(resource);
             if Box::pin(guards.table.recount(&reader, lacks_room, guards.now())).await {
                 pause = RECOUNT_PAUSE_MIN.max(clock::since(began) * RECOUNT_PAUSE_FACTOR);

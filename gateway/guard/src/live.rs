@@ -1,5 +1,6 @@
 //! The cluster as guards read it: live with the gateway's own credential, or from the watch cache.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,8 +46,6 @@ pub(crate) struct LiveReader<'a> {
     pub(crate) queue: Option<&'a dyn ReadQueue>,
     /// Pays for all that this reader decodes.
     pub(crate) share: &'a Share,
-    /// Whether each page has its own share instead, so that no request waits for a whole list.
-    pub(crate) is_background: bool,
 }
 
 impl LiveReader<'_> {
@@ -81,7 +80,7 @@ impl LiveReader<'_> {
 
     pub(crate) async fn decode(&self, path: Path, bytes: &[u8]) -> Result<Value, ReadError> {
         let value = self.share.read(bytes).await?;
-        value.map_err(|it| ReadError::Failed(path, Box::new(Malformed::from(it).into())))
+        value.map_err(|it| ReadError::Failed(path, Arc::new(Malformed::from(it).into())))
     }
 }
 
@@ -131,19 +130,20 @@ impl Reader for LiveReader<'_> {
             collection = collection.metadata();
         }
         let mut pages = Pages::new(collection).starting_at(token);
-        let read = Read::new(*self);
+        let queue = self.queue.filter(|_| !list.is_shared);
+        let read = Read::new(LiveReader { queue, ..*self });
         let limit = list.limit.try_into().unwrap_or(usize::MAX);
         let result = pages.next(read.client(), limit).await;
         let Some(Some(page)) = read.finish(list.path.clone(), result)? else {
             return Ok(Page::default());
         };
-        let (own_share, mut reader) = (Share::default(), *self);
-        if self.is_background {
-            reader.share = &own_share;
-        }
         // Item by item, because a budget is made for one object.
         let mut items = Vec::new();
         for item in &page.list.items {
+            // A whole page would need the turn for large values, which a waiting request may hold.
+            let own = list.is_shared.then(Share::default);
+            let share = own.as_ref().unwrap_or(self.share);
+            let reader = LiveReader { share, ..*self };
             items.push(reader.decode(list.path.clone(), item).await?);
         }
         Ok(Page {
@@ -225,7 +225,7 @@ impl<'a> Read<'a> {
             Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => Ok(None),
             Some(StatusCode::FORBIDDEN) => Err(ReadError::Forbidden(path)),
             Some(status) => Err(ReadError::Status(path, status)),
-            None => Err(ReadError::Failed(path, Box::new(error))),
+            None => Err(ReadError::Failed(path, Arc::new(error))),
         })
     }
 }

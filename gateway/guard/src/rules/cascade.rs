@@ -99,10 +99,12 @@ impl Guards {
             }
         }
         // The namespace is read only if that can change a decision.
-        let is_open = causes
-            .iter()
-            .any(|(object, cause)| *cause != Cause::Deliberate && self.concerns(op, *object));
-        if is_open && self.is_in_deleted_namespace(op, reader, now).await? {
+        let open = || causes.iter().filter(|it| it.1 != Cause::Deliberate);
+        let needs = |guard: &Guard| open().any(|(object, _)| guard.concerns(op, *object));
+        let is_enforced = (self.active()).any(|it| it.mode == Mode::Enforce && needs(it));
+        let read = self.is_in_deleted_namespace(op, reader, now);
+        let skip = |shed| if is_enforced { Err(shed) } else { Ok(false) };
+        if self.active().any(needs) && read.await.or_else(skip)? {
             for (_, cause) in &mut causes {
                 *cause = Cause::Deliberate;
             }

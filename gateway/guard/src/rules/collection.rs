@@ -46,10 +46,16 @@ impl Guards {
             first_page = Some(page.iter().map(key).collect::<HashSet<_>>());
             version = Some(pages.resource_version);
         }
-        for (selector, demand) in self.demands(op, now) {
+        'lists: for (selector, demand) in self.demands(op, now) {
             let mut pages = list.narrowed(&selector).with_contents(demand.has_contents);
             let mut count = 0;
-            while let Some(mut page) = pages.next(reader).await? {
+            // The enforcing guards must not reject the request for an observing one's list.
+            let has_owners = selector.is_empty() && self.needs_owners(op, now);
+            let is_optional = !demand.is_enforced && !has_owners && self.enforces(op);
+            while let Some(mut page) = match pages.next(reader).await {
+                Err(_) if is_optional => continue 'lists,
+                page => page?,
+            } {
                 if let Some(keys) = &first_page {
                     page.retain(|object| keys.contains(&key(object)));
                 }

@@ -248,5 +248,6 @@ async fn entries<T>(
     reader: &impl Reader,
 ) -> Result<Vec<T>, ReadError> {
     let document = reader.get(path.clone()).await?.unwrap_or_default();
-    decode(&document).map_err(|error| ReadError::Failed(path, Box::new(error.into())))
+    decode(&document)
+        .map_err(|error| ReadError::Failed(path, sluice_kube::Error::from(error).into()))
 }

@@ -82,7 +82,7 @@ impl<'a> Deletion<'a> {
 }
 
 impl Guards {
-    /// Reads what the decision on a deletion needs. It fails if the overload policy sheds a read.
+    /// Reads what the decision on a deletion needs. It fails if a read for an enforcing guard is shed.
     pub(crate) async fn examine_deletion<'a>(
         &'a self,
         deletion: Deletion<'a>,
@@ -107,7 +107,9 @@ impl Guards {
                     .await;
                 match gathered {
                     Ok(()) => {}
-                    Err(ReadError::Shed(refusal)) => return Err(*refusal),
+                    Err(ReadError::Shed(refusal)) if guard.mode == Mode::Enforce => {
+                        return Err(*refusal);
+                    }
                     Err(why) => (case.findings).push(Finding::unverified(guard, &why.to_string())),
                 }
             }

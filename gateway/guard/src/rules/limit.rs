@@ -1,6 +1,7 @@
 //! `deletionLimit`: a sliding count of deletions, a floor under the population, and a latch.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -124,7 +125,7 @@ pub(super) enum Verdict {
 /// The objects that a limit protects, including those whose deletion has not shown yet.
 pub(super) enum Population {
     Cached(usize, Box<dyn Snapshot>),
-    Listed(HashSet<String>),
+    Listed(Arc<HashSet<String>>),
 }
 
 pub(super) fn cached(
@@ -146,12 +147,17 @@ pub(super) async fn population(
     if let Some(population) = cached(guard, resource, reader) {
         return Ok(population);
     }
-    let mut uids = HashSet::new();
-    let mut pages = List::new(resource, "", "", "").with_contents(false);
-    while let Some(page) = pages.next(reader).await? {
-        let protected = page.iter().filter(|it| guard.scope.protects(resource, *it));
-        uids.extend(protected.map(|it| uid(it).to_owned()));
-    }
+    let list = Box::pin(async {
+        let mut uids = HashSet::new();
+        let mut pages = List::new(resource, "", "", "").with_contents(false);
+        pages.is_shared = true;
+        while let Some(page) = pages.next(reader).await? {
+            let protected = page.iter().filter(|it| guard.scope.protects(resource, *it));
+            uids.extend(protected.map(|it| uid(it).to_owned()));
+        }
+        Ok(Arc::new(uids))
+    });
+    let uids = guard.census.take(resource.path("", ""), list).await?;
     Ok(Population::Listed(uids))
 }
 

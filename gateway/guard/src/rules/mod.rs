@@ -9,6 +9,7 @@
 mod budget;
 mod cascade;
 mod case;
+mod census;
 mod collection;
 mod compat;
 mod condition;

@@ -1,5 +1,7 @@
 //! How the rules read a cluster: live, or from the watch cache.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use serde_json::Value;
 use sluice_core::json::Busy;
@@ -44,7 +46,7 @@ pub(crate) trait Reader: Sync {
 }
 
 /// Why guards cannot see what a request would change. The caller is shown the text.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     /// The gateway shed a request of the check. That is no denial: the caller gets its 429 and retries.
     #[error("{}", .0.message)]
@@ -55,7 +57,7 @@ pub(crate) enum ReadError {
     #[error("the gateway cannot read {0} ({1})")]
     Status(Path, StatusCode),
     #[error("the gateway cannot read {0} ({1})")]
-    Failed(Path, Box<sluice_kube::Error>),
+    Failed(Path, Arc<sluice_kube::Error>),
     #[error("the collection has more than {0} objects to check; narrow it with a selector")]
     TooMany(usize),
     /// The error of a [`ClusterState`](super::ClusterState).
@@ -100,6 +102,8 @@ pub(crate) struct List {
     pub(crate) limit: u64,
     /// False if the metadata is enough.
     pub(crate) has_contents: bool,
+    /// It serves several requests, so it uses the queue and the memory of none.
+    pub(crate) is_shared: bool,
     /// `None` after the last page.
     token: Option<String>,
     /// Empty before the first page.
@@ -116,6 +120,7 @@ impl List {
             shard: String::new(),
             limit: PAGE,
             has_contents: true,
+            is_shared: false,
             token: Some(String::new()),
             resource_version: String::new(),
         }

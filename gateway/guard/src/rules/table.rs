@@ -10,6 +10,7 @@ use sluice_core::mode::Mode;
 
 use super::budget::{self, BudgetIndex};
 use super::case::Case;
+use super::census::Census;
 use super::condition::Condition;
 use super::contents::Container;
 use super::fence::NODES;
@@ -101,6 +102,7 @@ pub(super) struct Guard {
     pub(super) mode: Mode,
     pub(super) scope: Scope,
     pub(super) rule: Rule,
+    pub(super) census: Census,
 }
 
 impl Guard {
@@ -124,6 +126,7 @@ impl Guard {
             mode: plan.mode,
             scope,
             rule,
+            census: Census::default(),
         })
     }
 
@@ -134,6 +137,10 @@ impl Guard {
     /// Whether an update through this subresource can break the rule itself.
     pub(super) fn restricts_update(&self, op: &Operation<'_>) -> bool {
         self.rule.restricts(Action::Update) && !op.is_status()
+    }
+
+    pub(super) fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
+        self.covers(op) && (self.scope.protects(op.resource, object) || self.looks_inside(op))
     }
 
     fn covers(&self, op: &Operation<'_>) -> bool {
@@ -339,10 +346,7 @@ impl Guards {
     /// Whether a decision on this object can be anything but a plain pass.
     #[must_use]
     pub fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
-        self.guards.iter().any(|guard| {
-            guard.covers(op)
-                && (guard.scope.protects(op.resource, object) || guard.looks_inside(op))
-        })
+        self.guards.iter().any(|guard| guard.concerns(op, object))
     }
 
     /// Whether an override is waiting for this operation, which a decision may then use up.

@@ -1,6 +1,7 @@
 //! The rules against a cluster that is a map of paths.
 
 mod budgets;
+mod bursts;
 mod cascades;
 mod collections;
 mod containers;
