@@ -1,8 +1,8 @@
 //! The bin of one cluster: its settings, and the state that outlives a reload.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,11 @@ const CONTAINERS_MAX: usize = 64;
 const CONTENT_LISTS_MAX: usize = 24;
 const COLLECTIONS_MAX: usize = 16;
 const SEARCH_LISTS_MAX: usize = 32;
+
+/// Further lists of owner references, and each caller's part of them. A part covers the kinds that
+/// hold data in a namespace, and three busy callers still leave one free.
+const RESERVE_LISTS_MAX: usize = 16;
+const RESERVE_PART: usize = 4;
 
 /// Helm releases that are being uninstalled at once. A record takes up to 1.5 MiB.
 const RELEASES_MAX: usize = 16;
@@ -95,7 +100,10 @@ pub(crate) struct Live {
     /// Separate from `collections`, so that nobody waits behind the namespace controller.
     pub(crate) content_lists: Semaphore,
     pub(crate) collections: Semaphore,
-    pub(crate) searches: Semaphore,
+    searches: Semaphore,
+    reserve: Semaphore,
+    /// By caller. Bounded by the searches that are running.
+    reserve_parts: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     pub(crate) identity: Identity,
     /// The records of Helm releases as they were before the uninstallation began, by UID.
     pub(crate) releases: Mutex<Recent<Bytes>>,
@@ -107,6 +115,31 @@ pub(crate) struct Live {
     pub(crate) volumes_due: Mutex<Option<Instant>>,
     failures: [AtomicU64; REASONS.len()],
     last_failure: Mutex<Option<(Instant, SaveError)>>,
+}
+
+impl Live {
+    /// A cap on each caller would slow a busy one until its searches time out and miss claims. So all
+    /// wait in one queue, and take a permit from the reserve instead if that comes first.
+    pub(crate) async fn search_permit(&self, caller: &str) -> impl Send {
+        let reserved = async {
+            let part = self.reserve_part(caller).acquire_owned().await;
+            (self.reserve.acquire().await, Some(part))
+        };
+        tokio::select! {
+            biased;
+            permit = self.searches.acquire() => (permit, None),
+            permits = reserved => permits,
+        }
+    }
+
+    fn reserve_part(&self, caller: &str) -> Arc<Semaphore> {
+        let mut parts = self.reserve_parts.lock();
+        parts.retain(|_, part| part.strong_count() > 0);
+        let known = parts.get(caller).and_then(Weak::upgrade);
+        let part = known.unwrap_or_else(|| Arc::new(Semaphore::new(RESERVE_PART)));
+        parts.insert(caller.to_owned(), Arc::downgrade(&part));
+        part
+    }
 }
 
 /// The values of a bin's metrics.
@@ -139,6 +172,8 @@ impl Bin {
                 content_lists: Semaphore::new(CONTENT_LISTS_MAX),
                 collections: Semaphore::new(COLLECTIONS_MAX),
                 searches: Semaphore::new(SEARCH_LISTS_MAX),
+                reserve: Semaphore::new(RESERVE_LISTS_MAX),
+                reserve_parts: Mutex::default(),
                 identity: Identity::default(),
                 releases: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
                 uninstalls: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),

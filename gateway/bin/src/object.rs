@@ -65,9 +65,10 @@ pub(crate) struct Metadata {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Owner {
+pub(crate) struct Owner {
     api_version: String,
-    uid: String,
+    pub(crate) uid: String,
+    pub(crate) name: String,
     kind: String,
     controller: Option<bool>,
 }
@@ -113,11 +114,11 @@ impl Metadata {
         owners.map(|it| it.uid.as_str())
     }
 
-    /// The group and kind of each owner.
-    pub(crate) fn owner_kinds(&self) -> impl Iterator<Item = (&str, &str)> {
+    /// Each owner with its group and kind.
+    pub(crate) fn owner_kinds(&self) -> impl Iterator<Item = (&Owner, &str, &str)> {
         self.owner_references.iter().flatten().map(|owner| {
             let (group, _) = owner.api_version.split_once('/').unwrap_or_default();
-            (group, owner.kind.as_str())
+            (owner, group, owner.kind.as_str())
         })
     }
 

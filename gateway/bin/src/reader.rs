@@ -25,6 +25,9 @@ const OBJECT_BYTES_MAX: usize = 16 << 20;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 const PAGE_ITEMS: usize = 500;
 
+const METADATA: &str =
+    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     transport: &'a dyn Transport,
@@ -103,6 +106,18 @@ impl<'a> Reader<'a> {
             Err(error) if stores_nothing(&error) => Ok(Some(Vec::new())),
             Err(_) if self.remaining().is_zero() => Err(self.timed_out()),
             Err(error) => Err(SaveError::read(path, &error)),
+        }
+    }
+
+    /// An object's metadata from the apiserver's cache; `None` if it does not exist.
+    pub(crate) async fn cached_metadata(mut self, path: Path) -> Result<Option<Bytes>, Error> {
+        // That would ask for a list.
+        self.is_metadata_only = false;
+        let request = Request::get(path).param("resourceVersion", 0);
+        let response = self.client().send(request.accept(METADATA)).await?;
+        match response.success() {
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            response => Ok(Some(response?.body)),
         }
     }
 

@@ -52,6 +52,18 @@ impl Graph {
         Ok(())
     }
 
+    /// The direct and indirect owners of the objects in the first `lists` lists.
+    pub(super) fn above(&self, lists: usize) -> HashSet<Key> {
+        let by_uid: HashMap<Key, _> = self.dependents.iter().map(|it| (it.uid, it)).collect();
+        let mut open = Vec::from_iter(self.dependents.iter().filter(|it| it.list < lists));
+        let mut above = HashSet::new();
+        while let Some(dependent) = open.pop() {
+            let new = dependent.owners.iter().filter(|uid| above.insert(**uid));
+            open.extend(new.filter_map(|uid| by_uid.get(uid).copied()));
+        }
+        above
+    }
+
     /// What the garbage collector removes after `owners`. An object goes with its last owner.
     pub(super) fn removed_with(&self, owners: &HashSet<Key>) -> Vec<&Dependent> {
         let mut by_owner: HashMap<Key, Vec<&Dependent>> = HashMap::new();

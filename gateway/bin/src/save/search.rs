@@ -9,12 +9,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
-use sluice_kube::is_custom_group;
+use sluice_kube::{Error::Malformed, is_custom_group};
 use sluice_objects::raw;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::graph::Graph;
 use super::job::Job;
@@ -29,6 +29,12 @@ const NAMESPACES_MAX: usize = 4;
 
 /// Most of these lists are empty.
 const LISTS_AT_ONCE: usize = 8;
+
+/// Owners of the deleted kind that one search reads singly. More can cost as much as a list.
+const PEERS_MAX: usize = 16;
+
+/// No object has a longer name, although a reference can.
+const NAME_BYTES_MAX: usize = 253;
 
 /// No controller can make the contents of these again. Claims come first, because a volume is
 /// retained only if its claim is saved before time or space runs out.
@@ -83,7 +89,7 @@ impl Owners {
     }
 }
 
-/// One collection that was searched.
+/// One collection that was searched, or the objects that were read from it singly.
 pub(super) struct Listed {
     pub(super) resource: Resource,
     /// Empty for the whole cluster.
@@ -99,6 +105,9 @@ pub(super) struct Found {
     pub(super) failure: Option<SaveError>,
     /// The groups and kinds that own a listed object.
     owner_kinds: HashSet<(Key, Key)>,
+    /// The UIDs and names of the owners of the deleted kind, unless that kind is to be listed.
+    peers: Option<HashSet<(Key, String)>>,
+    read_peers: HashSet<(Key, String)>,
 }
 
 impl Found {
@@ -137,11 +146,27 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
         found.failure = Some(SaveError::Skipped);
         return found;
     }
-    let mut resources = data;
-    // No resource is listed twice, so this ends.
-    while !resources.is_empty() {
+    // A pruner would list all that it keeps for each deletion, as soon as one of them owns data.
+    let is_pruner = owners.target_kind.is_some() && job.deletion.class() == Class::Automation;
+    found.peers = is_pruner.then(HashSet::new);
+    search.list(data, &mut found).await;
+    let data_lists = found.lists.len();
+    found.lists.extend(is_pruner.then(|| Listed {
+        resource: target.clone(),
+        namespace: job.deletion.target.namespace.clone(),
+        objects: 0,
+    }));
+    // Each pass lists a new resource, so this ends.
+    loop {
+        if found.peers.is_some() && search.read_peers(data_lists, &mut found).await.is_none() {
+            found.peers = None;
+            search.list(vec![target.clone()], &mut found).await;
+        }
+        let resources = Box::pin(search.next_resources(&mut found)).await;
+        if resources.is_empty() {
+            break;
+        }
         search.list(resources, &mut found).await;
-        resources = Box::pin(search.next_resources(&mut found)).await;
     }
     if churning_kind.is_some_and(|kind| !found.has_owner(&target.group, kind))
         && found.lists.iter().map(|list| list.objects).sum::<usize>() > CHEAP_OBJECTS_MAX
@@ -211,6 +236,41 @@ impl Search<'_> {
         }
     }
 
+    /// Reads the owners of the deleted kind that lead to data into the list at `index`, which
+    /// follows those of the data. `None` if that kind must be listed instead.
+    async fn read_peers(&self, index: usize, found: &mut Found) -> Option<()> {
+        loop {
+            let above = found.graph.above(index);
+            let unread = found.peers.as_ref()?.difference(&found.read_peers);
+            let next = Vec::from_iter(unread.filter(|peer| above.contains(&peer.0)).cloned());
+            if next.is_empty() || found.read_peers.len() + next.len() > PEERS_MAX {
+                return next.is_empty().then_some(());
+            }
+            let reads = next.iter().map(|(uid, name)| self.read_peer(*uid, name));
+            for objects in join_all(reads).await {
+                let resource = &self.job.deletion.target.resource;
+                self.insert(index, resource, &objects?, found).ok()?;
+            }
+            found.read_peers.extend(next);
+        }
+    }
+
+    /// Empty if the owner is gone, even if another object has its name. `None` on an error.
+    async fn read_peer(&self, uid: Key, name: &str) -> Option<Vec<Bytes>> {
+        let (_permit, target) = (self.permit().await.ok()?, &self.job.deletion.target);
+        let path = target.resource.collection(&target.namespace).join(name);
+        let mut object = self.reader.cached_metadata(path).await.ok()?;
+        let is_other = |head: Head| Key::of(&head.metadata.uid) != uid;
+        object.take_if(|json| raw::typed(json).is_ok_and(is_other));
+        Some(Vec::from_iter(object))
+    }
+
+    async fn permit(&self) -> Result<impl Send, SaveError> {
+        let permit = (self.job.bin.live).search_permit(&self.job.deletion.user.name);
+        let acquired = timeout_at(self.reader.deadline, permit).await;
+        acquired.map_err(|_| self.reader.timed_out())
+    }
+
     async fn list(&self, mut resources: Vec<Resource>, found: &mut Found) {
         let namespaces = match self.owners.is_cluster_wide() {
             true => vec![String::new()],
@@ -246,14 +306,16 @@ impl Search<'_> {
         list: &mut Listed,
         found: &Mutex<Found>,
     ) -> Result<(), SaveError> {
-        let _permit = self.reader.permit(&self.job.bin.live.searches).await?;
+        let _permit = self.permit().await?;
         let path = list.resource.collection(&list.namespace);
         if let Some(objects) = self.reader.cached_list(&path).await? {
-            return self.insert(index, list, &objects, &mut found.lock());
+            list.objects = objects.len();
+            return self.insert(index, &list.resource, &objects, &mut found.lock());
         }
         let mut pages = List::new(path, &Selection::default());
         while let Some(items) = pages.next(&self.reader).await? {
-            self.insert(index, list, &items.objects, &mut found.lock())?;
+            list.objects += items.objects.len();
+            self.insert(index, &list.resource, &items.objects, &mut found.lock())?;
         }
         Ok(())
     }
@@ -261,25 +323,26 @@ impl Search<'_> {
     fn insert(
         &self,
         index: usize,
-        list: &mut Listed,
+        resource: &Resource,
         objects: &[Bytes],
         found: &mut Found,
     ) -> Result<(), SaveError> {
         let scope = &self.job.bin.settings.scope;
-        list.objects += objects.len();
         for json in objects {
-            let malformed = |error| {
-                SaveError::read(
-                    list.resource.collection(""),
-                    &sluice_kube::Error::Malformed(error),
-                )
-            };
+            let malformed = |error| SaveError::read(resource.collection(""), &Malformed(error));
             let object = raw::typed::<Head>(json).map_err(malformed)?.metadata;
-            for (group, kind) in object.owner_kinds() {
+            for (owner, group, kind) in object.owner_kinds() {
                 found.owner_kinds.insert((Key::of(group), Key::of(kind)));
+                if let Some(peers) = &mut found.peers
+                    && group == self.job.deletion.target.resource.group
+                    && self.owners.target_kind.as_deref() == Some(kind)
+                    && owner.name.len() <= NAME_BYTES_MAX
+                {
+                    peers.insert((Key::of(&owner.uid), owner.name.clone()));
+                }
             }
             let is_wanted =
-                !object.is_terminating() && scope.has_object(list.resource.id(), &object, true);
+                !object.is_terminating() && scope.has_object(resource.id(), &object, true);
             found.graph.insert(object, index, is_wanted)?;
         }
         Ok(())

@@ -60,6 +60,10 @@ struct Cluster {
     objects: BTreeMap<(String, String), Value>,
     /// The plural of each list that was served.
     lists: Vec<String>,
+    list_time: Duration,
+    /// The name of each object whose metadata was requested.
+    gets: Vec<String>,
+    forbids_gets: bool,
     is_down: bool,
 }
 
@@ -115,15 +119,28 @@ struct Server(Mutex<Cluster>);
 impl Transport for Server {
     fn request(&self, request: http::Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
         let mut cluster = self.0.lock();
+        let accept = request.headers()[http::header::ACCEPT].to_str().unwrap();
+        let is_get = accept.contains("as=PartialObjectMetadata;");
+        let name = request.uri().path().rsplit('/').next().unwrap();
+        cluster.gets.extend(is_get.then(|| name.to_owned()));
+        let lists = cluster.lists.len();
         let (code, body) = match cluster.is_down {
             true => (503, Value::Null),
+            false if is_get && cluster.forbids_gets => (403, Value::Null),
             false => cluster
                 .respond(&request)
                 .map_or((404, Value::Null), |body| (200, body)),
         };
         let response = http::Response::builder().status(code);
         let response = response.body(Body::from(body.to_string().into_bytes()));
-        Box::pin(std::future::ready(Ok(response.unwrap())))
+        let delay =
+            Some(cluster.list_time).filter(|it| !it.is_zero() && cluster.lists.len() > lists);
+        Box::pin(async move {
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            Ok(response.unwrap())
+        })
     }
 }
 
@@ -157,7 +174,7 @@ impl Rig {
     fn create(&self, kind: &str, name: &str, owner: Option<(&str, &str)>, spec: Value) {
         let owners = Vec::from_iter(owner.map(|(kind, name)| {
             let version = format!("{}/v1", target(kind, name).resource.group);
-            json!({"apiVersion": version.trim_start_matches('/'), "kind": kind, "uid": name})
+            json!({"apiVersion": version.trim_start_matches('/'), "kind": kind, "name": name, "uid": name})
         }));
         let target = target(kind, name);
         let metadata = json!({"name": name, "uid": name, "namespace": target.namespace, "ownerReferences": owners});

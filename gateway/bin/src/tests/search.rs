@@ -92,7 +92,102 @@ async fn a_service_account_follows_the_owners_of_data_but_lists_no_other_kind() 
     let lists = delete(&rig, CONTROLLER, "Machine", "vm").await;
     assert_eq!(
         lists.join(" "),
-        "configmaps disks machines persistentvolumeclaims secrets"
+        "configmaps disks persistentvolumeclaims secrets"
     );
     assert_eq!(rig.saved_and_missing(), (4, 0));
+}
+
+/// Prunes a machine, and returns whether all machines were listed, and the single ones that were read.
+async fn prune(rig: &Rig, name: &str) -> (bool, Vec<String>) {
+    let lists = delete(rig, CONTROLLER, "Machine", name).await;
+    let mut gets = std::mem::take(&mut rig.server.0.lock().gets);
+    gets.sort();
+    (lists.contains(&"machines".to_owned()), gets)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pruner_reads_only_the_objects_of_its_kind_that_lead_to_data() {
+    let rig = Rig::new();
+    for (kind, name, owner) in [
+        (CLAIM, "data", ("Machine", "inner")),
+        ("Machine", "inner", ("Disk", "root")),
+        ("Disk", "root", ("Machine", "middle")),
+        ("Machine", "middle", ("Machine", "outer")),
+        ("Disk", "empty", ("Machine", "without-data")),
+        ("Secret", "orphan", ("Machine", "gone")),
+    ] {
+        rig.create(kind, name, Some(owner), json!({}));
+    }
+    let (has_listed, gets) = prune(&rig, "finished").await;
+    assert!(!has_listed);
+    assert_eq!(gets, ["gone", "inner", "middle", "outer"]);
+    assert_eq!(rig.saved_and_missing(), (1, 0));
+    assert!(!prune(&rig, "outer").await.0);
+    assert_eq!(rig.saved_and_missing(), (6, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pruner_does_not_follow_an_object_that_only_has_an_owners_name() {
+    let rig = Rig::new();
+    rig.create(CLAIM, "data", Some(("Machine", "inner")), json!({}));
+    rig.create("Machine", "inner", Some(("Machine", "outer")), json!({}));
+    let key = ("machines".to_owned(), "inner".to_owned());
+    rig.server.0.lock().objects.get_mut(&key).unwrap()["metadata"]["uid"] = json!("new");
+    assert_eq!(prune(&rig, "outer").await, (false, vec![key.1]));
+    assert_eq!(rig.saved_and_missing(), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pruner_lists_its_kind_for_many_owners_or_after_an_error() {
+    // The deleted machine is an owner too.
+    for (claims, forbids_gets, expected) in [
+        (15, false, (false, 16)),
+        (16, false, (true, 16)),
+        (17, false, (true, 0)),
+        (1, true, (true, 1)),
+    ] {
+        let rig = Rig::new();
+        rig.server.0.lock().forbids_gets = forbids_gets;
+        for number in 0..claims {
+            let (claim, machine) = (format!("data-{number}"), format!("vm-{number}"));
+            rig.create(CLAIM, &claim, Some(("Machine", &machine)), json!({}));
+            rig.create("Machine", &machine, Some(("Machine", "pool")), json!({}));
+        }
+        let (has_listed, gets) = prune(&rig, "pool").await;
+        assert_eq!((has_listed, gets.len()), expected);
+        assert_eq!(rig.saved_and_missing(), (1 + 2 * claims, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_controller_delays_no_person_and_has_all_its_volumes_retained() {
+    const POLICY: &str = "persistentVolumeReclaimPolicy";
+    let (rig, list_time) = (Rig::new(), Duration::from_secs(2));
+    // Its 400 lists then end in time only if about 32 run at once.
+    rig.server.0.lock().list_time = list_time;
+    let names = Vec::from_iter((0..100).map(|number| format!("vm-{number}")));
+    for name in &names {
+        let (claim, volume) = (format!("{name}-data"), format!("{name}-disk"));
+        rig.create("Machine", name, None, json!({}));
+        let spec = json!({"volumeName": volume});
+        rig.create(CLAIM, &claim, Some(("Machine", name)), spec);
+        let spec = json!({POLICY: "Delete", "claimRef": {"uid": claim}});
+        rig.create(VOLUME, &volume, None, spec);
+    }
+    let expire = async |name: &String| rig.save(CONTROLLER, "Machine", name).await.keep().await;
+    let person = async {
+        sleep(list_time / 2).await;
+        let began = Instant::now();
+        delete(&rig, "jane", "Route", "web").await;
+        began.elapsed()
+    };
+    let controller = futures_util::future::join_all(names.iter().map(expire));
+    let (_, took) = tokio::join!(controller, person);
+    // The data, its owners, and the rest of the group.
+    assert!(took < 4 * list_time, "{took:?}");
+    assert_eq!(rig.saved_and_missing(), (201, 0));
+    let cluster = rig.server.0.lock();
+    let objects = cluster.objects.values();
+    let retained = objects.filter(|object| object["spec"][POLICY] == "Retain");
+    assert_eq!(retained.count(), names.len());
 }
