@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::WARNING;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use parking_lot::Mutex;
 use sluice_core::body::Body;
 use sluice_core::buffer::buffer_body;
 use sluice_core::identity::UserInfo;
@@ -76,7 +77,8 @@ pub struct Call<'a> {
     is_unverified: bool,
     as_caller: Option<AsCaller<'a>>,
     is_authorized: bool,
-    read: Option<Vec<Bytes>>,
+    /// Taken when it is saved, because the request may then wait in a long queue.
+    read: Mutex<Option<Vec<Bytes>>>,
 }
 
 /// What to do once the apiserver has responded.
@@ -122,7 +124,7 @@ impl<'a> Call<'a> {
             is_unverified: false,
             as_caller: None,
             is_authorized: false,
-            read: None,
+            read: Mutex::default(),
         }
     }
 
@@ -169,7 +171,7 @@ impl<'a> Call<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn authorized(mut self, read: Option<Vec<Bytes>>) -> Self {
-        (self.is_authorized, self.read) = (true, read);
+        (self.is_authorized, self.read) = (true, Mutex::new(read));
         self
     }
 
@@ -208,7 +210,7 @@ impl<'a> Call<'a> {
             is_collection: self.info.verb() == Verb::DeleteCollection,
             is_unverified: self.is_unverified,
             reviewed: None,
-            read: self.read.clone(),
+            read: self.read.lock().take(),
         };
         let is_required = deletion.is_required(self.bin);
         match is_authorized {

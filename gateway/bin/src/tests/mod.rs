@@ -1,6 +1,7 @@
 //! A whole bin on paused time, against an apiserver in memory.
 
 mod expiry;
+mod guarded;
 mod mass_deletion;
 mod search;
 

@@ -201,7 +201,7 @@ pub(super) async fn run(
         let (request, is_pinned) = pinned(call, &op, &options, &pin);
         // The bin must not save an object that has changed during a slow decision.
         let is_current = !checked.is_concerned || (is_pinned && !pin.version.is_empty());
-        call.read = checked.encoded.filter(|_| is_current);
+        call.read = checked.encoded.filter(|_| is_current && call.is_saved());
         let response = call.execute(&op, checked.decision, &request).await?;
         if response.status() != StatusCode::CONFLICT || !is_pinned {
             return Ok(response);
