@@ -177,7 +177,7 @@ impl Guards {
 
     /// Steps that work with and without the admission policy, which knows no overrides.
     fn steps_to_delete(&self, op: &Operation<'_>, object: &Value) -> String {
-        let mut commands = self.override_command(op);
+        let (mut commands, mut why) = (self.override_command(op), "");
         if contents::holds_data(op.resource) && object.label(CRITICAL) == Some("true") {
             let (action, name) = (Action::Update, object.name());
             let allow = self.override_command(&Operation {
@@ -187,10 +187,11 @@ impl Guards {
             });
             let arguments = op.arguments(name);
             commands += &format!(" && {allow} && kubectl label {arguments} {CRITICAL}-");
+            why = "The admission policy ignores overrides, so the label must be removed too. ";
         }
         let loss = match (op.resource.group, op.resource.plural) {
             ("", "namespaces") => {
-                "Everything in it will be deleted, including its claims and their disks; remove the label from those claims first. "
+                "Everything in it will be deleted, including its claims and their disks. If the admission policy is applied, a labelled claim stays, and the namespace remains Terminating. "
             }
             ("", "persistentvolumeclaims" | "persistentvolumes") => {
                 "Its disk will be erased, unless the reclaim policy is Retain. "
@@ -200,7 +201,7 @@ impl Guards {
             }
             _ => "",
         };
-        format!("{loss}To allow it once, run: {commands}")
+        format!("{loss}{why}To allow it once, run: {commands}")
     }
 
     async fn cascading_delete(

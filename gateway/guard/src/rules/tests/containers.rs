@@ -64,6 +64,19 @@ fn a_match_selects_the_contents_and_not_their_container() {
 }
 
 #[test]
+fn a_denial_says_why_a_label_must_go_only_if_the_object_has_it() {
+    let (rig, shop) = (rig(|it| &mut it.namespaces, "shop"), object("", "shop"));
+    denied(
+        rig.delete(NAMESPACES, &shop),
+        "a labelled claim stays, and the namespace remains Terminating. To allow it once, run: ",
+    );
+    denied(
+        rig.delete(NAMESPACES, &critical(shop)),
+        "so the label must be removed too. To allow it once, run: ",
+    );
+}
+
+#[test]
 fn a_running_pod_keeps_its_namespace_and_a_finished_one_does_not() {
     let mut rig = rig(|it| &mut it.names, "-data");
     for (phase, is_kept) in [("Running", true), ("Succeeded", false)] {
