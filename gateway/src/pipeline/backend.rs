@@ -13,7 +13,7 @@ use tower::service_fn;
 
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
-use super::upload;
+use super::upload::unless_rejected;
 
 /// Sends requests as the exchange's caller. A layer wraps an inner backend.
 pub(super) trait Backend: Copy + Send + Sync + 'static {
@@ -27,8 +27,8 @@ pub(super) trait Backend: Copy + Send + Sync + 'static {
 /// The service that calls `backend` once, and finishes the exchange with the result.
 pub(super) fn service(backend: impl Backend) -> impl ExchangeService {
     service_fn(move |mut exchange: Box<Exchange>| async move {
-        let upload = upload::of(&exchange.request);
-        let result = upload::unless_rejected(upload, pin!(backend.call(&mut exchange))).await;
+        let upload = exchange.features.upload.take();
+        let result = unless_rejected(upload.as_deref(), pin!(backend.call(&mut exchange))).await;
         Ok::<_, Infallible>(match result {
             Ok(response) => exchange.respond(response),
             Err(refusal) => exchange.reject(refusal),

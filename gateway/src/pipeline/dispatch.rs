@@ -29,7 +29,6 @@ pub(super) struct Dispatch;
 impl Backend for Dispatch {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
         confirm::require_ca_proof(exchange).await?;
-        // It may have waited for seats, also for those of a guard's or the bin's reads.
         limit::recheck(exchange)?;
         let context = exchange.context();
         let mut request = std::mem::take(&mut exchange.request);

@@ -1,7 +1,6 @@
 //! Makes a tower layer of a stage of the request path.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -12,7 +11,6 @@ use tower::layer::layer_fn;
 use tower::{Layer, Service, ServiceExt as _, service_fn};
 
 use super::exchange::Exchange;
-use super::upload;
 
 /// Any part of the request path. Rejections are responses, so it cannot fail.
 pub(super) trait ExchangeService:
@@ -50,9 +48,7 @@ pub(super) fn stage<S: ExchangeService>(
             let shared = Arc::clone(&shared);
             let running = async move {
                 let (stage, inner) = &*shared;
-                let upload = upload::of(&exchange.request);
-                let result = upload::unless_rejected(upload, pin!(stage.run(&mut exchange))).await;
-                if let Err(refusal) = result {
+                if let Err(refusal) = stage.run(&mut exchange).await {
                     return Ok(exchange.reject(refusal));
                 }
                 inner.clone().oneshot(exchange).await

@@ -12,6 +12,7 @@ use super::exchange::Exchange;
 use super::layer::RequestStage;
 use super::reauthentication::current_route;
 use super::span;
+use super::upload::unless_rejected;
 
 pub(super) struct Limit {
     pub(super) recorder: Recorder,
@@ -31,6 +32,10 @@ fn request_of(exchange: &Exchange) -> ClientRequest<'_> {
 
 /// Rejects an admitted request for a trip or a ban that has come while it waited.
 pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
+    // A write can also wait for the seats of a guard's or the bin's reads, which is not recorded.
+    if !exchange.trace.has_waited() && exchange.request.method().is_safe() {
+        return Ok(());
+    }
     let (published, route) = (&exchange.features.published, &exchange.route);
     if published.load().generation == exchange.features.generation && !route.flows.has_breakers() {
         return Ok(());
@@ -63,8 +68,7 @@ impl Limit {
             }
             self.shed(exchange)?;
         }
-        let admission = waiting.turn(clock::now).await?;
-        recheck(exchange).map(|()| admission)
+        waiting.turn(clock::now).await
     }
 }
 
@@ -80,11 +84,14 @@ impl RequestStage for Limit {
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,
             Entry::Waiting(waiting) => {
-                let began = clock::now();
+                let (began, upload) = (clock::now(), exchange.features.upload.clone());
                 // Boxed, so that the future of every other request stays small.
-                let admitted = Box::pin(self.wait(waiting, exchange)).await;
+                let turn = Box::pin(self.wait(waiting, exchange));
+                let admitted = unless_rejected(upload.as_deref(), turn).await;
                 exchange.trace.record_wait_in(span::LIMIT_WAIT, began);
-                admitted?
+                let admission = admitted?;
+                recheck(exchange)?;
+                admission
             }
         };
         exchange.trace.set_admission(&exchange.admission);

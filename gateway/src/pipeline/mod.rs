@@ -157,14 +157,14 @@ impl Gateway {
         let info = parse(arrival)?;
         let (route, mut features) = route(&self.snapshot, arrival)?;
         let traces = self.traces.as_ref();
-        upload::begin(&mut arrival.request, &info, &self.memory);
-        let upload = upload::of(&arrival.request);
+        let upload = upload::begin(&mut arrival.request, &info, &self.memory);
         let caller = {
             let naming = pin!(authenticate(arrival, &info, &route, &mut features, traces));
-            upload::unless_rejected(upload.clone(), naming).await?
+            upload::unless_rejected(upload.as_deref(), naming).await?
         };
         if let Some(upload) = upload {
             upload.assign(&route.name, caller.real_user());
+            features.upload = Some(upload);
         }
         Ok((info, route, features, caller))
     }

@@ -11,6 +11,7 @@ use sluice_cache::Cache;
 use sluice_core::mode::Mode;
 use sluice_core::net::via;
 use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::Upload;
 use sluice_core::status::{Refusal, Stage};
 use sluice_guard::ClusterGuards;
 use sluice_policy::overload::Overload;
@@ -29,6 +30,8 @@ pub(super) struct Features {
     /// Set only for a write, as is `bin`.
     pub(super) guards: Option<Arc<ClusterGuards>>,
     pub(super) bin: Option<Arc<Bin>>,
+    /// Set after authentication, for a body that counts against the memory for uploads.
+    pub(super) upload: Option<Arc<Upload>>,
     /// The generation that these come from, and where later ones appear.
     pub(super) generation: u64,
     pub(super) published: Arc<ArcSwap<RoutingSnapshot>>,
@@ -80,6 +83,7 @@ pub(super) fn route(
         overload: snapshot.overload(&route.name).cloned(),
         guards: guards.cloned(),
         bin: bin.cloned(),
+        upload: None,
         generation: snapshot.generation,
         published: Arc::clone(published),
     };

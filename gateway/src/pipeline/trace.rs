@@ -397,6 +397,10 @@ impl Trace {
         self.end_span(queue, Some(began));
     }
 
+    pub(super) fn has_waited(&self) -> bool {
+        self.event().facts.waited.is_some()
+    }
+
     /// Records the declared length of the request body.
     pub(super) fn set_request_size(&mut self, body: &Body) {
         self.event_mut().facts.content_bytes = http_body::Body::size_hint(body).lower();

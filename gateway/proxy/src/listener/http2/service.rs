@@ -145,14 +145,16 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
         };
         request.extensions_mut().insert(Arc::clone(&self.info));
         request.extensions_mut().insert(self.certificate_end);
-        if !request.body().is_end_stream() {
+        // Asking h2 takes a lock, so a request without a body asks once.
+        let is_empty = request.body().is_end_stream();
+        if !is_empty {
             let new = || UnreadBodies(Arc::new(Semaphore::new(UNREAD_BODIES_MAX)));
             let unread = self.unread_bodies.get_or_init(new);
             request.extensions_mut().insert(unread.clone());
         }
         let handler = self.handler.clone();
         Box::pin(async move {
-            let request = if request.body().is_end_stream() {
+            let request = if is_empty || request.body().is_end_stream() {
                 request.map(|_| Body::Empty)
             } else {
                 Box::pin(with_body(request)).await
