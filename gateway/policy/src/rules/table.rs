@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
-use sluice_core::status::Refusal;
+use sluice_core::status::{Refusal, Stage};
 use sluice_core::{cost, priority};
 use sluice_objects::timeout::client_timeout;
 use sluice_ratelimit::{
@@ -354,6 +354,15 @@ impl FlowTable {
             let passed = breakers.recheck(&who, &[&*rule.state.id], now);
             passed.inspect_err(|_| rule.state.count_refusal(Reason::BreakerOpen))?;
             rule.check_ban(&input)?;
+        }
+        let (source, agent) = (request.source, request.user_agent);
+        let is_impersonating = request.impersonator.is_some();
+        if request.is_unverified
+            && self.could_refuse_as(source, request.info, agent, is_impersonating, now)
+        {
+            let message =
+                "the caller could not be verified, and a rule or a breaker may apply to it";
+            return Err(Refusal::unavailable(Stage::Authn, message));
         }
         Ok(())
     }

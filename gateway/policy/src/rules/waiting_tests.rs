@@ -297,3 +297,25 @@ async fn a_second_check_obeys_enforced_bans_after_their_exemptions() {
         assert_eq!(stopped_by(&table, Method::DELETE, "/api/v1/secrets"), None);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_check_stops_an_unverified_caller_whom_a_trip_may_concern() {
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
+    let (now, terms) = (clock::now(), BreakerTerms::of_ramp("operator"));
+    let live = LiveState::new(now, 7);
+    let table = FlowTable::new(&[rate("all", 2, 1)], "prod", &live).unwrap();
+    let refused = |method: Method, path: &str, is_unverified: bool| {
+        let (info, user) = (test_request(method, path), UserInfo::default());
+        let mut request = ClientRequest::new(&info, &user);
+        request.is_unverified = is_unverified;
+        let refusal = table.recheck(&request, now).err();
+        refusal.map(|refusal| refusal.code.as_u16())
+    };
+    assert_eq!(refused(Method::DELETE, PODS, true), None);
+    live.breakers()
+        .open(Scope::Client, "jane", &terms, None, now)
+        .unwrap();
+    assert_eq!(refused(Method::DELETE, PODS, true), Some(503));
+    assert_eq!(refused(Method::PUT, lease, true), None);
+    assert_eq!(refused(Method::DELETE, PODS, false), None);
+}
