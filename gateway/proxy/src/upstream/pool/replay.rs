@@ -31,6 +31,9 @@ pub(in crate::upstream) fn limit_to(memory_bytes: u64) {
     CLUSTER_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
 }
 
+/// A body of this size, as of a Lease, is kept even when other clients' uploads have taken all that.
+const TINY_BYTES: usize = 2 * 1024;
+
 /// The overhead of buffering a frame, however small it is.
 const FRAME_BYTES_MIN: usize = 96;
 
@@ -132,8 +135,8 @@ impl Shared {
         self.bytes += cost;
         self.frames.push_back(data.clone());
         self.position = self.frames.len();
-        if self.bytes > REQUEST_BYTES_MAX || all + cost > CLUSTER_BYTES_MAX.load(Ordering::Relaxed)
-        {
+        let is_full = all + cost > CLUSTER_BYTES_MAX.load(Ordering::Relaxed);
+        if self.bytes > REQUEST_BYTES_MAX || (is_full && self.bytes > TINY_BYTES) {
             self.stop_buffering();
         }
     }
@@ -282,6 +285,18 @@ mod tests {
         assert_eq!(rest(&mut first).len(), 5 << 20);
         assert_eq!(replay_memory.bytes.load(Ordering::Relaxed), 0);
         assert!(replay.attempt().is_none());
+    }
+
+    #[test]
+    fn a_lease_stays_replayable_while_other_uploads_fill_the_memory() {
+        static BODY: [u8; TINY_BYTES + 1] = [0; TINY_BYTES + 1];
+        for (body, is_kept) in [(&BODY[1..], true), (&BODY[..], false)] {
+            let (replay, replay_memory) = replay(&[body]);
+            let full = CLUSTER_BYTES_MAX.load(Ordering::Relaxed);
+            replay_memory.bytes.store(full, Ordering::Relaxed);
+            assert_eq!(rest(&mut SendBody::Replay(replay.attempt().unwrap())), body);
+            assert_eq!(replay.is_replayable(), is_kept);
+        }
     }
 
     #[test]
