@@ -17,7 +17,6 @@ use http_body_util::BodyExt as _;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::memory::Upload;
 use tokio::sync::{Semaphore, mpsc};
-use tokio_util::task::AbortOnDropHandle;
 
 /// The backlog of a write. It holds any body that an apiserver accepts.
 const BACKLOG_BYTES: usize = 4 << 20;
@@ -27,6 +26,10 @@ const STREAM_BACKLOG_BYTES: usize = 256 * 1024;
 
 /// How long a full backlog may hold up its connection: a fifth of the timeout of a Lease renewal.
 const STALL: Duration = Duration::from_secs(1);
+
+/// How long the rest of an unwanted body is discarded, so that its client closes the stream. h2
+/// remembers only 50 streams that it has reset, and closes the connection after 1,024 frames for others.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The overhead of holding a frame, however small it is.
 const FRAME_BYTES_MIN: usize = 96;
@@ -59,23 +62,33 @@ pub fn read_ahead(request: &mut Request<Body>, upload: Arc<Upload>, is_stream: b
     let (sender, parts) = mpsc::unbounded_channel();
     let body = std::mem::take(request.body_mut());
     let left = body.size_hint().exact();
-    let reading = Arc::clone(&backlog).fill(body, sender, unread);
+    tokio::spawn(Arc::clone(&backlog).read(body, sender, unread));
     *request.body_mut() = Body::boxed(ReadAhead {
         parts,
         backlog,
         left,
         has_ended: false,
-        _task: AbortOnDropHandle::new(tokio::spawn(reading)),
     });
 }
 
 impl Backlog {
-    async fn fill(
+    async fn read(
         self: Arc<Self>,
         mut body: Body,
         parts: mpsc::UnboundedSender<Part>,
         unread: Arc<Semaphore>,
     ) {
+        tokio::select! {
+            biased;
+            () = parts.closed() => {}
+            () = self.fill(&mut body, &parts, &unread) => {}
+        }
+        drop((self, parts));
+        let discarding = async { while let Some(Ok(_)) = body.frame().await {} };
+        let _ = tokio::time::timeout(LINGER, discarding).await;
+    }
+
+    async fn fill(&self, body: &mut Body, parts: &mpsc::UnboundedSender<Part>, unread: &Semaphore) {
         loop {
             let (data, is_last) = match body.frame().await {
                 Some(Ok(frame)) => (frame.into_data().unwrap_or_default(), body.is_end_stream()),
@@ -87,7 +100,7 @@ impl Backlog {
             if self.upload.is_rejected() || parts.send(Ok((data, is_last))).is_err() || is_last {
                 return;
             }
-            self.take_room(bytes, &unread).await;
+            self.take_room(bytes, unread).await;
         }
     }
 
@@ -118,7 +131,6 @@ struct ReadAhead {
     /// What remains of `Content-Length`.
     left: Option<u64>,
     has_ended: bool,
-    _task: AbortOnDropHandle<()>,
 }
 
 impl HttpBody for ReadAhead {

@@ -107,14 +107,13 @@ async fn a_stalled_stream_stays_unread_only_while_its_connection_can_afford_that
     let received = first.received_after(STALL * 100).await;
     assert_eq!(received, STREAM_BACKLOG_BYTES + FRAME.len());
 
-    let second = Waiting::with(without_length(32 << 20), Some(&unread), true);
-    assert_eq!(
-        second.received_after(STALL * 100).await,
-        (8 << 20) + FRAME.len()
-    );
+    let mut second = Waiting::with(without_length(32 << 20), Some(&unread), true);
     assert_eq!(second.upload.rejected().await.code, 429);
-    let result = second.body.collect_up_to(usize::MAX).await;
-    assert!(matches!(result, Err(BodyError::Cut(_))));
+    for _ in 0..(8 << 20) / FRAME.len() {
+        second.body.frame().await.unwrap().unwrap();
+    }
+    let last = second.body.frame().await;
+    assert!(matches!(last, Some(Err(BodyError::Cut(_)))));
 
     let body = first.body.collect_up_to(usize::MAX).await.unwrap();
     assert_eq!((body.len(), unread.available_permits()), (32 << 20, 1));
@@ -130,11 +129,15 @@ async fn a_reset_is_passed_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_body_ends_the_task() {
+async fn an_unwanted_body_is_discarded_for_a_moment_and_counts_no_longer() {
     let silent = Body::boxed(StreamBody::new(frames(1 << 20).chain(stream::pending())));
-    let waiting = Waiting::with(silent, Some(&permits(0)), false);
-    waiting.received_after(STALL).await;
-    drop(waiting.body);
-    tokio::time::sleep(STALL).await;
+    let mut waiting = Waiting::with(silent, Some(&permits(1)), true);
+    assert!(waiting.received_after(STALL * 2).await < 1 << 20);
+    waiting.body = Body::Empty;
+    assert_eq!(waiting.received_after(LINGER / 2).await, 1 << 20);
     assert_eq!(Arc::strong_count(&waiting.upload), 1);
+    // The client's body has the other reference.
+    assert_eq!(Arc::strong_count(&waiting.received), 2);
+    tokio::time::sleep(LINGER).await;
+    assert_eq!(Arc::strong_count(&waiting.received), 1);
 }
