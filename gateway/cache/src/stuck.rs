@@ -196,8 +196,9 @@ pub(crate) async fn find_stuck_apiservers(shared: &Shared) {
             last.learn_writes(shared);
         }
         last = match last.filter(Round::needs_repeat) {
-            _ if shared.cluster.usable_endpoints().len() < 2 => None,
+            // Also at a lone apiserver, so that a finding outlasts the loss of the others.
             Some(it) => Some(Round::ask(shared, it.subject, &it.answers, it.write).await),
+            None if shared.cluster.usable_endpoints().len() < 2 => None,
             None => match rotation.next(shared) {
                 Some(subject) => Some(Round::ask(shared, subject, &[], 0).await),
                 None => None,

@@ -112,6 +112,20 @@ async fn one_lost_write_is_reported_until_the_apiserver_catches_up_or_is_out_of_
     assert_eq!(gateway.stuck(), [""; 0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stuck_apiserver_is_still_named_while_it_is_the_only_one() {
+    let (gateway, apiserver) = start(2).await;
+    apiserver.only(1).freeze(true);
+    gateway.stuck_within(200, |_| apiserver.renew_lease()).await;
+    assert_eq!(gateway.stuck(), ["1"]);
+    apiserver.only(0).set(|endpoint| endpoint.is_unready = true);
+    sleep(3 * ROUND).await;
+    assert_eq!(gateway.stuck(), ["1"]);
+    apiserver.only(1).restart();
+    sleep(ROUND + SECOND).await;
+    assert_eq!(gateway.stuck(), [""; 0]);
+}
+
 /// Only the feed's proofs move an apiserver's cache of an idle resource, and only at its own.
 #[tokio::test(start_paused = true)]
 async fn an_idle_resource_a_restart_and_slow_responses_raise_nothing() {
