@@ -43,6 +43,8 @@ const RESERVE_PART: usize = 4;
 /// Helm releases that are being uninstalled at once. A record takes up to 1.5 MiB.
 const RELEASES_MAX: usize = 16;
 const RELEASE_LIFETIME: Duration = Duration::from_secs(30 * 60);
+/// Their names take only a hash each, and a tool may uninstall all of a cluster's releases at once.
+const UNINSTALLS_MAX: usize = 1024;
 
 /// Cluster-scoped kinds whose objects controllers keep deleting. A cluster has a few.
 const KINDS_MAX: usize = 256;
@@ -176,7 +178,7 @@ impl Bin {
                 reserve_parts: Mutex::default(),
                 identity: Identity::default(),
                 releases: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
-                uninstalls: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
+                uninstalls: Mutex::new(Recent::new(UNINSTALLS_MAX, RELEASE_LIFETIME)),
                 tallies: Tallies::default(),
                 unconfirmed: Mutex::default(),
                 // An earlier process may have had `retainVolumes`.

@@ -61,6 +61,8 @@ impl Loss {
     pub(crate) fn add(&mut self, user: &str, entry: &Entry, object: &Metadata, now: Duration) {
         if entry.not_saved.is_none()
             && object.is_created_before(now.saturating_sub(AGE_MIN))
+            // Helm prunes a release's other records, and deletes all when it is uninstalled.
+            && object.records().is_none_or(|(_, status)| status == "deployed")
             && !entry.object.as_deref().is_some_and(has_ended)
         {
             let kind = format!("{}.{}", entry.kind, entry.group);

@@ -110,8 +110,11 @@ async fn only_one_callers_deletions_within_ten_minutes_add_up() {
 #[tokio::test(start_paused = true)]
 async fn new_and_finished_objects_do_not_count() {
     let condition = |kind| json!([{"type": kind, "status": "True"}]);
+    let record = |status: &str| json!({"metadata": {"labels": {"owner": "helm", "name": "web", "status": status}}});
     for (patch, is_noticed) in [
         (created(23), false),
+        (record("superseded"), false),
+        (record("deployed"), true),
         (json!({"metadata": {"creationTimestamp": null}}), false),
         (json!({"status": {"finishedAt": "2026"}}), false),
         (json!({"status": {"phase": "Failed"}}), false),
@@ -159,8 +162,10 @@ async fn a_release_counts_unless_the_caller_uninstalls_it() {
         ("jane", "web", true),
     ] {
         let rig = Rig::with_routes(20, &json!({"metadata": {"annotations": annotations}}));
-        let key = Key::of((user, ("shop", release)));
-        (rig.bin.live.uninstalls.lock()).insert(key, (), clock::wall());
+        let others = (0..100).map(Key::of);
+        for key in std::iter::once(Key::of((user, ("shop", release)))).chain(others) {
+            (rig.bin.live.uninstalls.lock()).insert(key, (), clock::wall());
+        }
         rig.delete(ARGO, 0..20).await;
         assert_eq!(
             rig.counts().await.len(),
