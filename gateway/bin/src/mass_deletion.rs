@@ -120,11 +120,15 @@ impl Tallies {
             !tally.steps.is_empty()
         });
         for (key, resource, deleted) in due {
-            let remaining = count(cluster, &resource).await;
+            let counted = count(cluster, &resource).await;
+            let remaining = counted.map(|(live, unread)| live + unread);
+            let few = remaining.filter(|it| *it < deleted);
+            // The unread objects may include the deleted ones, which wait for their finalizers.
+            let at_least = counted.map(|(live, unread)| live + unread.saturating_sub(deleted));
             if let Some(tally) = self.0.lock().get_mut(&key) {
-                tally.is_counted &= remaining.is_some();
-                let (last, few) = (tally.steps.last(), remaining.filter(|it| *it < deleted));
-                tally.noticed = last.map(|it| it.0).zip(few).or(tally.noticed);
+                tally.is_counted &= few.is_some() || at_least.is_some_and(|it| it >= deleted);
+                let last = tally.steps.last().map(|it| it.0);
+                tally.noticed = last.zip(few).or(tally.noticed);
             }
         }
     }
@@ -145,8 +149,8 @@ impl Tallies {
     }
 }
 
-/// The objects that are not terminating; `None` unless the apiserver says how many there are.
-async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<u64> {
+/// The objects of one page that are not terminating, and the number after it; `None` if unknown.
+async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<(u64, u64)> {
     let reader = Reader::new(cluster, Duration::ZERO, READ_TIMEOUT).metadata_only();
     let request = Request::get(resource.collection("")).param("limit", PAGE_ITEMS);
     let response = reader.client().send(request).await.ok()?.success().ok()?;
@@ -154,5 +158,5 @@ async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<u64> {
     let heads = page.items.iter().map(|it| raw::typed::<Head>(it));
     let live = heads.flatten().filter(|it| !it.metadata.is_terminating());
     let is_known = page.continue_token.is_empty() || page.remaining > 0;
-    is_known.then_some(live.count() as u64 + page.remaining)
+    is_known.then_some((live.count() as u64, page.remaining))
 }

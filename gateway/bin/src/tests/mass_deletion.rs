@@ -189,6 +189,28 @@ async fn objects_that_wait_for_finalizers_do_not_remain() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_count_is_repeated_only_while_finalizers_may_hide_the_loss() {
+    let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    for (deleted, is_noticed) in [(20, false), (80, true)] {
+        let rig = Rig::with_routes(150, &json!({}));
+        for number in 0..deleted {
+            rig.save(ARGO, ROUTE, &key(number).1).await.keep().await;
+            rig.patch(number, terminating.clone());
+        }
+        assert_eq!(rig.counts().await, []);
+        for number in 0..deleted {
+            rig.server.0.lock().objects.remove(&key(number));
+        }
+        rig.take_lists();
+        assert_eq!(
+            rig.counts().await,
+            Vec::from_iter(is_noticed.then_some((80, 70)))
+        );
+        assert_eq!(rig.take_lists(), usize::from(is_noticed));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deletion_counts_once_and_only_if_it_happened() {
     let rig = Rig::with_routes(30, &json!({}));
     for number in 0..30 {

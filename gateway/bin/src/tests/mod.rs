@@ -89,6 +89,12 @@ impl Cluster {
                 self.lists.push(plural.to_owned());
                 let entries = self.objects.iter().filter(|(key, _)| key.0 == plural);
                 let items = Vec::from_iter(entries.map(|(_, object)| object));
+                // Only the count of a mass deletion reads so small a page.
+                if request.uri().query() == Some("limit=100") && items.len() > 100 {
+                    let metadata =
+                        json!({"continue": "next", "remainingItemCount": items.len() - 100});
+                    return Some(json!({"metadata": metadata, "items": items.get(..100)}));
+                }
                 Some(json!({"metadata": {}, "items": items}))
             }
             [_, _, plural, name] => {
