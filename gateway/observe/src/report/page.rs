@@ -200,9 +200,15 @@ impl Stored {
     /// Adds a resource to `largest`, with its creator. Updates do not make a resource accumulate.
     #[doc(hidden)]
     pub fn add_largest(&mut self, cluster: &str, name: String, objects: u64, bytes: Option<u64>) {
-        let prefix = [name.as_str(), IN, cluster, BY].concat();
-        let mut creators = self.creators.iter();
-        let creator = creators.find_map(|it| Some((it.name.strip_prefix(&prefix)?, it.bytes)));
+        let infix = [IN, cluster, BY].concat();
+        let creator = self.creators.iter().find_map(|it| {
+            // Events have a second API, and are stored under the name of the first.
+            let rest = it
+                .name
+                .strip_prefix(&name)?
+                .trim_start_matches(".events.k8s.io");
+            Some((rest.strip_prefix(&infix)?, it.bytes))
+        });
         self.largest.push(LargeResource {
             cluster: cluster.to_owned(),
             name,

@@ -231,6 +231,22 @@ fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
 }
 
 #[test]
+fn the_creator_of_events_is_found_through_either_api() {
+    let it = Gateway::start(None);
+    for (user, api, bytes) in [("kubelet", "api", 10), ("policy", "apis/events.k8s.io", 20)] {
+        let events = format!("/{api}/v1/namespaces/a/events");
+        it.send(user, &events, |event, details| {
+            event.facts.cluster = Some("a".into());
+            (event.code, details.stored_bytes) = (201, Some(bytes));
+        });
+    }
+    let mut stored = it.report(1).stored;
+    stored.add_largest("a", "events".to_owned(), 2, None);
+    let creators = stored.largest.iter().map(|it| it.creator.as_deref());
+    assert_eq!(Vec::from_iter(creators), [Some("policy")]);
+}
+
+#[test]
 fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
     let it = Gateway::start(None);
     for micros in 1..=1000 {
