@@ -194,6 +194,10 @@ impl Cluster {
         self.gateway.is_some() && !self.is_observing
     }
 
+    pub(super) fn admin_api(&self) -> Option<Client> {
+        self.gateway.as_ref().map(|gateway| gateway.admin.clone())
+    }
+
     /// The gateway's metrics whose names begin so.
     pub(super) async fn metrics(&self, prefix: &str) -> Vec<String> {
         let admin = &self.gateway.as_ref().unwrap().admin;

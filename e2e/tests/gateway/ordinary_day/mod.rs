@@ -7,6 +7,7 @@
     reason = "tests fail loudly"
 )]
 
+mod alarms;
 pub(crate) mod cluster;
 mod objects;
 mod scenarios;
@@ -18,6 +19,7 @@ use std::time::Instant;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 
+use self::alarms::Alarms;
 use self::cluster::{Cluster, DYING};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,6 +80,7 @@ async fn an_observing_gateway_responds_to_nothing_itself() {
 }
 
 async fn ordinary_day(cluster: &mut Cluster) {
+    let alarms = cluster.admin_api().map(Alarms::watch);
     let leaders = cluster.leaders().await;
     let c = &*cluster;
     let mut failed = run(vec![
@@ -97,6 +100,9 @@ async fn ordinary_day(cluster: &mut Cluster) {
     assert_eq!(cluster.nodes_that_turned_not_ready().await, [DYING]);
     assert_eq!(cluster.leaders().await, leaders);
     assert!(failed.is_empty(), "failed scenarios: {failed:?}");
+    if let Some(alarms) = alarms {
+        alarms.assert_none(cluster.is_enforcing());
+    }
 }
 
 /// Runs scenarios concurrently and to their ends, so that one failure does not hide another.
