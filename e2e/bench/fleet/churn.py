@@ -9,13 +9,14 @@ import os
 import re
 import signal
 import statistics
-import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
+from functools import partial
 
+from alarms import no_alarms
 from cluster import PODS_PER_DEPLOYMENT, Cluster, Nodes, Row
-from plane import RBAC, Plane, PlaneError, application_objects, part, until
+from plane import RBAC, Plane, PlaneError, application_objects, part, send, until
 
 SETUPS = ["direct", "front", "full"]
 FIGURES = ["cpu", "apiserver", "requests", "seconds", "removal_seconds"]
@@ -72,19 +73,9 @@ def served_requests(cluster: Cluster) -> collections.Counter[str]:
     return counts
 
 
-def require_no_alarm(plane: Plane) -> None:
-    """This load is healthy, so `status` must tell of no mass deletion and advise no drain."""
-    if "gateway" not in plane.processes:
-        return
-    command = [plane.sluice, "status", "--kubeconfig=site/admin.kubeconfig", "--output=json"]
-    # It also exits with 1 for what does not matter here, such as a feed that is loading again.
-    done = subprocess.run(command, cwd=plane.dir, text=True, capture_output=True, timeout=120, check=False)
-    if not done.stdout:
-        raise PlaneError(f"sluice status failed: {done.stderr}")
-    for section in json.loads(done.stdout)["sections"]:
-        for line in section["lines"]:
-            if any(advice in line.get("fix", "") for advice in ("sluice bin restore", "sluice breaker trip endpoint")):
-                raise PlaneError(f"sluice status raises an alarm: {line['text']}")
+def gateway_metrics(plane: Plane) -> str:
+    with closing(plane.connect(plane.admin_port, "site/tls/admin-ca", "site/tls/operator")) as admin:
+        return send(admin, "GET", "/metrics").decode()
 
 
 def run(cluster: Cluster, args: argparse.Namespace) -> Row:
@@ -98,7 +89,6 @@ def run(cluster: Cluster, args: argparse.Namespace) -> Row:
     def churn() -> None:
         for number in range(1, args.cycles + 1):
             removals.append(pipeline.cycle(number, args.applications))
-            require_no_alarm(cluster.plane)
 
     before = served_requests(cluster)
     row = cluster.measure("churn", nodes, 0, 0, churn, after_action=WAIT_SECONDS_MAX)
@@ -108,7 +98,6 @@ def run(cluster: Cluster, args: argparse.Namespace) -> Row:
     totals = {"requests": requests.total(), "removal_seconds": round(sum(removals), 3), "most_requests": dict(requests.most_common(15))}
     cluster.record("churn totals", totals)
     time.sleep(NOTICE_SECONDS)
-    require_no_alarm(cluster.plane)
     return {**row, **totals}
 
 
@@ -132,7 +121,9 @@ def main() -> None:
         for setup, done in rows.items():
             with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as plane:
                 label = {"setup": setup, "round": number, "nodes": args.nodes, "apiservers": args.apiservers}
-                done.append(run(Cluster(plane, label, args.apiservers, NODE_GRACE_SECONDS), args))
+                cluster = Cluster(plane, label, args.apiservers, NODE_GRACE_SECONDS)
+                with nullcontext() if setup == "direct" else no_alarms(partial(gateway_metrics, plane)):
+                    done.append(run(cluster, args))
     if direct := rows.pop("direct", None):
         for setup, done in rows.items():
             medians = {it: statistics.median(ours[it] / theirs[it] for ours, theirs in zip(done, direct)) for it in FIGURES}

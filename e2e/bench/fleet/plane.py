@@ -115,6 +115,8 @@ class Plane:
         self.processes: dict[str, subprocess.Popen[str]] = {}
         self.commands: dict[str, list[str]] = {}
         self.cpu_of_stopped: dict[str, float] = {}
+        # That of `start_gateway`.
+        self.admin_port = 0
         for name in ("ca", "front-proxy-ca"):
             self.shell(f"openssl req -x509 {NEW_KEY} -days 30 -subj /CN={name} -keyout {name}.key -out {name}.crt")
         self.shell("openssl genrsa -traditional -out sa.key 2048")
@@ -249,8 +251,8 @@ class Plane:
 
     def start_gateway(self, apiservers: list[int], metastore: int | None = None, renews_leases: bool = False) -> int:
         """With the port of a running metastore, the gateway takes its place."""
-        port = free_port()
-        self.init_site(apiservers, port, free_port())
+        port, self.admin_port = free_port(), free_port()
+        self.init_site(apiservers, port, self.admin_port)
         if metastore:
             with open(self.dir / "site/sluice.yaml", "a") as config:
                 config.write(f'metastore:\n  dataDir: ../store.data\n  etcd: {{address: "127.0.0.1:{metastore}", insecureLoopback: true}}\n')

@@ -16,6 +16,7 @@ from pathlib import Path
 from balanced import APISERVERS, GATEWAYS
 from plane import Plane, PlaneError
 from soak_actors import CHECKS, Actors, Tally
+from soak_alarms import Alarms
 from soak_churn import CRDS, Churn, definition
 from soak_clients import Clients
 from soak_faults import GROUPS, Faults
@@ -42,6 +43,7 @@ class Soak:
         self.clients = Clients(self.history, is_sabotaged)
         self.churn = Churn(servers, self.tally, is_sabotaged)
         self.faults = Faults(self.history, self.trouble.stopping)
+        self.alarms = Alarms(self.faults)
         self.levels = Levels(servers, self.tally)
 
     def create_resources(self) -> None:
@@ -51,6 +53,7 @@ class Soak:
         plane.wait_exists(port, collection("widgets"))
         if self.is_sabotaged:
             self.servers.grant("outsiders")
+            self.alarms.sabotage()
 
     def start_actors(self) -> None:
         load, clients, churn = self.load, self.clients, self.churn
@@ -107,6 +110,8 @@ class Soak:
 
     def run(self, minutes: float) -> bool:
         self.create_resources()
+        for gateway in GATEWAYS:
+            self.load.start(f"alarms of {gateway}", 2, partial(self.alarms.sample, gateway))
         if minutes >= LEVEL_MINUTES_MIN:
             self.levels.fill_profiles()
         self.start_actors()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from soak_plane import INTERRUPTIONS
 
-CHECKS = ["watch", "list", "fresh", "write", "once", "rights", "recovery", "level"]
+CHECKS = ["watch", "list", "fresh", "write", "once", "rights", "alarm", "recovery", "level"]
 FAILURES_SHOWN = 5
 
 

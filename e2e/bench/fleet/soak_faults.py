@@ -16,6 +16,8 @@ DISK_FAULTS = {
     "read-only": ("mount -o bind,ro {0} {0}", "umount --lazy {0}"),
 }
 SECONDS = [2, 8, 20, 50]
+# An alarm can follow its cause by this long.
+RECENT_SECONDS = 180
 
 Fault = tuple[str, list[str]]
 # By the mean number of seconds between a group's faults.
@@ -33,11 +35,27 @@ class Faults:
         self.history, self.servers, self.plane, self.ending = history, history.servers, history.servers.plane, ending
         # Processes that a fault keeps from being restarted.
         self.held: set[str] = set()
+        self.active: set[str] = set()
+        self.ended: list[tuple[float, str]] = []
+
+    def describe(self) -> str:
+        now = time.monotonic()
+        recent = [f"{fault} ({now - at:.0f} s ago)" for at, fault in self.ended if now - at < RECENT_SECONDS]
+        return f"active faults: {', '.join(sorted(self.active)) or 'none'}; ended: {', '.join(recent) or 'none'}"
 
     def cause(self, group: list[Fault], rng: Random) -> None:
         (how, names), seconds = rng.choice(group), rng.choice(SECONDS)
-        self.history.tally.log(f"fault: {how} {' '.join(names)} for {seconds} s")
+        fault = f"{how} {' '.join(names)} for {seconds} s"
+        self.history.tally.log(f"fault: {fault}")
         self.servers.count("faults")
+        self.active.add(fault)
+        try:
+            self.apply(how, names, seconds)
+        finally:
+            self.active.discard(fault)
+            self.ended.append((time.monotonic(), fault))
+
+    def apply(self, how: str, names: list[str], seconds: int) -> None:
         if how == "compact":
             self.servers.call("etcd", "POST", "/v3/kv/compaction", {"revision": self.history.revision})
         elif how in DISK_FAULTS:

@@ -58,7 +58,10 @@ class SoakPlane(BalancedPlane):
     def __init__(self, plane: Plane) -> None:
         self.counts: Counter[str] = Counter()
         self.lock = threading.Lock()
+        # By the port of a gateway's endpoint.
+        self.apiserver_at: dict[int, str] = {}
         super().__init__(plane, None, has_gateways=True)
+        self.apiserver_at.update({self.ports[name]: name for name in APISERVERS})
         self.ports.update(balancer=self.port, etcd=self.store)
         plane.issue("agent", "/O=agents/CN=agent")
         plane.issue("outsider", "/O=outsiders/CN=outsider")
@@ -80,6 +83,7 @@ class SoakPlane(BalancedPlane):
             cluster = site / "rules/cluster.yaml"
             for link, apiserver in zip(LINKS, APISERVERS):
                 port = free_port()
+                self.apiserver_at[port] = apiserver
                 (self.plane.dir / f"{link}.cfg").write_text(LINK_CONFIG.format(port=port, apiserver=self.ports[apiserver]))
                 self.plane.start(link, "haproxy", "-f", f"{link}.cfg")
                 cluster.write_text(cluster.read_text().replace(f":{self.ports[apiserver]}", f":{port}"))
