@@ -123,6 +123,7 @@ async function handleFlood(page) {
     (await charted(page, 'Admitted')) === 0 && (await charted(page, 'Rejected')) > 0);
   await until('the rejections are drawn', async () => (await rejectionPixels(page)) > 0);
   assert(flood[429], 'the flood got no 429');
+  await page.getByText(`last rejected by breaker/client/${flooder.name}`).waitFor();
 
   const admitted = flood[200] ?? 0;
   await page.getByRole('button', { name: 'Ramp' }).click();

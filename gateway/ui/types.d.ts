@@ -47,6 +47,7 @@ export interface RequestRow {
   verb: string;
   group: string;
   resource: string;
+  lastRejectedBy?: string;
   ratePerSecond: number;
   requests: number;
   bytes: number;

@@ -413,6 +413,7 @@ impl Trace {
         facts.refused_by = Some(refusal.stage.as_str());
         if let Some(rule) = &refusal.rule {
             facts.rule = Some(Arc::from(rule.as_str()));
+            self.details.is_rejected_by_rule = true;
         }
         if self.recorder.wants_responses() {
             self.details.response = Some(Box::new(ResponseSummary::of_refusal(refusal)));

@@ -66,8 +66,10 @@ function listShapes({ lists }) {
 /** @param {RequestRow[]} rows */
 function requests(rows) {
   const title = (/** @type {RequestRow} */ it) => `${it.verb} ${it.resource}${it.group && `.${it.group}`}`;
+  const notes = (/** @type {RequestRow} */ row) =>
+    [listShapes(row), row.lastRejectedBy && `last rejected by ${row.lastRejectedBy}`].filter(Boolean).join(' · ');
   return table(rows, title, [
-    { title: 'Request', cell: (it) => twoLines(title(it), listShapes(it)), sort: (it) => title(it) },
+    { title: 'Request', cell: (it) => twoLines(title(it), notes(it)), sort: (it) => title(it) },
     { title: 'Per second', numeric: true, cell: (it) => count(it.ratePerSecond), sort: (it) => it.ratePerSecond },
     { title: 'Total', numeric: true, cell: (it) => count(it.requests), sort: (it) => it.requests },
     { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)), sort: (it) => it.rejected },

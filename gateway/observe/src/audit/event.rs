@@ -118,6 +118,8 @@ pub struct Details {
     pub would_hold_back: bool,
     /// The gateway has not authorized its impersonation, so the user is only what the caller claims.
     pub is_target_unreviewed: bool,
+    /// Whether [`AuditAnnotations::rule`] rejected it. That also names a rule that admitted it.
+    pub is_rejected_by_rule: bool,
     /// The profiles have counted its bytes as they were sent.
     pub(crate) is_metered: bool,
 }

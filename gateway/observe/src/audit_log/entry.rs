@@ -74,6 +74,7 @@ impl Tracker {
                 cluster: &event.cluster,
                 pod: &event.pod,
                 node: &event.node,
+                rejected_by: "",
                 agent: &event.agent,
                 source: event.source.parse().ok(),
                 info: &info,

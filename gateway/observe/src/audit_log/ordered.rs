@@ -65,6 +65,7 @@ impl Request {
             cluster: "",
             pod: "",
             node: "",
+            rejected_by: "",
         }
     }
 }

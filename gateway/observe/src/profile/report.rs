@@ -214,6 +214,9 @@ pub struct RowDetail {
     pub errors: u64,
     /// Rejected requests.
     pub rejected: u64,
+    /// The rule, breaker or stage that rejected the latest of them; absent if it is unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub last_rejected_by: String,
     /// Requests that a rule in observe mode would have rejected.
     pub would_reject: u64,
     /// Watches that are open now.

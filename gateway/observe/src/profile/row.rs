@@ -159,6 +159,7 @@ pub(super) struct Row {
     pub(super) sources: Sources,
     pub(super) last_shape: Option<ListShape>,
     last_source: Option<IpAddr>,
+    last_rejected_by: String,
     latency: Percentiles,
     size: Percentiles,
     lists: ListCounts,
@@ -183,6 +184,7 @@ impl Row {
             sources: Sources::new(),
             last_shape: None,
             last_source: None,
+            last_rejected_by: String::new(),
             latency: Percentiles::default(),
             size: Percentiles::default(),
             lists: ListCounts::default(),
@@ -208,6 +210,9 @@ impl Row {
         }
         if sample.phase == Phase::End {
             return;
+        }
+        if sample.outcome.is_rejected {
+            cut(sample.rejected_by).clone_into(&mut self.last_rejected_by);
         }
         self.peak_per_second = self.peak_per_second.max(self.meter.at(second).requests);
         if let Some(source) = sample.source.filter(|it| Some(*it) != self.last_source) {
@@ -278,6 +283,7 @@ impl Row {
             stored_bytes: totals.stored,
             errors: totals.errors,
             rejected: totals.rejected,
+            last_rejected_by: self.last_rejected_by.clone(),
             would_reject: totals.would_reject,
             open_watches: self.meter.open_watches,
             sources: self.sources.count(),

@@ -101,6 +101,8 @@ pub struct Sample<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) pod: &'a str,
     pub(crate) node: &'a str,
+    /// A rule or breaker, or else the stage.
+    pub(crate) rejected_by: &'a str,
 }
 
 impl<'a> Sample<'a> {
@@ -134,6 +136,11 @@ impl<'a> Sample<'a> {
             let (_, values) = caller?.extra.iter().find(|(key, _)| key == wanted)?;
             values.first().map(String::as_str)
         };
+        let rule = event
+            .facts
+            .rule
+            .as_deref()
+            .filter(|_| details.is_rejected_by_rule);
         Some(Sample {
             // The name that rules match. The pod is still the one that sent the request.
             client: match event.client(details) {
@@ -144,6 +151,7 @@ impl<'a> Sample<'a> {
             cluster: event.facts.cluster.as_deref().unwrap_or_default(),
             pod: extra("authentication.kubernetes.io/pod-name").unwrap_or_default(),
             node: extra("authentication.kubernetes.io/node-name").unwrap_or_default(),
+            rejected_by: rule.or(event.facts.refused_by).unwrap_or_default(),
             agent: event.agent().unwrap_or_default(),
             source: Some(event.source.ip()),
             info: event.info.as_ref()?,

@@ -83,6 +83,29 @@ fn a_client_is_described_by_what_it_did() {
 }
 
 #[test]
+fn a_row_names_what_rejected_it_last() {
+    let profiles = Profiles::new();
+    let mut sink = profiles.sink();
+    for (stage, is_rejected_by_rule, expected) in [
+        (None, false, ""),
+        (Some("limit"), true, "team/lists"),
+        (None, false, "team/lists"),
+        (Some("forward"), false, "forward"),
+    ] {
+        let mut event = event("bot", "/api/v1/pods", 1000, 1, 200);
+        event.facts.rule = Some("team/lists".into());
+        event.facts.refused_by = stage;
+        let details = Details {
+            is_rejected_by_rule,
+            ..Details::default()
+        };
+        sink.detailed_event(&event, &details);
+        let bot = profiles.client(Duration::from_secs(1000), "bot").unwrap();
+        assert_eq!(bot.rows[0].last_rejected_by, expected);
+    }
+}
+
+#[test]
 fn anonymous_callers_cannot_push_others_out_nor_fill_the_memory() {
     let profiles = Profiles::new();
     let mut sink = profiles.sink();
