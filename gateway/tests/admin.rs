@@ -178,7 +178,14 @@ impl Fixture {
             endpoint_breakers: Arc::clone(&process) as Arc<dyn EndpointBreakers>,
             flows: Arc::new(move || shown.flows()),
             endpoints: Arc::new(|| json!([{"name": "https://10.0.0.1:6443"}])),
-            profiles: Arc::new(|| json!([{"client": "alice"}])),
+            profiles: Arc::new(|| {
+                let row = |verb: &str, rate: f64| json!({"verb": verb, "resource": "leases", "ratePerSecond": rate});
+                json!([
+                    {"client": "alice"},
+                    {"client": "leader", "rows": [row("update", 0.5), row("list", 50.0)]},
+                    {"client": "flooder", "rows": [row("update", 50.0)]},
+                ])
+            }),
             metrics: Arc::new(|| "sluice_up 1\n".to_owned()),
             health: Arc::clone(&health),
             control: Arc::clone(&process) as Arc<dyn Control>,
@@ -382,6 +389,27 @@ async fn a_trip_warns_of_the_same_misspellings_as_a_rule() {
     let done = client.post("/admin/v1/breakers/trip", &body).await.unwrap();
     let expected = r#""oc, helm" is one entry, not a list; write ["oc", "helm"]"#;
     assert_eq!(done["warnings"], json!([expected]));
+}
+
+#[tokio::test]
+async fn a_trip_warns_if_it_spares_a_flood_of_leases() {
+    let fixture = Fixture::start().await;
+    let client = fixture.client("oncall");
+    for (name, heartbeats, is_warned) in [
+        ("leader", "spare", false),
+        ("flood*", "spare", true),
+        ("flooder", "stop", false),
+    ] {
+        let body =
+            json!({"scope": "client", "name": name, "reason": "x", "heartbeats": heartbeats});
+        let done = client.post("/admin/v1/breakers/trip", &body).await.unwrap();
+        let warnings = done["warnings"].to_string();
+        assert_eq!(
+            warnings.contains("--stop-heartbeats"),
+            is_warned,
+            "{name}: {warnings}"
+        );
+    }
 }
 
 #[tokio::test]

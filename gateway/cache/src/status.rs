@@ -179,11 +179,19 @@ pub struct FeedStatus {
 impl FeedStatus {
     pub(crate) const READY: &str = "ready";
     pub(crate) const UNPROVEN: &str = "unproven";
+    pub(crate) const TOO_LARGE: &str = "tooLarge";
 
     /// Whether the cache is off, and guards do without this feed for now. That needs no action.
     #[must_use]
     pub fn is_unproven(&self) -> bool {
         self.state == Self::UNPROVEN
+    }
+
+    /// Whether it is not ready, but only guards miss it, and they read from the apiservers instead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_dispensable(&self) -> bool {
+        self.is_unproven() || (self.state == Self::TOO_LARGE && self.reason == "guards")
     }
 
     /// Whether the feed is loaded, connected and up to date.

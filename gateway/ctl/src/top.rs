@@ -174,8 +174,15 @@ async fn breaker_lines(admin: &Fleet) -> Result<Vec<String>, Box<dyn Error + Sen
         let is_filtered = BreakerFilter::default() != from_value(item.clone())?;
         let filter = if is_filtered { " (filtered)" } else { "" };
         let origin = fleet::partial_origin(&response, item);
+        let stops_all =
+            row.scope == "endpoint" || item.get("heartbeats").is_some_and(|word| word == "stop");
+        let spared = if stops_all {
+            ""
+        } else {
+            " plus Lease renewals"
+        };
         lines.push(format!(
-            "breaker of {} {}{filter} admits {}%{origin}: {}",
+            "breaker of {} {}{filter} admits {}%{spared}{origin}: {}",
             row.scope, row.name, row.admitting_percent, row.reason
         ));
     }

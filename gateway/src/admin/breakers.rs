@@ -108,6 +108,10 @@ impl BreakerItem {
     pub(crate) fn filter_text(&self) -> String {
         describe(&self.filter, self.heartbeats == Some(HeartbeatsWord::Stop))
     }
+
+    pub(crate) fn spares_heartbeats(&self) -> bool {
+        self.row.scope != "endpoint" && self.heartbeats != Some(HeartbeatsWord::Stop)
+    }
 }
 
 /// What a handler acts on. A router without a [`Manual`] keeps breakers in memory only.
@@ -267,9 +271,9 @@ impl Context {
             warnings.extend(unmatchable(PatternKind::Text, list));
         }
         let stops_heartbeats = terms.heartbeats == Heartbeats::Stop;
-        let mut resources = terms.filter.resources.iter();
-        if !stops_heartbeats && resources.any(|it| hints::plural(it) == "leases") {
-            warnings.push("lease renewals still pass unless heartbeats are stopped".to_owned());
+        if !stops_heartbeats && self.is_aimed_at_leases(scope, name, &terms.filter) {
+            let text = "lease renewals still pass; --stop-heartbeats rejects them too, which ends leader election and node heartbeats";
+            warnings.push(text.to_owned());
         }
         let until = body.duration.as_ref();
         let until = until.map_or("until reset".to_owned(), |text| format!("for {text}"));
@@ -369,6 +373,14 @@ impl Context {
     fn hint(&self, scope: Target, name: &str, filter: &BreakerFilter) -> Option<Hint> {
         let profiles = (scope == Target::Client).then(|| (self.handles.profiles)());
         profiles.and_then(|it| hints::of_client(&it, name, filter))
+    }
+
+    fn is_aimed_at_leases(&self, scope: Target, name: &str, filter: &BreakerFilter) -> bool {
+        if filter.resources.is_empty() && scope == Target::Client {
+            return hints::floods_leases(&(self.handles.profiles)(), name);
+        }
+        let mut resources = filter.resources.iter();
+        resources.any(|resource| hints::plural(resource) == "leases")
     }
 
     /// One change of one breaker, as it is audited.

@@ -5,11 +5,15 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use sluice_kube::fields::text;
 use sluice_policy::breakers::{BreakerFilter, Breakers};
 
 /// Names in one hint: enough to spot a typo.
 const NAMES_MAX: usize = 3;
 const RESOURCES_MAX: usize = 10;
+
+/// By default, each candidate of a leader election sends at most one request a second.
+const LEASE_FLOOD_PER_SECOND: f64 = 5.0;
 
 /// A warning, with its text.
 pub(super) enum Hint {
@@ -49,6 +53,21 @@ pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) ->
         Hint::UnusedResource(format!(
             "{name:?} has not used the resource {unused:?} recently; it has used {used}"
         ))
+    })
+}
+
+/// Whether a client with the name floods Leases with the verbs that a trip spares.
+pub(super) fn floods_leases(profiles: &Value, name: &str) -> bool {
+    let is_spared = |row: &&Value| {
+        text(row, "/resource") == "leases"
+            && matches!(text(row, "/verb"), "get" | "create" | "update" | "patch")
+    };
+    let named = items(profiles).filter(|item| Breakers::names_client(name, text(item, "/client")));
+    named.filter_map(|profile| profile.get("rows")).any(|rows| {
+        let rates = items(rows)
+            .filter(is_spared)
+            .filter_map(|row| row.get("ratePerSecond")?.as_f64());
+        rates.sum::<f64>() >= LEASE_FLOOD_PER_SECOND
     })
 }
 

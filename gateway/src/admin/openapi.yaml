@@ -457,6 +457,7 @@ components:
         endpoint: *string
         probe: { enum: [ready, unready, unjudged, unprobed, refusing] }
         probeFault: { type: [string, "null"], description: Why the health check fails. }
+        probeFix: { type: [string, "null"], description: What to do about an endpoint that is down. }
         breaker: &phase { enum: [closed, open, half-open] }
         reads: *phase
         writes: *phase

@@ -222,19 +222,18 @@ fn can_serve(has_api: bool, clusters: &[ClusterHealth]) -> Result<(), ClustersNo
 fn endpoints_json(snapshot: &RoutingSnapshot) -> Value {
     let mut items = Vec::new();
     for cluster in gauges::clusters(snapshot) {
-        let name = cluster.name();
         items.extend(
             cluster
                 .endpoints()
                 .iter()
                 .zip(cluster.endpoint_use())
-                .map(|(view, usage)| endpoint_json(&name, view, &usage)),
+                .map(|(view, usage)| endpoint_json(&cluster, view, &usage)),
         );
     }
     json!(items)
 }
 
-fn endpoint_json(cluster: &str, view: &EndpointView, usage: &EndpointUse) -> Value {
+fn endpoint_json(cluster: &upstream::Cluster, view: &EndpointView, usage: &EndpointUse) -> Value {
     let EndpointView {
         id,
         probe,
@@ -248,7 +247,7 @@ fn endpoint_json(cluster: &str, view: &EndpointView, usage: &EndpointUse) -> Val
         connections_opened,
     } = view;
     json!({
-        "cluster": cluster,
+        "cluster": cluster.name(),
         "endpoint": id,
         "probe": match probe {
             ProbeState::Ready => "ready",
@@ -258,6 +257,7 @@ fn endpoint_json(cluster: &str, view: &EndpointView, usage: &EndpointUse) -> Val
             ProbeState::Refusing => "refusing",
         },
         "probeFault": probe_fault.as_deref(),
+        "probeFix": crate::live::unusable(cluster, view).map(|finding| finding.fix),
         "breaker": breaker_state(*gate),
         "reads": breaker_state(usage.reads),
         "writes": breaker_state(usage.writes),

@@ -217,8 +217,8 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
         ],
     };
     let mut feeds = status(snapshot);
-    // The alert for a feed that is not ready would fire on every healthy cluster before 1.31.
-    feeds.retain(|feed| !(feed.is_unproven() && matches!(metric, CacheMetric::Ready)));
+    // The alert for a feed that is not ready would fire although everything works.
+    feeds.retain(|feed| !(feed.is_dispensable() && matches!(metric, CacheMetric::Ready)));
     feeds.into_iter().map(reading).collect()
 }
 

@@ -1,11 +1,12 @@
 //! Finds the problems of this process in the state that its components already keep.
 //!
-//! Nothing here is remembered, so a problem clears with its cause; a reached bound takes up to a
-//! minute. Thresholds are those of `config/deploy/alerts.yaml`. What any one client can cause at
-//! will is not a problem, unless it uses up something that all share.
+//! Nothing here is remembered, so a problem clears with its cause; a reached bound or a loss
+//! stays for a while. Thresholds are those of `config/deploy/alerts.yaml`. What any one client can
+//! cause at will is not a problem, unless it uses up something that all share.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
@@ -27,6 +28,8 @@ use crate::snapshot::{Certificate, RoutingSnapshot};
 
 const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
 
+const AUDIT_LOSS_SHOWN_FOR: Duration = Duration::from_secs(600);
+
 /// Of the metastore's quota, and of the limit of open files.
 const USED_PERCENT_MAX: u64 = 60;
 
@@ -44,6 +47,8 @@ impl Components {
         self.sharing(&mut found);
         self.access(&snapshot, &mut found);
         self.host(&mut found);
+        self.audit(&mut found);
+        self.connect_failures(&mut found);
         stuck_apiservers(&snapshot, &mut found);
         bounds::find(&mut found);
         // `--apiservers` has no unit, and rewrites its configuration file at each start.
@@ -186,6 +191,29 @@ impl Components {
         }
     }
 
+    fn connect_failures(&self, found: &mut Problems) {
+        for (_, status) in self.checks.lock().iter() {
+            for finding in status.connect_failures.lock().iter() {
+                let text = format!("{}: {}", finding.subject, finding.problem);
+                found.add(Section::Apiservers, text, &finding.fix);
+            }
+        }
+    }
+
+    fn audit(&self, found: &mut Problems) {
+        let fix = "check the disk of audit.path, and look for a flood with `sluice top`; this clears 10 minutes after the last loss";
+        let lost = self.recorder.dropped();
+        if let Some(why) = self.recorder.failure() {
+            found.add(Section::Host, format!("audit events are lost: {why}"), fix);
+        } else if lost > 0 && self.config.audit.is_some() {
+            let text = format!("audit events were lost: {lost} since the start");
+            match self.recorder.last_loss().map(clock::since) {
+                Some(age) if age < AUDIT_LOSS_SHOWN_FOR => found.add(Section::Host, text, fix),
+                _ => found.note(Section::Host, text),
+            }
+        }
+    }
+
     fn host(&self, found: &mut Problems) {
         let state_dir = self.config.state_dir.as_ref().map(|it| it.as_path());
         if let Some((path, why)) = state_dir.and_then(|path| Some((path, disk_problem(path)?))) {
@@ -195,11 +223,6 @@ impl Components {
             );
             let fix = "free space on its disk, and keep it writable";
             found.add(Section::Host, text, fix);
-        }
-        if let Some(why) = self.recorder.failure() {
-            let fix =
-                "check the disk of audit.path; this clears with the next event that is written";
-            found.add(Section::Host, format!("audit events are lost: {why}"), fix);
         }
         if control::audit_policy::configured(&self.config).is_err() {
             let text = match self.has_audit_policy {

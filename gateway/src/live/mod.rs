@@ -234,7 +234,7 @@ fn subject(needs: &Needs) -> String {
 }
 
 /// What the health checks say is wrong with an endpoint.
-fn unusable(cluster: &Cluster, endpoint: &EndpointView) -> Option<Finding> {
+pub(crate) fn unusable(cluster: &Cluster, endpoint: &EndpointView) -> Option<Finding> {
     if cluster.excludes(&endpoint.id) {
         let problem = "the endpoint is a gateway, so it gets no requests";
         return Some(Finding::error(&endpoint.id, problem, ONLY_APISERVERS));
@@ -266,9 +266,12 @@ fn connection_fix(failure: Option<ProbeFailure>) -> &'static str {
             "give the gateway a client certificate that the endpoint trusts, in spec.credentials"
         }
         Some(ProbeFailure::Status(_)) => {
-            "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see what fails"
+            "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see what fails, such as etcd or KMS"
         }
-        _ => "start the apiserver, or correct the URL in spec.endpoints",
+        Some(ProbeFailure::Timeout) => {
+            "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see whether etcd or KMS hangs; without a response, check its host and the network"
+        }
+        _ => "start the apiserver, or correct or remove its URL in spec.endpoints",
     }
 }
 
@@ -276,6 +279,8 @@ fn connection_fix(failure: Option<ProbeFailure>) -> &'static str {
 struct Visit {
     endpoint: Arc<str>,
     findings: Vec<Finding>,
+    /// Set if no connection could be opened.
+    connect_failure: Option<Finding>,
     /// `None` if the responses allow no conclusion.
     access: Option<Access>,
     /// The connection and the gateway's user, if it was authenticated.
@@ -290,11 +295,19 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
     let mut visit = Visit {
         endpoint: Arc::clone(endpoint),
         findings: Vec::new(),
+        connect_failure: None,
         access: None,
         session: None,
     };
+    let connected = Api::connect(cluster, endpoint).await;
+    visit.connect_failure = connected.as_ref().err().map(|error| {
+        let problem = format!("it passes its health check, but new connections fail: {error}");
+        let fix =
+            "check its serving certificate, its open files, and any firewall or balancer before it";
+        Finding::error(endpoint, problem, fix)
+    });
     let checked = async {
-        let api = Api::connect(cluster, endpoint).await?;
+        let api = connected?;
         let identity = identity::check(&api, &needs.spec, endpoint).await?;
         Ok::<_, sluice_kube::Error>((api, identity))
     };

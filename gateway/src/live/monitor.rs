@@ -175,6 +175,10 @@ impl Monitor {
             findings.extend(visit.findings.iter().cloned());
         }
         self.of_endpoints.update(findings);
+        let failures = visits
+            .iter()
+            .filter_map(|visit| visit.connect_failure.clone());
+        *self.status.connect_failures.lock() = failures.collect();
         let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) else {
             return;
         };

@@ -16,6 +16,8 @@ pub(crate) struct Status {
     pub(crate) probe_errors: Mutex<Vec<Finding>>,
     /// The new CAs that the cluster publishes, once for each file that lacks them.
     pub(crate) missing_cas: Mutex<Vec<Finding>>,
+    /// The endpoints that work only as long as their open connections last.
+    pub(crate) connect_failures: Mutex<Vec<Finding>>,
     /// Why this replica, although ready, cannot publish itself in the `kubernetes` Service.
     pub(crate) unpublished: Mutex<Option<Finding>>,
     /// The gateway may not create TokenReviews.

@@ -7,13 +7,15 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sluice_gateway::body::Body;
 use sluice_gateway::context::Connection;
 use sluice_gateway::drain::Drain;
 use sluice_gateway::file_or_inline::FileOrInline;
 use sluice_gateway::listener::{Handler, Listener, TlsSource};
 use sluice_gateway::upstream::{
-    CallOptions, ClusterSpec, CredentialsSpec, IdentityMode, UpstreamError,
+    CallOptions, Cluster, ClusterSpec, CredentialsSpec, IdentityMode, UpstreamError,
 };
 use tokio::sync::Notify;
 use tower::util::BoxCloneSyncService;
@@ -245,4 +247,51 @@ async fn probes_go_by_the_credentials_that_requests_go_by() {
     spec.tls.ca_file = upstream.path("other.pem");
     rig.cluster.apply(spec).unwrap();
     until(|| !rig.cluster.is_ready()).await;
+}
+
+/// A resumed session would hide that the endpoint's certificate has expired.
+#[tokio::test]
+async fn a_separate_connection_never_resumes_a_session() {
+    let authority = Authority::new();
+    let leaf = CertificateDer::from_pem_slice(&authority.server.certificate_pem).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(&authority.server.key_pem).unwrap();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![leaf], key)
+        .unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            tokio::spawn(serve_unless_resumed(acceptor.accept(socket)));
+        }
+    });
+    let mut spec = ClusterSpec::new("test", [url.clone()]);
+    let ca = authority.ca_pem.as_bytes();
+    spec.tls.ca_file = Some(FileOrInline::inline("ca".into(), ca.into()));
+    let cluster = Cluster::spawn(spec).unwrap();
+    for _ in 0..3 {
+        assert!(cluster.connect(&url).await.is_ok());
+    }
+}
+
+async fn serve_unless_resumed(accept: tokio_rustls::Accept<tokio::net::TcpStream>) -> Option<()> {
+    let stream = accept.await.ok()?;
+    if stream.get_ref().1.handshake_kind() == Some(rustls::HandshakeKind::Resumed) {
+        return None;
+    }
+    let mut builder = h2::server::Builder::new();
+    let handshake = builder
+        .max_concurrent_streams(10)
+        .handshake::<_, Bytes>(stream);
+    let mut connection = handshake.await.ok()?;
+    loop {
+        let (_, mut respond) = connection.accept().await?.ok()?;
+        respond.send_response(Response::new(()), true).ok()?;
+    }
 }

@@ -214,9 +214,12 @@ async fn a_pattern_is_named_and_changes_are_logged(it: &Replicas) {
     it.ok("breaker trip client ja* --verb list --reason flood");
     let (top, line) = (
         it.ok("top"),
-        "! breaker of client ja* (filtered) admits 0%: flood\n",
+        "! breaker of client ja* (filtered) admits 0% plus Lease renewals: flood\n",
     );
     assert!(top.contains(line), "{top}");
+    it.ok("breaker trip client bob --stop-heartbeats --reason leases");
+    assert!(it.ok("top").contains("client bob admits 0%: leases\n"));
+    it.ok("breaker reset client bob");
     for (change, exit, is_named) in [
         ("reset client jane", 1, true),
         ("reset client joe", 1, false),

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use serde_json::{Value, json};
 use sluice_e2e::client::Client;
@@ -17,6 +17,7 @@ use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 use sluice_e2e::store::Store;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{LIMIT, Rig, kubeconfig, run, sluice};
 
@@ -287,6 +288,87 @@ async fn only_strict_readiness_needs_a_ready_apiserver() {
     }
 }
 
+/// Returns a port that relays each new connection to the port in `target`, or closes it if that is 0.
+async fn relay(target: Arc<AtomicU16>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let own_port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let port = target.load(Ordering::Relaxed);
+            if port != 0 {
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        }
+    });
+    own_port
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_kms_and_an_apiserver_without_new_connections_are_named() {
+    let (site, health) = (Site::create(), Arc::new(AtomicU16::new(200)));
+    let code = Arc::clone(&health);
+    let working = Fake::start(0, &site.own.issue("upstream", &[], &[]), move |request| {
+        let mut response = match request.uri().path() {
+            "/healthz" => answer(code.load(Ordering::Relaxed), ""),
+            _ => answer(403, "{}"),
+        };
+        // Only a kube-apiserver is checked, and it always sends this.
+        response
+            .headers_mut()
+            .insert("audit-id", "1".parse().unwrap());
+        std::future::ready(response)
+    })
+    .await;
+    let old = site.own.issue_with("old", &[], &[], |params| {
+        params.not_before = rcgen::date_time_ymd(2019, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    });
+    let expired = Fake::start(0, &old, |_| std::future::ready(answer(200, "{}"))).await;
+    let target = Arc::new(AtomicU16::new(working.port));
+    let port = relay(Arc::clone(&target)).await;
+    site.cluster("main", port, "own.crt", "  default: true\n");
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let cluster = cluster.replace("health: {", "health: { path: /healthz, timeout: 30s,");
+    site.write("rules/main.yaml", &cluster);
+    let _gateway = start(&site, "").await;
+    let status = Status::of(&site);
+    status.is_healthy().await;
+
+    let named = "it passes its health check, but new connections fail";
+    for (port, exit, parts) in [
+        (0, 1, &[named, "tls handshake failed"][..]),
+        (expired.port, 1, &[named, "certificate expired"]),
+        (working.port, 0, &["Apiservers: 1 of 1 ready"]),
+    ] {
+        // The change of health also makes the gateway repeat its checks at once.
+        health.store(500, Ordering::Relaxed);
+        let text = status.until(1, &["returned 500", "etcd or KMS"]).await;
+        assert!(!text.contains("start the apiserver"), "{text}");
+        target.store(port, Ordering::Relaxed);
+        health.store(200, Ordering::Relaxed);
+        status.until(exit, parts).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_health_check_that_hangs_is_not_taken_for_a_stopped_apiserver() {
+    let site = Site::create();
+    let leaf = site.own.issue("upstream", &[], &[]);
+    let upstream = Fake::start(0, &leaf, |_| std::future::pending()).await;
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let cluster = cluster.replace("health: {", "health: { path: /healthz, timeout: 100ms,");
+    site.write("rules/main.yaml", &cluster);
+    site.write("sluice.yaml", &site.proxy_config());
+    let mut gateway = site.gateway();
+    gateway.start();
+    let parts = ["no response within 100ms", "whether etcd or KMS hangs"];
+    Status::of(&site).names(&parts).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn separate_metastores_and_a_dead_engine_are_named() {
     let mut site = Site::create();
@@ -382,7 +464,7 @@ async fn replicas_that_do_not_act_as_one_are_told_apart() {
     breaker("trip client bob --reason flood");
     status
         .names(&[&format!(
-            "client bob admits 0%: flood (on 1 of 2: 127.0.0.1:{a})"
+            "client bob admits 0% plus Lease renewals: flood (on 1 of 2: 127.0.0.1:{a})"
         )])
         .await;
     breaker("reset client bob");
@@ -661,7 +743,7 @@ async fn a_full_disk_is_named_tears_no_audit_line_and_is_logged_once() {
 
     std::fs::remove_file(site.path("state/filler")).unwrap();
     jane.once("GET", PODS, "").await.unwrap();
-    status.is_healthy().await;
+    status.names(&["! Host:", "audit events were lost: "]).await;
     let events: Vec<Value> = audited()
         .lines()
         .map(|line| line.parse().unwrap())

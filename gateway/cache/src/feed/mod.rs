@@ -636,7 +636,7 @@ impl Feed {
             Phase::Ready => (FeedStatus::READY, None),
             Phase::Reconnecting => ("reconnecting", lagging.or(Some(link.since))),
             Phase::Loading => ("loading", None),
-            Phase::TooLarge => ("tooLarge", None),
+            Phase::TooLarge => (FeedStatus::TOO_LARGE, None),
             Phase::Unavailable => ("unavailable", None),
         };
         let reason = match self.is_releasing() {

@@ -41,6 +41,7 @@ const REQUESTS: Rows = rows(
         (RATES, Sum),
         (TOTALS, Sum),
         ("sources peakPerSecond latencySeconds responseBytes", Max),
+        ("lastRejectedBy", OfHighest("rejected")),
         (
             "lists",
             Object(&[("total unpaged clusterWide noSelector readThrough", Sum)]),
@@ -171,6 +172,7 @@ const FEEDS: Rows = rows(
         ),
         // Each replica holds the same objects.
         ("objects objectBytes lagSeconds", Max),
+        ("reason", Unless("guards")),
         ("state", Unless("ready")),
         ("error", Custom(named)),
     ],

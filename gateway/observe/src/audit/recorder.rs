@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::is_essential;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use sluice_core::runtime::log_limit::LogRateLimit;
 use sluice_core::status::{Refusal, Stage};
 
@@ -86,6 +87,8 @@ struct Shared {
     /// Rung when the queue is no longer empty, and when the writer shall not let it grow.
     bell: Condvar,
     dropped: AtomicU64,
+    /// See [`Recorder::last_loss`].
+    last_loss: Mutex<Option<Instant>>,
     backlog: Backlog,
     /// Of the last events that were to be written, some were not.
     is_failing: AtomicBool,
@@ -247,7 +250,7 @@ impl Recorder {
             Some(charge) => charge,
             // Not counted, so that watches that end together leave the room for writes.
             None if is_end && force => Charge::default(),
-            None => return Err(WRITER_IS_BEHIND),
+            None => return Err(self.shared.overflow()),
         };
         self.send(Message::Event(event, details), charge);
         Ok(())
@@ -257,7 +260,7 @@ impl Recorder {
     pub fn admin(&self, change: AdminChange) {
         match self.shared.backlog.charge(false, 0, backlog::FULL) {
             Some(charge) => self.send(Message::Admin(Box::new(change)), charge),
-            None => self.shared.lose(1, WRITER_IS_BEHIND),
+            None => self.shared.lose(1, self.shared.overflow()),
         }
     }
 
@@ -266,6 +269,14 @@ impl Recorder {
     pub fn dropped(&self) -> u64 {
         let later = self.shared.next.get().map_or(0, Recorder::dropped);
         self.shared.dropped.load(Ordering::Relaxed) + later
+    }
+
+    /// When an event was last lost, other than to the limit on unauthenticated clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_loss(&self) -> Option<Instant> {
+        let later = self.shared.next.get().and_then(Recorder::last_loss);
+        later.max(*self.shared.last_loss.lock())
     }
 
     /// Why events are being lost, unless only those of unauthenticated clients are.
@@ -305,6 +316,12 @@ impl Shared {
         queue.messages.extend(last);
         queue.is_hurried = true;
         self.bell.notify_one();
+    }
+
+    /// Notes that the queue has refused an event, and returns the reason.
+    fn overflow(&self) -> &'static str {
+        *self.last_loss.lock() = Some(clock::now());
+        WRITER_IS_BEHIND
     }
 
     fn lose(&self, count: u64, why: &str) {
@@ -347,6 +364,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         queue: Mutex::default(),
         bell: Condvar::new(),
         dropped: AtomicU64::new(0),
+        last_loss: Mutex::default(),
         backlog: Backlog::default(),
         is_failing: AtomicBool::new(false),
         failure: Mutex::default(),
@@ -396,6 +414,9 @@ impl Writer {
             }
             let lost: u64 = self.sinks.iter_mut().map(|sink| sink.take_lost()).sum();
             self.shared.is_failing.store(lost > 0, Ordering::Relaxed);
+            if lost > 0 {
+                *self.shared.last_loss.lock() = Some(clock::now());
+            }
             let failure = self.sinks.iter().find_map(|sink| sink.failure());
             if failure.is_some() {
                 self.shared.dropped.fetch_add(lost, Ordering::Relaxed);

@@ -37,7 +37,8 @@ impl Cluster {
     /// The cluster has no such endpoint, or the connection fails.
     pub async fn connect(&self, endpoint: &str) -> Result<Direct, CallError> {
         let view = self.view();
-        Direct::connect(&view, endpoint, &view.own_connector, view.own_headers()).await
+        let connector = view.own_connector.without_resumption();
+        Direct::connect(&view, endpoint, &connector, view.own_headers()).await
     }
 
     /// Connects to one of the endpoints with this client certificate, and no other credential.

@@ -88,6 +88,7 @@ pub(super) struct Endpoint {
     endpoint: String,
     probe: String,
     probe_fault: Option<String>,
+    probe_fix: Option<String>,
 }
 
 /// Endpoints that are ejected or drained appear among the breakers.
@@ -99,9 +100,10 @@ pub(super) fn apiservers(list: List<Endpoint>) -> Vec<Line> {
             .probe_fault
             .map(|why| format!(": {why}"))
             .unwrap_or_default();
+        let check = "run `sluice check --live`, which names the cause";
         Line::problem(
             format!("{} of {} is {}{why}", row.endpoint, row.cluster, row.probe),
-            "start it, remove it from spec.endpoints if it is gone, or run `sluice check --live` to see what keeps the gateway from it",
+            row.probe_fix.as_deref().unwrap_or(check),
         )
     });
     let mut lines: Vec<_> = down.collect();
@@ -162,6 +164,11 @@ pub(super) fn breakers(list: &Value) -> Vec<Line> {
     let line = |(item, origin): (BreakerItem, String)| {
         let filter = Some(item.filter_text()).filter(|text| !text.is_empty());
         let filter = filter.map(|text| format!(" ({text})")).unwrap_or_default();
+        let spared = if item.spares_heartbeats() {
+            " plus Lease renewals"
+        } else {
+            ""
+        };
         let row = item.row;
         let fix = match (row.by.is_empty(), origin.is_empty()) {
             (true, _) => "it closes by itself once requests succeed again",
@@ -174,7 +181,7 @@ pub(super) fn breakers(list: &Value) -> Vec<Line> {
             (false, false) => "repeat the trip or the reset with the addresses of all replicas",
         };
         let text = format!(
-            "{} {}{filter} admits {}%: {}{origin}",
+            "{} {}{filter} admits {}%{spared}: {}{origin}",
             row.scope, row.name, row.admitting_percent, row.reason
         );
         Line::problem(text, fix)
@@ -197,7 +204,8 @@ pub(super) fn cache(cache: Cache) -> Vec<Line> {
         bytes += feed.held_bytes + feed.history_bytes + feed.compressed_bytes;
         mismatches += feed.mismatches;
         if feed.state != "ready" {
-            let is_stuck = !feed.is_unproven() && (feed.state != "loading" || feed.error.is_some());
+            let is_stuck =
+                !feed.is_dispensable() && (feed.state != "loading" || feed.error.is_some());
             let why = feed.error.map(|why| format!(": {why}")).unwrap_or_default();
             let text = format!("{}/{} is {}{why}", feed.cluster, feed.resource, feed.state);
             let fix = "its reads are forwarded; check the apiservers, the gateway's permissions and the cache's memory";

@@ -68,12 +68,18 @@ async fn only_the_gateways_own_errors_need_attention() {
 }
 
 #[tokio::test]
-async fn an_unproven_feed_needs_no_attention() {
-    for (state, expected) in [("unproven", false), ("lagging", true)] {
+async fn a_feed_that_guards_do_without_needs_no_attention() {
+    for (state, reason, expected) in [
+        ("unproven", "guards", false),
+        ("tooLarge", "guards", false),
+        ("tooLarge", "policy", true),
+        ("lagging", "guards", true),
+    ] {
         let mut feed = json!(sluice_cache::FeedStatus::default());
         feed["state"] = json!(state);
+        feed["reason"] = json!(reason);
         let health = status(json!({}), json!({"cache": {"items": [feed]}})).await;
-        assert_eq!(health["needsAttention"], expected, "{state}");
+        assert_eq!(health["needsAttention"], expected, "{state} {reason}");
     }
 }
 
@@ -255,6 +261,24 @@ async fn only_an_open_breaker_is_told_to_ramp() {
         let text = health.to_string();
         assert!(text.contains("breaker reset"), "{text}");
         assert_eq!(text.contains("breaker ramp"), is_told, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_breaker_says_whether_it_spares_leases() {
+    for (scope, heartbeats, is_spared) in [
+        ("client", None, true),
+        ("client", Some("stop"), false),
+        ("endpoint", None, false),
+    ] {
+        let breaker = json!({
+            "scope": scope, "name": "a", "phase": "open", "admittingPercent": 0,
+            "sinceSeconds": 0, "refused": 0, "by": "operator", "heartbeats": heartbeats,
+        });
+        let health = status(json!({}), json!({"breakers": {"items": [breaker]}})).await;
+        let text = health.to_string();
+        assert!(text.contains("admits 0%"), "{text}");
+        assert_eq!(text.contains("plus Lease renewals"), is_spared, "{text}");
     }
 }
 

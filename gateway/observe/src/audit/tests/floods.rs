@@ -51,6 +51,23 @@ fn rejected_requests_give_way_first_and_then_reads() {
 }
 
 #[test]
+fn a_loss_is_remembered_unless_unauthenticated_clients_caused_it() {
+    let (second, release) = stuck(false, Vec::new());
+    let recorder = spawn(Vec::new()).unwrap().followed_by(second.clone());
+    let stranger = Event {
+        user: None,
+        ..event(PODS)
+    };
+    assert!(send(&recorder, &stranger, 20_000) < 20_000);
+    assert_eq!(recorder.last_loss(), None);
+    send(&second, &rejected(event(PODS)), 2 * QUARTER);
+    drop(release);
+    recorder.flush(TIMEOUT);
+    assert_eq!(recorder.failure(), None);
+    assert!(recorder.last_loss().is_some());
+}
+
+#[test]
 fn tunnels_and_writes_that_timed_out_count_as_writes() {
     let (recorder, _release) = stuck(false, Vec::new());
     send(&recorder, &event(PODS), 40_000);

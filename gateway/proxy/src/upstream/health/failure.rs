@@ -20,8 +20,10 @@ pub enum ProbeFailure {
     TlsAlert,
     /// It responded with this status.
     Status(StatusCode),
-    /// There is no connection for another reason, or no response.
+    /// There is no connection for another reason, or it was lost.
     Unreachable,
+    /// It did not respond in time.
+    Timeout,
 }
 
 impl ProbeFailure {

@@ -184,6 +184,7 @@ impl ProbeStatus {
         let failure = match response {
             Ok(status) => ProbeFailure::Status(*status),
             Err(ProbeError::Connect(error)) => ProbeFailure::of_connect(error),
+            Err(ProbeError::Timeout(_)) => ProbeFailure::Timeout,
             Err(_) => ProbeFailure::Unreachable,
         };
         *self.error.lock() = error.map(|message| (failure, message));

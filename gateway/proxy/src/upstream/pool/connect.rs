@@ -109,6 +109,7 @@ impl Address {
 }
 
 /// How connections are opened, under one set of credentials.
+#[derive(Clone)]
 pub(crate) struct Connector {
     /// Connections opened by another generation are not used for new requests.
     pub(crate) generation: u64,
@@ -141,6 +142,16 @@ impl Connector {
             timeout: dial_timeout.saturating_add(HANDSHAKE_TIMEOUT),
             ping,
         }
+    }
+
+    /// A copy whose HTTP/2 connections never resume a TLS session, which would skip the
+    /// verification of the endpoint's certificate.
+    pub(in crate::upstream) fn without_resumption(&self) -> Self {
+        let mut copy = self.clone();
+        if let Some(tls) = &mut copy.tls {
+            Arc::make_mut(&mut tls.http2).resumption = rustls::client::Resumption::disabled();
+        }
+        copy
     }
 
     /// A connection whose stream limit is known.
