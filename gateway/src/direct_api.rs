@@ -21,8 +21,11 @@ impl Api {
     }
 
     pub(crate) async fn connect(cluster: &Cluster, endpoint: &str) -> Result<Self, Error> {
-        match cluster.connect(endpoint).await {
-            Ok(direct) => Ok(Api::over(direct)),
+        match cluster.connect_lasting(endpoint).await {
+            Ok(transport) => Ok(Api {
+                transport,
+                limits: Limits::SMALL,
+            }),
             // Only one endpoint was tried, so its reason is the whole message.
             Err(CallError::Unavailable(reason)) => Err(Error::Unreachable(reason)),
             Err(error) => Err(error.into()),

@@ -28,6 +28,7 @@ mod mixed_versions;
 mod pipeline;
 mod pools;
 mod readiness;
+mod reconnect;
 mod secure;
 mod sharing;
 mod smuggling;

@@ -73,7 +73,7 @@ pub struct Cluster {
     pub(crate) costs: Arc<CostModel>,
     inventory: Arc<Inventory>,
     recent_errors: Arc<super::RecentErrors>,
-    me: Weak<Cluster>,
+    pub(super) me: Weak<Cluster>,
     _stop: DropGuard,
 }
 

@@ -27,7 +27,7 @@ pub struct Direct {
     sender: Http2,
     endpoint: Arc<Endpoint>,
     headers: HeaderMap,
-    _driver: AbortOnDropHandle<()>,
+    driver: AbortOnDropHandle<()>,
 }
 
 impl Cluster {
@@ -78,8 +78,13 @@ impl Direct {
             sender,
             endpoint,
             headers,
-            _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+            driver: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
+    }
+
+    /// Whether a response may still arrive.
+    pub(super) fn is_open(&self) -> bool {
+        !self.driver.is_finished()
     }
 
     /// The request's headers override the gateway's own.

@@ -18,6 +18,7 @@ mod own;
 mod own_requests;
 mod pool;
 mod quota;
+mod reconnect;
 mod retry_budget;
 mod spec;
 mod transport;
