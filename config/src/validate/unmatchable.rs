@@ -17,6 +17,13 @@ const LIST_FIELDS: &str = "containers initContainers ephemeralContainers env env
     volumeMounts volumes volumeClaimTemplates imagePullSecrets tolerations taints \
     topologySpreadConstraints ownerReferences";
 
+/// Kubernetes' own groups and users, and the starts of such names.
+const GROUPS: &str = "system:masters system:authenticated system:unauthenticated system:nodes \
+    system:monitoring system:bootstrappers system:bootstrappers: system:serviceaccounts \
+    system:serviceaccounts: kubeadm:cluster-admins";
+const USERS: &str = "system:anonymous system:apiserver system:kube-controller-manager \
+    system:kube-scheduler system:kube-proxy system:node: system:serviceaccount:";
+
 /// What is wrong with a term of `list`, and the fix.
 fn verb(term: &str, list: &[String]) -> Option<(String, String)> {
     let meant = match term {
@@ -126,6 +133,38 @@ fn check_patterns(kind: PatternKind, lists: &[&List<Glob>], report: &mut Report<
     }
 }
 
+fn is_among(names: &str, pattern: &str) -> bool {
+    let mut names = names.split(' ');
+    names.any(|name| pattern == name || (name.ends_with(':') && pattern.starts_with(name)))
+}
+
+fn check_callers(users: &List<Glob>, groups: &List<Glob>, report: &mut Report<'_>) {
+    check_patterns(PatternKind::Text, &[users, groups], report);
+    for term in users.as_deref().into_iter().flatten() {
+        let user = term.pattern.to_string();
+        if is_among(GROUPS, &user) {
+            let message = format!("{user:?} is a group, not a user");
+            report.error(term.at, message, "move it to `groups`");
+        } else if let Some(account) = user.strip_prefix("system:serviceaccount:")
+            && !account.contains('*')
+            && account
+                .split_once(':')
+                .is_none_or(|(_, name)| name.is_empty())
+        {
+            let help = "write `system:serviceaccount:NAMESPACE:NAME`, with `*` for any name";
+            report.error(term.at, format!("{user:?} names no service account"), help);
+        }
+    }
+    for term in groups.as_deref().into_iter().flatten() {
+        let group = term.pattern.to_string();
+        if is_among(USERS, &group) {
+            let help =
+                "move it to `users`, or write a group such as `system:serviceaccounts:NAMESPACE`";
+            report.error(term.at, format!("{group:?} is a user, not a group"), help);
+        }
+    }
+}
+
 /// The warnings for rule files. Their resources are checked with each kind.
 pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
     let mut found = Vec::new();
@@ -133,8 +172,8 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
         let report = &mut Report::new(&rates.source, &mut found);
         for rule in rates.spec.rules.iter() {
             let matches = &rule.matches;
-            let texts = [&matches.users, &matches.groups, &matches.names];
-            check_patterns(PatternKind::Text, &texts, report);
+            check_callers(&matches.users, &matches.groups, report);
+            check_patterns(PatternKind::Text, &[&matches.names], report);
             check_patterns(PatternKind::Namespace, &[&matches.namespaces], report);
             check_patterns(PatternKind::UserAgent, &[&matches.user_agents], report);
             check_patterns(PatternKind::Text, &[&matches.non_resource_paths], report);
@@ -147,13 +186,17 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
         let report = &mut Report::new(&guards.source, &mut found);
         for guard in guards.spec.guards.iter() {
             let matches = &guard.matches;
-            let texts = [&matches.users, &matches.groups, &matches.names];
-            check_patterns(PatternKind::Text, &texts, report);
+            check_callers(&matches.users, &matches.groups, report);
+            check_patterns(PatternKind::Text, &[&matches.names], report);
             check_patterns(PatternKind::Namespace, &[&matches.namespaces], report);
             if let Some(window) = &guard.change_window {
                 check_fields(window, report);
             }
         }
+    }
+    for bin in &rules.bins {
+        let (report, matches) = (&mut Report::new(&bin.source, &mut found), &bin.spec.matches);
+        check_callers(&matches.users, &matches.groups, report);
     }
     found
 }

@@ -70,3 +70,32 @@ fn a_guard_for_an_impossible_namespace_is_reported() {
         "\"Prod\" can match no namespace"
     );
 }
+
+#[test]
+fn a_caller_that_cannot_exist_is_reported() {
+    let (group, user) = ("is a group, not a user", "is a user, not a group");
+    let account = "names no service account";
+    for (key, term, problem) in [
+        ("users", "system:masters", Some(group)),
+        ("users", "-system:nodes", Some(group)),
+        ("users", "system:serviceaccounts:ops", Some(group)),
+        ("users", "system:serviceaccount:ops", Some(account)),
+        ("users", "system:serviceaccount:ops:", Some(account)),
+        ("groups", "system:serviceaccount:ops", Some(user)),
+        ("groups", "system:node:*", Some(user)),
+        ("users", "system:serviceaccount:ops:agent", None),
+        ("users", "system:serviceaccount:ops*", None),
+        ("users", "system:node:a", None),
+        ("groups", "system:masters", None),
+        ("groups", "system:serviceaccounts:ops", None),
+    ] {
+        let name = term.trim_start_matches('-');
+        let expected = problem.map_or_else(String::new, |problem| format!("{name:?} {problem}"));
+        let matches = format!("match: {{{key}: ['{term}']}}");
+        let rules = format!("rules: [{{name: a, exempt: true, {matches}}}]");
+        assert_eq!(warnings("RateRules", &rules), expected);
+        let guards = format!("guards: [{{name: a, cascadingDelete: {{}}, {matches}}}]");
+        assert_eq!(warnings("Guards", &guards), expected);
+        assert_eq!(warnings("RecycleBin", &matches), expected);
+    }
+}
