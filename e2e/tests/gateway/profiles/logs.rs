@@ -345,3 +345,25 @@ fn nodes_whose_reads_are_not_in_the_log_get_no_limit() {
     let result = sluice_json(&["rules", "simulate", &rules, "--audit", &full]);
     assert!(matches!(rejected(&result)[..], [("jane", _)]), "{result}");
 }
+
+#[test]
+fn a_simulation_matches_tunnels_over_websocket_as_create() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\n\
+        spec: { cluster: prod, rules: [{ name: a, match: { verbs: [create] }, rate: { perSecond: 1, burst: 1 } }] }\n";
+    write(dir.path(), "rules/r.yaml", rules);
+    let get = |user: &str, subresource: &str, second: u32| {
+        let uri = format!("/api/v1/namespaces/n/pods/p/{subresource}");
+        requests(user, ("get", uri.as_str()), MINUTE, second..second + 1, 4)
+    };
+    let log = [
+        get("exec", "exec?command=sh", 0),
+        get("log", "log", 10),
+        get("page", "proxy/", 20),
+        get("socket", "proxy/", 30).replace(r#""code":200"#, r#""code":101"#),
+    ];
+    let log = write(dir.path(), "audit.log", &log.concat());
+    let rules_dir = dir.path().join("rules").display().to_string();
+    let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
+    assert_eq!(rejected(&result), [("exec", 3), ("socket", 3)]);
+}

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use foldhash::quality::RandomState;
-use http::{HeaderMap, Method, Uri};
+use http::header::{CONNECTION, UPGRADE};
+use http::{HeaderMap, HeaderValue, Method, Uri};
 use sluice_core::cost::may_store;
 use sluice_core::request::{RequestInfo, Verb};
 
@@ -117,24 +118,37 @@ impl Tracker {
             "head" => Method::HEAD,
             _ => Method::OPTIONS,
         };
-        let info = self.parse_uri(&method, &[&event.uri])?;
+        let mut headers = HeaderMap::new();
+        let info = self.parse_uri(&method, &[&event.uri], &headers)?;
+        // A log has no headers, but rules match a tunnel under both `get` and `create`.
+        if matches!(info.subresource(), "exec" | "attach" | "portforward")
+            || (info.is_proxied() && event.code == 101)
+        {
+            headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+            headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+            return self.parse_uri(&method, &[&event.uri], &headers);
+        }
         if event.verb != "watch" || !info.is_resource() || info.verb() == Verb::Watch {
             return Ok(info);
         }
         // The log has dropped the query. Only the path form makes a watch of a named object.
         let version = format!("/{}/", info.version());
         let (before, after) = event.uri.split_once(&version).unwrap_or((&event.uri, ""));
-        self.parse_uri(&method, &[before, &version, "watch/", after])
+        self.parse_uri(&method, &[before, &version, "watch/", after], &headers)
     }
 
-    fn parse_uri(&mut self, method: &Method, parts: &[&str]) -> Result<RequestInfo, Skip> {
+    fn parse_uri(
+        &mut self,
+        method: &Method,
+        parts: &[&str],
+        headers: &HeaderMap,
+    ) -> Result<RequestInfo, Skip> {
         parts
             .iter()
             .for_each(|part| self.buffer.extend_from_slice(part.as_bytes()));
         let uri = Uri::from_maybe_shared(self.buffer.split().freeze());
         let uri = uri.map_err(|error| Skip::Uri(error.to_string()))?;
-        RequestInfo::parse(method, &uri, &HeaderMap::new())
-            .map_err(|it| Skip::Uri(it.message.to_string()))
+        RequestInfo::parse(method, &uri, headers).map_err(|it| Skip::Uri(it.message.to_string()))
     }
 }
 
