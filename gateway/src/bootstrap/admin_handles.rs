@@ -56,12 +56,13 @@ pub(super) fn handles(
         endpoints: Arc::new(move || endpoints_json(&endpoints.load())),
         profiles: Arc::new(move || json!(profiles.view(clock::wall()))),
         metrics: Arc::new(move || {
+            let active = clusters.load();
             // A counter must exist at zero for its first errors to show as an increase.
-            for route in clusters.load().routes() {
+            for route in active.routes() {
                 telemetry.start_cluster(&route.name);
             }
             telemetry
-                .text()
+                .text_of_clusters(|name| active.destinations().any(|known| **known.name() == *name))
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))
         }),
         health: Arc::new(health(components)),

@@ -139,7 +139,29 @@ impl Telemetry {
     /// # Errors
     /// When it cannot be encoded, which no registered value should cause.
     pub fn text(&self) -> Result<String, TelemetryError> {
+        self.text_of_clusters(|_| true)
+    }
+
+    /// As [`Telemetry::text`], without the series of clusters that no longer exist. OpenTelemetry
+    /// cannot remove a series from its instrument.
+    ///
+    /// # Errors
+    /// As [`Telemetry::text`].
+    #[doc(hidden)]
+    pub fn text_of_clusters(
+        &self,
+        exists: impl Fn(&str) -> bool,
+    ) -> Result<String, TelemetryError> {
         let mut families = self.registry.gather();
+        families.retain_mut(|family| {
+            family.mut_metric().retain(|series| {
+                let mut labels = series.get_label().iter();
+                let cluster = labels.find(|label| label.name() == "cluster");
+                // The listeners' certificates have an empty one.
+                cluster.is_none_or(|label| label.value().is_empty() || exists(label.value()))
+            });
+            !family.get_metric().is_empty()
+        });
         for family in families.iter_mut().filter(|it| it.help().is_empty()) {
             family.set_help(help::of(family.name()).to_owned());
         }

@@ -155,3 +155,27 @@ fn help_is_the_documented_meaning_without_markup() {
     let text = telemetry.text().unwrap();
     assert!(text.lines().any(|line| line == help), "{text}");
 }
+
+#[test]
+fn a_removed_cluster_has_no_series() {
+    let telemetry = Telemetry::new().unwrap();
+    let requests = telemetry.requests();
+    telemetry.observe_guards(Arc::new(|_| {
+        let labels = vec![("cluster", String::new())];
+        vec![Reading { value: 1, labels }]
+    }));
+    respond(&requests, &Arc::from("staying"), "/api/v1/pods", 200);
+    respond(&requests, &Arc::from("retired"), "/api/v1/pods", 503);
+    assert!(telemetry.text().unwrap().contains(r#""retired""#));
+    let text = telemetry
+        .text_of_clusters(|name| name == "staying")
+        .unwrap();
+    assert!(!text.contains(r#""retired""#), "{text}");
+    for series in [
+        r#"sluice_request_total{cluster="staying""#,
+        r#"sluice_guard_denied_total{cluster=""} 1"#,
+        "sluice_responses_broken_total 0",
+    ] {
+        assert!(text.contains(series), "{series} is not in\n{text}");
+    }
+}
