@@ -51,7 +51,7 @@ impl Store {
         ledger.set_shared(shared.is_some());
         let ledger = Arc::new(ledger);
         Ok(Arc::new(Store {
-            sharing: shared.map(|spec| Sharing::new(spec, Arc::clone(&ledger))),
+            sharing: shared.map(|spec| Sharing::new(cluster, spec, Arc::clone(&ledger))),
             ledger,
             file,
             disk: DiskThread::default(),

@@ -262,6 +262,11 @@ async fn a_lease_that_cannot_be_written_denies(fleet: &Fleet) {
     drop(silent);
     assert_eq!(delete(&a.client, &node).await, 200);
     fleet.until_available().await;
+    let log = fs::read_to_string(a.site.join("sluice.log")).unwrap();
+    for message in ["deny what they cannot count", "the guards' Lease failed"] {
+        let names_cluster = |line: &str| line.contains(message) && line.contains("main");
+        assert!(log.lines().any(names_cluster), "{message}: {log}");
+    }
 }
 
 async fn the_webhook_shares_the_count(fleet: &Fleet) {

@@ -101,10 +101,10 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    pub(crate) fn new(spec: SharedSpec, ledger: Arc<Ledger>) -> Self {
+    pub(crate) fn new(cluster: &str, spec: SharedSpec, ledger: Arc<Ledger>) -> Self {
         let (tickets, queue) = mpsc::channel(WAITING_MAX);
         let status = Arc::new(Status::default());
-        let writer = Writer::new(spec.clone(), ledger, Arc::clone(&status), queue);
+        let writer = Writer::new(cluster, spec.clone(), ledger, Arc::clone(&status), queue);
         Sharing {
             spec,
             tickets,

@@ -68,6 +68,7 @@ pub(super) struct Status {
 }
 
 pub(super) struct Writer {
+    cluster_name: String,
     spec: SharedSpec,
     lease: Lease,
     ledger: Arc<Ledger>,
@@ -80,12 +81,14 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(
+        cluster: &str,
         spec: SharedSpec,
         ledger: Arc<Ledger>,
         status: Arc<Status>,
         queue: mpsc::Receiver<Ticket>,
     ) -> Self {
         Writer {
+            cluster_name: cluster.to_owned(),
             lease: Lease::new(spec.clone()),
             spec,
             ledger,
@@ -137,7 +140,8 @@ impl Writer {
         let text = draft.encode(now).ok_or(Failure::Full);
         let bytes = text.as_ref().map_or(0, String::len);
         let outcome = match text {
-            Ok(text) => (self.lease.write(&cluster, stored, text).await).map_err(classify),
+            Ok(text) => (self.lease.write(&cluster, stored, text).await)
+                .map_err(|error| classify(&self.cluster_name, error)),
             Err(failure) => Err(failure),
         };
         self.must_write = outcome.is_err();
@@ -151,7 +155,11 @@ impl Writer {
 
     async fn read(&mut self, cluster: &Cluster) -> Result<(Stored, Option<SharedState>), Failure> {
         let started = Instant::now();
-        let stored = self.lease.read(cluster).await.map_err(classify)?;
+        let stored = self
+            .lease
+            .read(cluster)
+            .await
+            .map_err(|error| classify(&self.cluster_name, error))?;
         if let Some(date) = stored.date {
             (self.status.skew).observe(date, started.elapsed(), clock::wall());
         }
@@ -174,12 +182,14 @@ impl Writer {
     fn report(&self, failure: Option<&Failure>) {
         let before = std::mem::replace(&mut *self.status.failure.lock(), failure.cloned());
         let (namespace, name) = (&self.spec.namespace, &self.spec.name);
+        let cluster = self.cluster_name.as_str();
         match failure {
             _ if before.as_ref() == failure => {}
             Some(failure) => tracing::warn!(
+                cluster,
                 "the Lease {namespace}/{name} {failure}; enforcing deletion limits deny what they cannot count"
             ),
-            None => tracing::info!("the Lease {namespace}/{name} works again"),
+            None => tracing::info!(cluster, "the Lease {namespace}/{name} works again"),
         }
     }
 }
@@ -208,9 +218,9 @@ fn notify(waiters: Vec<Waiter>, outcome: &WriteResult) {
     }
 }
 
-fn classify(error: Error) -> Failure {
+fn classify(cluster: &str, error: Error) -> Failure {
     if may_warn() {
-        tracing::warn!(%error, "a request for the guards' Lease failed");
+        tracing::warn!(cluster, %error, "a request for the guards' Lease failed");
     }
     match error {
         Error::Timeout(timeout) => Failure::Timeout(timeout),
