@@ -8,13 +8,14 @@ use futures_util::future::join_all;
 use sluice_config::{GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::runtime::clock;
 pub(crate) use sluice_ctl::output::shell_word;
-use sluice_policy::authn::ClientCas;
+use sluice_policy::authn::{Authenticator, ClientCas};
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
 use super::cache_memory::fitted_cache;
 use super::certificates::{of_cluster, of_listeners};
+use super::digest::Digest;
 use super::issuer::ClusterKeys;
 use super::lower::{file_or_inline, lower_cluster, lower_guards};
 use crate::direct_api::{Api, text};
@@ -54,10 +55,20 @@ pub(crate) enum UserLookupError {
 /// The checks of a running gateway. Dropping it stops them.
 #[derive(Default)]
 pub(super) struct Checks {
-    tasks: Vec<AbortOnDropHandle<()>>,
+    pub(super) monitors: Vec<Monitor>,
     probers: Vec<CaProber>,
     pub(super) serves_pods: Arc<AtomicBool>,
     pub(super) statuses: Arc<Statuses>,
+}
+
+/// The periodic checks of one cluster, with what they were started for.
+pub(super) struct Monitor {
+    needs: Arc<Needs>,
+    /// Of the certificates and the token, with which the gateway's user can change.
+    files: Digest,
+    authenticator: Arc<Authenticator>,
+    status: Arc<Status>,
+    pub(super) task: AbortOnDropHandle<()>,
 }
 
 /// The probes of one cluster's client CAs. They have a task of their own, so that a slow check
@@ -94,7 +105,7 @@ impl CaProber {
 }
 
 impl Checks {
-    /// Restarts the checks for new rules. Blocking.
+    /// Restarts the checks of the clusters that new rules or files affect. Blocking.
     pub(super) fn restart(
         &mut self,
         config: &Sourced<GatewayConfig>,
@@ -108,24 +119,60 @@ impl Checks {
                 finding.log();
             }
         }
-        let (mut statuses, mut previous) = (Vec::new(), std::mem::take(&mut self.probers));
-        let tasks = rules.clusters.iter().filter_map(|it| {
-            let (needs, serves_pods) = (needs(config, rules, it), Arc::clone(&self.serves_pods));
-            let (name, mut status) = (&needs.spec.name, Arc::<Status>::default());
-            let cluster = assembler.cluster(name)?;
-            let authenticator = assembler.active_authenticator(name)?;
+        let mut probers = std::mem::take(&mut self.probers);
+        let mut previous = std::mem::take(&mut self.monitors);
+        let monitors = rules.clusters.iter().filter_map(|it| {
+            let mut needs = needs(config, rules, it);
+            // Monitors do not check the cache, whose limit changes with other clusters' policies.
+            needs.cache = sluice_cache::Settings::default();
+            let cluster = assembler.cluster(&needs.spec.name)?;
+            let authenticator = assembler.active_authenticator(&needs.spec.name)?;
+            let mut status = None;
             if let Some((cas, files)) = authenticator.client_cas().zip(needs.client_cas.clone()) {
-                let prober = CaProber::reuse_or_start(&mut previous, &cluster, cas, files);
-                status = Arc::clone(&prober.status);
+                let prober = CaProber::reuse_or_start(&mut probers, &cluster, cas, files);
+                status = Some(Arc::clone(&prober.status));
                 self.probers.push(prober);
             }
-            statuses.push((name.clone(), Arc::clone(&status)));
-            let keys = Box::new(ClusterKeys(Arc::clone(&cluster)));
-            let task = live::monitor(cluster, authenticator, keys, needs, serves_pods, status);
-            Some(AbortOnDropHandle::new(tokio::spawn(task)))
+            let files = Digest::of(
+                needs
+                    .certificates
+                    .iter()
+                    .filter_map(|cert| cert.file.file()),
+            );
+            let is_current = |monitor: &Monitor| {
+                *monitor.needs == needs
+                    && monitor.files == files
+                    && Arc::ptr_eq(&monitor.authenticator, &authenticator)
+                    && status
+                        .iter()
+                        .all(|status| Arc::ptr_eq(status, &monitor.status))
+                    && !monitor.task.is_finished()
+            };
+            if let Some(index) = previous.iter().position(is_current) {
+                return Some(previous.swap_remove(index));
+            }
+            let (needs, status) = (Arc::new(needs), status.unwrap_or_default());
+            let monitoring = live::monitor(
+                Arc::clone(&cluster),
+                Arc::clone(&authenticator),
+                Box::new(ClusterKeys(cluster)),
+                Arc::clone(&needs),
+                Arc::clone(&self.serves_pods),
+                Arc::clone(&status),
+            );
+            let task = AbortOnDropHandle::new(tokio::spawn(monitoring));
+            Some(Monitor {
+                needs,
+                files,
+                authenticator,
+                status,
+                task,
+            })
         });
-        self.tasks = tasks.collect();
-        *self.statuses.lock() = statuses;
+        self.monitors = monitors.collect();
+        let status =
+            |monitor: &Monitor| (monitor.needs.spec.name.clone(), Arc::clone(&monitor.status));
+        *self.statuses.lock() = self.monitors.iter().map(status).collect();
     }
 }
 

@@ -729,3 +729,27 @@ async fn a_start_fails_if_no_cluster_has_its_files() {
     fs::remove_file(dir.path().join("token")).unwrap();
     assert!(start_with_last_good(&dir).is_err());
 }
+
+#[tokio::test]
+async fn reload_repeats_the_live_checks_only_of_changed_clusters() {
+    let dir = config_dir();
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+    write("token", "first");
+    write("rules/a.yaml", &with_credentials("a"));
+    let mut control = open(&dir, NO_POLLING);
+    let mut restarts_a = |name: &str, text: &str| {
+        let before = control.live_checks.monitors[0].task.abort_handle().id();
+        write(name, text);
+        assert!(matches!(control.reload(), Reloaded::Applied(_)), "{name}");
+        control.live_checks.monitors[0].task.abort_handle().id() != before
+    };
+    assert!(!restarts_a("rules/b.yaml", &cluster("b")));
+    assert!(restarts_a("token", "second"));
+    let policy = "apiVersion: sluice.io/v1alpha1\nkind: CachePolicy\nmetadata: { name: a }\n\
+                  spec: { cluster: a, resources: [pods] }\n";
+    assert!(restarts_a("rules/cache.yaml", policy));
+    let larger = policy.replace("[pods]", "[pods], memoryLimit: 2Gi");
+    assert!(!restarts_a("rules/cache.yaml", &larger));
+    let moved = with_credentials("a").replace("127.0.0.1:1", "127.0.0.1:2");
+    assert!(restarts_a("rules/a.yaml", &moved));
+}

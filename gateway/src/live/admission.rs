@@ -14,6 +14,7 @@ const POLICY: &str = include_str!("admission.yaml");
 const SELECTOR: &str = "app.kubernetes.io/component=sluice-critical";
 
 /// The policy that a cluster's guards call for.
+#[derive(PartialEq)]
 pub(crate) struct Policy {
     /// False if it only warns.
     pub(crate) denies: bool,

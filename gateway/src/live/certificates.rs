@@ -30,6 +30,7 @@ pub(crate) enum Usage {
 }
 
 /// A configured certificate file.
+#[derive(PartialEq)]
 pub(crate) struct CertificateFile {
     /// The configuration key that names it.
     pub(crate) key: String,

@@ -35,7 +35,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(250);
 type Root = CertificateDer<'static>;
 
 /// `clientCAFile` and `clientCAProbes`.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct ClientCaFiles {
     pub(crate) file: FileOrInline,
     /// Certificates and their keys.

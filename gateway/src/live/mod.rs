@@ -45,6 +45,7 @@ const PROBED_MAX: Duration = Duration::from_secs(10);
 const ONLY_APISERVERS: &str = "list only apiservers as endpoints";
 
 /// What a cluster's configuration relies on.
+#[derive(PartialEq)]
 pub(crate) struct Needs {
     pub(crate) spec: ClusterSpec,
     pub(crate) roles: Vec<Role>,
@@ -64,6 +65,7 @@ pub(crate) struct Needs {
 }
 
 /// How requests of pods reach a cluster.
+#[derive(PartialEq)]
 pub(crate) struct PodEntry {
     /// The listener's certificate, which clients get that connect to an IP address.
     pub(crate) certificate: FileOrInline,

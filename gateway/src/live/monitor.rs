@@ -39,7 +39,7 @@ struct Monitor {
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
     account_keys: Box<dyn KeySource>,
-    needs: Needs,
+    needs: Arc<Needs>,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
     /// The last conclusive result of each endpoint that is up.
@@ -58,7 +58,7 @@ pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
     account_keys: Box<dyn KeySource>,
-    needs: Needs,
+    needs: Arc<Needs>,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
 ) {

@@ -63,6 +63,7 @@ fn metadata(name: &str, namespace: &str) -> Value {
 }
 
 /// The permissions of one feature.
+#[derive(PartialEq)]
 pub(crate) struct Role {
     name: &'static str,
     purpose: &'static str,
@@ -73,6 +74,7 @@ pub(crate) struct Role {
     is_required: bool,
 }
 
+#[derive(PartialEq)]
 struct Rule {
     verbs: &'static [&'static str],
     group: String,

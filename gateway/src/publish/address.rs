@@ -11,7 +11,7 @@ use crate::direct_api::{Api, text};
 pub(crate) const SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 
 /// The configured address of a replica, which may be a wildcard.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Advertised {
     pub(crate) address: SocketAddr,
     pub(crate) accepts_ipv6: bool,

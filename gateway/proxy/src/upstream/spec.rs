@@ -9,7 +9,7 @@ use sluice_core::identity::RequestHeaders;
 use sluice_core::net::file_or_inline::FileOrInline;
 
 /// A set of equivalent kube-apiservers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ClusterSpec {
     /// For logs, metrics and messages.
     pub name: String,
@@ -77,7 +77,7 @@ impl ClusterSpec {
 const TUNNELS_MAX: NonZeroU32 = NonZeroU32::MIN.saturating_add(9_999);
 
 /// One address of a cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct EndpointSpec {
     /// `https://host:port`, or `http://` for HTTP/2 without TLS; nothing after the port.
     pub url: String,
@@ -134,7 +134,7 @@ impl DiscoverySpec {
 }
 
 /// Some of a cluster's endpoints, under a name.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct SubsetSpec {
     /// Unique within the cluster.
     pub name: String,
@@ -145,7 +145,7 @@ pub struct SubsetSpec {
 }
 
 /// Which endpoints a subset has.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum SubsetMembers {
     /// Those of these URLs.
     Listed(Vec<String>),
@@ -154,7 +154,7 @@ pub enum SubsetMembers {
 }
 
 /// How `https` endpoints are verified. There is no way to skip it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct UpstreamTlsSpec {
     /// PEM bundle of the CAs; required for `https`.
     pub ca_file: Option<FileOrInline>,
@@ -163,7 +163,7 @@ pub struct UpstreamTlsSpec {
 }
 
 /// The gateway's own credentials; files are read again while the cluster runs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CredentialsSpec {
     /// PEM chain of the client certificate; goes with `client_key_file`.
     pub client_cert_file: Option<FileOrInline>,
@@ -185,7 +185,7 @@ pub enum IdentityMode {
 }
 
 /// Active probes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct HealthSpec {
     /// Requested with GET and the gateway's credential.
     pub path: String,
@@ -214,7 +214,7 @@ impl Default for HealthSpec {
 }
 
 /// Ejection after consecutive failures.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct EjectionSpec {
     /// Failures in a row that eject.
     pub consecutive_failures: NonZeroU32,
@@ -232,7 +232,7 @@ impl Default for EjectionSpec {
 }
 
 /// Ejection by failure ratio: the endpoint breaker.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BreakerSpec {
     /// Share of failures in a second's window that trips it, in percent; 0 switches it off.
     pub failure_percent: u32,
@@ -250,7 +250,7 @@ impl Default for BreakerSpec {
 }
 
 /// Connect and response timeouts.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TimeoutSpec {
     /// For a TCP connection. TLS and the first SETTINGS get ten seconds more.
     pub connect: Duration,
