@@ -61,6 +61,12 @@ impl Budget {
         (self.limit() / 4 * 3).min(self.usable() - self.reserve())
     }
 
+    pub(crate) fn object_share_of(limit: u64) -> u64 {
+        let budget = Budget::default();
+        budget.set_limit(limit);
+        budget.object_share()
+    }
+
     /// The size of the largest page, and the share of all pages together.
     pub(crate) fn page_limits(&self) -> (u64, u64) {
         let limit = self.limit();

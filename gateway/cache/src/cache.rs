@@ -131,6 +131,8 @@ pub struct Cache {
     /// Copied on change, so that requests take no lock.
     pub(crate) feeds: ArcSwap<Vec<Arc<Feed>>>,
     pub(crate) changing_feeds: Mutex<()>,
+    /// Takes the place of the settings' memory limit.
+    pub(crate) assigned_limit: Mutex<Option<u64>>,
     _stop: DropGuard,
 }
 
@@ -161,6 +163,7 @@ impl Cache {
             feed_started: Arc::default(),
             feeds: ArcSwap::default(),
             changing_feeds: Mutex::default(),
+            assigned_limit: Mutex::default(),
             _stop: stop.clone().drop_guard(),
             shared: Arc::new(Shared {
                 cluster,

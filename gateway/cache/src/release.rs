@@ -15,6 +15,7 @@ use sluice_core::runtime::memory::{Level, Memory};
 use sluice_kube::{Client, Limits, Path, Request};
 use tokio::time::sleep;
 
+use crate::budget::Budget;
 use crate::cache::{Cache, Shared};
 use crate::contents::Watcher;
 use crate::feed::Feed;
@@ -77,18 +78,39 @@ impl Cache {
         self.shared.memory.get_or_init(|| Arc::clone(memory));
     }
 
-    /// Applies the settings' memory limit, unless that would evict a feed that has watches.
+    /// The size of its objects, with an estimate for the feeds that are not loaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wanted_bytes(&self) -> u64 {
+        let feeds = self.feeds.load();
+        feeds
+            .iter()
+            .map(|feed| feed.bytes())
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Sets a memory limit that outlasts new settings. `None` returns to theirs.
+    #[doc(hidden)]
+    pub fn assign_memory_limit(&self, limit: Option<u64>) {
+        let before = std::mem::replace(&mut *self.assigned_limit.lock(), limit);
+        if before != limit {
+            self.apply_memory_limit();
+        }
+    }
+
+    /// Applies the memory limit, unless that would evict a feed that has watches.
     pub(crate) fn apply_memory_limit(&self) {
         let _changing = self.changing_feeds.lock();
-        let settings = self.shared.settings.load();
-        let is_raised = settings.memory_limit > self.shared.budget.limit();
+        let assigned = *self.assigned_limit.lock();
+        let limit = assigned.unwrap_or(self.shared.settings.load().memory_limit);
+        let is_raised = limit > self.shared.budget.limit();
         let mut displaced = Vec::new();
-        if settings.memory_limit < self.shared.budget.limit() {
-            displaced = self.feeds_beyond(settings.object_limit());
+        if limit < self.shared.budget.limit() {
+            displaced = self.feeds_beyond(Budget::object_share_of(limit));
         }
         let mut contents = displaced.iter().filter_map(|feed| feed.contents());
         if !contents.any(|contents| contents.has_lasting_watches()) {
-            self.shared.budget.set_limit(settings.memory_limit);
+            self.shared.budget.set_limit(limit);
             displaced.clear();
         }
         for feed in self.feeds.load().iter() {

@@ -100,9 +100,7 @@ impl Settings {
     /// The part of the memory limit that objects may take.
     #[must_use]
     pub fn object_limit(&self) -> u64 {
-        let budget = Budget::default();
-        budget.set_limit(self.memory_limit);
-        budget.object_share()
+        Budget::object_share_of(self.memory_limit)
     }
 }
 

@@ -23,7 +23,8 @@ use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSo
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 use super::authenticator::{self, AuthenticatorError};
-use super::cache_memory::fitted_cache;
+use super::cache_lending::Lending;
+use super::cache_memory::{claim, fitted_cache};
 use super::digest::Digest;
 use super::guards::GuardStores;
 use super::lower::{
@@ -97,6 +98,7 @@ pub(super) struct Assembler {
     clusters: HashMap<String, Arc<Cluster>>,
     authenticators: HashMap<String, AuthenticatorEntry>,
     caches: BTreeMap<String, Arc<Cache>>,
+    lending: Arc<Lending>,
     overloads: BTreeMap<String, Arc<Overload>>,
     bins: BTreeMap<String, Arc<Bin>>,
     guard_stores: GuardStores,
@@ -134,6 +136,7 @@ impl Assembler {
             clusters: HashMap::new(),
             authenticators: HashMap::new(),
             caches: BTreeMap::new(),
+            lending: Lending::spawn(),
             overloads: BTreeMap::new(),
             bins: BTreeMap::new(),
             guard_stores: GuardStores::default(),
@@ -186,6 +189,7 @@ impl Assembler {
             .iter()
             .map(|next| (next.plan.name.clone(), self.cache(next, config, rules)))
             .collect();
+        self.divide_room(config, rules);
         self.overloads = overloads
             .into_iter()
             .map(|(name, settings)| (name.clone(), self.overload(&name, settings)))
@@ -272,6 +276,12 @@ impl Assembler {
             cache.start_feeds(&old.feeds_to_remember(&[]));
         }
         cache
+    }
+
+    fn divide_room(&self, config: &GatewayConfig, rules: &RuleSet) {
+        let caches = self.caches.iter();
+        let claims = caches.map(|(name, cache)| (Arc::clone(cache), claim(config, rules, name)));
+        self.lending.replace(claims.collect());
     }
 
     pub(super) fn use_memory(&self, memory: Arc<Memory>) {

@@ -9,6 +9,7 @@ use sluice_cache::Settings;
 use sluice_config::{ByteSize, GatewayConfig, Mode, RuleSet};
 use sluice_core::runtime::memory::Source;
 
+use super::cache_lending::Claim;
 use super::lower::lower_cache;
 
 /// For the process itself, and the connections and watches of [`NODES_PER_RESERVE`] nodes.
@@ -66,6 +67,19 @@ pub(super) fn fitted_cache(config: &GatewayConfig, rules: &RuleSet, cluster: &st
         settings.memory_limit = share(settings.memory_limit, wanted(rules), room);
     }
     settings
+}
+
+/// What a cluster's cache may lend or borrow: nothing without a policy or a limit of the process.
+pub(super) fn claim(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> Claim {
+    let mut specs = rules.caches.iter().map(|policy| &policy.spec);
+    let spec = specs.find(|spec| spec.cluster.as_str() == cluster && spec.mode != Mode::Off);
+    let sizes = spec.zip(room(config, *CGROUP_LIMIT));
+    let (limit, room) = sizes.map_or((0, 0), |(spec, room)| (spec.memory_limit.bytes(), room));
+    Claim {
+        share: share(limit, wanted(rules), room),
+        limit,
+        peak: 0,
+    }
 }
 
 /// A warning if the policies get less than they ask for.

@@ -11,6 +11,7 @@ pub(crate) mod active_rules;
 mod assemble;
 pub(crate) mod audit_policy;
 mod authenticator;
+mod cache_lending;
 mod cache_memory;
 mod certificates;
 mod digest;

@@ -158,3 +158,22 @@ async fn a_new_feed_waits_for_the_watches_of_the_one_that_it_evicts() {
     sleep(5 * SECOND).await;
     assert_eq!(gateway.feeds(), ["secrets ready policy"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_assigned_limit_loads_a_feed_that_did_not_fit_and_outlasts_a_reload() {
+    let (gateway, _apiserver) = Gateway::start(1).await;
+    let state = || gateway.cache.status().remove(0).state;
+    gateway.configure(|settings| settings.memory_limit = 16);
+    sleep(3 * SECOND).await;
+    assert_eq!(state(), "tooLarge");
+    assert!(gateway.cache.wanted_bytes() > 0);
+
+    gateway.cache.assign_memory_limit(Some(1 << 30));
+    gateway.configure(|settings| settings.memory_limit = 32);
+    sleep(5 * SECOND).await;
+    assert_eq!(state(), "ready");
+
+    gateway.cache.assign_memory_limit(None);
+    sleep(3 * SECOND).await;
+    assert_eq!(state(), "tooLarge");
+}
