@@ -335,6 +335,27 @@ tests:
     - { labels: '{alertname="SluiceStoreForwardingFailing",instance="bad"}', value: 1 }
     - { labels: '{alertname="SluiceStoreElectionsFrequent",instance="bad"}', value: 1 }
 
+- name: a table that outgrows its data fires, but not a small one or one that was just trimmed
+  interval: 1m
+  input_series:
+  - series: 'sluice_store_engine_table_bytes{job="sluice",instance="growing"}'
+    values: 6e9+2e8x60
+  - series: 'sluice_store_engine_table_live_bytes{job="sluice",instance="growing"}'
+    values: 2e9x60
+  - series: 'sluice_store_engine_table_bytes{job="sluice",instance="small"}'
+    values: 9e8x60
+  - series: 'sluice_store_engine_table_live_bytes{job="sluice",instance="small"}'
+    values: 1e6x60
+  - series: 'sluice_store_engine_table_bytes{job="sluice",instance="trimmed"}'
+    values: 10e9x60
+  - series: 'sluice_store_engine_table_live_bytes{job="sluice",instance="trimmed"}'
+    values: 6e9x20 2e9x39
+  promql_expr_test:
+  - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+    eval_time: 1h
+    exp_samples:
+    - { labels: '{alertname="SluiceStoreTableBloated",instance="growing"}', value: 1 }
+
 - name: the quota's alerts fire for a store that fills up, and not for one burst or for etcd
   interval: 1m
   input_series:

@@ -352,6 +352,15 @@ groups:
       summary: "The engine of the metastore replica on {{ $labels.instance }} is full."
       runbook_url: docs/troubleshooting.md#sluicestoreenginefull
 
+  # The table keeps the room for two checkpoints and the log, which is three times the least data.
+  - alert: SluiceStoreTableBloated
+    expr: sluice_store_engine_table_bytes > 4 * avg_over_time(sluice_store_engine_table_live_bytes[1h]) + 2 ^ 30
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "The PostgreSQL table of the metastore replica on {{ $labels.instance }} takes {{ $value | humanize1024 }}B, far more than its data."
+      runbook_url: docs/troubleshooting.md#sluicestoretablebloated
+
   - alert: SluiceStoreCommitsSlow
     expr: rate(sluice_store_engine_slow_commits_total[5m]) > 0
     for: 10m

@@ -139,6 +139,9 @@ pub struct ReplicaStatus {
     pub forwarding_error: Option<String>,
     /// What has happened since the process started.
     pub counts: ReplicaCounts,
+    /// The size of PostgreSQL's table, and of the values that all stores have in it, once measured.
+    #[doc(hidden)]
+    pub table_bytes: Option<(u64, u64)>,
 }
 
 /// Counters of one replica.
@@ -195,6 +198,18 @@ impl ReplicaStatus {
             ("sluice_store_forwarded_total", counts.forwarded as f64),
             ("sluice_store_forward_failures_total", failures),
         ]
+    }
+
+    /// [`ReplicaStatus::metrics`], and those that do not always have a value.
+    #[doc(hidden)]
+    pub fn all_metrics(&self) -> impl Iterator<Item = (&'static str, Option<f64>)> + use<> {
+        let sizes = self.table_bytes;
+        let (table, live) = sizes.map(|(all, live)| (all as f64, live as f64)).unzip();
+        let always = self.metrics().map(|(name, value)| (name, Some(value)));
+        always.into_iter().chain([
+            ("sluice_store_engine_table_bytes", table),
+            ("sluice_store_engine_table_live_bytes", live),
+        ])
     }
 }
 

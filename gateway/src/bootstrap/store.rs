@@ -211,10 +211,10 @@ pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
     gauge("sluice_store_memory_bytes", Store::memory_bytes);
     let failed = |store: &Store| store.stats().checkpoints_failed;
     gauge("sluice_store_checkpoints_failed_total", failed);
-    let metrics = store.replica_status().map(|it| it.metrics());
+    let metrics = store.replica_status().map(|status| status.all_metrics());
     for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
         let store = store.clone();
-        let read = move || Some(store.replica_status()?.metrics().get(index)?.1);
+        let read = move || store.replica_status()?.all_metrics().nth(index)?.1;
         telemetry.observe_replica(name, read);
     }
 }

@@ -1,4 +1,4 @@
-//! A replica's background chores: the member list, the marker file, and compaction of the engine.
+//! A replica's background chores: the member list, the marker file, and upkeep of the engine.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ const RECLAIM_EVERY: Duration = Duration::from_secs(300);
 /// under 1 KiB each, one for this much quota keeps them below a sixteenth of it.
 const QUOTA_PER_HEARTBEAT: u64 = 16 << 10;
 const HEARTBEATS_KEPT_MAX: u64 = 1024;
+/// Measuring PostgreSQL's table visits every row.
+const TABLE_CHECK_EVERY: Duration = Duration::from_secs(300);
 
 /// When each URL's current heartbeat was first read. Its own time is from another host's clock.
 type FirstRead = HashMap<(String, u64), Instant>;
@@ -33,10 +35,14 @@ pub(crate) async fn run(node: Arc<Node>) {
     let heartbeats_kept = (node.quota / QUOTA_PER_HEARTBEAT).clamp(1, HEARTBEATS_KEPT_MAX);
     let mut reclaimed_round = node.view.lock().heartbeats / heartbeats_kept;
     let mut first_read = FirstRead::new();
+    let (mut table_check, mut is_tuned) = (Instant::now(), false);
     loop {
         // The driver reports an engine that is unavailable.
         if let Err(error) = refresh(&node, &mut journal, &mut first_read).await {
             tracing::debug!(%error, "cannot refresh the member list");
+        } else if Instant::now() >= table_check {
+            table_check = Instant::now() + TABLE_CHECK_EVERY;
+            check_table(&node, &mut journal, &mut is_tuned).await;
         }
         let is_leader = *node.route.borrow() == Route::Local;
         let round = node.view.lock().heartbeats / heartbeats_kept;
@@ -50,6 +56,20 @@ pub(crate) async fn run(node: Arc<Node>) {
         if let Err(error) = node.save_marker().await {
             tracing::warn!(%error, "cannot record the log position");
         }
+    }
+}
+
+/// Tunes PostgreSQL's table until that has succeeded once, and measures it.
+async fn check_table(node: &Node, journal: &mut Journal, is_tuned: &mut bool) {
+    if !*is_tuned {
+        match journal.tune().await {
+            Ok(()) => *is_tuned = true,
+            Err(error) => tracing::warn!(%error, "cannot tune the engine's table; will try again"),
+        }
+    }
+    match journal.table_bytes().await {
+        Ok(bytes) => node.view.lock().table_bytes = bytes,
+        Err(error) => tracing::warn!(%error, "cannot measure the engine's table"),
     }
 }
 

@@ -23,6 +23,7 @@ mod operate;
 mod postgres;
 mod security;
 mod stores;
+mod table;
 #[cfg(feature = "tikv")]
 mod tikv;
 

@@ -65,6 +65,12 @@ pub(crate) trait Session: Send + Sync {
     async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>>;
     async fn reclaim(&self) -> JournalResult<()>;
     async fn inspect(&self) -> JournalResult<Option<u64>>;
+    async fn tune(&self) -> JournalResult<()> {
+        Ok(())
+    }
+    async fn table_bytes(&self) -> JournalResult<Option<(u64, u64)>> {
+        Ok(None)
+    }
     async fn listen(&self, changed: &Notify) -> JournalResult<()>;
 }
 
@@ -199,6 +205,18 @@ impl Journal {
     pub async fn inspect(&mut self) -> JournalResult<Option<u64>> {
         self.call(Kind::Read, |it| async move { it.inspect().await })
             .await
+    }
+
+    /// Adjusts the settings of PostgreSQL's table, which may wait for a lock.
+    pub(crate) async fn tune(&mut self) -> JournalResult<()> {
+        self.call(Kind::Write, |session| async move { session.tune().await })
+            .await
+    }
+
+    /// The size of PostgreSQL's table, and of the values that all stores have in it.
+    pub(crate) async fn table_bytes(&mut self) -> JournalResult<Option<(u64, u64)>> {
+        let measure = |session: Arc<dyn Session>| async move { session.table_bytes().await };
+        self.call(Kind::Read, measure).await
     }
 
     /// Notifies `changed` once it is listening, and after each change of the head. Runs until the

@@ -83,6 +83,7 @@ pub(crate) struct View {
     /// False until the member list has been read.
     pub(crate) is_only_member: bool,
     pub(crate) counts: ReplicaCounts,
+    pub(crate) table_bytes: Option<(u64, u64)>,
     pub(crate) leader: Reachability,
     slow_warning: Option<Instant>,
 }
@@ -133,6 +134,7 @@ impl Node {
                 members: vec![(options.name.clone(), options.url.clone())],
                 is_only_member: false,
                 counts: ReplicaCounts::default(),
+                table_bytes: None,
                 leader: Reachability::default(),
                 slow_warning: None,
             }),

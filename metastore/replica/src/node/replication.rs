@@ -160,6 +160,7 @@ impl Replication for Node {
         status.epoch = view.epoch;
         status.members.clone_from(&view.members);
         status.counts = view.counts;
+        status.table_bytes = view.table_bytes;
         status.engine_error = view.error.as_ref().map(ToString::to_string);
         let behind = || "this replica is not up to date with the engine".to_owned();
         let is_isolated = view.synced.elapsed() > self.options.lease;

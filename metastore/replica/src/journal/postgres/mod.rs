@@ -5,6 +5,7 @@ mod grants;
 mod keywords;
 mod passfile;
 mod sql;
+mod table;
 mod tls;
 mod url;
 
@@ -117,7 +118,7 @@ pub(super) async fn connect(
             if !is_writable {
                 return Err(role.refusal());
             }
-            client.batch_execute(sql::CREATE).await.map_err(error)?;
+            table::create(&client).await.map_err(error)?;
             client.prepare(sql::READ).await
         }
         prepared => prepared,
@@ -318,6 +319,14 @@ impl Session for Postgres {
         }
         grants::restrict(&self.client).await.map_err(error)?;
         Ok(None)
+    }
+
+    async fn tune(&self) -> JournalResult<()> {
+        table::tune(&self.client).await.map_err(error)
+    }
+
+    async fn table_bytes(&self) -> JournalResult<Option<(u64, u64)>> {
+        table::size(&self.client).await.map(Some).map_err(error)
     }
 
     async fn listen(&self, changed: &Notify) -> JournalResult<()> {

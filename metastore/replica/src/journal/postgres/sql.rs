@@ -40,14 +40,6 @@ pub(super) fn limit_statements(milliseconds: u128) -> String {
     )
 }
 
-/// The lock serializes replicas that start together. `EXTERNAL` turns compression off.
-pub(super) const CREATE: &str = r#"
-    SELECT pg_advisory_xact_lock(hashtext('sluice_journal'));
-    CREATE TABLE IF NOT EXISTS sluice_journal (
-        store text COLLATE "C", key text COLLATE "C", value bytea NOT NULL,
-        PRIMARY KEY (store, key));
-    ALTER TABLE sluice_journal ALTER value SET STORAGE EXTERNAL"#;
-
 /// The address of the head's row. $1 is the store, and $2 the address at which it was last seen.
 ///
 /// While a long transaction keeps old versions of the head alive, the index leads through all of
