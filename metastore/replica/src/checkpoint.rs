@@ -17,6 +17,7 @@ use crate::format::{
 };
 use crate::history::ELECTIONS_KEPT;
 use crate::journal::{Journal, Row};
+use crate::load::Load;
 use crate::node::Node;
 use crate::pace::Pace;
 use crate::trim::Trim;
@@ -168,12 +169,12 @@ pub(crate) async fn write(
     Ok(checkpoint)
 }
 
-/// Feeds a checkpoint to `loader`.
+/// Feeds a checkpoint to `load`.
 pub(crate) async fn read(
     journal: &mut Journal,
     checkpoint: &Checkpoint,
-    loader: &mut Loader,
-) -> Result<(), ReplicaError> {
+    mut load: Load,
+) -> Result<Load, ReplicaError> {
     let (mut next, mut digest, mut chunk) = (0, 0, BytesMut::new());
     while next < checkpoint.pieces {
         let end = checkpoint.pieces.min(next + PAGE);
@@ -187,20 +188,22 @@ pub(crate) async fn read(
                 "a piece of the checkpoint",
             ));
         }
+        let mut chunks = Vec::new();
         for (key, value) in page.rows {
             let piece: Piece = decode(&key, value)?;
             digest = crc32c::crc32c_append(digest, &piece.data);
             chunk.extend_from_slice(&piece.data);
             if !piece.continues {
-                loader.chunk(chunk.split().freeze())?;
+                chunks.push(chunk.split().freeze());
             }
         }
+        load = load.apply(chunks, Loader::chunk).await?;
         next = end;
     }
     if digest != checkpoint.digest {
         return Err(damaged("the checkpoint does not match its checksum"));
     }
-    Ok(())
+    Ok(load)
 }
 
 /// The error for data that is missing while `loading` is read. A newer checkpoint explains it.

@@ -17,6 +17,7 @@ mod head_check;
 mod history;
 mod import;
 pub mod journal;
+mod load;
 mod log;
 mod marker;
 mod members;

@@ -19,6 +19,8 @@ use crate::{ReplicaError, ReplicaOptions, forward, head_check, history, members}
 pub(crate) const ENGINE_QUOTA_SHARE: u64 = 3;
 /// A leader can then try two more endpoints before its lease ends.
 pub(crate) const TIMEOUTS_PER_LEASE: u32 = 3;
+/// A read waits for a pass over the log, so a replica starts to serve only after one this short.
+const PASS_MAX: Duration = Duration::from_secs(1);
 
 /// Joins the store in the engine, or creates it there, and returns once this replica is up to date.
 /// The replica runs on the current runtime until the store is closed.
@@ -59,28 +61,40 @@ pub(crate) async fn start(
         );
         store.quota_bytes = limit;
     }
-    let mut retries = Retries::new(options.start_timeout);
     let (node, queues) = Node::new(options, &head, store.quota_bytes);
     node.save_marker().await?;
     let (store, replicator) = Store::open_replica(Arc::clone(&node) as _, store)?;
     let checking = Box::pin(head_check::run(Arc::clone(&node), replicator.clone()));
     let mut driver = Driver::new(Arc::clone(&node), queues, replicator.clone(), journal, head);
-    let is_elected = loop {
-        match driver.step(true).await {
-            Ok(is_elected) => break is_elected,
-            // It serves reads, and shows the alarm.
-            Err(error @ ReplicaError::Full(_)) => {
-                node.failed(&error);
-                break false;
-            }
-            Err(error) => retries.wait(error).await?,
-        }
-    };
+    let is_elected = catch_up(&mut driver, &node).await?;
     let closed = || node.closed.clone();
     tokio::spawn(closed().run_until_cancelled_owned(Box::pin(driver.run(is_elected))));
     tokio::spawn(closed().run_until_cancelled_owned(members::run(Arc::clone(&node))));
     tokio::spawn(closed().run_until_cancelled_owned(checking));
     Ok((store, node, replicator))
+}
+
+/// Loads the store, and then what was written meanwhile. Returns whether this replica was elected,
+/// which also ends the wait: without another leader, clients have nowhere else to go.
+async fn catch_up(driver: &mut Driver, node: &Node) -> Result<bool, ReplicaError> {
+    let timeout = node.options.start_timeout;
+    let (mut retries, mut is_start) = (Retries::new(timeout), true);
+    loop {
+        let started = Instant::now();
+        match driver.step(is_start).await {
+            Ok(false) if started.elapsed() >= PASS_MAX => {
+                tracing::info!(last_pass = ?started.elapsed(), "catching up with the log");
+                (retries, is_start) = (Retries::new(timeout), false);
+            }
+            Ok(is_elected) => return Ok(is_elected),
+            // It serves reads, and shows the alarm.
+            Err(error @ ReplicaError::Full(_)) => {
+                node.failed(&error);
+                return Ok(false);
+            }
+            Err(error) => retries.wait(error).await?,
+        }
+    }
 }
 
 /// Reads or creates the head. Also returns the engine's quota.

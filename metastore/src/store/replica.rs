@@ -183,6 +183,8 @@ impl Replicator {
     /// # Errors
     /// `Corrupt` when they do not follow; the store then stops.
     pub async fn apply(&self, batches: Vec<Batch>) -> Result<(), Error> {
+        // A start goes on with these until it has caught up.
+        progress::add(batches.iter().map(|batch| batch.payload.len()).sum());
         self.run(Command::Apply(batches)).await
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_metastore::store::Loader;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -12,6 +13,7 @@ use crate::backoff::Backoff;
 use crate::error::{damaged, stopped};
 use crate::format::{Election, Head, Leader, Mark, election_key, encode, new_epoch_id};
 use crate::journal::Journal;
+use crate::load::Load;
 use crate::log::{self, Tail};
 use crate::node::{Remote, Route};
 use crate::{EngineOptions, ReplicaError, checkpoint, history};
@@ -209,8 +211,8 @@ impl Driver {
         if bytes > 0 {
             tracing::info!(bytes, log_bytes, "loading the checkpoint from the engine");
         }
-        let mut loader = self.store.loader();
-        checkpoint::read(&mut self.journal, &checkpoint, &mut loader).await?;
+        let empty = Load::new(self.store.loader());
+        let mut load = checkpoint::read(&mut self.journal, &checkpoint, empty).await?;
         // Compactions after the checkpoint must become visible together with it.
         let (mut mark, target) = (checkpoint.at, self.head.end.position);
         while mark.position < target {
@@ -220,11 +222,10 @@ impl Driver {
                 let entry = format!("entry {}", mark.position + 1);
                 return Err(checkpoint::missing(Some(&self.head), &checkpoint, &entry));
             };
-            batches
-                .into_iter()
-                .try_for_each(|batch| loader.batch(batch))?;
+            load = load.apply(batches, Loader::batch).await?;
             mark = end;
         }
+        let loader = load.finish().await?;
         self.store.reload(loader, mark.position).await?;
         self.applied = mark;
         Ok(())

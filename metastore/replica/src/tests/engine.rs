@@ -52,6 +52,8 @@ pub(super) enum Fault {
     SlowCommits(Duration),
     /// A read that returns log entries takes this long.
     SlowLog(Duration),
+    /// Every read takes this long.
+    SlowReads(Duration),
     /// The next swap with a row is written, but gets no response.
     LostResponse,
     /// A put of several rows is rejected.
@@ -64,6 +66,7 @@ pub(super) enum Fault {
 pub(super) struct Counts {
     pub(super) connections: u32,
     pub(super) reclaims: u32,
+    pub(super) tunings: u32,
     pub(super) rows_per_put: Vec<usize>,
 }
 
@@ -104,7 +107,7 @@ impl Session for Endpoint {
         let (fault, keys) = (self.reach().await?, keys.unwrap_or_default());
         let is_entry = |(key, _): (&String, _)| key.starts_with("log/");
         let has_entries = self.engine.0.borrow().range(keys.clone()).any(is_entry);
-        if let (Fault::SlowLog(time), true) = (fault, has_entries) {
+        if let (Fault::SlowLog(time), true) | (Fault::SlowReads(time), _) = (fault, has_entries) {
             sleep(time).await;
         }
         if let Fault::SlowCommits(_) = fault {
@@ -174,6 +177,16 @@ impl Session for Endpoint {
 
     async fn inspect(&self) -> Result<Option<u64>, ReplicaError> {
         self.reach().await.map(|_| None)
+    }
+
+    /// The first attempt fails.
+    async fn tune(&self) -> Result<(), ReplicaError> {
+        let mut counts = self.counts.lock();
+        counts.tunings += 1;
+        match counts.tunings {
+            1 => Err(ReplicaError::Unavailable("lock timeout".to_owned())),
+            _ => Ok(()),
+        }
     }
 
     async fn listen(&self, changed: &Notify) -> Result<(), ReplicaError> {

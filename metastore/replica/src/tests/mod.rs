@@ -8,6 +8,7 @@ mod election;
 pub(crate) mod engine;
 mod members;
 mod removal;
+mod start;
 mod timeouts;
 
 use std::sync::Arc;

@@ -135,3 +135,14 @@ async fn connecting_times_out_after_four_to_ten_seconds() {
         assert_eq!(took, expected * SECOND);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_tuning_affects_no_client_and_is_repeated_until_it_succeeds() {
+    let leader = leader(&Engine::default()).await;
+    leader.ticking.abort();
+    for expected in [1, 2, 2] {
+        sleep(250 * SECOND).await;
+        assert_eq!(leader.endpoint().counts.lock().tunings, expected);
+        assert_eq!(leader.node.status().unready_reason(), None);
+    }
+}
