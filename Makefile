@@ -119,7 +119,8 @@ conformance: ## others' suites against the store and through the gateway, PART= 
 
 robustness: test-build ## the store under kills and failing disks for SECONDS=, judged by its histories, from SEED=
 	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test robustness -- --include-ignored --nocapture --test-threads=1
-	released=$$(CARGO=$(CARGO) e2e/released.sh fca3689) && SLUICE_RELEASED=$$released SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) e2e/test.sh replicas
+	released=$$(CARGO=$(CARGO) e2e/released.sh e3654e81) && SLUICE_RELEASED=$$released SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) e2e/test.sh replicas
+	released=$$(CARGO=$(CARGO) e2e/released.sh fca3689) && SLUICE_RELEASED=$$released e2e/test.sh replicas rolling_upgrade
 	released=$$(CARGO=$(CARGO) e2e/released.sh 7d7fb07) && SLUICE_RELEASED=$$released e2e/test.sh replicas rolling_upgrade
 
 faults: ## the faults of a gateway at full length, with limits on time and memory, NAME= to choose (flapping), SLUICE= to use a release binary; needs a machine of its own

@@ -23,12 +23,15 @@ async fn elect(replicas: &mut [Replica], wanted: usize) {
     }
 }
 
-async fn rolling_upgrade(dir: &Path, engine: &Engine) {
+fn released() -> PathBuf {
     let released = std::env::var_os("SLUICE_RELEASED").map(PathBuf::from);
-    let released = released.expect("run this through `make robustness`, or set SLUICE_RELEASED");
+    released.expect("run this through `make robustness`, or set SLUICE_RELEASED")
+}
+
+async fn rolling_upgrade(dir: &Path, engine: &Engine) {
     let mut replicas = [0, 1, 2].map(|n| Replica::new(dir, engine, n, &FLAGS));
     for replica in &mut replicas {
-        replica.binary = Some(released.clone());
+        replica.binary = Some(released());
         replica.start().await;
     }
     let urls: Vec<String> = replicas.iter().map(|it| it.url.clone()).collect();
@@ -78,4 +81,25 @@ async fn etcd_with_a_rolling_upgrade() {
 async fn postgres_with_a_rolling_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     Box::pin(rolling_upgrade(dir.path(), &Engine::postgres().await)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL and the last release; run by `make robustness`"]
+async fn postgres_table_of_this_version_serves_the_last_release() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::postgres().await);
+    let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
+    // Large enough to be compressed, in the checkpoint and in the log.
+    let value = |turn: usize| format!("value {turn}").repeat(10_000);
+    for (turn, binary) in [None, Some(released()), None].into_iter().enumerate() {
+        replica.binary = binary;
+        replica.start().await;
+        if turn > 0 {
+            assert_eq!(get(&replica.url, "checkpoint").await, value(turn - 1));
+            assert_eq!(get(&replica.url, "log").await, value(turn - 1));
+        }
+        put(&replica.url, "checkpoint", &value(turn)).await;
+        etcdctl(&replica.url, &["defrag"]);
+        put(&replica.url, "log", &value(turn)).await;
+        replica.terminate();
+    }
 }
