@@ -157,6 +157,7 @@ impl Sequencer {
     /// The engine trims whatever was in the log when the previous checkpoint ended. A new one must
     /// include all of that, so it does not start while a batch from that time is still in flight.
     pub(super) fn checkpoint(&mut self) {
+        self.checkpoint_after = self.checkpoint_after.filter(|at| Instant::now() < *at);
         let is_idle = !self.is_checkpointing && self.closing.is_none();
         let is_idle = is_idle && !self.window.has_marked() && !self.is_follower();
         let has_grown = match &self.shared.replication {
@@ -168,11 +169,9 @@ impl Sequencer {
             is_swept && (self.was_short_of_space || self.shared.is_nearly_full())
         };
         let is_requested = !self.defragment_next.is_empty() && !self.has_sweep();
-        let is_postponed = || self.checkpoint_after.is_some_and(|at| Instant::now() < at);
-        if !is_idle
-            || !(has_grown || is_requested || can_shrink())
-            || (!is_requested && is_postponed())
-        {
+        let is_due = || (has_grown || can_shrink()) && self.checkpoint_may_fit();
+        let is_wanted = || is_requested || (self.checkpoint_after.is_none() && is_due());
+        if !is_idle || !is_wanted() {
             return;
         }
         self.checkpoint_after = None;

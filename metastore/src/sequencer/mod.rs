@@ -274,7 +274,7 @@ impl Sequencer {
             let left = at.saturating_duration_since(self.shared.now());
             left.clamp(Duration::from_millis(1), LEASE_TICK)
         });
-        let room = matches!(self.room, Room::Awaited | Room::Exhausted).then_some(ROOM_TICK);
+        let room = (!matches!(self.room, Room::Unmeasured | Room::Enough)).then_some(ROOM_TICK);
         let waits = [sweep, resend, checkpoint, expiry, room];
         waits.into_iter().flatten().min()
     }

@@ -87,6 +87,17 @@ impl Sequencer {
         })
     }
 
+    /// Whether a checkpoint is worth trying, since one that does not fit fills the disk for everyone.
+    /// The estimate is generous, so it counts only after a failure.
+    pub(super) fn checkpoint_may_fit(&self) -> bool {
+        let bytes = if self.shared.counters.checkpoint_error.lock().is_some() {
+            self.state.checkpoint_bytes()
+        } else {
+            self.state.bytes
+        };
+        self.disk.is_none_or(|disk| bytes <= disk.free_bytes)
+    }
+
     /// Whether a checkpoint fits, and would free more than the spare bytes that are left.
     pub(super) fn disk_needs_checkpoint(&self) -> bool {
         let Some(disk) = self.disk else { return false };

@@ -169,3 +169,47 @@ async fn failing_checkpoints_are_reported_and_keep_no_write_waiting() {
     assert_eq!(store.stats().checkpoints_failed, 1000);
     until(&store, "the alarm clears", |store| !store.is_full()).await;
 }
+
+/// Leaves `bytes` of the disk free, by the size of another file.
+fn leave_free(disk: &FaultyDisk, bytes: u64) {
+    let length = |name: &String| disk.content(name).map_or(0, |it| it.len());
+    let names = disk.names();
+    let used: usize = names.iter().filter(|it| *it != "other").map(length).sum();
+    let other = DISK_BYTES - used - usize::try_from(bytes).unwrap();
+    disk.put("other", vec![0; other]);
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_cannot_fit_waits_until_it_can() {
+    let (disk, store) = with_data().await;
+    assert!(accepts(&store, "/pods/0").await);
+    let in_use = store.size().in_use;
+    leave_free(&disk, in_use / 2);
+    while accepts(&store, "/pods/0").await {}
+    let before = store.stats().checkpoints;
+    store.compact(store.revision()).await.unwrap();
+    until(&store, "the sweep ends", |it| it.size().in_use < in_use).await;
+    // A requested one is still tried, and would follow any that began by itself.
+    assert!(matches!(store.defragment().await, Err(Error::NoSpace)));
+    assert!(!accepts(&store, "/pods/0").await);
+    assert_eq!(store.stats().checkpoints_failed, 1);
+    disk.take_away("other");
+    let has_recovered = |it: &Store| it.stats().checkpoints > before && !it.is_full();
+    until(&store, "a checkpoint is written", has_recovered).await;
+    assert_eq!(store.stats().checkpoints_failed, 1);
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_barely_fits_is_written() {
+    let (disk, store) = with_data().await;
+    let in_use = store.size().in_use;
+    assert!(accepts(&store, "/pods/0").await);
+    leave_free(&disk, in_use / 2);
+    while accepts(&store, "/pods/0").await {}
+    let before = store.stats().checkpoints;
+    store.compact(store.revision()).await.unwrap();
+    leave_free(&disk, in_use + in_use / 32);
+    let is_written = |it: &Store| it.stats().checkpoints > before;
+    until(&store, "a checkpoint is written", is_written).await;
+    assert_eq!(store.stats().checkpoints_failed, 0);
+}
