@@ -14,9 +14,10 @@ use std::sync::mpsc::{Receiver, channel};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, On, Survival};
+use sluice_metastore::engine::embedded::files::{File, Files};
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::engine::memory::Gate;
-use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
+use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Location, Recovered};
 use sluice_metastore::{Error, ErrorKind, Revision};
 
 const SEGMENT: usize = 8 << 10;
@@ -533,6 +534,121 @@ fn a_trimmed_segment_is_not_used_again_before_its_old_name_is_gone() {
     check_image(&disk.power_cut(Survival::Nothing), 180, 180);
 }
 
+/// More than one step of shrinking.
+const LARGE: usize = 9 << 20;
+const FIRST_SEGMENT: &str = "00000000000000000001.log";
+const OLD_CHECKPOINT: &str = "00000000000000000005.checkpoint";
+
+/// Replaces the first segment and the old checkpoint by a new one. Returns both, padded to be large.
+fn outdate(disk: &FaultyDisk, engine: &Embedded, epoch: Epoch) -> [Box<dyn File>; 2] {
+    append_all(engine, epoch, 6..=60);
+    checkpoint(engine, epoch, 60).unwrap();
+    [FIRST_SEGMENT, OLD_CHECKPOINT].map(|name| {
+        let (content, mut padded) = (disk.content(name).unwrap(), vec![0; LARGE]);
+        let (start, _zeros) = padded.split_at_mut(content.len());
+        start.copy_from_slice(&content);
+        disk.overwrite(name, padded);
+        disk.open(name).unwrap()
+    })
+}
+
+fn with_old_checkpoint(disk: &FaultyDisk) -> (Arc<Embedded>, Epoch) {
+    let (engine, epoch, _) = start(disk).unwrap();
+    append_all(&engine, epoch, 2..=5);
+    checkpoint(&engine, epoch, 5).unwrap();
+    (engine, epoch)
+}
+
+fn mebibytes(files: &[Box<dyn File>; 2]) -> [u64; 2] {
+    files.each_ref().map(|file| file.len().unwrap() >> 20)
+}
+
+#[test]
+fn a_power_loss_at_any_step_of_shrinking_loses_nothing() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch) = with_old_checkpoint(&disk);
+    let files = outdate(&disk, &engine, epoch);
+    let sizes: Arc<Mutex<Vec<[u64; 2]>>> = Arc::default();
+    let seen = Arc::clone(&sizes);
+    disk.observe(Some(Arc::new(move |disk: &FaultyDisk| {
+        let mut seen = seen.lock();
+        seen.push(mebibytes(&files));
+        let sectors = Survival::Sectors(seen.len() as u64);
+        for survival in [Survival::Nothing, Survival::Everything, sectors] {
+            let image = disk.power_cut(survival);
+            for name in [FIRST_SEGMENT, OLD_CHECKPOINT] {
+                let bytes = image.open(name).ok().map(|file| file.len().unwrap());
+                assert!(bytes.is_none_or(|it| it == LARGE as u64), "{name}");
+            }
+            assert_eq!(check_image(&image, 60, 60).at, Some(60));
+        }
+    })));
+    engine.trim().unwrap();
+    disk.observe(None);
+    let mut sizes = std::mem::take(&mut *sizes.lock());
+    sizes.dedup();
+    assert_eq!(sizes, [[9, 9], [1, 9], [0, 9], [0, 1], [0, 0]]);
+}
+
+#[test]
+fn nothing_is_shrunk_unless_its_removal_is_durable() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch) = with_old_checkpoint(&disk);
+    let files = outdate(&disk, &engine, epoch);
+    disk.fail(On::SyncNames, "", 0, Io::Other);
+    assert!(engine.trim().is_err());
+    assert_eq!(mebibytes(&files), [9, 9]);
+}
+
+#[test]
+fn a_checkpoint_that_a_value_refers_to_is_not_shrunk() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch, _) = start(&disk).unwrap();
+    append_all(&engine, epoch, 2..=5);
+    let mut chunks = state_at(5).into_iter().map(Ok);
+    let places = engine.checkpoint_placed(epoch, Revision::new(5), &mut chunks);
+    let files = outdate(&disk, &engine, epoch);
+    engine.trim().unwrap();
+    assert_eq!(mebibytes(&files), [0, 9]);
+    let (place, chunk) = (places.unwrap().remove(0), payload(5));
+    assert_eq!(chunk, place.source.read(place.offset, chunk.len()).unwrap());
+}
+
+#[test]
+fn files_that_recovered_values_refer_to_are_not_shrunk() {
+    for reads_ahead in [false, true] {
+        let disk = FaultyDisk::new();
+        let (engine, epoch) = with_old_checkpoint(&disk);
+        // A batch after the checkpoint, so that a value refers to the segment.
+        let housekeeping = Batch {
+            last: Revision::new(5),
+            ..numbered(6)
+        };
+        let outcome = send_batch(&engine, epoch, housekeeping).recv().unwrap();
+        assert_eq!(outcome, AppendOutcome::Durable);
+        drop(engine);
+        let (engine, mut places) = (open(&disk), Vec::new());
+        let mut sink = |_: Recovered, place: Option<Location>| -> Result<(), Error> {
+            places.extend(place);
+            Ok(())
+        };
+        let epoch = if reads_ahead {
+            assert!(engine.read_ahead(&mut sink).unwrap());
+            let epoch = engine.acquire("test").unwrap();
+            assert!(engine.recover_rest(epoch, &mut sink).unwrap());
+            epoch
+        } else {
+            let epoch = engine.acquire("test").unwrap();
+            engine.recover_placed(epoch, &mut sink).unwrap();
+            epoch
+        };
+        let files = outdate(&disk, &engine, epoch);
+        engine.trim().unwrap();
+        assert!(files.iter().all(|file| !file.has_link().unwrap()));
+        assert_eq!((places.len(), mebibytes(&files)), (4, [9, 9]));
+    }
+}
+
 #[test]
 fn a_failed_sync_ends_writing_for_good() {
     for on in [On::Sync, On::Write] {
@@ -847,4 +963,29 @@ fn default_segments_go_through_spares_and_restarts_take_little_room() {
     let total: u64 = fs::read_dir(dir.path()).unwrap().map(bytes).sum();
     // Two segments cut to what they hold, one whole.
     assert!(total < (40 + 40 + 64 + 2) << 20, "total={total}");
+}
+
+#[test]
+fn a_file_with_another_link_is_not_shrunk() {
+    for (is_linked, expected) in [(true, LARGE as u64), (false, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let mut options = options(0);
+        options.dir.clone_from(&data);
+        let engine = Embedded::open(options).unwrap();
+        let epoch = engine.acquire("test").unwrap();
+        recover(&engine, epoch).unwrap();
+        append_all(&engine, epoch, 2..=6);
+        checkpoint(&engine, epoch, 5).unwrap();
+        checkpoint(&engine, epoch, 6).unwrap();
+        let old = data.join(OLD_CHECKPOINT);
+        let file = fs::OpenOptions::new().write(true).open(&old).unwrap();
+        file.set_len(LARGE as u64).unwrap();
+        if is_linked {
+            fs::hard_link(&old, dir.path().join("link")).unwrap();
+        }
+        engine.trim().unwrap();
+        assert!(!old.exists());
+        assert_eq!(file.metadata().unwrap().len(), expected);
+    }
 }

@@ -11,7 +11,7 @@
 //! error in between, recovery starts over.
 
 use super::files::Files;
-use super::recover::{self, RecoveredLog, Sink};
+use super::recover::{self, RecoveredLog, Sink, Sources};
 use super::replay::{Progress, Replay};
 use super::{checkpoint, segment};
 use crate::{Error, Revision};
@@ -32,11 +32,12 @@ pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Erro
     let (headers, _) = recover::read_headers(files, &names)?;
     let base = newest(files, &names)?;
     recover::check_continuity(files, &headers, base.as_ref(), None)?;
+    let mut sources = Sources::new();
     let checkpoint = base
-        .map(|header| recover::read_checkpoint(files, header.at, sink))
+        .map(|header| recover::read_checkpoint(files, header.at, &mut sources, sink))
         .transpose()?;
     let at = checkpoint.map(|(at, _)| at);
-    let mut replay = Replay::new(files, at, sink).ahead();
+    let mut replay = Replay::new(files, at, sources, sink).ahead();
     replay.all(&headers)?;
     Ok(Ahead {
         base,

@@ -177,6 +177,10 @@ impl<F: File + ?Sized> File for CrashPointFile<F> {
     fn sync(&self) -> io::Result<()> {
         self.with_crash_points("sync", File::sync)
     }
+
+    fn has_link(&self) -> io::Result<bool> {
+        self.file.has_link()
+    }
 }
 
 impl<F: Lock + ?Sized> Lock for CrashPointFile<F> {

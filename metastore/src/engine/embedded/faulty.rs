@@ -569,6 +569,11 @@ impl File for FaultyFile {
         self.disk.changed();
         fault
     }
+
+    fn has_link(&self) -> io::Result<bool> {
+        let disk = self.disk.0.lock();
+        Ok(disk.names.values().any(|index| *index == self.index))
+    }
 }
 
 impl Lock for FaultyFile {

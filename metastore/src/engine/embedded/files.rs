@@ -113,6 +113,15 @@ pub trait File: Send + Sync {
     /// Any I/O error. The state of the writes since the last successful sync is then unknown, even
     /// if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
+
+    /// Whether the file may still have a name in any directory.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    #[doc(hidden)]
+    fn has_link(&self) -> io::Result<bool> {
+        Ok(true)
+    }
 }
 
 /// A locked file.
@@ -257,6 +266,10 @@ impl File for fs::File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    fn has_link(&self) -> io::Result<bool> {
+        Ok(self.metadata()?.nlink() > 0)
     }
 }
 

@@ -25,6 +25,7 @@ pub(crate) mod import;
 mod lock;
 mod log;
 mod recover;
+mod remove;
 mod replay;
 mod segment;
 mod spare;
@@ -49,6 +50,7 @@ use self::ahead::Ahead;
 use self::files::{Files, Lock};
 use self::log::{Begin, Log, Request};
 use self::recover::{RecoveredLog, Sources, open_source};
+use self::remove::remove;
 use self::segment::Info;
 use self::spare::Spares;
 use super::queue::Queue;
@@ -140,7 +142,7 @@ struct Catalog {
     checkpointed_before: u64,
     /// Segments before this one can be trimmed. Zero until this process writes a checkpoint.
     needed_from: u64,
-    /// Segments that evicted values may refer to. One that is still referenced is not recycled.
+    /// A file that is still referenced is neither recycled nor shrunk.
     sources: Sources,
     stale: Vec<String>,
 }
@@ -406,6 +408,8 @@ impl Engine for Embedded {
             .compare_exchange(fresh.0, fresh.1, fresh.2, fresh.3);
         shared.catalog.lock().take_checkpoint(&header, bytes);
         let source = open_source(files, &name)?;
+        let weak = Arc::downgrade(&source);
+        shared.catalog.lock().sources.insert(name, weak);
         let place = |offset| Location {
             source: Arc::clone(&source),
             offset,
@@ -468,7 +472,8 @@ impl Catalog {
         if let (Some(last), Some(before)) = (self.segments.back_mut(), before) {
             *last = before;
         }
-        self.sources.insert(info.sequence, Arc::downgrade(source));
+        let name = segment::name(info.sequence);
+        self.sources.insert(name, Arc::downgrade(source));
         self.segments.push_back(info);
     }
 
@@ -501,19 +506,18 @@ impl Catalog {
         self.checkpointed_before = self.segments.back().map_or(0, |info| info.sequence);
     }
 
-    /// Removes the segments that the checkpoint replaces, and returns each with whether values
-    /// still refer to it. The newest segment always stays.
-    fn take_covered(&mut self) -> Vec<(Info, bool)> {
-        let mut covered = Vec::new();
-        while let Some(first) = self.segments.front()
-            && first.sequence < self.needed_from
-        {
-            let source = self.sources.remove(&first.sequence);
-            // Once the count is zero, no new reference can appear.
-            let is_referenced = source.is_some_and(|source| source.strong_count() > 0);
-            covered.extend(self.segments.pop_front().map(|info| (info, is_referenced)));
-        }
-        covered
+    /// Removes the segments that the checkpoint replaces, and returns them. The newest always stays.
+    fn take_covered(&mut self) -> Vec<Info> {
+        let is_covered = |info: &Info| info.sequence < self.needed_from;
+        let count = self.segments.partition_point(is_covered);
+        self.segments.drain(..count).collect()
+    }
+
+    /// Forgets a file, and returns whether values or readers still refer to it.
+    fn release(&mut self, name: &str) -> bool {
+        // Once the count is zero, no new reference can appear.
+        let source = self.sources.remove(name);
+        source.is_some_and(|source| source.strong_count() > 0)
     }
 }
 
@@ -525,8 +529,9 @@ impl Shared {
         };
         let files = &*self.files;
         let mut spares = Vec::new();
-        for (info, is_referenced) in covered {
+        for info in covered {
             let name = segment::name(info.sequence);
+            let is_referenced = self.catalog.lock().release(&name);
             self.log_bytes.fetch_sub(info.bytes(), Ordering::Relaxed);
             let bytes = files.open(&name).and_then(|file| file.len());
             match bytes
@@ -540,11 +545,12 @@ impl Shared {
                         .map_err(|source| io_error(files, "rename", &name, source))?;
                     spares.push(spare);
                 }
-                None => remove(files, &name)?,
+                None => remove(files, &name, is_referenced)?,
             }
         }
         for name in stale {
-            remove(files, &name)?;
+            let is_referenced = self.catalog.lock().release(&name);
+            remove(files, &name, is_referenced)?;
         }
         files
             .sync_names()
@@ -593,15 +599,6 @@ impl Iterator for OffsetRecorder<'_> {
                 Some(Err(io::ErrorKind::InvalidData.into()))
             }
         }
-    }
-}
-
-fn remove(files: &dyn Files, name: &str) -> Result<(), Error> {
-    match files.remove(name) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(io_error(files, "remove", name, source))
-        }
-        _ => Ok(()),
     }
 }
 

@@ -20,8 +20,8 @@ const OTHER_BUILD: &str = "nothing was changed: run the build that wrote it";
 
 pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Location>) -> Result<(), Error> + 'a;
 
-/// Segments that evicted values may refer to, by sequence number.
-pub(super) type Sources = BTreeMap<u64, Weak<Source>>;
+/// Files that evicted values or readers may refer to, by name.
+pub(super) type Sources = BTreeMap<String, Weak<Source>>;
 
 /// The state of the directory after recovery.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct RecoveredLog {
     pub(super) checkpoint: Option<(Revision, u64)>,
     /// Oldest first, without gaps.
     pub(super) segments: VecDeque<Info>,
-    /// The segments that were read, to check later whether values still refer to them.
+    /// The files that were read, to check later whether values still refer to them.
     pub(super) sources: Sources,
     /// The last revision, unless the store is empty.
     pub(super) tail: Option<Revision>,
@@ -43,10 +43,11 @@ pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Recovere
     remove_leftovers(files, &names)?;
     let (headers, stale) = read_headers(files, &names)?;
     let base = choose_base(files, &names, &headers)?;
+    let mut sources = Sources::new();
     let checkpoint = base
-        .map(|header| read_checkpoint(files, header.at, sink))
+        .map(|header| read_checkpoint(files, header.at, &mut sources, sink))
         .transpose()?;
-    let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), sink);
+    let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), sources, sink);
     replay.all(&headers)?;
     replay.make_durable()?;
     Ok(replay.found(checkpoint, stale, &names))
@@ -73,11 +74,13 @@ pub(super) fn remove_leftovers(files: &dyn Files, names: &[String]) -> Result<()
 pub(super) fn read_checkpoint(
     files: &dyn Files,
     at: Revision,
+    sources: &mut Sources,
     sink: &mut Sink<'_>,
 ) -> Result<(Revision, u64), Error> {
     let name = checkpoint::name(at);
     sink(Recovered::Checkpoint(at), None)?;
     let source = open_source(files, &name)?;
+    sources.insert(name.clone(), Arc::downgrade(&source));
     let chunk = &mut |chunk, offset| {
         let source = Arc::clone(&source);
         sink(Recovered::Chunk(chunk), Some(Location { source, offset }))

@@ -47,11 +47,16 @@ pub(super) struct Replay<'a, 'b> {
 }
 
 impl<'a, 'b> Replay<'a, 'b> {
-    pub(super) fn new(files: &'a dyn Files, at: Option<Revision>, sink: &'a mut Sink<'b>) -> Self {
+    pub(super) fn new(
+        files: &'a dyn Files,
+        at: Option<Revision>,
+        sources: Sources,
+        sink: &'a mut Sink<'b>,
+    ) -> Self {
         let progress = Progress {
             tail: None,
             segments: VecDeque::new(),
-            sources: Sources::new(),
+            sources,
             next: Position::default(),
             last: None,
         };
@@ -180,13 +185,13 @@ impl<'a, 'b> Replay<'a, 'b> {
             limit: next.map(|next| next.previous_end),
             is_ahead: self.is_ahead,
         };
-        let held = self.progress.sources.get(&header.sequence);
+        let held = self.progress.sources.get(&name);
         let source = match held.and_then(Weak::upgrade) {
             Some(source) => source,
             None => open_source(self.files, &name)?,
         };
         let weak = Arc::downgrade(&source);
-        self.progress.sources.insert(header.sequence, weak);
+        self.progress.sources.insert(name.clone(), weak);
         while let Some((header, body)) = scan.next()? {
             let frame = Location {
                 source: Arc::clone(&source),
