@@ -356,6 +356,44 @@ tests:
     exp_samples:
     - { labels: '{alertname="SluiceStoreTableBloated",instance="growing"}', value: 1 }
 
+- name: the disk's alert fires while a checkpoint still fits, and not for a long log, a checkpoint or a replica
+  interval: 1m
+  input_series:
+  - series: 'sluice_store_disk_free_bytes{job="sluice",instance="growing"}'
+    values: 7e9-5e7x30
+  - series: 'etcd_mvcc_db_total_size_in_bytes{job="sluice",instance="growing"}'
+    values: 2e9+5e7x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="growing"}'
+    values: 2e9+5e7x30
+  - series: 'sluice_store_disk_free_bytes{job="sluice",instance="crowded"}'
+    values: 3e9x10 6e8x19
+  - series: 'etcd_mvcc_db_total_size_in_bytes{job="sluice",instance="crowded"}'
+    values: 1e8x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="crowded"}'
+    values: 1e8x30
+  - series: 'sluice_store_disk_free_bytes{job="sluice",instance="long-log"}'
+    values: 3e9x30
+  - series: 'etcd_mvcc_db_total_size_in_bytes{job="sluice",instance="long-log"}'
+    values: 6e9x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="long-log"}'
+    values: 2e9x30
+  - series: 'sluice_store_disk_free_bytes{job="sluice",instance="checkpoint"}'
+    values: 5e9x10 3e9x2 5e9x16
+  - series: 'etcd_mvcc_db_total_size_in_bytes{job="sluice",instance="checkpoint"}'
+    values: 3e9x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="checkpoint"}'
+    values: 2e9x30
+  - series: 'etcd_mvcc_db_total_size_in_bytes{job="sluice",instance="replica"}'
+    values: 2e9x30
+  - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="sluice",instance="replica"}'
+    values: 2e9x30
+  promql_expr_test:
+  - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - { labels: '{alertname="SluiceStoreDiskFillingUp",instance="growing"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreDiskFillingUp",instance="crowded"}', value: 1 }
+
 - name: the quota's alerts fire for a store that fills up, and not for one burst or for etcd
   interval: 1m
   input_series:

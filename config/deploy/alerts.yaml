@@ -322,6 +322,17 @@ groups:
       summary: "The metastore on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
       runbook_url: docs/troubleshooting.md#sluicestorefillingup
 
+  # Puts fail once the disk cannot hold the data twice, plus a few segments. A checkpoint frees the log.
+  - alert: SluiceStoreDiskFillingUp
+    expr: >-
+      sluice_store_disk_free_bytes + etcd_mvcc_db_total_size_in_bytes
+      < 3 * avg_over_time(etcd_mvcc_db_total_size_in_use_in_bytes[10m]) + 512 * 1024 * 1024
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "The disk of the metastore on {{ $labels.instance }} leaves it only {{ $value | humanize1024 }}B."
+      runbook_url: docs/troubleshooting.md#sluicestorediskfillingup
+
   - alert: SluiceStoreFull
     expr: sluice_store_full == 1
     labels: { severity: critical }

@@ -372,6 +372,13 @@ impl Store {
         self.shared().is_disk_full()
     }
 
+    /// The free bytes of the embedded engine's disk. Other engines have none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_free_bytes(&self) -> Option<u64> {
+        Some(self.shared().engine.disk_space()?.free_bytes)
+    }
+
     /// Why the last checkpoint failed, if it did.
     #[doc(hidden)]
     #[must_use]

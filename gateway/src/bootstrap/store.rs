@@ -211,6 +211,9 @@ pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
     gauge("sluice_store_memory_bytes", Store::memory_bytes);
     let failed = |store: &Store| store.stats().checkpoints_failed;
     gauge("sluice_store_checkpoints_failed_total", failed);
+    let measured = store.clone();
+    let free = move || Some(measured.disk_free_bytes()? as f64);
+    telemetry.observe_replica("sluice_store_disk_free_bytes", free);
     let metrics = store.replica_status().map(|status| status.all_metrics());
     for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
         let store = store.clone();

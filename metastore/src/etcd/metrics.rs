@@ -120,6 +120,9 @@ fn store(page: &mut Page, shared: &Shared) {
     page.gauge("sluice_store_quota_bytes", store.quota_bytes());
     page.gauge("sluice_store_full", u64::from(store.is_full()));
     page.gauge("sluice_store_memory_bytes", store.memory_bytes());
+    if let Some(bytes) = store.disk_free_bytes() {
+        page.gauge("sluice_store_disk_free_bytes", bytes);
+    }
     page.gauge("etcd_debugging_mvcc_keys_total", stats.keys);
     page.gauge("etcd_debugging_mvcc_current_revision", stats.revision.get());
     page.gauge(

@@ -185,6 +185,7 @@ async fn a_checkpoint_that_cannot_fit_waits_until_it_can() {
     assert!(accepts(&store, "/pods/0").await);
     let in_use = store.size().in_use;
     leave_free(&disk, in_use / 2);
+    assert_eq!(store.disk_free_bytes(), Some(in_use / 2));
     while accepts(&store, "/pods/0").await {}
     let before = store.stats().checkpoints;
     store.compact(store.revision()).await.unwrap();
