@@ -66,7 +66,7 @@ class LoadedStore:
         until("the store starts", self.accepts_writes, 60)
         # Three connections and watches stand for three apiservers.
         command = [part("store-load"), "--shape=sustain", f"--endpoint={self.url}", f"--keys={args.pods}", f"--value-size={POD_BYTES}",
-                   "--clients=1000", "--connections=3", "--watchers=3", f"--compact-every={args.compact_every}s"]
+                   f"--values={args.values}", "--clients=1000", "--connections=3", "--watchers=3", f"--compact-every={args.compact_every}s"]
         self.driver = plane.processes["driver"] = subprocess.Popen(command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def accepts_writes(self) -> bool:
@@ -101,11 +101,13 @@ class LoadedStore:
 
     def measure(self, is_done: Callable[[], bool], then: str = "report") -> Row:
         cpu, began, peak_disk = self.plane.cpu_seconds("store"), time.monotonic(), 0
+        driver_cpu = self.plane.cpu_seconds("driver")
         while not is_done():
             peak_disk = max(peak_disk, self.disk_mib())
             time.sleep(SAMPLE_SECONDS)
         cores = (self.plane.cpu_seconds("store") - cpu) / (time.monotonic() - began)
-        return {**self.ask(then), "peak_disk_mib": peak_disk, "cores": round(cores, 2)}
+        driver_cores = (self.plane.cpu_seconds("driver") - driver_cpu) / (time.monotonic() - began)
+        return {**self.ask(then), "peak_disk_mib": peak_disk, "cores": round(cores, 2), "driver_cores": round(driver_cores, 2)}
 
     def run_for(self, seconds: float, then: str = "report") -> Row:
         end = time.monotonic() + seconds
@@ -127,8 +129,9 @@ class LoadedStore:
 
 def phases(store: LoadedStore, args: argparse.Namespace) -> Iterator[tuple[str, Row]]:
     steady = f"rate {args.rate}"
+    values = store.ask("values")["values"]
     filled = store.ask(steady)
-    yield "fill", {name: filled[name] for name in ("seconds", "errors", "mib", "peak_mib", "disk_mib")}
+    yield "fill", {"values": values, **{name: filled[name] for name in ("seconds", "errors", "mib", "peak_mib", "disk_mib")}}
     # Each `rate` starts a new schedule, so no phase inherits a backlog.
     yield "first checkpoint", store.checkpoint(then=steady)
     yield "no checkpoint", store.run_for(args.seconds)
@@ -160,6 +163,7 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--engine", action="append", choices=["postgres", "embedded"], help="can be repeated; default: both")
     flags.add_argument("--pods", type=int, default=2_000_000)
     flags.add_argument("--rate", type=int, default=4000, help="writes each second; 50,000 nodes send 12,000")
+    flags.add_argument("--values", choices=["pods", "random"], default="pods", help="random ones stand for encrypted Secrets")
     flags.add_argument("--seconds", type=int, default=45, help="length of the phase without a checkpoint")
     flags.add_argument("--compact-every", type=int, default=300, help="seconds; the default is kube-apiserver's")
     flags.add_argument("--quota-gib", type=int, default=32)

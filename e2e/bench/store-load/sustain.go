@@ -51,6 +51,7 @@ type tally struct {
 
 type sustained struct {
 	connections []*clientv3.Client
+	values      map[string]any
 	// Each caller writes only the keys whose index is its own number, modulo the number of callers.
 	model    []version
 	watched  []atomic.Int64
@@ -71,6 +72,7 @@ func sustain(connections []*clientv3.Client) {
 		fatal(fmt.Errorf("--keys is %d: give at least one for each of the %d clients", *keys, *clients))
 	}
 	s := &sustained{connections: connections, model: make([]version, *keys), watched: make([]atomic.Int64, *watchers)}
+	s.values = describeValues()
 	s.fill()
 	filled := s.newestRevision()
 	for i := range s.watched {
@@ -97,27 +99,17 @@ func (s *sustained) execute(line string) map[string]any {
 	case command == "rate" && err == nil:
 		s.stop()
 		defer s.start(float64(perSecond))
+	case line == "values":
+		return map[string]any{"values": s.values}
 	case line == "compact":
 		s.compact()
 	case line == "verify":
 		s.stop()
 		return s.verify()
 	case line != "report":
-		fatal(fmt.Errorf("unknown command %q: use `rate N`, `report`, `compact` or `verify`", line))
+		fatal(fmt.Errorf("unknown command %q: use `rate N`, `report`, `values`, `compact` or `verify`", line))
 	}
 	return s.report()
-}
-
-// randomValues returns values that no engine can compress.
-func randomValues() func() []byte {
-	var seed [32]byte
-	binary.BigEndian.PutUint64(seed[:], rand.Uint64())
-	source := rand.NewChaCha8(seed)
-	return func() []byte {
-		value := make([]byte, *valueSize)
-		source.Read(value)
-		return value
-	}
 }
 
 func (s *sustained) fill() {
@@ -125,11 +117,11 @@ func (s *sustained) fill() {
 	s.tally.since = time.Now()
 	for filler := range fillers {
 		s.callers.Go(func() {
-			nextValue := randomValues()
+			nextValue := newValues()
 			for first := filler * perTransaction; first < *keys; first += fillers * perTransaction {
 				var puts []clientv3.Op
 				for i := first; i < min(first+perTransaction, *keys); i++ {
-					puts = append(puts, clientv3.OpPut(name(i), string(nextValue())))
+					puts = append(puts, clientv3.OpPut(name(i), string(nextValue(i))))
 				}
 				response, err := s.connections[0].Txn(context.Background()).Then(puts...).Commit()
 				if err != nil {
@@ -151,7 +143,7 @@ func (s *sustained) start(perSecond float64) {
 	s.stopping.Store(false)
 	for caller := range *clients {
 		s.callers.Go(func() {
-			nextValue := randomValues()
+			nextValue := newValues()
 			for !s.stopping.Load() {
 				due := time.Now()
 				if perSecond > 0 {
@@ -159,7 +151,7 @@ func (s *sustained) start(perSecond float64) {
 					time.Sleep(time.Until(due))
 				}
 				index := caller + *clients*rand.IntN(*keys / *clients)
-				s.update(s.connections[caller%len(s.connections)], index, nextValue())
+				s.update(s.connections[caller%len(s.connections)], index, nextValue(index))
 				s.mutex.Lock()
 				s.tally.latencies = append(s.tally.latencies, uint32(time.Since(due).Microseconds()))
 				s.mutex.Unlock()
