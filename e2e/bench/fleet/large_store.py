@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the metastore with the pods of 50,000 nodes through two checkpoints and a kill. See ../store-load/README.md."""
+"""Runs a large metastore through two checkpoints and a kill. See ../store-load/README.md."""
 
 import argparse
 import json
@@ -21,6 +21,8 @@ POD_BYTES = 2048
 NOBODY = 65534
 START_MEMORY_MAX = 1.2
 SAMPLE_SECONDS = 0.5
+# Pods and writes a second. KubeBrain reports two million pods from a simulation, and 12,000 writes from a cluster of 21,000 nodes.
+SCENARIOS = {"size": (2_000_000, 4000), "writes": (21_000 * 40, 12_000)}
 
 
 def succeeds(*command: str) -> bool:
@@ -131,7 +133,8 @@ def phases(store: LoadedStore, args: argparse.Namespace) -> Iterator[tuple[str, 
     steady = f"rate {args.rate}"
     values = store.ask("values")["values"]
     filled = store.ask(steady)
-    yield "fill", {"values": values, **{name: filled[name] for name in ("seconds", "errors", "mib", "peak_mib", "disk_mib")}}
+    yield "fill", {"pods": args.pods, "compact_every": args.compact_every, "values": values,
+                   **{name: filled[name] for name in ("seconds", "errors", "mib", "peak_mib", "disk_mib")}}
     # Each `rate` starts a new schedule, so no phase inherits a backlog.
     yield "first checkpoint", store.checkpoint(then=steady)
     yield "no checkpoint", store.run_for(args.seconds)
@@ -161,12 +164,15 @@ def judge(engine: str, rows: dict[str, Row], rate: int) -> list[str]:
 def parse_arguments() -> argparse.Namespace:
     flags = argparse.ArgumentParser(description=__doc__)
     flags.add_argument("--engine", action="append", choices=["postgres", "embedded"], help="can be repeated; default: both")
-    flags.add_argument("--pods", type=int, default=2_000_000)
-    flags.add_argument("--rate", type=int, default=4000, help="writes each second; 50,000 nodes send 12,000")
+    flags.add_argument("--scenario", choices=list(SCENARIOS), default="size", help="two million pods, or the writes of 21,000 nodes")
+    flags.add_argument("--pods", type=int, help="default: the scenario's")
+    flags.add_argument("--rate", type=int, help="writes each second; default: the scenario's")
     flags.add_argument("--values", choices=["pods", "random"], default="pods", help="random ones stand for encrypted Secrets")
     flags.add_argument("--seconds", type=int, default=45, help="length of the phase without a checkpoint")
     flags.add_argument("--compact-every", type=int, default=300, help="seconds; the default is kube-apiserver's")
     flags.add_argument("--quota-gib", type=int, default=32)
+    pods, rate = SCENARIOS[flags.parse_args().scenario]
+    flags.set_defaults(pods=pods, rate=rate)
     args = flags.parse_args()
     if min(args.pods, args.rate, args.seconds, args.compact_every, args.quota_gib) < 1:
         flags.error("every number must be at least 1")
