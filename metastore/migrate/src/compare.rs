@@ -11,7 +11,7 @@ use super::MigrateError;
 use super::error::shown;
 use super::report::Report;
 use super::side::Item;
-use super::walk::{Walk, weight};
+use super::walk::{Walk, next_pair, weight};
 
 /// Limits the missing leased keys that are held in memory. Any more count as differences.
 const MISSING_LEASED_MAX: usize = 100_000;
@@ -74,23 +74,8 @@ impl<'a> Compare<'a> {
     /// key is a difference only if its lease still exists in the target.
     pub(super) async fn run(&mut self, left: Walk, right: Walk) -> Result<Vec<i64>, MigrateError> {
         let (mut sources, mut targets) = (left, right);
-        let (mut next_source, mut next_target) = (sources.next().await?, targets.next().await?);
-        loop {
-            let order = match (&next_source, &next_target) {
-                (Some(source), Some(target)) => source.key.cmp(&target.key),
-                (Some(_), None) => std::cmp::Ordering::Less,
-                (None, Some(_)) => std::cmp::Ordering::Greater,
-                (None, None) => break,
-            };
-            let source = next_source.take_if(|_| order.is_le());
-            let target = next_target.take_if(|_| order.is_ge());
+        while let Some([source, target]) = next_pair(&mut sources, &mut targets).await? {
             self.compare_key(source.as_ref(), target.as_ref());
-            if source.is_some() {
-                next_source = sources.next().await?;
-            }
-            if target.is_some() {
-                next_target = targets.next().await?;
-            }
         }
         self.report.at(self.keys + self.leased, self.bytes);
         Ok(self.missing.iter().map(|(_, lease)| *lease).collect())

@@ -27,7 +27,7 @@ use super::remote::Remote;
 use super::report::Report;
 use super::side::{Item, Side, Span, merged};
 use super::target::{self, Marker, OWN};
-use super::walk::{Walk, weight};
+use super::walk::{Walk, next_pair, weight};
 use super::{Access, Done, MigrateError, exact, pad};
 
 /// etcd's default limit of a transaction is 128 operations.
@@ -302,23 +302,11 @@ impl Copying<'_> {
         let there = Side::Live(self.target.clone());
         let mut left = Walk::begin(self.source.clone(), spans.to_vec(), Some(at), Some(OWN));
         let mut right = Walk::begin(there, spans.to_vec(), None, Some(OWN));
-        let (mut source, mut target) = (left.next().await?, right.next().await?);
         let mut seen = 0_u64;
-        while source.is_some() || target.is_some() {
-            let order = match (&source, &target) {
-                (Some(one), Some(two)) => one.key.cmp(&two.key),
-                (Some(_), None) => std::cmp::Ordering::Less,
-                _ => std::cmp::Ordering::Greater,
-            };
-            let wanted = if order.is_le() { source.take() } else { None };
-            let held = if order.is_ge() { target.take() } else { None };
+        while let Some([wanted, held]) = next_pair(&mut left, &mut right).await? {
             if wanted.is_some() {
-                source = left.next().await?;
                 seen += 1;
                 self.report.at(seen, self.done.bytes);
-            }
-            if held.is_some() {
-                target = right.next().await?;
             }
             self.sync_key(wanted, held).await?;
         }

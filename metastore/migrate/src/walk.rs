@@ -55,18 +55,31 @@ impl Walk {
         self.pages.recv().await.transpose()
     }
 
-    /// The next key; `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Item>, MigrateError> {
-        loop {
-            if let Some(item) = self.items.next() {
-                return Ok(Some(item));
-            }
-            match self.page().await? {
-                Some(page) => self.items = page.into_iter(),
-                None => return Ok(None),
-            }
+    /// The next key, which is not consumed; `None` at the end.
+    async fn peek(&mut self) -> Result<Option<&Item>, MigrateError> {
+        while self.items.as_slice().is_empty()
+            && let Some(page) = self.page().await?
+        {
+            self.items = page.into_iter();
         }
+        Ok(self.items.as_slice().first())
     }
+}
+
+/// Takes the lowest key from each walk that has it; `None` at the end of both.
+pub(super) async fn next_pair(
+    left: &mut Walk,
+    right: &mut Walk,
+) -> Result<Option<[Option<Item>; 2]>, MigrateError> {
+    let order = match (left.peek().await?, right.peek().await?) {
+        (Some(left), Some(right)) => left.key.cmp(&right.key),
+        (Some(_), None) => std::cmp::Ordering::Less,
+        (None, Some(_)) => std::cmp::Ordering::Greater,
+        (None, None) => return Ok(None),
+    };
+    let left = order.is_le().then(|| left.items.next()).flatten();
+    let right = order.is_ge().then(|| right.items.next()).flatten();
+    Ok(Some([left, right]))
 }
 
 async fn read(
