@@ -60,7 +60,7 @@ pub(super) async fn raise(
         let round = (goal - at).min(ROUND);
         let writes = stream::iter(0..round).map(|_| async {
             let value = Bytes::from_static(b"raises the revision");
-            target.txn(target::puts(vec![(target::PAD, value)])).await
+            target.txn(target::put(target::PAD, value)).await
         });
         writes
             .buffer_unordered(AT_ONCE)

@@ -63,7 +63,7 @@ pub(super) async fn marker(target: &Remote) -> Result<Option<Marker>, MigrateErr
 pub(super) async fn mark(target: &Remote, marker: &Marker) -> Result<(), MigrateError> {
     // Serializing plain fields cannot fail.
     let text = serde_json::to_vec(marker).unwrap_or_default();
-    target.txn(puts(vec![(MARKER, Bytes::from(text))])).await?;
+    target.txn(put(MARKER, Bytes::from(text))).await?;
     Ok(())
 }
 
@@ -80,16 +80,13 @@ pub(super) async fn unmark(target: &Remote) -> Result<i64, MigrateError> {
         .await
 }
 
-/// An unconditional transaction that puts these keys.
-pub(super) fn puts(pairs: Vec<(&'static [u8], Bytes)>) -> pb::TxnRequest {
-    let ops = pairs.into_iter().map(|(key, value)| {
-        op(Request::RequestPut(pb::PutRequest {
-            key: Bytes::from_static(key),
-            value,
-            ..Default::default()
-        }))
-    });
-    all(ops.collect())
+/// An unconditional transaction that puts this key.
+pub(super) fn put(key: &'static [u8], value: Bytes) -> pb::TxnRequest {
+    all(vec![op(Request::RequestPut(pb::PutRequest {
+        key: Bytes::from_static(key),
+        value,
+        ..Default::default()
+    }))])
 }
 
 /// An unconditional transaction of these operations.
