@@ -97,31 +97,20 @@ impl ResponseBudget {
 
 /// The limit for one connection's incomplete requests: about thirty of the largest, far more than a
 /// client sends at once.
-const BODIES_CONNECTION_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const BODIES_CONNECTION_BYTES: usize = 64 * 1024 * 1024;
 /// The same limit for all connections of a listener together.
-const BODIES_BYTES: usize = RESPONSE_BUDGET_BYTES;
+pub(crate) const BODIES_BYTES: usize = RESPONSE_BUDGET_BYTES;
 
 /// A byte budget that fails instead of waiting.
 pub(crate) struct Budget {
     left: AtomicUsize,
 }
 
-impl Default for Budget {
-    /// The budget of a listener.
-    fn default() -> Self {
-        Budget::of(BODIES_BYTES)
-    }
-}
-
 impl Budget {
-    fn of(bytes: usize) -> Self {
+    pub(crate) fn of(bytes: usize) -> Self {
         Budget {
             left: AtomicUsize::new(bytes),
         }
-    }
-
-    pub(crate) fn of_connection() -> Self {
-        Budget::of(BODIES_CONNECTION_BYTES)
     }
 
     /// Takes `bytes`, or returns `false` if fewer are left.

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::access::{self, AccessEvent, AccessLog, BreakGlass, Permission};
-use super::admission::{Budget, ResponseBudget};
+use super::admission::{BODIES_BYTES, Budget, ResponseBudget};
 use super::alarms::Alarms;
 use super::calls::Calls;
 use super::connection::{self, ConnectionContext, HANDSHAKE_TIMEOUT};
@@ -206,8 +206,8 @@ impl Listener {
             alarms: Alarms::default(),
             progress_pushes: ProgressPushes::default(),
             response_budget: ResponseBudget::new(options.answer_bytes_max),
-            snapshots: super::snapshot::SnapshotSlots::default(),
-            bodies: Budget::default(),
+            snapshots: Arc::new(Semaphore::new(super::snapshot::SNAPSHOTS_MAX)),
+            bodies: Budget::of(BODIES_BYTES),
             stopping,
             progress_interval: options.progress_interval.max(PROGRESS_INTERVAL_MIN),
             write_timeout: options.write_timeout,

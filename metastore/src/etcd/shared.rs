@@ -1,9 +1,11 @@
 //! The state that all of a listener's services share: the store, the member's identity and
 //! counters.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{Budget, ResponseBudget};
@@ -73,7 +75,8 @@ pub(crate) struct Shared {
     pub(crate) alarms: Alarms,
     pub(crate) progress_pushes: ProgressPushes,
     pub(crate) response_budget: ResponseBudget,
-    pub(crate) snapshots: super::snapshot::SnapshotSlots,
+    /// Limits the number of concurrent snapshots.
+    pub(crate) snapshots: Arc<Semaphore>,
     /// The budget for incomplete request bodies.
     pub(crate) bodies: Budget,
     /// Cancelled when the listener drains, which ends long-lived streams.

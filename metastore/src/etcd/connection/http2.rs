@@ -42,7 +42,7 @@ use super::reply::{self, Caller};
 use super::unary::{self, WriteKind};
 use super::{ConnectionContext, ConnectionError, HANDSHAKE_TIMEOUT};
 use crate::etcd::access::ReadOnly;
-use crate::etcd::admission::Budget;
+use crate::etcd::admission::{BODIES_CONNECTION_BYTES, Budget};
 use crate::etcd::errors;
 use crate::etcd::forwarded;
 use crate::etcd::kv::KvService;
@@ -212,7 +212,7 @@ where
             keepalive,
             stopping: Some(Box::pin(stopping)),
             slow: FuturesUnordered::new(),
-            bodies: Arc::new(Budget::of_connection()),
+            bodies: Arc::new(Budget::of(BODIES_CONNECTION_BYTES)),
             waiting: HashMap::default(),
             deadlines: VecDeque::new(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
