@@ -81,14 +81,16 @@ fn compare(message: &Bytes) -> Option<Compare> {
     })
 }
 
+/// The tag and contents of a message that has one length-delimited field, and no other.
+fn only_field(message: &Bytes) -> Option<(u8, Bytes)> {
+    let mut fields = Fields::of(message);
+    let field = (fields.tag()?, fields.bytes()?);
+    fields.tag().is_none().then_some(field)
+}
+
 /// A put or a delete of one key.
 fn write(message: &Bytes) -> Option<Op> {
-    let mut fields = Fields::of(message);
-    let tag = fields.tag()?;
-    let inner = fields.bytes()?;
-    if fields.tag().is_some() {
-        return None;
-    }
+    let (tag, inner) = only_field(message)?;
     match tag {
         OP_PUT => put(&inner),
         OP_DELETE => Some(Op::Delete(Delete {
@@ -121,25 +123,17 @@ fn put(message: &Bytes) -> Option<Op> {
 
 /// A read of one key.
 fn get(message: &Bytes) -> Option<Op> {
-    let mut fields = Fields::of(message);
-    let (OP_RANGE, inner) = (fields.tag()?, fields.bytes()?) else {
+    let (OP_RANGE, inner) = only_field(message)? else {
         return None;
     };
-    if fields.tag().is_some() {
-        return None;
-    }
     Some(Op::Range(Range::of(KeyRange::Key(key_alone(&inner)?))))
 }
 
 /// Decodes a message that has only a key.
 fn key_alone(message: &Bytes) -> Option<Bytes> {
-    let mut fields = Fields::of(message);
-    let (KEY, key) = (fields.tag()?, fields.bytes()?) else {
+    let (KEY, key) = only_field(message)? else {
         return None;
     };
-    if fields.tag().is_some() {
-        return None;
-    }
     named(Some(key))
 }
 
