@@ -11,7 +11,7 @@ use sluice_objects::rbac::{Binding, GROUP, Role, RoleRef};
 
 use super::index::Index;
 use super::rule::Rule;
-use super::{Attributes, Authorizer};
+use super::{Attributes, Authorizer, action};
 
 /// The most missing permissions listed in an error, to keep it readable.
 const LISTED_MAX: usize = 16;
@@ -44,7 +44,7 @@ impl Authorizer {
             "roles" | "clusterroles" => {
                 let role: Role = read(object)?;
                 let meta = &role.metadata;
-                let attributes = on_role("escalate", resource, &meta.namespace, &meta.name);
+                let attributes = action("escalate", GROUP, resource, &meta.namespace, &meta.name);
                 if self.authorize(user, &attributes).allowed {
                     return Ok(());
                 }
@@ -70,7 +70,7 @@ impl Authorizer {
             _ => "clusterroles",
         };
         // Having `bind` on a ClusterRole in just the binding's namespace is enough.
-        let attributes = on_role("bind", resource, namespace, name);
+        let attributes = action("bind", GROUP, resource, namespace, name);
         if self.authorize(user, &attributes).allowed {
             return Ok(());
         }
@@ -82,22 +82,6 @@ impl Authorizer {
         };
         let lacking = missing(&index, user, namespace, &rules)?;
         refuse_missing(user, &attributes, &lacking)
-    }
-}
-
-fn on_role<'a>(
-    verb: &'a str,
-    resource: &'a str,
-    namespace: &'a str,
-    name: &'a str,
-) -> Attributes<'a> {
-    Attributes {
-        verb,
-        group: GROUP,
-        resource,
-        namespace,
-        name,
-        ..Attributes::default()
     }
 }
 

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use sluice_core::identity::{UserInfo, add_implied_groups, service_account};
 use sluice_core::status::{Refusal, Stage};
 
-use super::{Attributes, Authorizer};
+use super::{Authorizer, action};
 
 const PREFIX: &str = "impersonate-";
 const USER: &str = "impersonate-user";
@@ -47,47 +47,35 @@ impl Authorizer {
     }
 
     fn authorize_identity(&self, user: &UserInfo, requested: &UserInfo) -> Result<(), Refusal> {
+        let part = |group, resource, namespace, name| {
+            action("impersonate", group, resource, namespace, name)
+        };
         let account = service_account(&requested.name);
         self.require(
             user,
             &match account {
                 Some((namespace, name)) => part("", "serviceaccounts", namespace, name),
-                None => part("", "users", "", &requested.name),
+                None => part("", "users", "", requested.name.as_str()),
             },
         )?;
         for group in &requested.groups {
-            self.require(user, &part("", "groups", "", group))?;
+            self.require(user, &part("", "groups", "", group.as_str()))?;
         }
         if !requested.uid.is_empty() {
             self.require(
                 user,
-                &part("authentication.k8s.io", "uids", "", &requested.uid),
+                &part("authentication.k8s.io", "uids", "", requested.uid.as_str()),
             )?;
         }
         for (key, values) in &requested.extra {
             for value in values {
-                let mut attributes = part("authentication.k8s.io", "userextras", "", value);
+                let mut attributes =
+                    part("authentication.k8s.io", "userextras", "", value.as_str());
                 attributes.subresource = key;
                 self.require(user, &attributes)?;
             }
         }
         Ok(())
-    }
-}
-
-fn part<'a>(
-    group: &'a str,
-    resource: &'a str,
-    namespace: &'a str,
-    name: &'a str,
-) -> Attributes<'a> {
-    Attributes {
-        verb: "impersonate",
-        group,
-        resource,
-        namespace,
-        name,
-        ..Attributes::default()
     }
 }
 
