@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::request::RequestInfo;
 use sluice_core::status::Refusal;
+use sluice_objects::table::cells::text;
 
 use super::errors::{self, Cause};
 use super::protobuf::TypeMeta;
@@ -202,10 +203,7 @@ impl Review {
     }
 
     fn rules(self, rbac: &Authorizer, user: &UserInfo, spec: &Value) -> Result<Value, Refusal> {
-        let namespace = spec
-            .get("namespace")
-            .and_then(Value::as_str)
-            .unwrap_or_default();
+        let namespace = text(spec, "namespace");
         if namespace.is_empty() {
             return Err(errors::bad_request("no namespace on request"));
         }

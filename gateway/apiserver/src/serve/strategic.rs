@@ -4,6 +4,7 @@
 //! element, `$retainKeys`, `$deleteFromPrimitiveList/<field>`, `$setElementOrder/<field>`.
 
 use serde_json::{Map, Value};
+use sluice_objects::table::cells::text;
 
 use crate::merge::{Rule, Shape};
 
@@ -175,15 +176,13 @@ fn merge_keyed(
     shape: &Shape,
     budget: &mut Budget,
 ) -> Result<(), MergeError> {
-    let directive = |element: &Value| {
-        element
-            .get(PATCH)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned()
-    };
-    if patch.iter().any(|element| directive(element) == "replace") {
-        let plain = patch.iter().filter(|element| directive(element).is_empty());
+    if patch
+        .iter()
+        .any(|element| text(element, PATCH) == "replace")
+    {
+        let plain = patch
+            .iter()
+            .filter(|element| text(element, PATCH).is_empty());
         *list = plain.cloned().collect();
         return Ok(());
     }
