@@ -8,14 +8,14 @@ use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus, RequestCoun
 use super::answer::json;
 use super::{AdminHandles, Source};
 
-#[derive(Serialize)]
+#[derive(Deserialize, Serialize)]
 pub(crate) struct Status {
     pub(crate) items: Vec<FeedStatus>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) authorization: Vec<AuthorizationStatus>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) observing: Vec<ObservingStatus>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) reads: Vec<ResourceReads>,
 }
 

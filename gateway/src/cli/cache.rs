@@ -5,7 +5,7 @@ use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, print, structured, table};
-use crate::admin::cache::ResourceReads;
+use crate::admin::cache::{ResourceReads, Status};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct CacheArgs {
@@ -30,17 +30,10 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => {
-            let feeds = response.get("items").cloned().unwrap_or_default();
-            let clusters = response.get("authorization").cloned().unwrap_or_default();
-            let clusters: Option<Vec<AuthorizationStatus>> = serde_json::from_value(clusters)?;
-            let reads = response.get("reads").cloned().unwrap_or_default();
-            let reads: Option<Vec<ResourceReads>> = serde_json::from_value(reads)?;
-            let feeds: Vec<FeedStatus> = serde_json::from_value(feeds)?;
-            let mut text = render(&feeds, &reads.unwrap_or_default());
-            text.extend(clusters.iter().flatten().map(authorization_line));
-            let observing = response.get("observing").cloned().unwrap_or_default();
-            let observing: Option<Vec<ObservingStatus>> = serde_json::from_value(observing)?;
-            text.extend(observing.iter().flatten().map(observing_line));
+            let status: Status = serde_json::from_value(response)?;
+            let mut text = render(&status.items, &status.reads);
+            text.extend(status.authorization.iter().map(authorization_line));
+            text.extend(status.observing.iter().map(observing_line));
             text
         }
     };
