@@ -88,20 +88,16 @@ impl Sockets {
         let mut take =
             |role, address| acquire(role, resolve(address), &mut inherited, &mut activated);
         let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
+        let gateway = take(Role::Gateway, config.listen.address)?;
+        let mut optional = |role, address: Option<ListenAddress>| {
+            address.map(|address| take(role, address)).transpose()
+        };
+        let (admin, webhook) = (config.admin.as_ref(), config.guard_webhook.as_ref());
         Ok(Sockets {
-            gateway: take(Role::Gateway, config.listen.address)?,
-            admin: match &config.admin {
-                Some(admin) => Some(take(Role::Admin, admin.address)?),
-                None => None,
-            },
-            etcd: match etcd {
-                Some(etcd) => Some(take(Role::Etcd, *etcd.address)?),
-                None => None,
-            },
-            webhook: match &config.guard_webhook {
-                Some(webhook) => Some(take(Role::Webhook, webhook.address)?),
-                None => None,
-            },
+            gateway,
+            admin: optional(Role::Admin, admin.map(|admin| admin.address))?,
+            etcd: optional(Role::Etcd, etcd.map(|etcd| *etcd.address))?,
+            webhook: optional(Role::Webhook, webhook.map(|webhook| webhook.address))?,
         })
     }
 
