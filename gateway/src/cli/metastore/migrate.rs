@@ -107,10 +107,7 @@ pub(super) fn run(args: MigrateArgs) -> ExitCode {
         Ok(job) => job,
         Err(e) => return fail(e),
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let done = match runtime {
+    let done = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime.block_on(work(job)),
         Err(e) => return fail(e),
     };
