@@ -63,7 +63,7 @@ GROUPS = {
         [Figure("daemonset", "Median Lease renewal while 300 new pods list in a loop", "ms", "renewal_p50_ms")],
         lambda row: row["lists"] and (row["label"] == "flowschema" or row["renewal_errors"] == 0)),
     "production": Group(
-        "production", {"PRODUCTION": "--nodes 160 --pods 36 --only power-cut"}, "direct", "direct",
+        "production", {"PRODUCTION": "--nodes 160 --pods 36 --timed-nodes 20 --only power-cut"}, "direct", "direct",
         [Figure("power-cut", "Recovery of 160 full nodes after a power cut", "s", "synced_after", is_lower_bound=lambda row: not row["settled"])],
         lambda row: row["watches"]),
     "join": Group(

@@ -108,7 +108,7 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--rounds", type=int, default=3, help="without setups, the runs of front that follow one of direct")
     flags.add_argument("--nodes", type=int, default=200)
     flags.add_argument("--pods", type=int, default=30, help="per node")
-    flags.add_argument("--timed-nodes", type=int, default=0, help="how many of the nodes run in a process of their own")
+    flags.add_argument("--timed-nodes", type=int, help="how many of the nodes run in a process of their own; default: an eighth")
     flags.add_argument("--only", action="append", choices=["join", *RESTARTS], help="can be repeated; join always runs")
     flags.add_argument("--seed-only", action="store_true", help="cache the pods of this size, and exit")
     flags.add_argument("--time-scale", type=float, default=1, help="shortens the phases, to try the benchmark itself")
@@ -117,6 +117,8 @@ def parse_arguments() -> argparse.Namespace:
         flags.error(f"unknown setup {unknown.pop()}: use direct or front")
     if min(args.nodes, args.pods, args.rounds) < 1:
         flags.error("--nodes, --pods and --rounds must be at least 1")
+    if args.timed_nodes is None:
+        args.timed_nodes = args.nodes // 8
     if not 0 <= args.timed_nodes < args.nodes:
         flags.error("--timed-nodes must be at least 0, and less than --nodes")
     args.setups = [] if args.seed_only else args.setups or ["direct", *["front"] * args.rounds]

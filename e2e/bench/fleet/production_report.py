@@ -32,6 +32,12 @@ def renewal_seconds(row: Row) -> float:
     return float(row["slowest_lease_ms"] / 1000)
 
 
+def timed_renewal(row: Row) -> str:
+    """The figure to publish, because it has none of the large process's own delays."""
+    milliseconds = row.get("slowest_timed_lease_ms")
+    return f"{milliseconds / 1000:.2f}" if milliseconds else ""
+
+
 def apiserver_mib(row: Row) -> int:
     return int(row["peak_mib"]["apiserver"])
 
@@ -95,7 +101,7 @@ def phase_line(row: Row, direct: list[Run]) -> list[str]:
 
     current = f"{row['synced_after']}{ratio(recovery_seconds) if row['synced_after'] else ''}"
     return [row["phase"], row["setup"], current if row["settled"] else f">{row['seconds']}", str(row["blind"]), str(row["lists"]),
-            str(errors(row)), f"{renewal_seconds(row):.2f}", f"{sum(row['apiserver_watches'])} ({apiserver_share(row):.0%})",
+            str(errors(row)), f"{renewal_seconds(row):.2f}", timed_renewal(row), f"{sum(row['apiserver_watches'])} ({apiserver_share(row):.0%})",
             f"{apiserver_mib(row)}{ratio(apiserver_mib)}", str(row.get("reviews", ""))]
 
 
@@ -122,7 +128,8 @@ def print_report(rows: list[Row]) -> None:
             runs.append({})
         runs[-1][row["phase"]] = row
     phases = dict.fromkeys(phase for run in front + direct for phase in run)
-    print_table([["phase", "setup", "current after, s", "blind, s", "lists", "errors", "renewal, s", "apiserver watches", "apiserver MiB", "reviews"],
+    print_table([["phase", "setup", "current after, s", "blind, s", "lists", "errors", "renewal, s", "timed renewal, s",
+                  "apiserver watches", "apiserver MiB", "reviews"],
                  *(phase_line(run[phase], direct) for phase in phases for run in direct + front if phase in run)])
     if front:
         print_table([["objective", "runs of front", "limit", "goal"], *(verdict_line(objective, front, direct) for objective in OBJECTIVES)])
