@@ -114,6 +114,11 @@ impl Role {
         }
     }
 
+    fn required_if(mut self, is_required: bool) -> Self {
+        self.is_required = is_required;
+        self
+    }
+
     fn within(self, namespace: &str) -> Self {
         let namespace = namespace.to_owned();
         Role { namespace, ..self }
@@ -141,29 +146,24 @@ impl Role {
         let name = "extension-apiserver-authentication";
         let rules = vec![named(&["get"], "", "configmaps", name)];
         let purpose = "checking the request-header flags";
-        Role {
-            is_required: false,
-            ..Role::new("sluice-request-headers", purpose, rules).within("kube-system")
-        }
+        Role::new("sluice-request-headers", purpose, rules)
+            .within("kube-system")
+            .required_if(false)
     }
 
     pub(crate) fn published_cas() -> Self {
         let names = ["extension-apiserver-authentication", "kube-root-ca.crt"];
         let rules = names.map(|name| named(&["get"], "", "configmaps", name));
         let purpose = "noticing a CA rotation";
-        Role {
-            is_required: false,
-            ..Role::new("sluice-published-cas", purpose, rules.into()).within("kube-system")
-        }
+        Role::new("sluice-published-cas", purpose, rules.into())
+            .within("kube-system")
+            .required_if(false)
     }
 
     pub(crate) fn signing_keys(is_required: bool) -> Self {
         let rules = vec![rule(&["get"], "", "/openid/v1/jwks")];
         let purpose = "verifying service account tokens";
-        Role {
-            is_required,
-            ..Role::new("sluice-signing-keys", purpose, rules)
-        }
+        Role::new("sluice-signing-keys", purpose, rules).required_if(is_required)
     }
 
     /// Each resource is `plural` or `plural.group`.
@@ -178,10 +178,7 @@ impl Role {
     /// Only a wildcard covers resources that are installed later. Narrower grants work too.
     pub(crate) fn automatic_cache() -> Self {
         let rules = vec![rule(&["list", "watch"], "*", "*")];
-        Role {
-            is_required: false,
-            ..Role::new(AUTOMATIC_CACHE, "caching any busy resource", rules)
-        }
+        Role::new(AUTOMATIC_CACHE, "caching any busy resource", rules).required_if(false)
     }
 
     /// Without it the cache still serves the built-in groups.
@@ -194,14 +191,12 @@ impl Role {
                 "customresourcedefinitions",
             ),
         ];
-        Role {
-            is_required: false,
-            ..Role::new(
-                "sluice-cache-apiservices",
-                "caching custom resources",
-                rules,
-            )
-        }
+        Role::new(
+            "sluice-cache-apiservices",
+            "caching custom resources",
+            rules,
+        )
+        .required_if(false)
     }
 
     /// Without it the cache authorizes every read with a review.
@@ -225,10 +220,7 @@ impl Role {
 
     pub(crate) fn guards(cover_all_resources: bool) -> Self {
         let rules = vec![rule(&["get", "list", "watch"], "*", "*")];
-        Role {
-            is_required: cover_all_resources,
-            ..Role::new("sluice-guards", "guards", rules)
-        }
+        Role::new("sluice-guards", "guards", rules).required_if(cover_all_resources)
     }
 
     pub(crate) fn recycle_bin() -> Self {
@@ -250,10 +242,7 @@ impl Role {
 
     pub(crate) fn overload() -> Self {
         let rules = vec![rule(&["list"], "apiregistration.k8s.io", "apiservices")];
-        Role {
-            is_required: false,
-            ..Role::new("sluice-overload", "recognizing aggregated APIs", rules)
-        }
+        Role::new("sluice-overload", "recognizing aggregated APIs", rules).required_if(false)
     }
 
     pub(crate) fn etcd_size() -> Self {
