@@ -31,33 +31,15 @@ type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// What all connections of a listener share.
 pub(super) struct Serving {
     pub(super) options: ListenerOptions,
-    tls: Arc<TlsSource>,
+    pub(super) tls: Arc<TlsSource>,
     pub(super) handler: Handler,
     pub(super) drain: Drain,
     pub(super) counters: Arc<ListenerCounters>,
     pub(super) slots: Slots,
-    handshakes: Handshakes,
+    pub(super) handshakes: Handshakes,
 }
 
 impl Serving {
-    pub(super) fn new(
-        options: ListenerOptions,
-        tls: Arc<TlsSource>,
-        handler: Handler,
-        drain: Drain,
-        counters: Arc<ListenerCounters>,
-    ) -> Self {
-        Serving {
-            handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
-            slots: Slots::new(options.connections_max),
-            options,
-            tls,
-            handler,
-            drain,
-            counters,
-        }
-    }
-
     /// Sets up the connection, and returns the future that serves it; `None` if the setup failed.
     pub(super) async fn begin(
         self: Arc<Self>,

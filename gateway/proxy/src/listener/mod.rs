@@ -44,6 +44,7 @@ pub use read_ahead::read_ahead;
 pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
 use connection::Serving;
+use handshake::Handshakes;
 use slots::Slots;
 use sluice_core::body::Body;
 use sluice_core::runtime::drain::Drain;
@@ -170,13 +171,15 @@ impl Listener {
     /// drain's tracker.
     pub async fn serve(self, tls: Arc<TlsSource>, handler: Handler, drain: Drain) {
         let memory = Arc::clone(&self.options.memory);
-        let serving = Arc::new(Serving::new(
-            self.options,
+        let serving = Arc::new(Serving {
+            handshakes: Handshakes::new(self.options.handshakes_max, Arc::clone(&memory)),
+            slots: Slots::new(self.options.connections_max),
+            options: self.options,
             tls,
             handler,
-            drain.clone(),
-            self.counters,
-        ));
+            drain: drain.clone(),
+            counters: self.counters,
+        });
         let mut grace = pin!(async {
             drain.started().await;
             if !drain.is_handed_over() {

@@ -14,7 +14,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// An eighth of the default limit is more than one connection for each of 5,000 nodes.
 const RESERVE_DIVISOR: usize = 8;
 
-#[derive(Clone)]
 pub(super) struct Slots {
     free: Arc<Semaphore>,
     max: usize,

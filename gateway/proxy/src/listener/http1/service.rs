@@ -22,7 +22,6 @@ use crate::listener::Handler;
 use crate::listener::connection::Serving;
 use crate::listener::paced::Paced;
 use crate::listener::request_body::RequestBody;
-use crate::listener::slots::Slots;
 
 /// Of a body with a known length, this much is received before the request is handled. A small write
 /// then holds no permit while it trickles in, and keeps its connection if it is rejected.
@@ -30,29 +29,23 @@ const PREFETCH_BYTES: usize = 8 * 1024;
 
 /// The handler as hyper calls it for one connection.
 pub(super) struct Http1Service {
-    handler: Handler,
+    serving: Arc<Serving>,
     info: Arc<Connection>,
     certificate_end: CertificateEnd,
     state: Arc<ConnectionState>,
-    slots: Slots,
-    header_bytes_max: usize,
-    body_timeout: Duration,
 }
 
 impl Http1Service {
     pub(super) fn new(
-        serving: &Serving,
+        serving: &Arc<Serving>,
         info: Arc<Connection>,
         state: Arc<ConnectionState>,
     ) -> Self {
         Http1Service {
-            handler: serving.handler.clone(),
+            serving: Arc::clone(serving),
             certificate_end: CertificateEnd(info.certificate_end()),
             info,
             state,
-            slots: serving.slots.clone(),
-            header_bytes_max: serving.options.header_bytes_max as usize,
-            body_timeout: serving.options.content_timeout,
         }
     }
 }
@@ -65,16 +58,14 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.state.has_seen_request.store(true, Ordering::Relaxed);
         // hyper's own limit is that of its buffer, which one read can exceed.
-        let (bytes, bytes_max) = (
-            header_size::of("", request.headers()),
-            self.header_bytes_max,
-        );
+        let bytes = header_size::of("", request.headers());
+        let bytes_max = self.serving.options.header_bytes_max as usize;
         let refusal = if bytes > bytes_max {
             let message =
                 format!("the request has {bytes} bytes of headers; the limit is {bytes_max}");
             Some(header_size::too_large(Stage::Request, message))
         } else {
-            self.slots.refusal(&request)
+            self.serving.slots.refusal(&request)
         };
         if let Some(refusal) = refusal {
             let response = closing(refusal.into_response(request.headers()));
@@ -82,13 +73,9 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         }
         request.extensions_mut().insert(Arc::clone(&self.info));
         request.extensions_mut().insert(self.certificate_end);
-        let state = Arc::clone(&self.state);
-        Box::pin(serve(
-            request,
-            self.handler.clone(),
-            state,
-            self.body_timeout,
-        ))
+        let (handler, state) = (self.serving.handler.clone(), Arc::clone(&self.state));
+        let body_timeout = self.serving.options.content_timeout;
+        Box::pin(serve(request, handler, state, body_timeout))
     }
 }
 

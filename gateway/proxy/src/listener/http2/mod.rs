@@ -155,7 +155,8 @@ impl Serving {
 }
 
 fn builder(options: &ListenerOptions) -> Builder<StreamExecutor> {
-    let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
+    let unread_timeout = options.unread_timeout;
+    let mut builder = Builder::new(StreamExecutor { unread_timeout });
     builder
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(options.ping_interval).filter(|interval| !interval.is_zero()))

@@ -39,13 +39,7 @@ struct Progress {
 /// Spawns the tasks of streams.
 #[derive(Clone)]
 pub(super) struct StreamExecutor {
-    unread_timeout: Duration,
-}
-
-impl StreamExecutor {
-    pub(super) fn new(unread_timeout: Duration) -> Self {
-        StreamExecutor { unread_timeout }
-    }
+    pub(super) unread_timeout: Duration,
 }
 
 impl<F: Future<Output = ()> + Send + Unpin + 'static> hyper::rt::Executor<F> for StreamExecutor {
