@@ -48,7 +48,7 @@ async fn check(endpoint: Arc<Endpoint>, view: Arc<View>) {
     if endpoint.probe_status.error().is_none()
         && let Some(lease) = endpoint.feeds.try_lease(&view.own_connector)
     {
-        let probing = probe::request(&endpoint, &view, lease.sender(), false);
+        let probing = probe::request(&endpoint, &view, lease.sender(), &health.path, false);
         match timeout(health.timeout + QUEUE_TIME, probing).await {
             Ok(Ok(status)) if status.is_server_error() => {}
             Err(_elapsed) => {}

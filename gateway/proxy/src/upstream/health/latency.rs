@@ -6,18 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::USER_AGENT;
-use http::uri::PathAndQuery;
-use http::{HeaderValue, Method};
-use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 use tokio::sync::Mutex;
 
-use super::probe::RESPONSE_BYTES_MAX;
+use super::probe;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::http2::Http2;
-use crate::upstream::pool::send::SendBody;
 use crate::upstream::pool::window::Window;
 use crate::upstream::view::View;
 
@@ -49,12 +44,6 @@ impl LatencyConnection {
     }
 }
 
-impl std::fmt::Debug for LatencyConnection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LatencyConnection")
-    }
-}
-
 impl Cluster {
     /// How long the endpoint with this URL takes to respond to a trivial request, with any status.
     /// Returns `timeout` if there is no response by then, and `None` if it cannot be reached.
@@ -69,15 +58,8 @@ impl Cluster {
 
 async fn measure(endpoint: &Endpoint, view: &View) -> Option<Duration> {
     let sender = endpoint.probe_status.latency.get(endpoint, view).await?;
-    let mut headers = view.own_headers();
-    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
-    let path = PathAndQuery::from_static(PATH);
-    let request = endpoint
-        .address
-        .request(Method::GET, path, headers, SendBody::Empty);
-    crate::upstream::own_requests::count();
     let sent = clock::now();
-    let body = Body::boxed(sender.send(request).await.ok()?.into_body());
-    body.collect_up_to(RESPONSE_BYTES_MAX).await.ok()?;
+    let probing = probe::request(endpoint, view, &sender, PATH, false);
+    probing.await.ok()?;
     Some(clock::now().saturating_duration_since(sent))
 }

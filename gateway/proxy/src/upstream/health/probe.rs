@@ -39,7 +39,7 @@ use crate::upstream::spec::{HealthSpec, IdentityMode};
 use crate::upstream::view::View;
 
 /// The response is one word, or a page with `?verbose`.
-pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// Consecutive 403s, a minute's worth at the default interval, after which an endpoint that was
 /// never seen ready is assumed to forbid the probe permanently.
@@ -88,7 +88,7 @@ pub(super) enum ProbeError {
 }
 
 /// The shared [`ProbeState`] of an endpoint, with the error of its last probe.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(in crate::upstream) struct ProbeStatus {
     state: AtomicU8,
     error: Mutex<Option<(ProbeFailure, Arc<str>)>>,
@@ -397,12 +397,12 @@ async fn send_probe(
         None => connect(endpoint, view, opening).await?,
     };
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
-    let mut status = StatusCode::LOOP_DETECTED;
+    let (path, mut status) = (&view.spec.health.path, StatusCode::LOOP_DETECTED);
     if is_new || !is_chained() {
-        status = request(endpoint, view, &sender, true).await?;
+        status = request(endpoint, view, &sender, path, true).await?;
     }
     if is_chained() {
-        status = request(endpoint, view, &sender, false).await?;
+        status = request(endpoint, view, &sender, path, false).await?;
     }
     if !status.is_server_error() {
         healthy_at = clock::now();
@@ -422,9 +422,9 @@ pub(super) async fn request(
     endpoint: &Endpoint,
     view: &View,
     sender: &Http2,
+    path: &str,
     identifies: bool,
 ) -> Result<StatusCode, ProbeError> {
-    let path = view.spec.health.path.as_str();
     let path = PathAndQuery::try_from(path)?;
     let mut headers = view.own_headers();
     headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));

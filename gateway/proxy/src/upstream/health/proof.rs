@@ -44,10 +44,11 @@ impl Proof {
     }
 
     pub(in crate::upstream) async fn passes(&self, sender: &Http2) -> bool {
+        let health = &self.view.spec.health;
         for pause in [Duration::ZERO, REPEAT_AFTER] {
             sleep(pause).await;
-            let probing = probe::request(&self.endpoint, &self.view, sender, false);
-            let response = timeout(self.view.spec.health.timeout, probing).await;
+            let probing = probe::request(&self.endpoint, &self.view, sender, &health.path, false);
+            let response = timeout(health.timeout, probing).await;
             if !matches!(response, Ok(Ok(status)) if status.is_success()) {
                 return false;
             }
