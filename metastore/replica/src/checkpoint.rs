@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use crate::error::damaged;
 use crate::format::{
-    Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, only, piece_key,
+    Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, piece_key,
 };
-use crate::history::ELECTIONS_KEPT;
+use crate::history::{self, ELECTIONS_KEPT};
 use crate::journal::{Journal, Row};
 use crate::load::Load;
 use crate::node::Node;
@@ -116,13 +116,9 @@ async fn mark_at(journal: &mut Journal, head: &Head, position: u64) -> Result<Ma
     if current.position == position {
         return Ok(current);
     }
-    let row = journal
-        .read(Some(only(entry_key(position))))
-        .await?
-        .rows
-        .pop();
-    let (key, value) = row.ok_or_else(|| damaged(format_args!("entry {position} is missing")))?;
-    Ok(decode::<Entry>(&key, value)?.end)
+    let entry: Option<Entry> = history::read(journal, entry_key(position)).await?;
+    let entry = entry.ok_or_else(|| damaged(format_args!("entry {position} is missing")))?;
+    Ok(entry.end)
 }
 
 /// Writes the pieces, and returns the record that publishes them. `pause_after` gets the duration of

@@ -75,7 +75,7 @@ async fn mark_at(
     Ok(entry.map(|it| it.end))
 }
 
-async fn read<M: prost::Message + Default>(
+pub(crate) async fn read<M: prost::Message + Default>(
     journal: &mut Journal,
     key: String,
 ) -> Result<Option<M>, ReplicaError> {

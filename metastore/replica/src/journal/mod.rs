@@ -225,15 +225,11 @@ impl Journal {
     /// # Errors
     /// As [`Journal::read`].
     pub async fn listen(&mut self, changed: &Notify) -> JournalResult<()> {
-        let Connected {
-            session,
-            index,
-            name,
-        } = self.connect().await?;
+        let connected = self.connect().await?;
         self.connected = None;
-        let result = session.listen(changed).await;
-        self.leave(index);
-        result.map_err(|error| error.at(&name))
+        let result = connected.session.listen(changed).await;
+        self.leave(connected.index);
+        result.map_err(|error| error.at(&connected.name))
     }
 
     async fn call<T, F>(
@@ -244,20 +240,18 @@ impl Journal {
     where
         F: Future<Output = JournalResult<T>>,
     {
-        let Connected {
-            session,
-            index,
-            name,
-        } = self.connect().await?;
+        let connected = self.connect().await?;
         let timeout = match kind {
             Kind::Read => &mut self.reads,
             Kind::Write => &mut self.writes,
         };
         let (limit, started) = (timeout.get(), Instant::now());
-        let error = match tokio::time::timeout(limit, call(session)).await {
+        let error = match tokio::time::timeout(limit, call(connected.session)).await {
             Ok(Ok(value)) => {
                 timeout.succeeded(started.elapsed());
-                self.options.last_good.store(index, Ordering::Relaxed);
+                self.options
+                    .last_good
+                    .store(connected.index, Ordering::Relaxed);
                 return Ok(value);
             }
             Ok(Err(error)) => error,
@@ -268,9 +262,9 @@ impl Journal {
         };
         // A PostgreSQL session can stay read-only after the database, and another host may lead by now.
         if !matches!(error, ReplicaError::Full(_)) || self.options.kind == EngineKind::Postgres {
-            self.leave(index);
+            self.leave(connected.index);
         }
-        Err(error.at(&name))
+        Err(error.at(&connected.name))
     }
 
     /// Closes the connection to an endpoint that has failed.
