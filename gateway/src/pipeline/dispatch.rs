@@ -45,7 +45,7 @@ impl Backend for Dispatch {
         }
         let (info, subset) = (&exchange.info, exchange.admission.subset());
         exchange.trace.record_forwarding(exchange.is_probe);
-        let served = exchange.trace.served_by();
+        let served = &mut exchange.trace.served;
         let mut result = forward_to(cluster, &context, info, subset, request, served).await;
         cluster.recent_errors().observe(info, &mut result);
         let response = result?;

@@ -122,7 +122,7 @@ impl Exchange {
             .or_insert_with(|| self.reply.audit_id(self.trace.id()));
         self.trace.set_accept(self.reply.accept.as_ref());
         let response = without_body_if(self.reply.is_head, response);
-        let response = self.admission.meter(response, self.trace.is_cache_hit());
+        let response = self.admission.meter(response, self.trace.is_cache_hit);
         let response = self.admission.release_after_initial_events(response);
         self.trace.attach_to(response, self.admission)
     }
@@ -165,7 +165,7 @@ impl Reply {
         let (id, audit_id) = (trace.id(), self.audit_id(trace.id()));
         // Other errors name their rule, or repeat an apiserver message that clients match on.
         if is_failure || matches!(refusal.stage, Stage::Route | Stage::Forward) {
-            let endpoint = trace.served_by().as_ref().map(|it| &*it.endpoint);
+            let endpoint = trace.served.as_ref().map(|it| &*it.endpoint);
             let endpoint = endpoint.filter(|it| !refusal.message.contains(it));
             let endpoint = endpoint
                 .map(|it| format!(", upstream={it}"))

@@ -53,14 +53,13 @@ impl Limit {
         let jitter = exchange.trace.id().0;
         let (user, impersonator) = (&caller.user, caller.impersonator.as_deref());
         self.recorder.admit_request(info, user, impersonator)?;
-        let reservation = self.memory.enter_as(info, user, impersonator, jitter)?;
-        exchange.trace.set_reservation(reservation);
+        exchange.trace.reservation = self.memory.enter_as(info, user, impersonator, jitter)?;
         Ok(())
     }
 
     async fn wait(&self, waiting: Waiting, exchange: &mut Exchange) -> Result<Admission, Refusal> {
         if let Some(due) = waiting.due() {
-            exchange.trace.set_reservation(None);
+            exchange.trace.reservation = None;
             // By then the connection takes no new requests, so the retry goes to another process.
             let draining = exchange.connection.drain.ending.cancelled();
             if tokio::time::timeout_at(due.into(), draining).await.is_ok() {

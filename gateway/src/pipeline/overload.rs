@@ -91,9 +91,9 @@ impl<B: Backend> Backend for Queued<B> {
         let mut response = self.0.call(exchange).await?;
         // The response to a dry run is not the client's, so it must not set the price.
         if let Some(permit) = permit.filter(|_| !exchange.is_probe) {
-            let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
+            let endpoint = exchange.trace.served.as_ref().map(|it| &*it.endpoint);
             let (held, price) = permit.respond(&exchange.info, endpoint, response, clock::now());
-            exchange.trace.set_price(price);
+            exchange.trace.price = Some(price);
             response = held;
         }
         Ok(response)

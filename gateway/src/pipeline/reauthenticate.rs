@@ -44,8 +44,7 @@ impl RequestStage for Reauthenticate {
             impersonation: verdict.impersonator.is_some().then(|| verdict.clone()),
             cancellation: Arc::clone(&cancellation),
         };
-        let registration = self.0.register(stream, route);
-        exchange.trace.set_registration(registration);
+        exchange.trace.registration = Some(self.0.register(stream, route));
         exchange.cancellation = Some(cancellation);
         Ok(())
     }

@@ -60,16 +60,20 @@ impl Ids {
 pub(super) struct Trace {
     event: Option<Box<Event>>,
     details: Details,
-    is_cache_hit: bool,
+    pub(super) is_cache_hit: bool,
     started: Instant,
     recorder: Recorder,
     metrics: RequestMetrics,
     serving: Option<Serving>,
-    registration: Option<Registration>,
-    reservation: Option<Reservation>,
+    /// Keeps a long-running request registered until the request ends.
+    pub(super) registration: Option<Registration>,
+    /// Counts the request for memory load shedding until it ends.
+    pub(super) reservation: Option<Reservation>,
     spans: Option<Box<Spans>>,
-    served: Option<Served>,
-    price: Option<Price>,
+    /// Where the forwarder stores the endpoint of its last attempt.
+    pub(super) served: Option<Served>,
+    /// How the response's bytes convert to its cost.
+    pub(super) price: Option<Price>,
     /// With the name of the overload policy, if that only observes.
     would_queue: Option<Box<(String, WouldQueue)>>,
     /// The beginning of a response body that the audit event summarizes.
@@ -158,15 +162,6 @@ impl Trace {
     pub(super) fn set_renewed_locally(&mut self) {
         self.details.cache = Some("renewed");
         self.is_cache_hit = true;
-    }
-
-    pub(super) fn is_cache_hit(&self) -> bool {
-        self.is_cache_hit
-    }
-
-    /// Records how the response's bytes convert to its cost.
-    pub(super) fn set_price(&mut self, price: Price) {
-        self.price = Some(price);
     }
 
     pub(super) fn set_span(&mut self, request: Box<RequestSpan>, method: &Method) {
@@ -360,16 +355,6 @@ impl Trace {
         }
     }
 
-    /// Keeps a long-running request registered until the request ends.
-    pub(super) fn set_registration(&mut self, registration: Registration) {
-        self.registration = Some(registration);
-    }
-
-    /// Counts the request for memory load shedding until it ends.
-    pub(super) fn set_reservation(&mut self, reservation: Option<Reservation>) {
-        self.reservation = reservation;
-    }
-
     /// Records that the forwarder gets the request now, or a guard's dry run of it.
     pub(super) fn record_forwarding(&mut self, is_dry_run: bool) {
         if is_dry_run {
@@ -384,11 +369,6 @@ impl Trace {
         // This is how kubectl and client-go write it.
         let rest = accept.and_then(|it| it.as_bytes().strip_prefix(b"application/json;as=Table"));
         self.details.wants_table = rest.is_some();
-    }
-
-    /// Where the forwarder stores the endpoint of its last attempt.
-    pub(super) fn served_by(&mut self) -> &mut Option<Served> {
-        &mut self.served
     }
 
     /// Records a wait in a queue since `began`.
