@@ -4,7 +4,7 @@
 mod fields;
 pub mod fuzzing;
 mod json;
-mod protobuf;
+pub(crate) mod protobuf;
 mod service;
 
 #[cfg(test)]
@@ -20,7 +20,6 @@ use sluice_objects::raw::{self, Field};
 use crate::object::{Object, parse_revision};
 
 pub(crate) use fields::{NODE_NAME, has_fields};
-pub(crate) use protobuf::write_field;
 pub(crate) use raw::Encoding;
 
 /// The annotation of the bookmark that ends a streaming list.

@@ -128,21 +128,23 @@ pub(super) fn write_event(codec: &Codec, out: &mut Vec<u8>, event_type: &str, it
     write_object(codec, out, item);
 }
 
+/// A message with other content in the field at `path`. `None` if it has no such field.
+pub(crate) fn replace(message: &[u8], path: &[u32], content: &[u8]) -> Option<Vec<u8>> {
+    let Some((&number, rest)) = path.split_first() else {
+        return Some(content.to_vec());
+    };
+    let (span, old) = find(message, number)?;
+    let new = replace(old.bytes().ok()?, rest, content)?;
+    let mut out = message.get(..span.start)?.to_vec();
+    write_field(&mut out, number, &new);
+    out.extend_from_slice(message.get(span.end..)?);
+    Some(out)
+}
+
 pub(super) fn with_revision(object: &Object, revision: u64) -> Vec<u8> {
-    let replace = |message: &[u8], number: u32, value: &[u8]| {
-        let span = find(message, number)?.0;
-        let mut out = message.get(..span.start)?.to_vec();
-        write_field(&mut out, number, value);
-        out.extend_from_slice(message.get(span.end..)?);
-        Some(out)
-    };
-    let spliced = || {
-        let metadata = find(&object.bytes, METADATA)?.1.bytes().ok()?;
-        let metadata = replace(metadata, RESOURCE_VERSION, revision.to_string().as_bytes())?;
-        replace(&object.bytes, METADATA, &metadata)
-    };
+    let (path, version) = ([METADATA, RESOURCE_VERSION], revision.to_string());
     // The object was decoded with a resource version, so both fields exist.
-    spliced().unwrap_or_else(|| object.bytes.to_vec())
+    replace(&object.bytes, &path, version.as_bytes()).unwrap_or_else(|| object.bytes.to_vec())
 }
 
 pub(super) fn bookmark(revision: u64, ends_list: bool) -> Vec<u8> {

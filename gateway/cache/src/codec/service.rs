@@ -7,7 +7,8 @@ use serde_json::value::RawValue;
 use sluice_objects::protobuf::wire::find;
 use sluice_objects::raw;
 
-use super::{Encoding, write_field};
+use super::Encoding;
+use super::protobuf::replace;
 
 const EXTERNAL_NAME: &str = "ExternalName";
 
@@ -48,13 +49,9 @@ fn json_as_listed(item: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn protobuf_as_listed(item: &[u8]) -> Option<Vec<u8>> {
-    let (span, spec) = find(item, SPEC)?;
-    let spec = spec.bytes().ok()?;
+    let spec = find(item, SPEC)?.1.bytes().ok()?;
     (find(spec, TYPE)?.1.bytes().ok()? == EXTERNAL_NAME.as_bytes()).then_some(())?;
     let (policy, _) = find(spec, INTERNAL_TRAFFIC_POLICY)?;
     let spec = [spec.get(..policy.start)?, spec.get(policy.end..)?].concat();
-    let mut out = item.get(..span.start)?.to_vec();
-    write_field(&mut out, SPEC, &spec);
-    out.extend_from_slice(item.get(span.end..)?);
-    Some(out)
+    replace(item, &[SPEC], &spec)
 }

@@ -5,7 +5,7 @@
 use prost::Message;
 use sluice_objects::protobuf::wire::{Fields, MAGIC, find};
 
-use crate::codec::write_field;
+use crate::codec::protobuf::replace;
 
 /// Paths of field numbers from the envelope, whose field 2 is the Lease.
 const METADATA: &[u32] = &[2, 1];
@@ -35,21 +35,6 @@ fn get<'a>(object: &'a [u8], path: &[u32]) -> Option<&'a [u8]> {
 
 fn with(object: &[u8], path: &[u32], content: &[u8]) -> Option<Vec<u8>> {
     Some([MAGIC, &replace(object.strip_prefix(MAGIC)?, path, content)?].concat())
-}
-
-fn replace(message: &[u8], path: &[u32], content: &[u8]) -> Option<Vec<u8>> {
-    let Some((&number, rest)) = path.split_first() else {
-        return Some(content.to_vec());
-    };
-    let (span, old) = find(message, number)?;
-    let mut out = message.get(..span.start)?.to_vec();
-    write_field(
-        &mut out,
-        number,
-        &replace(old.bytes().ok()?, rest, content)?,
-    );
-    out.extend_from_slice(message.get(span.end..)?);
-    Some(out)
 }
 
 /// A stored value as an apiserver returns it.
@@ -98,6 +83,7 @@ fn is_kept_as_sent(bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::protobuf::write_field;
 
     fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
         let mut out = Vec::new();
