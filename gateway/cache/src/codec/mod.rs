@@ -110,21 +110,21 @@ pub(crate) struct Codec {
 impl Codec {
     pub(crate) fn new(
         encoding: Encoding,
-        (api_version, kind): (&str, &str),
+        names: (&str, &str),
         is_namespaced: bool,
-        list: &List,
+        (list_kind, is_custom): (&str, bool),
     ) -> Self {
-        let names = ("meta.k8s.io/v1", "PartialObjectMetadata");
+        let partial = ("meta.k8s.io/v1", "PartialObjectMetadata");
         let metadata = Codec {
             form: Form::Metadata,
             list_kind: "PartialObjectMetadataList".to_owned(),
-            ..Codec::of_kind(encoding, names, false)
+            ..Codec::of_kind(encoding, partial, false)
         };
         Codec {
             is_namespaced,
-            list_kind: list.kind.clone(),
-            metadata: (!list.is_custom).then(|| Arc::new(metadata)),
-            ..Codec::of_kind(encoding, (api_version, kind), list.is_custom)
+            list_kind: list_kind.to_owned(),
+            metadata: (!is_custom).then(|| Arc::new(metadata)),
+            ..Codec::of_kind(encoding, names, is_custom)
         }
     }
 

@@ -6,14 +6,12 @@ use sluice_kube::Framer;
 use super::*;
 
 pub(crate) fn pod_codec(encoding: Encoding) -> Arc<Codec> {
-    let list = List {
-        kind: "PodList".to_owned(),
-        is_custom: false,
-        revision: 1,
-        continue_token: String::new(),
-        items: Vec::new(),
-    };
-    Arc::new(Codec::new(encoding, ("v1", "Pod"), true, &list))
+    Arc::new(Codec::new(
+        encoding,
+        ("v1", "Pod"),
+        true,
+        ("PodList", false),
+    ))
 }
 
 fn field(number: u8, value: &[u8]) -> Vec<u8> {

@@ -66,12 +66,8 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
     let names = (&*feed.key.api_version(), &*found.kind);
-    let codec = Arc::new(Codec::new(
-        feed.key.encoding,
-        names,
-        found.namespaced,
-        &first,
-    ));
+    let list = (&*first.kind, first.is_custom);
+    let codec = Arc::new(Codec::new(feed.key.encoding, names, found.namespaced, list));
     let (revision, has_more) = (first.revision, !first.continue_token.is_empty());
 
     // A large list can take longer than the apiserver keeps events, so they are collected meanwhile.
