@@ -5,7 +5,7 @@
 //! APIServices cannot be read, that holds for the built-in groups alone.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -71,10 +71,11 @@ impl Origins {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Aggregation {
     /// The last known state stays through an outage.
     origins: ArcSwap<Origins>,
-    started: Once,
+    started: OnceLock<()>,
     /// Cancelled when reads no longer wait for the first list.
     settled: CancellationToken,
     is_forbidden: AtomicBool,
@@ -82,16 +83,6 @@ pub(crate) struct Aggregation {
 }
 
 impl Aggregation {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Aggregation {
-            origins: ArcSwap::default(),
-            started: Once::new(),
-            settled: CancellationToken::new(),
-            is_forbidden: AtomicBool::new(false),
-            has_warned: AtomicBool::new(false),
-        })
-    }
-
     pub(crate) fn origin(&self, group: &str, version: &str) -> Origin {
         self.origins.load().get(group, version)
     }
@@ -123,7 +114,7 @@ impl Aggregation {
 
     /// Starts to follow the APIServices, unless it does already.
     pub(crate) fn start(self: &Arc<Self>, shared: &Arc<Shared>) {
-        self.started.call_once(|| self.spawn(shared));
+        self.started.get_or_init(|| self.spawn(shared));
     }
 
     fn spawn(self: &Arc<Self>, shared: &Arc<Shared>) {

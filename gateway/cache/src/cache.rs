@@ -151,7 +151,7 @@ impl Cache {
         let budget = Arc::new(Budget::default());
         budget.set_limit(settings.memory_limit);
         let cache = Arc::new_cyclic(|cache| Cache {
-            aggregation: Aggregation::new(),
+            aggregation: Arc::default(),
             access: Arc::new(Access::new(Weak::clone(cache))),
             leases: Leases::default(),
             comparisons: Mutex::default(),
