@@ -12,12 +12,13 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use sluice_core::runtime::bounds::{AtBound, Bound};
 use sluice_core::runtime::{clock, log_limit::may_warn};
-use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Pages, Resource, Transport};
+use sluice_kube::{Client, Encoding, Error, Event, Limits, Pages, Transport};
 use sluice_objects::raw;
 use sluice_objects::rbac::{Binding, GROUP, Meta, Policy, Role};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::rbac::{Kind, PROOF_VALID_FOR, Progress, Rbac, USES_PER_PROOF};
+use crate::feed::FeedKey;
 use crate::object::parse_revision;
 use crate::upstream::Upstream;
 
@@ -232,9 +233,11 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn collection(&self, namespace: &str) -> Collection {
-        let resource = Resource::new(GROUP, "v1", self.kind.resource);
-        Collection::new(resource.collection(namespace), Encoding::Json)
+    fn key(&self) -> FeedKey {
+        FeedKey {
+            encoding: Encoding::Json,
+            ..FeedKey::usual(GROUP, "v1", self.kind.resource)
+        }
     }
 
     fn revision(&self) -> u64 {
@@ -267,7 +270,7 @@ impl<'a> Follower<'a> {
 
     /// A consistent list is its own proof.
     async fn list(&self, transport: &dyn Transport) -> Result<(), Stop> {
-        let (began, mut pages) = (clock::now(), Pages::new(self.collection("")));
+        let (began, mut pages) = (clock::now(), Pages::new(self.key().collection("")));
         let (mut objects, mut bytes, mut revision, mut limit) = (Vec::new(), 0, 0, PAGE_ITEMS);
         let client = Client::new(transport, PAGE);
         while let Some(page) = pages.next_fitting(|_| client, &mut limit).await? {
@@ -314,7 +317,7 @@ impl<'a> Follower<'a> {
         seconds: u64,
         target: u64,
     ) -> Result<(), Stop> {
-        let (all, after) = (self.collection(""), self.revision().to_string());
+        let (all, after) = (self.key().collection(""), self.revision().to_string());
         let client = Client::new(transport, WATCH);
         let mut watch = Box::pin(client.watch(&all, &after, seconds)).await?;
         while self.revision() < target
@@ -384,15 +387,7 @@ impl<'a> Follower<'a> {
 
     async fn prove(&self, transport: &dyn Transport) -> Result<(), Stop> {
         let (began, known) = (clock::now(), self.revision());
-        // Without a namespace the apiserver would scan the resource.
-        let namespace = if self.kind.is_namespaced() {
-            "default"
-        } else {
-            ""
-        };
-        let absent = self
-            .collection(namespace)
-            .fields("metadata.name=sluice-cache-probe");
+        let absent = self.key().absent(self.kind.is_namespaced());
         let page = Client::new(transport, WATCH).list(&absent).await?;
         let current = revision_of(&page.list.resource_version)?;
         *self.rbac.last_response.lock() = Some(began);
