@@ -122,21 +122,15 @@ impl ConcurrentReads {
     }
 }
 
-impl CountedRead {
-    fn leave(&self) {
-        self.concurrent.0.lock().remove(self.id);
-    }
-}
-
 impl BodyObserver for CountedRead {
     fn ended(&mut self, _whole: bool) {
-        self.leave();
+        self.concurrent.0.lock().remove(self.id);
     }
 }
 
 impl Drop for CountedRead {
     fn drop(&mut self) {
-        self.leave();
+        self.concurrent.0.lock().remove(self.id);
     }
 }
 
