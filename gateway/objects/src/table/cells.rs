@@ -80,20 +80,20 @@ fn first_of(count: usize, parts: impl IntoIterator<Item = String>) -> Value {
     }
 }
 
-fn labels(map: Option<&Value>) -> Value {
-    let map = map.and_then(Value::as_object);
-    let pairs = map.into_iter().flatten();
-    joined(pairs.map(|(key, value)| format!("{key}={}", as_text(value))))
+/// The entries of the map at a dotted path, as `key=value`.
+fn pairs(object: &Value, path: &str) -> impl Iterator<Item = String> {
+    let map = at(object, path).and_then(Value::as_object);
+    let entries = map.into_iter().flatten();
+    entries.map(|(key, value)| format!("{key}={}", as_text(value)))
+}
+
+pub(super) fn labels(object: &Value, path: &str) -> Value {
+    joined(pairs(object, path))
 }
 
 /// A label selector as it is written on a command line.
-fn shown_selector(selector: Option<&Value>) -> Value {
-    let Some(selector) = selector else {
-        return json!(NONE);
-    };
-    let equal = selector.get("matchLabels").and_then(Value::as_object);
-    let pairs = equal.into_iter().flatten();
-    let equal = pairs.map(|(key, value)| format!("{key}={}", as_text(value)));
+pub(super) fn selector(object: &Value, path: &str) -> Value {
+    let selector = at(object, path).unwrap_or(&Value::Null);
     let expressions = list(selector, "matchExpressions").iter().map(|wanted| {
         let key = text(wanted, "key");
         let values: Vec<String> = list(wanted, "values").iter().map(as_text).collect();
@@ -104,23 +104,7 @@ fn shown_selector(selector: Option<&Value>) -> Value {
             _ => format!("!{key}"),
         }
     });
-    joined(equal.chain(expressions))
-}
-
-pub(super) fn selector(object: &Value, _: Timestamp) -> Value {
-    shown_selector(at(object, "spec.selector"))
-}
-
-pub(super) fn pod_selector(object: &Value, _: Timestamp) -> Value {
-    shown_selector(at(object, "spec.podSelector"))
-}
-
-pub(super) fn plain_selector(object: &Value, _: Timestamp) -> Value {
-    labels(at(object, "spec.selector"))
-}
-
-pub(super) fn node_selector(object: &Value, _: Timestamp) -> Value {
-    labels(at(object, "spec.template.spec.nodeSelector"))
+    joined(pairs(selector, "matchLabels").chain(expressions))
 }
 
 fn templates(object: &Value) -> &[Value] {
@@ -132,16 +116,9 @@ fn templates(object: &Value) -> &[Value] {
     }
 }
 
-pub(super) fn containers(object: &Value, _: Timestamp) -> Value {
-    joined(templates(object).iter().map(|c| text(c, "name").to_owned()))
-}
-
-pub(super) fn images(object: &Value, _: Timestamp) -> Value {
-    joined(
-        templates(object)
-            .iter()
-            .map(|c| text(c, "image").to_owned()),
-    )
+/// One field of each container of the pod template.
+pub(super) fn containers(object: &Value, field: &str) -> Value {
+    joined(templates(object).iter().map(|c| text(c, field).to_owned()))
 }
 
 /// Ready of wished, as `1/3`; one is wished where nothing is said.
@@ -194,22 +171,10 @@ pub(super) fn node_roles(object: &Value, _: Timestamp) -> Value {
     }))
 }
 
-fn address(object: &Value, wanted: &str) -> Value {
-    let all = list(object, "status.addresses").iter();
-    let mut of_type = all.filter(|a| text(a, "type") == wanted);
-    or_none(
-        of_type
-            .next()
-            .map_or_else(String::new, |a| text(a, "address").to_owned()),
-    )
-}
-
-pub(super) fn internal_ip(object: &Value, _: Timestamp) -> Value {
-    address(object, "InternalIP")
-}
-
-pub(super) fn external_ip(object: &Value, _: Timestamp) -> Value {
-    address(object, "ExternalIP")
+pub(super) fn address(object: &Value, wanted: &str) -> Value {
+    let mut all = list(object, "status.addresses").iter();
+    let found = all.find(|a| text(a, "type") == wanted);
+    or_none(found.map_or("", |a| text(a, "address")).to_owned())
 }
 
 fn first_time<'v>(object: &'v Value, paths: &[&str]) -> Option<&'v Value> {
@@ -410,8 +375,8 @@ pub(super) fn last_schedule(object: &Value, now: Timestamp) -> Value {
     }
 }
 
-pub(super) fn scale_target(object: &Value, _: Timestamp) -> Value {
-    let target = at(object, "spec.scaleTargetRef").unwrap_or(&Value::Null);
+pub(super) fn reference(object: &Value, path: &str) -> Value {
+    let target = at(object, path).unwrap_or(&Value::Null);
     json!(format!("{}/{}", text(target, "kind"), text(target, "name")))
 }
 
@@ -450,16 +415,7 @@ pub(super) fn balancer(object: &Value, _: Timestamp) -> Value {
     json!(balancers(object).join(","))
 }
 
-pub(super) fn role_ref(object: &Value, _: Timestamp) -> Value {
-    let reference = object.get("roleRef").unwrap_or(&Value::Null);
-    json!(format!(
-        "{}/{}",
-        text(reference, "kind"),
-        text(reference, "name")
-    ))
-}
-
-fn bound(object: &Value, kind: &str) -> Value {
+pub(super) fn bound(object: &Value, kind: &str) -> Value {
     let subjects = list(object, "subjects").iter();
     let of_kind = subjects.filter(|subject| text(subject, "kind") == kind);
     let names = of_kind.map(|subject| match text(subject, "namespace") {
@@ -467,16 +423,4 @@ fn bound(object: &Value, kind: &str) -> Value {
         namespace => format!("{namespace}/{}", text(subject, "name")),
     });
     json!(names.collect::<Vec<_>>().join(", "))
-}
-
-pub(super) fn bound_users(object: &Value, _: Timestamp) -> Value {
-    bound(object, "User")
-}
-
-pub(super) fn bound_groups(object: &Value, _: Timestamp) -> Value {
-    bound(object, "Group")
-}
-
-pub(super) fn bound_accounts(object: &Value, _: Timestamp) -> Value {
-    bound(object, "ServiceAccount")
 }

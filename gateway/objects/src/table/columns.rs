@@ -42,21 +42,23 @@ enum Fixed {
     Flag(&'static str),
     /// How long ago the time at a dotted path was.
     Since(&'static str),
+    /// A function that several columns share, and the path, field or type that it shows.
+    Shared(fn(&Value, &str) -> Value, &'static str),
     /// Anything else.
     Computed(fn(&Value, Timestamp) -> Value),
 }
 
-use Fixed::{Computed, Flag, Number, Since, Text};
+use Fixed::{Computed, Flag, Number, Shared, Since, Text};
 
 /// Heading, priority (1 is shown by `-o wide` only), value.
 type Row = (&'static str, i64, Fixed);
 
 const NAME: Row = ("Name", 0, Text("metadata.name", ""));
 const AGE: Row = ("Age", 0, Since("metadata.creationTimestamp"));
-const CONTAINERS: Row = ("Containers", 1, Computed(cells::containers));
-const IMAGES: Row = ("Images", 1, Computed(cells::images));
-const SELECTOR: Row = ("Selector", 1, Computed(cells::selector));
-const ROLE_REF: Row = ("Role", 0, Computed(cells::role_ref));
+const CONTAINERS: Row = ("Containers", 1, Shared(cells::containers, "name"));
+const IMAGES: Row = ("Images", 1, Shared(cells::containers, "image"));
+const SELECTOR: Row = ("Selector", 1, Shared(cells::selector, "spec.selector"));
+const ROLE_REF: Row = ("Role", 0, Shared(cells::reference, "roleRef"));
 const CREATED: Row = (
     "Created At",
     0,
@@ -78,7 +80,8 @@ const BUILT_IN: &[Entry] = &[
     ("", "nodes", &[
         NAME, ("Status", 0, Computed(cells::node_status)), ("Roles", 0, Computed(cells::node_roles)), AGE,
         ("Version", 0, Text("status.nodeInfo.kubeletVersion", "")),
-        ("Internal-IP", 1, Computed(cells::internal_ip)), ("External-IP", 1, Computed(cells::external_ip)),
+        ("Internal-IP", 1, Shared(cells::address, "InternalIP")),
+        ("External-IP", 1, Shared(cells::address, "ExternalIP")),
         ("OS-Image", 1, Text("status.nodeInfo.osImage", "<unknown>")),
         ("Kernel-Version", 1, Text("status.nodeInfo.kernelVersion", "<unknown>")),
         ("Container-Runtime", 1, Text("status.nodeInfo.containerRuntimeVersion", "<unknown>")),
@@ -100,13 +103,13 @@ const BUILT_IN: &[Entry] = &[
         NAME, ("Type", 0, Text("spec.type", "ClusterIP")),
         ("Cluster-IP", 0, Text("spec.clusterIP", "<none>")),
         ("External-IP", 0, Computed(cells::service_external)), ("Port(s)", 0, Computed(cells::service_ports)),
-        AGE, ("Selector", 1, Computed(cells::plain_selector)),
+        AGE, ("Selector", 1, Shared(cells::labels, "spec.selector")),
     ]),
     ("", "endpoints", &[NAME, ("Endpoints", 0, Computed(cells::endpoints)), AGE]),
     ("", "replicationcontrollers", &[
         NAME, ("Desired", 0, Number("spec.replicas")), ("Current", 0, Number("status.replicas")),
         ("Ready", 0, Number("status.readyReplicas")), AGE, CONTAINERS, IMAGES,
-        ("Selector", 1, Computed(cells::plain_selector)),
+        ("Selector", 1, Shared(cells::labels, "spec.selector")),
     ]),
     ("", "persistentvolumes", &[
         NAME, ("Capacity", 0, Text("spec.capacity.storage", "")),
@@ -144,7 +147,8 @@ const BUILT_IN: &[Entry] = &[
         ("Ready", 0, Number("status.numberReady")),
         ("Up-to-date", 0, Number("status.updatedNumberScheduled")),
         ("Available", 0, Number("status.numberAvailable")),
-        ("Node Selector", 0, Computed(cells::node_selector)), AGE, CONTAINERS, IMAGES, SELECTOR,
+        ("Node Selector", 0, Shared(cells::labels, "spec.template.spec.nodeSelector")),
+        AGE, CONTAINERS, IMAGES, SELECTOR,
     ]),
     ("apps", "controllerrevisions", &[
         NAME, ("Controller", 0, Computed(cells::controller)), ("Revision", 0, Number("revision")), AGE,
@@ -162,7 +166,7 @@ const BUILT_IN: &[Entry] = &[
     ]),
     ("coordination.k8s.io", "leases", &[NAME, ("Holder", 0, Text("spec.holderIdentity", "")), AGE]),
     ("autoscaling", "horizontalpodautoscalers", &[
-        NAME, ("Reference", 0, Computed(cells::scale_target)),
+        NAME, ("Reference", 0, Shared(cells::reference, "spec.scaleTargetRef")),
         ("MinPods", 0, Text("spec.minReplicas", "<unset>")),
         ("MaxPods", 0, Number("spec.maxReplicas")),
         ("Replicas", 0, Number("status.currentReplicas")), AGE,
@@ -181,7 +185,7 @@ const BUILT_IN: &[Entry] = &[
         ("Parameters", 0, Text("spec.parameters.name", "<none>")), AGE,
     ]),
     ("networking.k8s.io", "networkpolicies", &[
-        NAME, ("Pod-Selector", 0, Computed(cells::pod_selector)), AGE,
+        NAME, ("Pod-Selector", 0, Shared(cells::selector, "spec.podSelector")), AGE,
     ]),
     ("node.k8s.io", "runtimeclasses", &[NAME, ("Handler", 0, Text("handler", "")), AGE]),
     ("policy", "poddisruptionbudgets", &[
@@ -192,12 +196,14 @@ const BUILT_IN: &[Entry] = &[
     ("rbac.authorization.k8s.io", "roles", &[NAME, CREATED]),
     ("rbac.authorization.k8s.io", "clusterroles", &[NAME, CREATED]),
     ("rbac.authorization.k8s.io", "rolebindings", &[
-        NAME, ROLE_REF, AGE, ("Users", 1, Computed(cells::bound_users)),
-        ("Groups", 1, Computed(cells::bound_groups)), ("ServiceAccounts", 1, Computed(cells::bound_accounts)),
+        NAME, ROLE_REF, AGE, ("Users", 1, Shared(cells::bound, "User")),
+        ("Groups", 1, Shared(cells::bound, "Group")),
+        ("ServiceAccounts", 1, Shared(cells::bound, "ServiceAccount")),
     ]),
     ("rbac.authorization.k8s.io", "clusterrolebindings", &[
-        NAME, ROLE_REF, AGE, ("Users", 1, Computed(cells::bound_users)),
-        ("Groups", 1, Computed(cells::bound_groups)), ("ServiceAccounts", 1, Computed(cells::bound_accounts)),
+        NAME, ROLE_REF, AGE, ("Users", 1, Shared(cells::bound, "User")),
+        ("Groups", 1, Shared(cells::bound, "Group")),
+        ("ServiceAccounts", 1, Shared(cells::bound, "ServiceAccount")),
     ]),
     ("scheduling.k8s.io", "priorityclasses", &[
         NAME, ("Value", 0, Number("value")), ("Global-Default", 0, Flag("globalDefault")), AGE,
@@ -222,7 +228,7 @@ impl Fixed {
         match self {
             Number(_) => "integer",
             Flag(_) => "boolean",
-            Text(..) | Since(_) | Computed(_) => "string",
+            Text(..) | Since(_) | Shared(..) | Computed(_) => "string",
         }
     }
 
@@ -236,6 +242,7 @@ impl Fixed {
             Number(path) => at(object, path).cloned().unwrap_or(json!(0)),
             Flag(path) => at(object, path).cloned().unwrap_or(json!(false)),
             Since(path) => json!(age::since(at(object, path), now)),
+            Shared(make, argument) => make(object, argument),
             Computed(make) => make(object, now),
         }
     }
