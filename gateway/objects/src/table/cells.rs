@@ -142,14 +142,10 @@ pub(super) fn data_count(object: &Value, _: Timestamp) -> Value {
     json!((entries("data") + entries("binaryData")).to_string())
 }
 
-fn ready_condition(object: &Value) -> Option<&Value> {
-    list(object, "status.conditions")
-        .iter()
-        .find(|condition| text(condition, "type") == "Ready")
-}
-
 pub(super) fn node_status(object: &Value, _: Timestamp) -> Value {
-    let ready = match ready_condition(object).map(|c| text(c, "status")) {
+    let mut conditions = list(object, "status.conditions").iter();
+    let condition = conditions.find(|c| text(c, "type") == "Ready");
+    let ready = match condition.map(|c| text(c, "status")) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",

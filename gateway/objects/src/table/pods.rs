@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age;
-use super::cells::{at, list, number, text};
+use super::cells::{at, has_condition, list, number, text};
 
 /// Names of the init containers that run beside the others for the pod's whole life.
 fn sidecars(pod: &Value) -> HashSet<&str> {
@@ -62,17 +62,6 @@ fn initializing(pod: &Value) -> Option<String> {
     None
 }
 
-/// The conditions that are true.
-fn holding(pod: &Value) -> impl Iterator<Item = &str> {
-    let all = list(pod, "status.conditions").iter();
-    all.filter(|c| text(c, "status") == "True")
-        .map(|c| text(c, "type"))
-}
-
-fn holds(pod: &Value, condition: &str) -> bool {
-    holding(pod).any(|it| it == condition)
-}
-
 pub(super) fn status(pod: &Value, _: Timestamp) -> Value {
     let phase = text(pod, "status.phase");
     let own_reason = text(pod, "status.reason");
@@ -85,7 +74,7 @@ pub(super) fn status(pod: &Value, _: Timestamp) -> Value {
         (false, reason) => reason.to_owned(),
     };
     let init = initializing(pod);
-    if init.is_none() || holds(pod, "Initialized") {
+    if init.is_none() || has_condition(pod, "Initialized") {
         word = of_containers(pod, word);
     } else if let Some(init) = init {
         word = init;
@@ -122,7 +111,7 @@ fn of_containers(pod: &Value, otherwise: String) -> String {
         return word;
     }
     match failure {
-        _ if any_running && holds(pod, "Ready") => "Running".to_owned(),
+        _ if any_running && has_condition(pod, "Ready") => "Running".to_owned(),
         Some(failure) => failure,
         None if any_running => "NotReady".to_owned(),
         None => word,
@@ -131,7 +120,7 @@ fn of_containers(pod: &Value, otherwise: String) -> String {
 
 pub(super) fn restarts(pod: &Value, now: Timestamp) -> Value {
     let beside = list(pod, "status.initContainerStatuses").iter();
-    let in_init = initializing(pod).is_some() && !holds(pod, "Initialized");
+    let in_init = initializing(pod).is_some() && !has_condition(pod, "Initialized");
     let counted: Vec<&Value> = if in_init {
         beside.collect()
     } else {
@@ -161,7 +150,11 @@ pub(super) fn readiness_gates(pod: &Value, _: Timestamp) -> Value {
     if gates.is_empty() {
         return json!("<none>");
     }
-    let holding: HashSet<_> = holding(pod).collect();
+    let conditions = list(pod, "status.conditions").iter();
+    let holding: HashSet<_> = conditions
+        .filter(|c| text(c, "status") == "True")
+        .map(|c| text(c, "type"))
+        .collect();
     let open = gates
         .iter()
         .filter(|gate| holding.contains(text(gate, "conditionType")))
