@@ -10,45 +10,28 @@ const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Characters added to `generateName`.
 const SUFFIX_LEN: usize = 5;
 
-/// Which rule a kind's names follow.
-#[derive(Clone, Copy)]
-enum Rule {
-    Subdomain,
-    Label,
-    ServiceLabel,
-    PathSegment,
-}
-
-fn rule_of(kind: &ResourceKind) -> Rule {
-    match (kind.group.as_str(), kind.plural.as_str()) {
-        ("", "namespaces") => Rule::Label,
-        ("", "services") => Rule::ServiceLabel,
-        ("rbac.authorization.k8s.io", _) => Rule::PathSegment,
-        _ => Rule::Subdomain,
-    }
-}
-
 /// Why a name will not do for a kind, if so.
 #[must_use]
 pub fn check(kind: &ResourceKind, name: &str) -> Option<Cause> {
-    let why = match rule_of(kind) {
-        Rule::Subdomain if !is_subdomain(name) => {
-            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character"
-        }
-        Rule::Label if !is_label(name) => {
-            "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character"
-        }
-        Rule::ServiceLabel
-            if !is_label(name) || !name.starts_with(|c: char| c.is_ascii_lowercase()) =>
-        {
-            "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character"
-        }
-        Rule::PathSegment if !is_path_segment(name) => {
-            "must be a path segment: not '.' or '..', and without '/' or '%'"
-        }
-        _ => return None,
+    let (is_valid, why) = match (kind.group.as_str(), kind.plural.as_str()) {
+        ("", "namespaces") => (
+            is_label(name),
+            "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character",
+        ),
+        ("", "services") => (
+            is_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase()),
+            "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character",
+        ),
+        ("rbac.authorization.k8s.io", _) => (
+            is_path_segment(name),
+            "must be a path segment: not '.' or '..', and without '/' or '%'",
+        ),
+        _ => (
+            is_subdomain(name),
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character",
+        ),
     };
-    Some(Cause::invalid("metadata.name", name, why))
+    (!is_valid).then(|| Cause::invalid("metadata.name", name, why))
 }
 
 /// Whether a name can stand in a path and in a key; true for every valid name of every kind.
