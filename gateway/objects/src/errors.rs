@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use sluice_core::status::{Refusal, Stage};
 
 use super::resource::{ResourceKind, qualified};
@@ -64,28 +64,22 @@ fn of(code: StatusCode, reason: &'static str, message: String) -> Refusal {
     Refusal::new(Stage::Api, code, reason, message)
 }
 
-fn details(kind: &ResourceKind, name: &str) -> Value {
-    let mut details = json!({"kind": kind.plural});
-    if let Some(map) = details.as_object_mut() {
-        if !kind.group.is_empty() {
-            map.insert("group".into(), kind.group.as_str().into());
-        }
-        if !name.is_empty() {
-            map.insert("name".into(), name.into());
+fn about(mut refusal: Refusal, kind: &ResourceKind, name: &str) -> Refusal {
+    let mut details = Map::new();
+    details.insert("kind".into(), kind.plural.as_str().into());
+    for (key, value) in [("group", kind.group.as_str()), ("name", name)] {
+        if !value.is_empty() {
+            details.insert(key.into(), value.into());
         }
     }
-    details
-}
-
-fn about(mut refusal: Refusal, kind: &ResourceKind, name: &str) -> Refusal {
-    refusal.details = Some(details(kind, name));
+    refusal.details = Some(details.into());
     refusal
 }
 
 /// 404 of an object.
 #[must_use]
 pub fn not_found(kind: &ResourceKind, name: &str) -> Refusal {
-    let message = format!("{} {} not found", kind.qualified(), quoted(name));
+    let message = format!("{} \"{name}\" not found", kind.qualified());
     about(of(StatusCode::NOT_FOUND, "NotFound", message), kind, name)
 }
 
@@ -99,7 +93,7 @@ pub fn no_such_path() -> Refusal {
 /// 409: the name is taken.
 #[must_use]
 pub fn already_exists(kind: &ResourceKind, name: &str) -> Refusal {
-    let message = format!("{} {} already exists", kind.qualified(), quoted(name));
+    let message = format!("{} \"{name}\" already exists", kind.qualified());
     about(
         of(StatusCode::CONFLICT, "AlreadyExists", message),
         kind,
@@ -110,11 +104,8 @@ pub fn already_exists(kind: &ResourceKind, name: &str) -> Refusal {
 /// 409: a precondition did not hold.
 #[must_use]
 pub fn conflict(kind: &ResourceKind, name: &str, why: &str) -> Refusal {
-    let message = format!(
-        "Operation cannot be fulfilled on {} {}: {why}",
-        kind.qualified(),
-        quoted(name)
-    );
+    let resource = kind.qualified();
+    let message = format!("Operation cannot be fulfilled on {resource} \"{name}\": {why}");
     about(of(StatusCode::CONFLICT, "Conflict", message), kind, name)
 }
 
@@ -128,7 +119,7 @@ pub fn modified(kind: &ResourceKind, name: &str) -> Refusal {
 /// 403 of this API's own rules, as against those of an authorizer.
 #[must_use]
 pub fn forbidden(kind: &ResourceKind, name: &str, why: &str) -> Refusal {
-    let message = format!("{} {} is forbidden: {why}", kind.qualified(), quoted(name));
+    let message = format!("{} \"{name}\" is forbidden: {why}", kind.qualified());
     about(of(StatusCode::FORBIDDEN, "Forbidden", message), kind, name)
 }
 
@@ -150,7 +141,7 @@ pub fn invalid_as(group: &str, kind: &str, name: &str, causes: &[Cause]) -> Refu
         many => format!("[{}]", many.join(", ")),
     };
     let dotted = qualified(kind, group);
-    let message = format!("{dotted} {} is invalid: {list}", quoted(name));
+    let message = format!("{dotted} \"{name}\" is invalid: {list}");
     let mut refusal = of(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
     let causes: Vec<Value> = causes.iter().map(Cause::to_json).collect();
     refusal.details = Some(json!({"name": name, "group": group, "kind": kind, "causes": causes}));
@@ -239,8 +230,4 @@ pub fn try_again(message: impl Into<String>) -> Refusal {
 pub fn internal(message: impl Into<String>) -> Refusal {
     let code = StatusCode::INTERNAL_SERVER_ERROR;
     of(code, "InternalError", message.into())
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{name}\"")
 }
