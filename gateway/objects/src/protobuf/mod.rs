@@ -24,8 +24,6 @@ pub mod wire;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-
 use serde_json::Value;
 use sluice_core::json::{Budget, OverBudget};
 
@@ -51,14 +49,19 @@ pub struct TypeMeta<'a> {
 }
 
 /// Why a body is not read. In each case its sender is to mend it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message shows its fields")]
 pub enum Fault {
     /// No envelope.
+    #[error(
+        "the body is not an object in protobuf: send runtime.Unknown after the four bytes \"k8s\\0\""
+    )]
     Envelope,
     /// Of a kind that the table does not have.
+    #[error("no kind \"{kind}\" is registered for version \"{api_version}\" in protobuf: use JSON")]
     Kind { api_version: String, kind: String },
     /// A message that is none, and where in the object, innermost first.
+    #[error("the body cannot be read as protobuf: {why}, at=\"{}\"", outermost_first(.path))]
     Message {
         why: &'static str,
         path: Vec<&'static str>,
@@ -86,21 +89,8 @@ impl From<OverBudget> for Fault {
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::Envelope => {
-                f.write_str("the body is not an object in protobuf: send runtime.Unknown after the four bytes \"k8s\\0\"")
-            }
-            Fault::Kind { api_version, kind } => {
-                write!(f, "no kind \"{kind}\" is registered for version \"{api_version}\" in protobuf: use JSON")
-            }
-            Fault::Message { why, path } => {
-                let path: Vec<_> = path.iter().rev().copied().collect();
-                write!(f, "the body cannot be read as protobuf: {why}, at=\"{}\"", path.join("."))
-            }
-        }
-    }
+fn outermost_first(path: &[&str]) -> String {
+    path.iter().rev().copied().collect::<Vec<_>>().join(".")
 }
 
 /// The object in an envelope, with its `apiVersion` and `kind`; where the envelope does not say
