@@ -145,21 +145,16 @@ fn lower(row: &Row) -> ResourceKind {
 }
 
 fn field_labels(group: &str, plural: &str) -> Vec<FieldLabel> {
-    let Some((_, _, labels)) = FIELD_LABELS
+    let of_kind = FIELD_LABELS
         .iter()
-        .find(|(g, p, _)| *g == group && *p == plural)
-    else {
-        return Vec::new();
-    };
-    let path = |label: &str| {
+        .filter(|(g, p, _)| *g == group && *p == plural);
+    let labels = of_kind.flat_map(|(_, _, labels)| labels.iter().copied());
+    let with_path = |label: &str| {
         let alias = ALIASES.iter().find(|(l, _)| *l == label);
-        alias.map_or(label, |(_, path)| path).to_owned()
+        FieldLabel {
+            label: label.to_owned(),
+            path: alias.map_or(label, |(_, path)| path).to_owned(),
+        }
     };
-    labels
-        .iter()
-        .map(|label| FieldLabel {
-            label: (*label).to_owned(),
-            path: path(label),
-        })
-        .collect()
+    labels.map(with_path).collect()
 }
