@@ -196,11 +196,11 @@ impl Bucket {
     }
 
     fn limiter<'a>(&'a self, quota: &Quota, now: Moment) -> Limiter<'a> {
-        RateLimiter::new(
-            quota.gcra(),
-            BorrowedState(&self.full_at),
-            CallClock::at(now),
-        )
+        let clock = CallClock {
+            next: Cell::new(Nanos::new(0)),
+            now: to_nanos(now),
+        };
+        RateLimiter::new(quota.gcra(), BorrowedState(&self.full_at), clock)
     }
 
     fn reject(&self, quota: &Quota, wait: Duration, now: Moment, random: u64) -> Rejection {
@@ -288,28 +288,15 @@ impl StateStore for BorrowedState<'_> {
 
 /// Returns zero to the limiter's constructor, and the caller's time afterwards.
 struct CallClock {
-    was_read: Cell<bool>,
+    next: Cell<Nanos>,
     now: Nanos,
-}
-
-impl CallClock {
-    fn at(now: Moment) -> Self {
-        CallClock {
-            was_read: Cell::new(false),
-            now: to_nanos(now),
-        }
-    }
 }
 
 impl Clock for CallClock {
     type Instant = Nanos;
 
     fn now(&self) -> Nanos {
-        if self.was_read.replace(true) {
-            self.now
-        } else {
-            Nanos::new(0)
-        }
+        self.next.replace(self.now)
     }
 }
 
