@@ -51,9 +51,7 @@ impl Rule {
                 && self.covers_resource(asked.resource, asked.subresource)
                 && self.covers_name(asked.name)
         } else {
-            self.non_resource_urls
-                .iter()
-                .any(|pattern| path_matches(pattern, asked.path))
+            self.covers_path(asked.path)
         }
     }
 
@@ -67,6 +65,15 @@ impl Rule {
                 Some((ANY, sub)) => !subresource.is_empty() && sub == subresource,
                 Some((res, sub)) => res == resource && sub == subresource && !sub.is_empty(),
             }
+        })
+    }
+
+    /// A pattern is `*`, an exact path, or a prefix that ends in `*`.
+    fn covers_path(&self, path: &str) -> bool {
+        let mut patterns = self.non_resource_urls.iter();
+        patterns.any(|pattern| match pattern.strip_suffix(ANY) {
+            Some(prefix) => path.starts_with(prefix),
+            None => pattern == path,
         })
     }
 
@@ -87,12 +94,8 @@ impl Rule {
     pub fn grants_all_of(&self, other: &Rule) -> bool {
         let verbs = other.verbs.iter().all(|verb| has(&self.verbs, verb));
         if !other.non_resource_urls.is_empty() {
-            return verbs
-                && other.non_resource_urls.iter().all(|path| {
-                    self.non_resource_urls
-                        .iter()
-                        .any(|own| path_matches(own, path))
-                });
+            let mut paths = other.non_resource_urls.iter();
+            return verbs && paths.all(|path| self.covers_path(path));
         }
         let names = self.resource_names.is_empty()
             || (!other.resource_names.is_empty()
@@ -143,14 +146,6 @@ impl Rule {
             }));
         }
         parts
-    }
-}
-
-/// `*`, an exact path, or a prefix that ends in `*`.
-fn path_matches(pattern: &str, path: &str) -> bool {
-    match pattern.strip_suffix(ANY) {
-        Some(prefix) => path.starts_with(prefix),
-        None => pattern == path,
     }
 }
 
