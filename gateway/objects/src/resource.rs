@@ -257,33 +257,21 @@ impl Registry {
         }
     }
 
-    /// The built-in kinds, that of definitions with its check.
-    fn built_in(&self) -> Vec<Arc<ResourceKind>> {
-        let mut kinds = builtin::kinds();
-        if let Some(check) = self.definition_check.get() {
-            for kind in &mut kinds {
-                if kind.group == "apiextensions.k8s.io"
-                    && kind.plural == "customresourcedefinitions"
-                {
-                    Arc::make_mut(kind).schema = Some(Arc::clone(check));
-                }
-            }
-        }
-        kinds
-    }
-
     /// Replaces all custom kinds by these; built-in ones stay, and win over a custom kind of the
     /// same path.
     pub fn set_custom(&self, custom: Vec<Arc<ResourceKind>>) {
-        let mut kinds = self.built_in();
-        let taken = |kinds: &[Arc<ResourceKind>], new: &ResourceKind| {
-            kinds
-                .iter()
-                .any(|k| k.group == new.group && k.version == new.version && k.plural == new.plural)
-        };
-        for kind in custom {
-            if !taken(&kinds, &kind) {
-                kinds.push(kind);
+        let mut kinds = builtin::kinds();
+        for kind in &mut kinds {
+            if kind.group == "apiextensions.k8s.io" && kind.plural == "customresourcedefinitions" {
+                Arc::make_mut(kind).schema = self.definition_check.get().cloned();
+            }
+        }
+        for new in custom {
+            let is_taken = kinds.iter().any(|k| {
+                k.group == new.group && k.version == new.version && k.plural == new.plural
+            });
+            if !is_taken {
+                kinds.push(new);
             }
         }
         self.table.store(Arc::new(Table::new(kinds)));
