@@ -59,10 +59,6 @@ pub(super) struct Permission<'a> {
 }
 
 impl Permission<'_> {
-    pub(super) fn valid_until(&self) -> Option<Instant> {
-        self.proven_at.map(|it| it + PROOF_VALID_FOR)
-    }
-
     /// Counts toward the next proof of both kinds.
     pub(super) fn note_use(&self) {
         for kind in self.kinds {
@@ -122,7 +118,7 @@ impl Rbac {
         let (policy, mut best) = (self.policy.read(), None::<Permission<'_>>);
         for grant in policy.allowing(&request.user, &asked) {
             let permission = self.permission_of(&grant);
-            if permission.valid_until() > Some(now) {
+            if permission.proven_at.map(|it| it + PROOF_VALID_FOR) > Some(now) {
                 return Some(permission);
             }
             if best.is_none_or(|it| it.proven_at < permission.proven_at) {
