@@ -94,7 +94,10 @@ impl ListBody {
         out
     }
 
-    fn next_compressed(&mut self, items: &mut Items, member: &mut Member) -> Vec<u8> {
+    fn next_frame(&mut self, items: &mut Items) -> Vec<u8> {
+        let Some(member) = &mut self.gzip else {
+            return self.next_plain(items);
+        };
         let mut out = Vec::with_capacity(FRAME_BYTES);
         let mut is_first = self.head.is_some();
         if let Some(head) = self.head.take() {
@@ -126,14 +129,7 @@ impl HttpBody for ListBody {
             return Poll::Ready(None);
         }
         let unsent = this.items.take();
-        let write = |items: &mut Items| match this.gzip.take() {
-            Some(mut member) => {
-                let out = this.next_compressed(items, &mut member);
-                this.gzip = Some(member);
-                out
-            }
-            None => this.next_plain(items),
-        };
+        let write = |items: &mut Items| this.next_frame(items);
         let Some(out) = unsent.as_ref().and_then(|it| it.with(write)) else {
             return Poll::Ready(Some(Err(BodyError::Cut("the list was read too slowly"))));
         };
