@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use sluice_objects::raw::{self, Encoding, List};
 
-use crate::{Client, Error, Path, Request};
+use crate::{Client, Error, METADATA_LIST, Path, Request};
 
 /// Splitting a larger page takes a millisecond or more, so it is done off the runtime's threads.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -41,9 +41,7 @@ impl Collection {
 
     /// Only their metadata, as JSON. A server that cannot do that sends whole objects.
     pub fn metadata(mut self) -> Self {
-        let accept =
-            "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-        (self.request, self.encoding) = (self.request.accept(accept), Encoding::Json);
+        (self.request, self.encoding) = (self.request.accept(METADATA_LIST), Encoding::Json);
         self
     }
 
