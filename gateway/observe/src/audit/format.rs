@@ -9,8 +9,8 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
-use sluice_core::context::TraceId;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use uuid::Uuid;
@@ -54,7 +54,7 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         response_status: Status::new(event.code, response),
         request_received_timestamp: MicroTime(event.received),
         stage_timestamp: MicroTime(event.received + event.took),
-        annotations: Annotations::new(event, details),
+        annotations: Annotations(event, details),
     };
     append(out, &line);
 }
@@ -233,83 +233,51 @@ impl<'a> Status<'a> {
     }
 }
 
-#[derive(Serialize)]
-struct Annotations<'a> {
-    #[serde(rename = "sluice.io/cluster", skip_serializing_if = "Option::is_none")]
-    cluster: Option<&'a str>,
-    #[serde(rename = "sluice.io/endpoint", skip_serializing_if = "Option::is_none")]
-    endpoint: Option<&'a str>,
-    #[serde(rename = "sluice.io/cache", skip_serializing_if = "Option::is_none")]
-    cache: Option<&'a str>,
-    #[serde(rename = "sluice.io/cost", skip_serializing_if = "Option::is_none")]
-    cost: Option<Text<u64>>,
-    #[serde(rename = "sluice.io/rule", skip_serializing_if = "Option::is_none")]
-    rule: Option<&'a str>,
-    #[serde(rename = "sluice.io/refused-by")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    refused_by: Option<&'a str>,
-    #[serde(rename = "sluice.io/tunnel-end")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tunnel_end: Option<&'a str>,
-    #[serde(rename = "sluice.io/trace-id", skip_serializing_if = "Option::is_none")]
-    trace_id: Option<Text<TraceId>>,
-    #[serde(rename = "sluice.io/attempts", skip_serializing_if = "Option::is_none")]
-    attempts: Option<Text<u32>>,
-    #[serde(rename = "sluice.io/would-refuse")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    would_refuse: Option<String>,
-    #[serde(rename = "sluice.io/would-queue")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    would_queue: Option<&'static str>,
-    #[serde(rename = "sluice.io/would-wait-seconds")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    would_wait_seconds: Option<Seconds>,
-    #[serde(rename = "sluice.io/broken-off")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    broken_off: Option<&'static str>,
-    #[serde(rename = "sluice.io/queue-seconds")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    queue_seconds: Option<Seconds>,
-    #[serde(rename = "sluice.io/request-bytes")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    request_bytes: Option<Text<u64>>,
-    #[serde(rename = "sluice.io/response-bytes")]
-    response_bytes: Text<u64>,
-    #[serde(rename = "sluice.io/stored-bytes")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stored_bytes: Option<Text<u64>>,
-    #[serde(rename = "sluice.io/tunnel-bytes-taken")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tunnel_bytes_taken: Option<Text<u64>>,
-    #[serde(rename = "sluice.io/latency-seconds")]
-    latency_seconds: Seconds,
+struct Annotations<'a>(&'a Event, &'a Details);
+
+impl Serialize for Annotations<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Annotations(event, details) = self;
+        let facts = &event.facts;
+        let flag = |is_set: bool| is_set.then_some("true");
+        let count = |number: u64| (number > 0).then_some(Text(number));
+        let attempts = (facts.attempts > 1).then_some(Text(facts.attempts));
+        let would_refuse = (!facts.would_refuse.is_empty()).then(|| facts.would_refuse.join(","));
+        let would_wait = details.would_wait.map(Seconds);
+        let stored_bytes = details.stored_bytes.map(Text);
+
+        let mut annotations = serializer.serialize_map(None)?;
+        let out = &mut annotations;
+        optional(out, "sluice.io/cluster", facts.cluster.as_deref())?;
+        optional(out, "sluice.io/endpoint", facts.endpoint.as_deref())?;
+        optional(out, "sluice.io/cache", details.cache)?;
+        optional(out, "sluice.io/cost", details.cost.map(Text))?;
+        optional(out, "sluice.io/rule", facts.rule.as_deref())?;
+        optional(out, "sluice.io/refused-by", facts.refused_by)?;
+        optional(out, "sluice.io/tunnel-end", facts.tunnel_end)?;
+        optional(out, "sluice.io/trace-id", facts.trace.map(Text))?;
+        optional(out, "sluice.io/attempts", attempts)?;
+        optional(out, "sluice.io/would-refuse", would_refuse)?;
+        optional(out, "sluice.io/would-queue", flag(details.would_queue))?;
+        optional(out, "sluice.io/would-wait-seconds", would_wait)?;
+        optional(out, "sluice.io/broken-off", flag(event.broken))?;
+        optional(out, "sluice.io/queue-seconds", facts.waited.map(Seconds))?;
+        optional(out, "sluice.io/request-bytes", count(facts.content_bytes))?;
+        out.serialize_entry("sluice.io/response-bytes", &Text(event.sent))?;
+        optional(out, "sluice.io/stored-bytes", stored_bytes)?;
+        optional(out, "sluice.io/tunnel-bytes-taken", count(event.taken))?;
+        out.serialize_entry("sluice.io/latency-seconds", &Seconds(event.head_took))?;
+        annotations.end()
+    }
 }
 
-impl<'a> Annotations<'a> {
-    fn new(event: &'a Event, details: &Details) -> Self {
-        let facts = &event.facts;
-        Annotations {
-            cluster: facts.cluster.as_deref(),
-            endpoint: facts.endpoint.as_deref(),
-            cache: details.cache,
-            cost: details.cost.map(Text),
-            rule: facts.rule.as_deref(),
-            refused_by: facts.refused_by,
-            tunnel_end: facts.tunnel_end,
-            trace_id: facts.trace.map(Text),
-            attempts: (facts.attempts > 1).then_some(Text(facts.attempts)),
-            would_refuse: (!facts.would_refuse.is_empty()).then(|| facts.would_refuse.join(",")),
-            would_queue: details.would_queue.then_some("true"),
-            would_wait_seconds: details.would_wait.map(Seconds),
-            broken_off: event.broken.then_some("true"),
-            queue_seconds: facts.waited.map(Seconds),
-            request_bytes: (facts.content_bytes > 0).then_some(Text(facts.content_bytes)),
-            response_bytes: Text(event.sent),
-            stored_bytes: details.stored_bytes.map(Text),
-            tunnel_bytes_taken: (event.taken > 0).then_some(Text(event.taken)),
-            latency_seconds: Seconds(event.head_took),
-        }
-    }
+/// Writes an entry if it has a value.
+fn optional<M: SerializeMap>(
+    out: &mut M,
+    key: &str,
+    value: Option<impl Serialize>,
+) -> Result<(), M::Error> {
+    value.map_or(Ok(()), |value| out.serialize_entry(key, &value))
 }
 
 #[derive(Serialize)]
