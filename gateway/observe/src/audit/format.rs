@@ -32,12 +32,6 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
     };
     let resource = event.info.as_ref().filter(|info| info.is_resource());
     let response = details.response.as_deref();
-    let mut object_ref = resource.map(ObjectRef::from);
-    if let (Some(object), Some(response)) = (&mut object_ref, response)
-        && object.name.is_empty()
-    {
-        object.name = &response.name;
-    }
     let line = Line {
         kind: KIND,
         api_version: API_VERSION,
@@ -46,7 +40,7 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         audit_id: Uuid::from_u128(event.id.0),
         request_uri: uri.map(masked),
         verb,
-        object_ref,
+        object_ref: resource.map(|info| ObjectRef(info, response)),
         user: user.map(User::from).unwrap_or_default(),
         impersonated_user: impersonated.map(User::from),
         source_ips: [Some(event.source.ip()), details.proxy],
@@ -151,33 +145,24 @@ struct Line<'a, A> {
     annotations: A,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ObjectRef<'a> {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    resource: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    namespace: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    api_group: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    api_version: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    subresource: &'a str,
-}
+struct ObjectRef<'a>(&'a RequestInfo, Option<&'a ResponseSummary>);
 
-impl<'a> From<&'a RequestInfo> for ObjectRef<'a> {
-    fn from(info: &'a RequestInfo) -> Self {
-        ObjectRef {
-            resource: info.resource(),
-            namespace: info.namespace(),
-            name: info.name(),
-            api_group: info.group(),
-            api_version: info.version(),
-            subresource: info.subresource(),
-        }
+impl Serialize for ObjectRef<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let ObjectRef(info, response) = self;
+        let name = match (info.name(), response) {
+            ("", Some(response)) => response.name.as_str(),
+            (name, _) => name,
+        };
+        let fields = [
+            ("resource", info.resource()),
+            ("namespace", info.namespace()),
+            ("name", name),
+            ("apiGroup", info.group()),
+            ("apiVersion", info.version()),
+            ("subresource", info.subresource()),
+        ];
+        serializer.collect_map(fields.into_iter().filter(|(_, value)| !value.is_empty()))
     }
 }
 
