@@ -33,11 +33,10 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
     let resource = event.info.as_ref().filter(|info| info.is_resource());
     let response = details.response.as_deref();
     let line = Line {
-        kind: KIND,
         api_version: API_VERSION,
         level: LEVEL,
         stage: stage(event.stage),
-        audit_id: Uuid::from_u128(event.id.0),
+        audit_id: Text(Uuid::from_u128(event.id.0)),
         request_uri: uri.map(masked),
         verb,
         object_ref: resource.map(|info| ObjectRef(info, response)),
@@ -56,11 +55,10 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
 /// Appends a change made through the admin API as one line.
 pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
     let line = Line {
-        kind: KIND,
         api_version: API_VERSION,
         level: LEVEL,
         stage: stage(EventStage::Complete),
-        audit_id: Uuid::new_v4(),
+        audit_id: Text(Uuid::new_v4()),
         request_uri: Some(Cow::from(&change.path)),
         verb: Some(Cow::from(&change.verb)),
         object_ref: None,
@@ -106,7 +104,6 @@ fn masked(uri: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{path}?{}", pairs.join("&")))
 }
 
-const KIND: &str = "Event";
 const API_VERSION: &str = "audit.k8s.io/v1";
 const LEVEL: &str = "Metadata";
 
@@ -118,14 +115,13 @@ fn stage(stage: EventStage) -> &'static str {
 }
 
 #[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(tag = "kind", rename = "Event", rename_all = "camelCase")]
 struct Line<'a, A> {
-    kind: &'static str,
     api_version: &'static str,
     level: &'static str,
     stage: &'static str,
-    #[serde(rename = "auditID", serialize_with = "hyphenated")]
-    audit_id: Uuid,
+    #[serde(rename = "auditID")]
+    audit_id: Text<Uuid>,
     #[serde(rename = "requestURI", skip_serializing_if = "Option::is_none")]
     request_uri: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -302,10 +298,6 @@ impl Serialize for MicroTime {
         let time = jiff::Timestamp::from_microsecond(micros).unwrap_or(jiff::Timestamp::MAX);
         serializer.collect_str(&format_args!("{time:.6}"))
     }
-}
-
-fn hyphenated<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()))
 }
 
 fn addresses<S: Serializer>(all: &[Option<IpAddr>; 2], serializer: S) -> Result<S::Ok, S::Error> {
