@@ -309,6 +309,19 @@ impl Recorder {
 }
 
 impl Shared {
+    /// Waits for events, and takes what has gathered; nothing when no more will come.
+    fn take(&self, batch: &mut Vec<(Message, Charge)>) {
+        let mut queue = self.queue.lock();
+        let is_idle = |queue: &mut Queue| queue.messages.is_empty() && !queue.is_closed;
+        self.bell.wait_while(&mut queue, is_idle);
+        let may_gather = |queue: &mut Queue| {
+            queue.messages.len() < GATHERED_MAX && !queue.is_hurried && !queue.is_closed
+        };
+        self.bell.wait_while_for(&mut queue, may_gather, GATHER);
+        std::mem::swap(batch, &mut queue.messages);
+        queue.is_hurried = false;
+    }
+
     /// Makes the writer take its queue now, with `last` at the end.
     fn hurry(&self, last: Option<Message>) {
         let mut queue = self.queue.lock();
@@ -465,20 +478,5 @@ impl Writer {
 
     fn flush(&mut self) {
         self.sinks.iter_mut().for_each(|sink| sink.flush());
-    }
-}
-
-impl Shared {
-    /// Waits for events, and takes what has gathered; nothing when no more will come.
-    fn take(&self, batch: &mut Vec<(Message, Charge)>) {
-        let mut queue = self.queue.lock();
-        let is_idle = |queue: &mut Queue| queue.messages.is_empty() && !queue.is_closed;
-        self.bell.wait_while(&mut queue, is_idle);
-        let may_gather = |queue: &mut Queue| {
-            queue.messages.len() < GATHERED_MAX && !queue.is_hurried && !queue.is_closed
-        };
-        self.bell.wait_while_for(&mut queue, may_gather, GATHER);
-        std::mem::swap(batch, &mut queue.messages);
-        queue.is_hurried = false;
     }
 }
