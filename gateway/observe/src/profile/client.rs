@@ -109,6 +109,7 @@ pub(super) struct Client {
 
 type Rows = HashMap<u64, Box<Row>, RandomState>;
 
+#[derive(Default)]
 pub(super) struct Detail {
     /// By the hash of the key, so that a lookup builds no strings.
     pub(super) rows: Rows,
@@ -296,15 +297,9 @@ impl Client {
 
 impl Detail {
     pub(super) fn new(history: History) -> Box<Self> {
-        Box::new(Detail {
-            rows: HashMap::default(),
-            agents: Vec::new(),
-            sources: Sources::new(),
-            pods: Pods::default(),
-            clusters: HashMap::default(),
-            stored: Period::default(),
-            timeline: Timeline::new(history),
-        })
+        let mut detail = Box::<Self>::default();
+        detail.timeline.history = history;
+        detail
     }
 
     pub(super) fn observe(

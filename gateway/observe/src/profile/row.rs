@@ -122,11 +122,13 @@ impl Percentiles {
 /// Distinct addresses: exact up to a few hundred, then within 3 % in 2 KiB.
 pub(super) struct Sources(HllSketch);
 
-impl Sources {
-    pub(super) fn new() -> Self {
+impl Default for Sources {
+    fn default() -> Self {
         Sources(HllSketch::new(12, HllType::Hll4).expect("12 is a valid size"))
     }
+}
 
+impl Sources {
     #[expect(clippy::cast_possible_truncation, reason = "an estimate of a count")]
     pub(super) fn count(&self) -> u64 {
         self.0.estimate().round() as u64
@@ -181,7 +183,7 @@ impl Row {
             group: key.group.into(),
             resource: resource.into(),
             meter: Meter::default(),
-            sources: Sources::new(),
+            sources: Sources::default(),
             last_shape: None,
             last_source: None,
             last_rejected_by: String::new(),

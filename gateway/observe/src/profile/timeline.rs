@@ -47,11 +47,6 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    pub(super) fn new(history: History) -> Self {
-        let steps = Steps::default();
-        Timeline { steps, history }
-    }
-
     /// Takes a finished second from the meter.
     pub(super) fn close_second(&mut self, meter: &Meter, second: u64) {
         let step = meter.at(second);
