@@ -79,14 +79,8 @@ pub(super) enum Verification {
     Unavailable(KeysOutage),
 }
 
-/// The result of a request to fetch the keys.
-enum Fetched {
-    /// Keys that are newer than those the caller has tried, or were fetched after its request.
-    Fresh(Arc<LoadedKeys>),
-    /// The last fetch was less than [`REFETCH_MIN`] ago.
-    TooSoon,
-    Failed(KeysOutage),
-}
+/// Keys that are newer than those the caller has tried, or were fetched after its request.
+type Fetched = Result<Arc<LoadedKeys>, KeysOutage>;
 
 impl KeyRing {
     /// Keys that do not change.
@@ -148,17 +142,13 @@ impl KeyRing {
             }
         }
         match self.fetch(requested, seen).await {
-            Fetched::Fresh(loaded) => match verify_with(&loaded) {
+            Ok(loaded) => match verify_with(&loaded) {
                 Signature::Valid => Verification::Valid(loaded.generation),
                 Signature::Invalid | Signature::UnknownKey => Verification::Invalid,
             },
             // Without newer keys, the rejection by the cached keys stands.
-            _ if first == Signature::Invalid => Verification::Invalid,
-            Fetched::TooSoon => {
-                let text = "its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
-                Verification::Unavailable(KeysOutage(text.to_owned()))
-            }
-            Fetched::Failed(outage) => Verification::Unavailable(outage),
+            Err(_) if first == Signature::Invalid => Verification::Invalid,
+            Err(outage) => Verification::Unavailable(outage),
         }
     }
 
@@ -191,9 +181,8 @@ impl KeyRing {
     async fn fetch(self: &Arc<Self>, requested: Instant, seen: Option<u64>) -> Fetched {
         let this = Arc::clone(self);
         let fetching = tokio::spawn(async move { this.fetch_once(requested, seen).await });
-        fetching
-            .await
-            .unwrap_or_else(|_| Fetched::Failed(KeysOutage("the fetch was interrupted".to_owned())))
+        let interrupted = |_| KeysOutage("the fetch was interrupted".to_owned());
+        fetching.await.map_err(interrupted)?
     }
 
     /// `requested` is when the caller needed keys, and `seen` the generation that it has tried.
@@ -201,8 +190,7 @@ impl KeyRing {
         let mut last_attempt = self.last_attempt.lock().await;
         let current = self.loaded.load_full();
         let Some(source) = &self.source else {
-            let none = || Fetched::Failed(KeysOutage("there are no keys".to_owned()));
-            return current.map_or_else(none, Fetched::Fresh);
+            return current.ok_or_else(|| KeysOutage("there are no keys".to_owned()));
         };
         let now = Instant::now();
         if let Some(last_attempt) = last_attempt.as_ref() {
@@ -212,12 +200,13 @@ impl KeyRing {
             let is_recent = now.duration_since(last_attempt.started) < REFETCH_MIN;
             match (&last_attempt.outcome, current) {
                 (Ok(()), Some(current)) if is_after_request || is_newer(&current) => {
-                    return Fetched::Fresh(current);
+                    return Ok(current);
                 }
-                (Err(outage), _) if is_after_request || is_recent => {
-                    return Fetched::Failed(outage.clone());
+                (Err(outage), _) if is_after_request || is_recent => return Err(outage.clone()),
+                _ if is_recent => {
+                    let text = "its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
+                    return Err(KeysOutage(text.to_owned()));
                 }
-                _ if is_recent => return Fetched::TooSoon,
                 _ => {}
             }
         }
@@ -233,7 +222,7 @@ impl KeyRing {
             started: now,
             outcome: outcome.as_ref().map(|_| ()).map_err(Clone::clone),
         });
-        outcome.map_or_else(Fetched::Failed, Fetched::Fresh)
+        outcome
     }
 
     /// Activates a fetched key set. The generation increases only if the text has changed.
