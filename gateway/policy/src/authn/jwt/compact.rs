@@ -4,6 +4,8 @@
 //! parse unknown header fields into a `serde_json::Value`, with which an unauthenticated client can
 //! overflow the stack (see [`sluice_core::json`]).
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::dangerous::insecure_decode_claims;
@@ -15,14 +17,14 @@ use sluice_core::json::Parsed;
 use super::claims::Claims;
 
 /// What is needed to choose a key and verify the signature.
-pub(super) struct Compact<'a> {
+pub(in crate::authn) struct Compact<'a> {
     token: &'a str,
     /// The header's `alg`.
     pub(super) algorithm: String,
     /// The header's `kid`.
     pub(super) key_id: Option<String>,
     /// The `iss` claim.
-    pub(super) issuer: Option<String>,
+    pub(in crate::authn) issuer: Option<String>,
     /// The bytes that the signature covers.
     pub(super) signed: &'a [u8],
     /// The signature, in base64url.
@@ -49,7 +51,7 @@ struct ExpiryClaim {
 
 impl<'a> Compact<'a> {
     /// `None` if it is not a signed token, so that another authenticator can try it.
-    pub(super) fn parse(token: &'a str) -> Option<Self> {
+    pub(in crate::authn) fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, _) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
@@ -67,10 +69,10 @@ impl<'a> Compact<'a> {
         })
     }
 
-    /// The `exp` claim, without parsing the others.
-    pub(super) fn expiry(&self) -> Option<f64> {
+    /// The `exp` claim as time since the Unix epoch, without parsing the others.
+    pub(in crate::authn) fn expiry(&self) -> Option<Duration> {
         let ExpiryClaim { exp } = insecure_decode_claims(self.token).ok()?;
-        Some(exp)
+        Duration::try_from_secs_f64(exp).ok()
     }
 
     /// All claims, or none if they are malformed. They can take ninety times the token's size in

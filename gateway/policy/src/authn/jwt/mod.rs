@@ -34,12 +34,12 @@ use sluice_core::identity::UserInfo;
 
 use self::algorithm::Algorithm;
 use self::claims::{Claims, ClaimsError, LEEWAY, has_audience, valid_until};
-use self::compact::Compact;
 use self::key_ring::{REFETCH_MIN, Verification};
 use super::bearer::TokenDigest;
 use super::cache;
 
 pub(super) use self::account_names::AccountNames;
+pub(super) use self::compact::Compact;
 pub use self::key_ring::{KeyRing, KeySource, KeysFuture, KeysOutage};
 pub use self::keys::{KeySet, KeySetError};
 pub use self::oidc::ClaimMapping;
@@ -243,25 +243,6 @@ impl Issuer {
             }
         })
     }
-}
-
-/// Claims that were read without verifying the signature.
-pub(super) struct UnverifiedClaims {
-    /// The `iss` claim.
-    pub(super) issuer: Option<String>,
-    /// The `exp` claim, as time since the Unix epoch.
-    pub(super) expiry: Option<Duration>,
-}
-
-/// Reads a token's issuer and expiry without verifying it. `None` if it is not a JWT.
-pub(super) fn peek(token: &str) -> Option<UnverifiedClaims> {
-    let jwt = Compact::parse(token)?;
-    Some(UnverifiedClaims {
-        expiry: jwt
-            .expiry()
-            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
-        issuer: jwt.issuer,
-    })
 }
 
 /// The `sub` claim of a token that has been verified before.

@@ -374,7 +374,7 @@ impl TokenReviews {
         if self.options.opaque && self.options.issuers.is_empty() {
             return true;
         }
-        match jwt::peek(token) {
+        match jwt::Compact::parse(token) {
             None => self.options.opaque,
             Some(peeked) => {
                 let issuers = &self.options.issuers;
@@ -461,7 +461,7 @@ impl TokenReviews {
             Some(old) if *old.user == user => old.user,
             _ => Arc::new(user),
         };
-        let expiry = jwt::peek(token).and_then(|peeked| peeked.expiry);
+        let expiry = jwt::Compact::parse(token).and_then(|peeked| peeked.expiry());
         let remaining = expiry.map_or(Duration::MAX, |expiry| expiry.saturating_sub(unix_now));
         let accepted = Accepted {
             user: Arc::clone(&user),
