@@ -11,24 +11,7 @@ use sluice_core::request::{RequestInfo, Verb};
 
 use super::{Heartbeats, Scope};
 use crate::matching::terms::{Terms, excluding};
-use crate::matching::{MatchSpec, Matcher, SourceMatch, SpecError, Subject};
-
-/// A verb outside this list is a typing error, and would leave a breaker that stops nothing.
-const VERBS: [&str; 13] = [
-    "get",
-    "list",
-    "watch",
-    "create",
-    "update",
-    "patch",
-    "delete",
-    "deletecollection",
-    "proxy",
-    "head",
-    "options",
-    "post",
-    "put",
-];
+use crate::matching::{MatchSpec, Matcher, SourceMatch, SpecError, Subject, verb_names};
 
 /// Programs that a person waits for. They print nothing while they obey `Retry-After`.
 const INTERACTIVE: [&str; 2] = ["kubectl", "oc"];
@@ -96,7 +79,7 @@ impl BreakerFilter {
 /// Why a filter is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FilterError {
-    #[error("verbs: {0:?} is not a verb; use one of {known}", known = VERBS.join(", "))]
+    #[error("verbs: {0:?} is not a verb; use one of {known}", known = verb_names().join(", "))]
     UnknownVerb(String),
     #[error("userAgents: an entry is empty")]
     EmptyUserAgent,
@@ -176,7 +159,8 @@ impl Selection {
         scope: Scope,
         heartbeats: Heartbeats,
     ) -> Result<Self, FilterError> {
-        let is_known = |verb: &str| verb == "*" || VERBS.contains(&verb);
+        // Any other verb is a typing error, and would leave a breaker that stops nothing.
+        let is_known = |verb: &str| verb == "*" || verb_names().contains(&verb);
         let mut verbs = filter.verbs.iter();
         if let Some(verb) = verbs.find(|it| !is_known(excluding(it).unwrap_or(it))) {
             return Err(FilterError::UnknownVerb(verb.clone()));

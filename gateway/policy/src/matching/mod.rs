@@ -9,4 +9,4 @@ pub(crate) use sluice_core::terms;
 
 pub(crate) use matcher::{Matcher, Subject};
 pub use spec::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
-pub(crate) use verbs::{Verbs, is_streaming_list};
+pub(crate) use verbs::{Verbs, is_streaming_list, verb_names};

@@ -27,6 +27,12 @@ const NAMED: [Verb; 14] = [
     Verb::Put,
 ];
 
+/// The verbs that an operator can name.
+pub(crate) fn verb_names() -> Vec<&'static str> {
+    let names = NAMED.into_iter().map(Verb::as_str);
+    names.filter(|name| !name.is_empty()).collect()
+}
+
 /// A set of verbs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verbs(u16);
