@@ -308,15 +308,10 @@ impl Breakers {
     /// # Errors
     /// [`BreakerFault::Closed`] when it is.
     pub fn reset(&self, scope: Scope, name: &str) -> Result<(), BreakerFault> {
-        let _held = self.change.lock();
-        let mut entries = Vec::clone(&self.entries.load());
-        let before = entries.len();
-        entries.retain(|entry| !entry.is(scope, name));
-        if entries.len() == before {
+        if !self.remove(|entry| entry.is(scope, name)) {
             let name = name.to_owned();
             return Err(BreakerFault::Closed { scope, name });
         }
-        self.publish_locked(entries);
         Ok(())
     }
 
@@ -386,17 +381,20 @@ impl Breakers {
 
     /// Forgets breakers that have closed by themselves.
     pub(crate) fn sweep(&self, now: Instant) {
-        if !self.any_open() {
-            return;
+        if self.any_open() {
+            self.remove(|entry| self.phase(entry, now) == PhaseView::Closed);
         }
+    }
+
+    /// Returns whether it has removed any.
+    fn remove(&self, is_unwanted: impl Fn(&Entry) -> bool) -> bool {
         let _held = self.change.lock();
-        let at = self.epoch.moment(now);
         let mut entries = Vec::clone(&self.entries.load());
-        let before = entries.len();
-        entries.retain(|entry| entry.breaker.view(&POLICY, at).phase != PhaseView::Closed);
-        if entries.len() != before {
+        let has_removed = entries.extract_if(.., |entry| is_unwanted(entry)).count() > 0;
+        if has_removed {
             self.publish_locked(entries);
         }
+        has_removed
     }
 
     /// Whether any is not closed: false lets a request skip this phase.
