@@ -10,6 +10,7 @@ use sluice_core::atomic_file;
 
 use super::record::{DecodeError, Records};
 
+#[derive(Clone)]
 pub(super) struct File {
     pub(super) path: PathBuf,
 }

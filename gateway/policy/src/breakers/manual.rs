@@ -207,14 +207,11 @@ impl Manual {
     /// # Errors
     /// The file cannot be read or written. This is also logged.
     pub async fn save(self: &Arc<Self>) -> io::Result<()> {
-        if self.file.is_none() {
+        let Some(file) = self.file.clone() else {
             return Ok(());
-        }
-        let manual = Arc::clone(self);
-        let sync = move || match &manual.file {
-            Some(file) => file.sync(|saved| manual.merge(saved).0),
-            None => Ok(()),
         };
+        let manual = Arc::clone(self);
+        let sync = move || file.sync(|saved| manual.merge(saved).0);
         let manual = Arc::clone(self);
         let saved = tokio::task::spawn_blocking(move || manual.disk.run(sync)).await?;
         let was_failing = self
