@@ -203,11 +203,7 @@ pub(crate) struct Matcher {
 impl Matcher {
     /// # Errors
     /// The entry that admits nothing or cannot be read, with its place.
-    pub(crate) fn compile(rule: &str, matches: &MatchSpec) -> Result<Self, SpecError> {
-        Matcher::compile_with(rule, matches, None, None)
-    }
-
-    pub(crate) fn compile_with(
+    pub(crate) fn compile(
         rule: &str,
         matches: &MatchSpec,
         list_shape: Option<ShapeMatch>,

@@ -271,7 +271,7 @@ impl FlowTable {
         let mut rules = Vec::new();
         for rule in all {
             let (shape, sources) = (rule.list_shape, rule.sources.clone());
-            let matcher = Matcher::compile_with(&rule.id, &rule.matches, shape, sources)?;
+            let matcher = Matcher::compile(&rule.id, &rule.matches, shape, sources)?;
             if !seen.insert(&rule.id) {
                 return Err(SpecError {
                     rule: rule.id.clone(),
