@@ -41,7 +41,7 @@ use sluice_core::priority::{Lane, is_administrator, is_control_plane};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::matching::terms::Terms;
 use aggregated::AggregatedApis;
@@ -226,21 +226,23 @@ pub struct Overload {
 #[non_exhaustive]
 pub struct Entry {
     permit: Permit,
-    woken: Option<oneshot::Receiver<()>>,
-    would_queue: Option<WouldQueue>,
+    joined: Joined,
 }
 
 impl Entry {
     /// Whether the request has to wait.
     #[must_use]
     pub fn is_queued(&self) -> bool {
-        self.woken.is_some()
+        matches!(self.joined, Joined::Waiting(_))
     }
 
     /// Set if it would have to wait, but the policy only observes.
     #[must_use]
     pub fn would_queue(&self) -> Option<&WouldQueue> {
-        self.would_queue.as_ref()
+        match &self.joined {
+            Joined::WouldWait(would_queue) => Some(would_queue),
+            Joined::Running | Joined::Waiting(_) => None,
+        }
     }
 }
 
@@ -320,11 +322,8 @@ impl Overload {
                 list: None,
                 preferred: None,
             };
-            return Entry {
-                permit,
-                woken: None,
-                would_queue: None,
-            };
+            let joined = Joined::Running;
+            return Entry { permit, joined };
         }
         let list = self.costs.estimate(&self.cluster, info, now);
         let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
@@ -361,22 +360,13 @@ impl Overload {
         if needs_ticks {
             self.loaded.notify_waiters();
         }
-        let (woken, would_queue) = match joined {
-            Joined::Running => (None, None),
-            Joined::Waiting(woken) => (Some(woken), None),
-            Joined::WouldWait(would_queue) => (None, Some(would_queue)),
-        };
         let permit = Permit {
             pool: shared,
             id: Some(id),
             list,
             preferred,
         };
-        Entry {
-            permit,
-            woken,
-            would_queue,
-        }
+        Entry { permit, joined }
     }
 
     /// Waits for the request's turn, if it is queued.
@@ -384,10 +374,8 @@ impl Overload {
     /// # Errors
     /// 429 with `Retry-After` when the request is shed or has waited for `max_wait`.
     pub async fn wait(&self, entry: Entry) -> Result<Permit, Refusal> {
-        let Entry {
-            mut permit, woken, ..
-        } = entry;
-        let (Some(woken), Some(id)) = (woken, permit.id) else {
+        let Entry { mut permit, joined } = entry;
+        let (Joined::Waiting(woken), Some(id)) = (joined, permit.id) else {
             return Ok(permit);
         };
         let settings = self.settings();

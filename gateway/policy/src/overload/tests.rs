@@ -15,6 +15,7 @@ use super::body::Progress;
 use super::limit::{LIMIT_INITIAL, LIMIT_MIN};
 use super::*;
 use crate::test_request as request;
+use tokio::sync::oneshot;
 
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
@@ -451,10 +452,10 @@ fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
         }
         let is_woken = |(entry, _): &mut (Entry, Instant)| {
             let closed = Err(oneshot::error::TryRecvError::Closed);
-            entry
-                .woken
-                .as_mut()
-                .is_none_or(|it| it.try_recv() == closed)
+            match &mut entry.joined {
+                Joined::Waiting(woken) => woken.try_recv() == closed,
+                _ => true,
+            }
         };
         for (Entry { permit, .. }, since) in waiting.extract_if(.., is_woken) {
             assert!(
