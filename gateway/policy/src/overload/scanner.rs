@@ -24,20 +24,6 @@ enum Framing {
     Lengths,
 }
 
-impl Framing {
-    fn of(headers: &HeaderMap) -> Option<Self> {
-        if headers.contains_key(CONTENT_ENCODING) {
-            return None;
-        }
-        let content_type = headers.get(CONTENT_TYPE)?.to_str().ok()?;
-        match content_type.split(';').next()?.trim() {
-            "application/json" => Some(Framing::Lines),
-            "application/vnd.kubernetes.protobuf" => Some(Framing::Lengths),
-            _ => None,
-        }
-    }
-}
-
 /// Looks for the final bookmark in a stream that arrives in arbitrary chunks.
 pub(crate) struct Scanner {
     framing: Framing,
@@ -50,7 +36,15 @@ pub(crate) struct Scanner {
 impl Scanner {
     /// For a response with these headers; `None` if its events cannot be told apart.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
-        Framing::of(headers).map(Scanner::new)
+        if headers.contains_key(CONTENT_ENCODING) {
+            return None;
+        }
+        let content_type = headers.get(CONTENT_TYPE)?.to_str().ok()?;
+        match content_type.split(';').next()?.trim() {
+            "application/json" => Some(Scanner::new(Framing::Lines)),
+            "application/vnd.kubernetes.protobuf" => Some(Scanner::new(Framing::Lengths)),
+            _ => None,
+        }
     }
 
     fn new(framing: Framing) -> Self {
