@@ -44,7 +44,7 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         impersonated_user: impersonated.map(User::from),
         source_ips: [Some(event.source.ip()), details.proxy],
         user_agent: event.agent(),
-        response_status: Status::new(event.code, response),
+        response_status: Status(event.code, response),
         request_received_timestamp: MicroTime(event.received),
         stage_timestamp: MicroTime(event.received + event.took),
         annotations: Annotations(event, details),
@@ -70,7 +70,7 @@ pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
         impersonated_user: None,
         source_ips: [change.source.map(|source| source.ip()), None],
         user_agent: None,
-        response_status: Status::new(change.code, None),
+        response_status: Status(change.code, None),
         request_received_timestamp: MicroTime(change.at),
         stage_timestamp: MicroTime(change.at),
         annotations: AdminAnnotations {
@@ -186,31 +186,24 @@ impl<'a> From<&'a UserInfo> for User<'a> {
     }
 }
 
-#[derive(Serialize)]
-struct Status<'a> {
-    metadata: Empty,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status: Option<&'static str>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    message: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    reason: &'a str,
-    code: u16,
-}
+struct Status<'a>(u16, Option<&'a ResponseSummary>);
 
 #[derive(Serialize)]
 struct Empty {}
 
-impl<'a> Status<'a> {
-    fn new(code: u16, response: Option<&'a ResponseSummary>) -> Self {
-        let failure = response.filter(|_| code >= 400);
-        Status {
-            metadata: Empty {},
-            status: failure.map(|_| "Failure"),
-            message: failure.map_or("", |it| &it.message),
-            reason: failure.map_or("", |it| &it.reason),
-            code,
+impl Serialize for Status<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Status(code, response) = *self;
+        let mut status = serializer.serialize_map(None)?;
+        status.serialize_entry("metadata", &Empty {})?;
+        if let Some(failure) = response.filter(|_| code >= 400) {
+            status.serialize_entry("status", "Failure")?;
+            for (key, text) in [("message", &failure.message), ("reason", &failure.reason)] {
+                optional(&mut status, key, (!text.is_empty()).then_some(text))?;
+            }
         }
+        status.serialize_entry("code", &code)?;
+        status.end()
     }
 }
 
