@@ -50,8 +50,8 @@ pub struct KeyRing {
     stale_for: Duration,
     created: Instant,
     loaded: ArcSwapOption<LoadedKeys>,
-    /// Locked for the duration of a fetch.
-    last_attempt: Mutex<Option<Attempt>>,
+    /// When the last fetch started, and its result. Locked for the duration of a fetch.
+    last_attempt: Mutex<Option<(Instant, Fetched)>>,
     /// When the next refresh is due, in milliseconds after `created`.
     refresh_due: AtomicU64,
 }
@@ -61,11 +61,6 @@ struct LoadedKeys {
     keys: KeySet,
     generation: u64,
     fetched_at: Instant,
-}
-
-struct Attempt {
-    started: Instant,
-    outcome: Result<(), KeysOutage>,
 }
 
 /// The result of verifying a token's signature.
@@ -188,21 +183,19 @@ impl KeyRing {
     /// `requested` is when the caller needed keys, and `seen` the generation that it has tried.
     async fn fetch_once(&self, requested: Instant, seen: Option<u64>) -> Fetched {
         let mut last_attempt = self.last_attempt.lock().await;
-        let current = self.loaded.load_full();
         let Some(source) = &self.source else {
+            let current = self.loaded.load_full();
             return current.ok_or_else(|| KeysOutage("there are no keys".to_owned()));
         };
         let now = Instant::now();
-        if let Some(last_attempt) = last_attempt.as_ref() {
+        if let Some((started, outcome)) = last_attempt.as_ref() {
             // Reuse the result of a fetch that ran while this call waited for the lock.
             let is_newer = |loaded: &LoadedKeys| Some(loaded.generation) != seen;
-            let is_after_request = last_attempt.started >= requested;
-            let is_recent = now.duration_since(last_attempt.started) < REFETCH_MIN;
-            match (&last_attempt.outcome, current) {
-                (Ok(()), Some(current)) if is_after_request || is_newer(&current) => {
-                    return Ok(current);
-                }
-                (Err(outage), _) if is_after_request || is_recent => return Err(outage.clone()),
+            let is_after_request = *started >= requested;
+            let is_recent = now.duration_since(*started) < REFETCH_MIN;
+            match outcome {
+                Ok(loaded) if is_after_request || is_newer(loaded) => return outcome.clone(),
+                Err(_) if is_after_request || is_recent => return outcome.clone(),
                 _ if is_recent => {
                     let text = "its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
                     return Err(KeysOutage(text.to_owned()));
@@ -218,10 +211,7 @@ impl KeyRing {
         if let Err(outage) = &outcome {
             tracing::warn!(%outage, "cannot fetch an issuer's keys; using the cached keys");
         }
-        *last_attempt = Some(Attempt {
-            started: now,
-            outcome: outcome.as_ref().map(|_| ()).map_err(Clone::clone),
-        });
+        *last_attempt = Some((now, outcome.clone()));
         outcome
     }
 
