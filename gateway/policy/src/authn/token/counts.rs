@@ -1,7 +1,6 @@
 //! Counts `TokenReview` calls, for the metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 /// The results for tokens that were not in the cache.
 #[derive(Debug, Default)]
@@ -17,13 +16,6 @@ pub struct TokenReviewCounts {
     pub throttled: AtomicU64,
     /// The duration of all reviews, in microseconds.
     pub micros: AtomicU64,
-}
-
-impl TokenReviewCounts {
-    pub(super) fn add_duration(&self, duration: Duration) {
-        let micros = u64::try_from(duration.as_micros()).unwrap_or_default();
-        self.micros.fetch_add(micros, Ordering::Relaxed);
-    }
 }
 
 pub(super) fn increment(count: &AtomicU64) {

@@ -1,5 +1,6 @@
 //! Sends the review of a token, and records its result.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -24,7 +25,8 @@ impl TokenReviews {
     ) -> Result<ReviewResult, ReviewerOutage> {
         let started = clock::now();
         let result = self.request_user(token, purpose).await;
-        self.counts.add_duration(clock::since(started));
+        let micros = u64::try_from(clock::since(started).as_micros()).unwrap_or_default();
+        self.counts.micros.fetch_add(micros, Ordering::Relaxed);
         increment(match &result {
             Ok(Ok(_)) => &self.counts.authenticated,
             Ok(Err(TokenRejection::Invalid)) => &self.counts.rejected,
