@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sluice_core::identity::UserInfo;
 use sluice_core::net::networks::Networks;
@@ -18,16 +19,7 @@ const INTERACTIVE: [&str; 2] = ["kubectl", "oc"];
 
 /// Narrows a breaker. The first four lists read as in a rule's `match`; an empty one matches all.
 #[derive(
-    Clone,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Serialize,
-    Deserialize,
-    schemars::JsonSchema,
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(default, rename_all = "camelCase")]
 #[non_exhaustive]
