@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde::Deserialize as _;
+use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 use sluice_core::net::tls::Pem;
 use sluice_guard::GuardStatus;
@@ -29,7 +29,9 @@ pub(super) struct GuardArgs {
     command: GuardCommand,
 }
 
-#[derive(Clone, Debug, clap::Subcommand)]
+// A change serializes as the body of its request.
+#[derive(Clone, Debug, clap::Subcommand, Serialize)]
+#[serde(untagged)]
 enum GuardCommand {
     /// Show all guards, their latches, and the overrides that have not expired.
     List,
@@ -45,8 +47,8 @@ enum GuardCommand {
         /// Name of the object, or '*' for one collection delete.
         name: String,
         /// Namespace of the object.
-        #[arg(short, long)]
-        namespace: Option<String>,
+        #[arg(short, long, default_value = "", hide_default_value = true)]
+        namespace: String,
         /// Reason, recorded in the audit log.
         #[arg(long)]
         reason: String,
@@ -58,6 +60,8 @@ enum GuardCommand {
         user: Option<String>,
         /// Grant it at each replica separately, for when the shared state is unavailable.
         #[arg(long)]
+        // Sent only when set, because earlier releases reject the field.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
         local: bool,
     },
     /// Clear the latch, the count and the peak of a deletion limit.
@@ -87,68 +91,38 @@ enum GuardCommand {
 }
 
 pub(super) async fn run(args: GuardArgs) -> Result<(), Box<dyn Error>> {
-    Ok(print(&output(args).await?)?)
-}
-
-async fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
-    if let GuardCommand::Override { resource, .. } = &args.command
-        && let Some(correct) = sluice_config::correction(resource)
-    {
-        let advice = format!("write {correct}, or add the group of a custom resource");
-        return Err(format!("an override for {resource} would match no request; {advice}").into());
-    }
-    let change = match args.command {
-        GuardCommand::List => None,
-        GuardCommand::Override {
-            cluster,
-            action,
-            resource,
-            name,
-            namespace,
-            reason,
-            ttl,
-            user,
-            local,
-        } => {
-            let mut body = json!({
-                "cluster": cluster, "action": action, "resource": resource, "name": name,
-                "namespace": namespace.unwrap_or_default(), "reason": reason, "ttl": ttl, "user": user,
-            });
-            // Only when set, because earlier releases reject the field.
-            if local && let Some(fields) = body.as_object_mut() {
-                fields.insert("local".to_owned(), true.into());
+    let verb = match &args.command {
+        GuardCommand::List => return Ok(print(&read(&args).await?)?),
+        GuardCommand::Override { resource, .. } => {
+            if let Some(correct) = sluice_config::correction(resource) {
+                let advice = format!("write {correct}, or add the group of a custom resource");
+                let message =
+                    format!("an override for {resource} would match no request; {advice}");
+                return Err(message.into());
             }
-            Some(("override", body))
+            "override"
         }
-        GuardCommand::Reset {
-            cluster,
-            name,
-            reason,
-        } => Some((
-            "reset",
-            json!({"cluster": cluster, "name": name, "reason": reason}),
-        )),
+        GuardCommand::Reset { .. } => "reset",
         GuardCommand::Webhook {
             cluster,
             config,
             url,
             ca_file,
         } => {
-            let registration = registration(&cluster, &config, &url, &ca_file)?;
+            let registration = registration(cluster, config, url, ca_file)?;
             let text = structured(args.output, &registration);
-            return Ok(text
-                .or_else(|| structured(OutputFormat::Yaml, &registration))
-                .unwrap_or_default());
+            let text = text.or_else(|| structured(OutputFormat::Yaml, &registration));
+            return Ok(print(&text.unwrap_or_default())?);
         }
     };
-    let client = args.connection.open_all()?;
-    if let Some((verb, body)) = &change {
-        let response = client.post(&format!("{GUARDS}/{verb}"), body).await?;
-        fleet::print_change(&response, args.output, &mut Stdout)?;
-        fleet::ensure_complete(&response)?;
-        return Ok(String::new());
-    }
-    let response = client.get(GUARDS).await?;
+    let (client, body) = (args.connection.open_all()?, json!(args.command));
+    let response = client.post(&format!("{GUARDS}/{verb}"), &body).await?;
+    fleet::print_change(&response, args.output, &mut Stdout)?;
+    Ok(fleet::ensure_complete(&response)?)
+}
+
+async fn read(args: &GuardArgs) -> Result<String, Box<dyn Error>> {
+    let response = args.connection.open_all()?.get(GUARDS).await?;
     let errors = response.get("sharedErrors").and_then(Value::as_object);
     for (cluster, error) in errors.into_iter().flatten() {
         let error = error.as_str().unwrap_or_default();
