@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::ConnectionArgs;
@@ -25,26 +26,32 @@ pub struct BreakerArgs {
     command: BreakerCommand,
 }
 
-#[derive(Clone, Debug, clap::Subcommand)]
+// A change serializes as the body of its request.
+#[derive(Clone, Debug, clap::Subcommand, Serialize)]
+#[serde(untagged)]
 enum BreakerCommand {
     /// Show all breakers that are not closed.
     List,
     /// Open a breaker: reject matching requests, or drain an endpoint.
     Trip {
         #[command(flatten)]
+        #[serde(flatten)]
         target: ScopeArgs,
         /// Reason, returned to rejected clients.
         #[arg(long)]
         reason: String,
         /// How long the breaker stays open, such as 90s or 10m. Default: until it is reset.
         #[arg(long)]
+        #[serde(skip_serializing_if = "Option::is_none")]
         duration: Option<String>,
         #[command(flatten)]
+        #[serde(flatten)]
         filter: Box<FilterArgs>,
     },
     /// Close a breaker: admit all requests immediately.
     Reset {
         #[command(flatten)]
+        #[serde(flatten)]
         target: ScopeArgs,
         /// Reason, recorded in the audit log.
         #[arg(long, default_value = "")]
@@ -53,6 +60,7 @@ enum BreakerCommand {
     /// Close a breaker gradually: admit a growing percentage of requests.
     Ramp {
         #[command(flatten)]
+        #[serde(flatten)]
         target: ScopeArgs,
         /// Percentage of requests admitted at the start.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(0..=100))]
@@ -105,33 +113,29 @@ struct FilterArgs {
     stop_heartbeats: bool,
 }
 
-impl FilterArgs {
+impl Serialize for FilterArgs {
     /// Only what was given is sent, so that a gateway of an earlier release accepts the rest.
-    fn put_into(self, body: &mut Value) {
-        for (field, list) in [
-            ("verbs", self.verb),
-            ("resources", self.resource),
-            ("namespaces", self.namespace),
-            ("userAgents", self.user_agent),
-            ("clusters", self.cluster),
-            ("sources", self.source),
-            ("allowUsers", self.allow_user),
-            ("allowGroups", self.allow_group),
-        ] {
-            put(body, field, (!list.is_empty()).then(|| list.into()));
-        }
-        put(body, "stopAdmins", self.stop_admins.then(|| true.into()));
-        put(
-            body,
-            "closeWatches",
-            self.close_watches.then(|| true.into()),
-        );
-        let heartbeats = self.stop_heartbeats.then(|| "stop".into());
-        put(body, "heartbeats", heartbeats);
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let fields = [
+            ("verbs", json!(self.verb)),
+            ("resources", json!(self.resource)),
+            ("namespaces", json!(self.namespace)),
+            ("userAgents", json!(self.user_agent)),
+            ("clusters", json!(self.cluster)),
+            ("sources", json!(self.source)),
+            ("allowUsers", json!(self.allow_user)),
+            ("allowGroups", json!(self.allow_group)),
+            ("stopAdmins", json!(self.stop_admins)),
+            ("closeWatches", json!(self.close_watches)),
+            ("heartbeats", json!(self.stop_heartbeats.then_some("stop"))),
+        ];
+        let unset = [json!([]), json!(false), Value::Null];
+        let is_given = |(_, value): &(&str, Value)| !unset.contains(value);
+        out.collect_map(fields.into_iter().filter(is_given))
     }
 }
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args, Serialize)]
 struct ScopeArgs {
     /// Scope of the breaker.
     #[arg(value_enum)]
@@ -140,7 +144,7 @@ struct ScopeArgs {
     name: String,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum, serde::Serialize)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum ScopeArg {
     Cluster,
@@ -169,32 +173,13 @@ pub enum BreakerError {
 /// When the admin API is not reached, or refuses.
 pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), BreakerError> {
     let client = args.connection.open_all()?;
-    let (verb, body) = match args.command {
+    let verb = match args.command {
         BreakerCommand::List => return list(&client, args.output, out).await,
-        BreakerCommand::Trip {
-            target,
-            reason,
-            duration,
-            filter,
-        } => {
-            let mut body = target_body(&target, &reason);
-            put(&mut body, "duration", duration.map(Value::from));
-            filter.put_into(&mut body);
-            ("trip", body)
-        }
-        BreakerCommand::Reset { target, reason } => ("reset", target_body(&target, &reason)),
-        BreakerCommand::Ramp {
-            target,
-            from,
-            over,
-            reason,
-        } => {
-            let mut body = target_body(&target, &reason);
-            put(&mut body, "from", Some(from.into()));
-            put(&mut body, "over", Some(over.into()));
-            ("ramp", body)
-        }
+        BreakerCommand::Trip { .. } => "trip",
+        BreakerCommand::Reset { .. } => "reset",
+        BreakerCommand::Ramp { .. } => "ramp",
     };
+    let body = json!(args.command);
     let answer = client.post(&format!("{BREAKERS}/{verb}"), &body).await?;
     fleet::print_change(&answer, args.output, out)?;
     Ok(fleet::ensure_complete(&answer)?)
@@ -251,19 +236,30 @@ fn span(seconds: u64) -> String {
         .map_or_else(|_| format!("{span:?}"), |it| format!("{it:#}"))
 }
 
-fn target_body(target: &ScopeArgs, reason: &str) -> Value {
-    json!({ "scope": target.scope, "name": target.name, "reason": reason })
-}
-
-fn put(body: &mut Value, field: &str, value: Option<Value>) {
-    if let (Some(object), Some(value)) = (body.as_object_mut(), value) {
-        object.insert(field.to_owned(), value);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(subcommand)]
+        command: BreakerCommand,
+    }
+
+    #[test]
+    fn a_change_sends_only_what_was_given() {
+        let body = |line: &str| {
+            let parsed = <Line as clap::Parser>::try_parse_from(line.split(' ')).unwrap();
+            json!(parsed.command)
+        };
+        let trip = json!({
+            "scope": "client", "name": "a", "reason": "b", "verbs": ["list"], "heartbeats": "stop",
+        });
+        let line = "breaker trip client a --reason b --verb list --stop-heartbeats";
+        assert_eq!(body(line), trip);
+        let ramp = json!({"scope": "rule", "name": "a", "reason": "", "from": 10, "over": "5m"});
+        assert_eq!(body("breaker ramp rule a --over 5m"), ramp);
+    }
 
     #[test]
     fn only_an_operators_trip_ends_at_a_reset() {
