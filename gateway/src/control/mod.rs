@@ -352,9 +352,7 @@ impl Control {
             config: Arc::new(self.config.clone()),
             state: self.state.clone(),
         };
-        // The task keeps a handle itself, so that the channel stays open when all others are
-        // dropped.
-        tokio::spawn(run_reloads(self, (handle.clone(), receiver), stop));
+        tokio::spawn(run_reloads(self, receiver, stop));
         handle
     }
 
@@ -558,7 +556,7 @@ impl ControlHandle {
 /// Reloads whenever a file event, the poll timer, SIGHUP or a handle triggers it.
 async fn run_reloads(
     mut control: Control,
-    (_handle, mut receiver): (ControlHandle, mpsc::Receiver<oneshot::Sender<Reloaded>>),
+    mut receiver: mpsc::Receiver<oneshot::Sender<Reloaded>>,
     stop: CancellationToken,
 ) {
     let options = control.options;
@@ -603,7 +601,7 @@ async fn run_reloads(
             // Shutdown and requests for a reload come first, and cut a debounce short.
             biased;
             () = stop.cancelled() => return,
-            next = receiver.recv() => reply = next,
+            Some(next) = receiver.recv() => reply = Some(next),
             Some(()) = hangup => tracing::info!("reloading on SIGHUP"),
             () = wait_for_change_or_poll(&changed, options) => {}
         }
