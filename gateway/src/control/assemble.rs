@@ -467,17 +467,10 @@ pub fn unusable(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     // The listener also uses the clusters' files, whose errors would be reported twice.
     let no_rules = RuleSet::default();
     let listener = listen_spec(config, if errors.is_empty() { rules } else { &no_rules });
-    let listener = listener.and_then(|spec| {
-        TlsSource::new(&spec)?;
-        Ok(())
-    });
+    let listener = listener.and_then(|spec| TlsSource::new(&spec).map_err(AssembleError::from));
     errors.extend(listener.err());
-    for plan in lower_admin(config)
-        .into_iter()
-        .chain(lower_guard_webhook(config))
-    {
-        errors.extend(mutual_tls_spec(&plan).err());
-    }
+    errors.extend(mutual_tls_spec(lower_admin(config)).err());
+    errors.extend(mutual_tls_spec(lower_guard_webhook(config)).err());
     if let Some(spec) = lower_replicas(config) {
         errors.extend(Replicas::new(spec, &live).err().map(AssembleError::from));
     }
@@ -570,11 +563,13 @@ fn serving_identity(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, Assemb
 
 /// The TLS settings of the admin or webhook listener. They are checked here because a reload
 /// applies them last, when it can no longer be undone.
-pub(super) fn mutual_tls_spec(plan: &TlsPlan) -> Result<TlsSpec, AssembleError> {
-    let authorities: Vec<FileOrInline> = plan.client_ca_file.iter().cloned().collect();
-    let spec = tls_spec(plan, &authorities)?;
+pub(super) fn mutual_tls_spec(plan: Option<TlsPlan>) -> Result<Option<TlsSpec>, AssembleError> {
+    let Some(plan) = plan else {
+        return Ok(None);
+    };
+    let spec = tls_spec(&plan, plan.client_ca_file.as_slice())?;
     TlsSource::new(&spec)?;
-    Ok(spec)
+    Ok(Some(spec))
 }
 
 /// Reads a listener's files.

@@ -227,14 +227,10 @@ impl Control {
         let only_tls13 = config.tls_min_version == sluice_config::TlsVersion::VersionTLS13;
         let source = |spec| TlsSource::with_versions(&spec, only_tls13);
         let tls = source(assemble::listen_spec(&config, rules)?)?;
-        let admin_tls = match lower::lower_admin(&config) {
-            Some(plan) => Some(source(assemble::mutual_tls_spec(&plan)?)?),
-            None => None,
-        };
-        let webhook_tls = match lower::lower_guard_webhook(&config) {
-            Some(plan) => Some(source(assemble::mutual_tls_spec(&plan)?)?),
-            None => None,
-        };
+        let admin = assemble::mutual_tls_spec(lower::lower_admin(&config))?;
+        let admin_tls = admin.map(source).transpose()?;
+        let webhook = assemble::mutual_tls_spec(lower::lower_guard_webhook(&config))?;
+        let webhook_tls = webhook.map(source).transpose()?;
         let files = referenced_files(&config, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
         let mut snapshot = assembler.assemble(1, &config, rules, &tls)?;
@@ -409,14 +405,8 @@ impl Control {
             rules.check_nulls().map_err(AssembleError::from)?;
         }
         // Check these listeners' certificates first, so that a bad one changes nothing.
-        let admin = match lower::lower_admin(&self.config) {
-            Some(plan) => Some(assemble::mutual_tls_spec(&plan)?),
-            None => None,
-        };
-        let webhook = lower::lower_guard_webhook(&self.config);
-        let webhook = webhook
-            .map(|plan| assemble::mutual_tls_spec(&plan))
-            .transpose()?;
+        let admin = assemble::mutual_tls_spec(lower::lower_admin(&self.config))?;
+        let webhook = assemble::mutual_tls_spec(lower::lower_guard_webhook(&self.config))?;
         let generation = self.generation + 1;
         let mut snapshot = self
             .assembler
@@ -476,27 +466,22 @@ fn digest_files(config: &GatewayConfig, known: &[PathBuf]) -> Digest {
 
 /// The rule files, the files that they refer to, and the listeners' certificates.
 fn referenced_files(config: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
-    let mut files = rules.files.clone();
-    let listen = lower::lower_listen(config);
-    for plan in [
-        Some(listen),
+    let listeners = [
+        Some(lower::lower_listen(config)),
         lower::lower_admin(config),
         lower::lower_guard_webhook(config),
-    ] {
-        let Some(lower::TlsPlan {
-            cert_file,
-            key_file,
-            client_ca_file,
-        }) = plan
-        else {
-            continue;
-        };
-        let named = [Some(cert_file), Some(key_file), client_ca_file];
-        files.extend(named.iter().flatten().filter_map(file_of));
+    ];
+    let mut named: Vec<FileOrInline> = Vec::new();
+    for tls in listeners.into_iter().flatten() {
+        named.extend([tls.cert_file, tls.key_file]);
+        named.extend(tls.client_ca_file);
     }
-    let api_ca = lower::lower_api(config).and_then(|api| api.authn.client_ca_file);
-    files.extend(api_ca.iter().filter_map(file_of));
-    files
+    named.extend(lower::lower_api(config).and_then(|api| api.authn.client_ca_file));
+    let paths = named
+        .iter()
+        .filter_map(FileOrInline::file)
+        .map(Path::to_owned);
+    rules.files.iter().cloned().chain(paths).collect()
 }
 
 /// Logs warnings about settings that are valid but probably unintended.
@@ -521,10 +506,6 @@ fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
             "objects in KubeGateway's format are active; `sluice check` lists the differences"
         );
     }
-}
-
-fn file_of(source: &FileOrInline) -> Option<PathBuf> {
-    source.file().map(Path::to_owned)
 }
 
 /// Requests reloads from the task started by [`Control::spawn`].
