@@ -1,7 +1,6 @@
 //! Issues the gateway's certificates, or copies existing ones.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,17 +67,17 @@ pub(super) struct Pair {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PkiError {
     #[error("{0}: {1}")]
-    Read(FlagFile, std::io::Error),
+    Read(String, std::io::Error),
     #[error("{0} contains no PEM certificate")]
-    NoCertificate(FlagFile),
+    NoCertificate(String),
     #[error("{0} contains no unencrypted PEM private key of a supported type")]
-    NoKey(FlagFile),
+    NoKey(String),
     #[error("{key} is not the key of {}", certificate.display())]
-    WrongKey { key: FlagFile, certificate: PathBuf },
+    WrongKey { key: String, certificate: PathBuf },
     #[error("{0} is not a CA certificate")]
-    NotCa(FlagFile),
+    NotCa(String),
     #[error("{0}: {1}")]
-    UnusableCa(FlagFile, rcgen::Error),
+    UnusableCa(String, rcgen::Error),
     #[error("--ca-cert and --ca-key are required")]
     NoCa,
     #[error("--san {0:?} is not a host name or an IP address")]
@@ -89,30 +88,13 @@ pub(super) enum PkiError {
     Random,
 }
 
-/// A file, with the flag that names it.
-#[derive(Clone, Debug)]
-pub(super) struct FlagFile {
-    flag: String,
-    path: PathBuf,
+/// A file as errors name it, after its flag.
+fn named(flag: &str, path: &Path) -> String {
+    format!("{flag} {}", path.display())
 }
 
-impl FlagFile {
-    fn new(flag: &str, path: &Path) -> Self {
-        FlagFile {
-            flag: flag.to_owned(),
-            path: path.to_owned(),
-        }
-    }
-
-    fn read(&self) -> Result<Vec<u8>, PkiError> {
-        std::fs::read(&self.path).map_err(|error| PkiError::Read(self.clone(), error))
-    }
-}
-
-impl fmt::Display for FlagFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.flag, self.path.display())
-    }
+fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, PkiError> {
+    std::fs::read(path).map_err(|error| PkiError::Read(named(flag, path), error))
 }
 
 pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
@@ -163,15 +145,15 @@ impl Authorities {
 impl Authority {
     /// `flag` is the start of the two options that name the files.
     pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, PkiError> {
-        let cert_file = FlagFile::new(&format!("{flag}-cert"), cert_file);
-        let key_file = FlagFile::new(&format!("{flag}-key"), key_file);
-        let all = certificates::parse(&cert_file.read()?);
-        let key = key_file.read()?;
+        let (cert_flag, key_flag) = (format!("{flag}-cert"), format!("{flag}-key"));
+        let all = certificates::parse(&read_file(&cert_flag, cert_file)?);
+        let key = read_file(&key_flag, key_file)?;
+        let (cert_name, key_name) = (named(&cert_flag, cert_file), named(&key_flag, key_file));
         if all.is_empty() {
-            return Err(PkiError::NoCertificate(cert_file));
+            return Err(PkiError::NoCertificate(cert_name));
         }
         let Some(key) = parse_key(&key) else {
-            return Err(PkiError::NoKey(key_file));
+            return Err(PkiError::NoKey(key_name));
         };
         // During a CA rotation the file is a bundle.
         let found = all.iter().find_map(|der| {
@@ -180,18 +162,18 @@ impl Authority {
         });
         match found {
             None => Err(PkiError::WrongKey {
-                key: key_file,
-                certificate: cert_file.path,
+                key: key_name,
+                certificate: cert_file.to_owned(),
             }),
-            Some((_, false)) => Err(PkiError::NotCa(cert_file)),
+            Some((_, false)) => Err(PkiError::NotCa(cert_name)),
             Some((der, true)) => match Issuer::from_ca_cert_der(der, key) {
                 Ok(issuer) => Ok(Authority {
-                    file: cert_file.path,
+                    file: cert_file.to_owned(),
                     certificate: der.clone(),
                     bundle: all.clone(),
                     issuer,
                 }),
-                Err(error) => Err(PkiError::UnusableCa(cert_file, error)),
+                Err(error) => Err(PkiError::UnusableCa(cert_name, error)),
             },
         }
     }
@@ -367,8 +349,8 @@ fn existing(
         return Ok(None);
     };
     Ok(Some(Pair {
-        certificate: FlagFile::new(&format!("{flag}-cert"), certificate).read()?,
-        key: FlagFile::new(&format!("{flag}-key"), key).read()?,
+        certificate: read_file(&format!("{flag}-cert"), certificate)?,
+        key: read_file(&format!("{flag}-key"), key)?,
     }))
 }
 
@@ -376,7 +358,7 @@ fn existing(
 fn bin_key(args: &InitArgs) -> Result<File, PkiError> {
     let path = args.out.join(BIN_KEY);
     if path.exists() {
-        return Ok(File::secret(BIN_KEY, FlagFile::new("--out", &path).read()?));
+        return Ok(File::secret(BIN_KEY, read_file("--out", &path)?));
     }
     let mut key = [0; 32];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
@@ -406,7 +388,7 @@ pub(super) fn files(
     }
     let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
     if let Some(token) = &args.token_file {
-        let token = FlagFile::new("--token-file", token).read()?;
+        let token = read_file("--token-file", token)?;
         files.push(File::secret("tls/gateway.token", token));
     } else if let Some(pair) = existing("--client", cert, key)?.or(front_proxy.cloned()) {
         files.extend(pair.files("gateway"));
