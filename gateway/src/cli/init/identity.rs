@@ -37,16 +37,6 @@ pub(super) enum Mode {
     PassThrough,
 }
 
-impl Mode {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Mode::Impersonate => "impersonate",
-            Mode::FrontProxy => "frontProxy",
-            Mode::PassThrough => "passThrough",
-        }
-    }
-}
-
 pub(super) struct Identity {
     pub(super) mode: Mode,
     pub(super) passes_tokens: bool,

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use clap::ValueEnum as _;
 use serde_json::json;
 use sluice_config::ListenAddress;
 
@@ -146,10 +147,8 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
         Some(_) => "{tokenFile: ../tls/gateway.token}",
         None => "{clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key}",
     };
-    let (mode, headers) = (
-        identity.mode.as_str(),
-        request_headers(identity.mode, survey),
-    );
+    let mode = identity.mode.to_possible_value().expect("none is skipped");
+    let (mode, headers) = (mode.get_name(), request_headers(identity.mode, survey));
     let tokens = match identity.passes_tokens {
         true => "    passTokens: true    # clients with a bearer token are forwarded with it\n",
         false => "",
