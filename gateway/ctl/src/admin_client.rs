@@ -251,11 +251,6 @@ impl AdminClient {
         self.ask(Method::POST, path, body.to_string().into()).await
     }
 
-    /// The body of a successful response, as it arrives.
-    pub(super) async fn stream(&self, path: &str) -> Result<Incoming, AdminClientError> {
-        Ok(self.begin(path).await?.into_body())
-    }
-
     /// Reads the body of a response that must be a JSON object.
     pub(super) async fn object(&self, body: Incoming) -> Result<Value, AdminClientError> {
         let body = Limited::new(body, LIMITS.body_bytes).collect();

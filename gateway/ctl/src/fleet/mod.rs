@@ -105,7 +105,7 @@ impl Fleet {
     /// The body from whichever replica has `path`.
     pub(super) async fn stream(&self, path: &str) -> Result<Incoming, AdminClientError> {
         match self.single() {
-            Some(client) => client.stream(path).await,
+            Some(client) => Ok(client.begin(path).await?.into_body()),
             None => Ok(self.find(path).await?.into_body()),
         }
     }
