@@ -56,9 +56,7 @@ impl Run<'_> {
                 return Ok(None);
             }
             let failure = Failure::Terminating(obstacle);
-            if !self.session.pause(&entry.key, &failure).await {
-                return Err(failure);
-            }
+            self.session.pause_or_fail(&entry.key, failure).await?;
         }
     }
 

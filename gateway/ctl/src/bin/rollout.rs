@@ -136,9 +136,8 @@ impl Run<'_> {
             return Ok(live);
         }
         while text(&live, "/status/currentRevision").is_empty() {
-            if !self.session.pause(&entry.key, &Failure::Unobserved).await {
-                return Err(Failure::Unobserved);
-            }
+            let failure = Failure::Unobserved;
+            self.session.pause_or_fail(&entry.key, failure).await?;
             let current = self.session.get(entry.path()).await?;
             live = current.ok_or(Failure::Vanished)?;
         }

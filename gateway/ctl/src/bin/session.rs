@@ -126,6 +126,11 @@ impl<'a> Session<'a> {
         self.wait_up_to(self.timeout.min(BRIEFLY), &cause).await
     }
 
+    /// As [`Session::pause`], but fails with the cause once the time is up.
+    pub(super) async fn pause_or_fail(&self, key: &Key, cause: Failure) -> Result<(), Failure> {
+        self.pause(key, &cause).await.then_some(()).ok_or(cause)
+    }
+
     async fn wait_up_to(&self, limit: Duration, cause: &str) -> bool {
         let since = self.waiting_since.get().unwrap_or_else(clock::now);
         self.waiting_since.set(Some(since));

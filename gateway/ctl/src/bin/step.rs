@@ -374,13 +374,8 @@ impl Run<'_> {
             if has_condition(&live.ok_or(Failure::Vanished)?, "Established") {
                 return Ok(());
             }
-            if !self
-                .session
-                .pause(&entry.key, &Failure::NotEstablished)
-                .await
-            {
-                return Err(Failure::NotEstablished);
-            }
+            let failure = Failure::NotEstablished;
+            self.session.pause_or_fail(&entry.key, failure).await?;
         }
     }
 }

@@ -97,9 +97,7 @@ impl Run<'_> {
                 break;
             }
             let failure = Failure::Unbound(name.to_owned());
-            if !self.session.pause(key, &failure).await {
-                return Err(failure);
-            }
+            self.session.pause_or_fail(key, failure).await?;
         }
         Ok(())
     }
