@@ -16,7 +16,6 @@ mod schema;
 mod status;
 mod tap;
 mod traffic;
-mod version;
 
 pub mod breaker;
 pub mod check;
@@ -33,6 +32,7 @@ use sluice_ctl::{
     reload, top, usage,
 };
 
+use crate::admin::VERSION;
 use crate::bootstrap::Ended;
 
 pub use sluice_ctl::{AdminClient, AdminClientError, AdminConnection, OutputFormat};
@@ -40,7 +40,7 @@ pub use sluice_ctl::{AdminClient, AdminClientError, AdminConnection, OutputForma
 #[derive(Debug, Parser)]
 #[command(
     name = "sluice",
-    version = version::VERSION.as_str(),
+    version = VERSION.as_str(),
     about = "A Layer-7 gateway for kube-apiserver with a built-in, etcd-compatible metastore"
 )]
 struct Cli {
@@ -130,7 +130,7 @@ pub fn main() -> ExitCode {
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),
         Command::Schema(args) => schema::run(&args),
-        Command::Version => version::run(),
+        Command::Version => succeed(&format!("sluice {}\n", *VERSION)),
         Command::Completion(args) => completion::run(&args),
     }
 }
