@@ -18,6 +18,8 @@ const NO_BROWSERS: &str = "there is no JSON gateway for browsers";
 const ALWAYS_CHECKED: &str = "everything read from disk is always verified against its checksum";
 const NO_TRACING: &str = "traces are not exported";
 const BY_ITSELF: &str = "the store manages this automatically";
+const SLOW_REQUESTS: &str = "slow requests are seen in the metrics";
+const SLOW_WRITES: &str = "slow writes are seen in the metrics";
 const TO_STDERR: &str = "logs go to standard error";
 
 /// Flags without effect, and why.
@@ -87,14 +89,8 @@ const IDLE: &[(&str, &str)] = &[
     ("log-outputs", TO_STDERR),
     ("enable-log-rotation", TO_STDERR),
     ("log-rotation-config-json", TO_STDERR),
-    (
-        "warning-unary-request-duration",
-        "slow requests are seen in the metrics",
-    ),
-    (
-        "warning-apply-duration",
-        "slow writes are seen in the metrics",
-    ),
+    ("warning-unary-request-duration", SLOW_REQUESTS),
+    ("warning-apply-duration", SLOW_WRITES),
     ("enable-distributed-tracing", NO_TRACING),
     ("distributed-tracing-address", NO_TRACING),
     ("distributed-tracing-service-name", NO_TRACING),
@@ -121,14 +117,8 @@ const IDLE: &[(&str, &str)] = &[
         "experimental-stop-grpc-service-on-defrag",
         "defragmentation does not interrupt requests",
     ),
-    (
-        "experimental-warning-apply-duration",
-        "slow writes are seen in the metrics",
-    ),
-    (
-        "experimental-warning-unary-request-duration",
-        "slow requests are seen in the metrics",
-    ),
+    ("experimental-warning-apply-duration", SLOW_WRITES),
+    ("experimental-warning-unary-request-duration", SLOW_REQUESTS),
     ("experimental-snapshot-catchup-entries", NO_RAFT),
     ("experimental-max-learners", NO_PEERS),
     ("experimental-peer-skip-client-san-verification", NO_PEERS),
