@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::admin::ui;
 use crate::cli::AdminClientError;
@@ -62,10 +63,10 @@ async fn read(fleet: &Fleet, path: &str, target: &str) -> Result<Response, Admin
     }
     if path == "/admin/v1/status" {
         let health = crate::cli::status::read(fleet).await?;
-        return Ok(json(StatusCode::OK, &json!(health)));
+        return Ok(Json(json!(health)).into_response());
     }
     if fleet::is_fleet_read(target) {
-        return Ok(json(StatusCode::OK, &fleet.read(target).await?));
+        return Ok(Json(fleet.read(target).await?).into_response());
     }
     Ok(fleet.find(target).await?.map(Body::new))
 }
@@ -77,7 +78,7 @@ async fn change(fleet: &Fleet, path: &str, body: &[u8]) -> Result<Response, Admi
     };
     let status = fleet.post(path, &body).await?;
     let code = fleet::ensure_complete(&status).map_or(StatusCode::BAD_GATEWAY, |()| StatusCode::OK);
-    Ok(json(code, &status))
+    Ok((code, Json(status)).into_response())
 }
 
 fn failure(code: StatusCode, reason: &str, message: &str) -> Response {
@@ -85,10 +86,5 @@ fn failure(code: StatusCode, reason: &str, message: &str) -> Response {
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "reason": reason, "message": message, "code": code.as_u16(),
     });
-    json(code, &status)
-}
-
-fn json(code: StatusCode, value: &Value) -> Response {
-    let headers = [(header::CONTENT_TYPE, "application/json")];
-    (code, headers, value.to_string()).into_response()
+    (code, Json(status)).into_response()
 }
