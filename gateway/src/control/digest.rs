@@ -36,11 +36,8 @@ impl Digest {
 
     /// The first 12 hex digits, for logs and the admin API.
     pub(super) fn short(&self) -> String {
-        let mut out = String::new();
-        for byte in self.0.iter().take(6) {
-            out += &format!("{byte:02x}");
-        }
-        out
+        let bytes = self.0.iter().take(6);
+        bytes.map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

@@ -39,9 +39,7 @@ impl PrivateDir {
 
 /// It takes a thread, because transfers block that of the push.
 pub(super) fn handle_signals() -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()?;
+    let runtime = crate::cli::runtime()?;
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
     // A handler would defeat nohup, which redirects the output.
     kinds.extend(io::stdout().is_terminal().then(SignalKind::hangup));
