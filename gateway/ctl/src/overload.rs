@@ -18,23 +18,17 @@ pub struct OverloadArgs {
 }
 
 pub async fn run(args: OverloadArgs) -> Result<(), Box<dyn std::error::Error>> {
-    let response = args
-        .connection
-        .open_all()?
-        .get("/admin/v1/overload")
-        .await?;
-    let text = match structured(args.output, &response) {
-        Some(text) => text,
-        None => {
-            let items = response.get("items").cloned().unwrap_or_default();
-            let clusters: Vec<Status> = serde_json::from_value(items)?;
-            if clusters.is_empty() {
-                "no cluster has an OverloadPolicy\n".to_owned()
-            } else {
-                clusters.iter().map(render).collect::<Vec<_>>().join("\n")
-            }
-        }
-    };
+    let fleet = args.connection.open_all()?;
+    let response = fleet.get("/admin/v1/overload").await?;
+    if let Some(text) = structured(args.output, &response) {
+        return Ok(print(&text)?);
+    }
+    let items = response.get("items").cloned().unwrap_or_default();
+    let clusters: Vec<Status> = serde_json::from_value(items)?;
+    if clusters.is_empty() {
+        return Ok(print("no cluster has an OverloadPolicy\n")?);
+    }
+    let text = clusters.iter().map(render).collect::<Vec<_>>().join("\n");
     Ok(print(&text)?)
 }
 

@@ -27,16 +27,13 @@ enum CacheCommand {
 pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error>> {
     let CacheCommand::Status = args.command;
     let response = args.connection.open_all()?.get("/admin/v1/cache").await?;
-    let text = match structured(args.output, &response) {
-        Some(text) => text,
-        None => {
-            let status: Status = serde_json::from_value(response)?;
-            let mut text = render(&status.items, &status.reads);
-            text.extend(status.authorization.iter().map(authorization_line));
-            text.extend(status.observing.iter().map(observing_line));
-            text
-        }
-    };
+    if let Some(text) = structured(args.output, &response) {
+        return Ok(print(&text)?);
+    }
+    let status: Status = serde_json::from_value(response)?;
+    let mut text = render(&status.items, &status.reads);
+    text.extend(status.authorization.iter().map(authorization_line));
+    text.extend(status.observing.iter().map(observing_line));
     Ok(print(&text)?)
 }
 

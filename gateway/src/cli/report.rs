@@ -29,14 +29,11 @@ fn period(text: &str) -> Result<String, InvalidPeriod> {
 pub(super) async fn run(args: ReportArgs) -> Result<(), Box<dyn std::error::Error>> {
     let path = with_query("/admin/v1/report", [("since", args.since.as_str())]);
     let response = args.connection.open_all()?.get(&path).await?;
-    let text = match structured(args.output, &response) {
-        Some(text) => text,
-        None => {
-            let replicas = fleet::coverage(&response);
-            let report: Report = serde_json::from_value(response)?;
-            report.warnings.iter().for_each(|it| warn(it));
-            render::report(&report, replicas.as_deref())
-        }
-    };
-    Ok(print(&text)?)
+    if let Some(text) = structured(args.output, &response) {
+        return Ok(print(&text)?);
+    }
+    let replicas = fleet::coverage(&response);
+    let report: Report = serde_json::from_value(response)?;
+    report.warnings.iter().for_each(|it| warn(it));
+    Ok(print(&render::report(&report, replicas.as_deref()))?)
 }
