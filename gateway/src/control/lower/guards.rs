@@ -8,18 +8,15 @@ use sluice_guard::{
 use super::rate::{entries, lower_mode};
 
 /// The guards of one cluster, in the order of their files.
-fn cluster_guards<'a>(
-    rules: &'a config::RuleSet,
-    cluster: &'a str,
-) -> impl Iterator<Item = (&'a config::Guards, &'a config::Guard)> {
-    let objects =
-        (rules.guards.iter()).filter(move |it| ["*", cluster].contains(&it.spec.cluster.as_str()));
-    objects.flat_map(|object| object.spec.guards.iter().map(move |it| (&**object, it)))
-}
-
 pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardPlan> {
-    let guards = cluster_guards(rules, cluster);
-    guards.map(|(object, it)| lower_guard(object, it)).collect()
+    let mut plans = Vec::new();
+    for object in &rules.guards {
+        if ["*", cluster].contains(&object.spec.cluster.as_str()) {
+            let guards = object.spec.guards.iter();
+            plans.extend(guards.map(|guard| lower_guard(object, guard)));
+        }
+    }
+    plans
 }
 
 pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::Guard) -> GuardPlan {
