@@ -29,8 +29,12 @@ struct Phase {
 }
 
 impl Progress {
-    pub fn new() -> Self {
-        Progress::default()
+    /// For work that learns its total only once it runs: the first call begins the phase.
+    pub fn step(&self, phase: &str, unit: &'static str, done: u64, total: u64) {
+        if self.phase.lock().is_none() {
+            self.begin(phase, unit, Some(total));
+        }
+        self.at(done, 0);
     }
 }
 

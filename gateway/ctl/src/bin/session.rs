@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
         Ok(Session {
             args,
             timeout,
-            progress: Progress::new(),
+            progress: Progress::default(),
             connection: RefCell::new(Rc::new(Box::pin(Connection::open(args)).await?)),
             is_reconnecting: Cell::new(false),
             waiting_since: Cell::new(None),

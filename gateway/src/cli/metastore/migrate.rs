@@ -119,7 +119,7 @@ pub(super) fn run(args: MigrateArgs) -> ExitCode {
 
 async fn work(job: Job) -> Result<Done, MigrateError> {
     let stop = CancellationToken::new();
-    let report: Arc<dyn Report> = Arc::new(Progress::new());
+    let report: Arc<dyn Report> = Arc::new(Progress::default());
     // Ends with the runtime.
     tokio::spawn(end_on_signal(stop.clone()));
     match job {

@@ -190,17 +190,13 @@ fn save(args: SaveArgs) -> Result<String, Failure> {
 }
 
 async fn fetch(access: &Access, mut part: PartFile) -> Result<PartFile, Failure> {
-    let progress = Arc::new(Progress::new());
+    let progress = Arc::new(Progress::default());
     let report: Arc<dyn Report> = progress.clone();
-    let (mut done, mut is_begun) = (0_u64, false);
+    let mut done = 0_u64;
     fetch_snapshot(access, report, &mut |piece, left| {
         done += piece.len() as u64;
-        if !is_begun {
-            progress.begin("saving", "bytes", Some(done + left + WITH_CHECKSUM));
-            is_begun = true;
-        }
+        progress.step("saving", "bytes", done, done + left + WITH_CHECKSUM);
         part.write(&piece)?;
-        progress.at(done, 0);
         Ok::<_, Failure>(())
     })
     .await?;
@@ -226,16 +222,11 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         .transpose()?;
     let dir = scratch.as_ref().map_or(data_dir, |scratch| &scratch.0);
     let contents = look(&file.file, file.check())?;
-    let progress = Progress::new();
-    let mut is_begun = false;
+    let progress = Progress::default();
     let bump = Bump { by: *bump_revision };
     let holder = format!("sluice restore, process {}", std::process::id());
     let restored = contents.restore(dir, &holder, bump, &mut |done, all| {
-        if !is_begun {
-            progress.begin("restoring", "versions", Some(all));
-            is_begun = true;
-        }
-        progress.at(done, 0);
+        progress.step("restoring", "versions", done, all);
     })?;
     progress.end();
     let (target, next_step) = match &engine {
@@ -303,7 +294,7 @@ fn status(args: &StatusArgs) -> Result<String, Failure> {
 
 fn verify(args: &FileArgs) -> Result<String, Failure> {
     let contents = look(&args.file, args.check())?;
-    let progress = Progress::new();
+    let progress = Progress::default();
     let versions = contents.summary().versions;
     progress.begin("reading values", "versions", Some(versions));
     let digest = contents.digest(&mut |done, _all| progress.at(done, 0))?;
@@ -334,14 +325,9 @@ impl FileArgs {
 
 /// Looks a file through, saying how far it is.
 fn look(file: &Path, check: HashCheck) -> Result<Contents, Failure> {
-    let progress = Progress::new();
-    let mut is_begun = false;
+    let progress = Progress::default();
     let contents = Contents::read(file, check, &mut |done, all| {
-        if !is_begun {
-            progress.begin("scanning", "bytes", Some(all));
-            is_begun = true;
-        }
-        progress.at(done, 0);
+        progress.step("scanning", "bytes", done, all);
     })?;
     progress.end();
     Ok(contents)
