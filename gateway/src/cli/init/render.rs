@@ -246,13 +246,10 @@ users:
 }
 
 fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
-    let secrets = match args.no_cache_secrets {
-        true => "",
-        false => "  - secrets    # held unencrypted in the gateway's memory\n",
-    };
-    let exclude = match args.no_cache_secrets {
-        true => "  exclude: [secrets]\n",
-        false => "",
+    let listed = "  - secrets    # held unencrypted in the gateway's memory\n";
+    let (secrets, exclude) = match args.no_cache_secrets {
+        true => ("", "  exclude: [secrets]\n"),
+        false => (listed, ""),
     };
     let cidrs = match survey.has_service_cidrs {
         true => "  - servicecidrs.networking.k8s.io\n",
