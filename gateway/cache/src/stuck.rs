@@ -12,7 +12,7 @@ use serde::Deserialize;
 use sluice_core::runtime::clock;
 use sluice_kube::{Client, Collection, Limits};
 use sluice_objects::raw;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use crate::aggregation::is_built_in;
 use crate::cache::{Cache, Shared};
@@ -190,7 +190,7 @@ fn revision_of(item: &[u8]) -> Option<u64> {
 pub(crate) async fn find_stuck_apiservers(shared: &Shared) {
     let (mut rotation, mut last) = (Rotation::default(), None::<Round>);
     loop {
-        sleep(ROUND_EVERY).await;
+        let _ = timeout(ROUND_EVERY, forget_unusable(shared)).await;
         if let Some(last) = &mut last {
             // The feed may have been at the stuck apiserver, and have moved since.
             last.learn_writes(shared);
@@ -209,6 +209,16 @@ pub(crate) async fn find_stuck_apiservers(shared: &Shared) {
             rotation.refused_at = Some(clock::now());
         }
         publish(shared, last.as_ref());
+    }
+}
+
+/// An apiserver that comes back has probably restarted, so only the next round may name it again.
+async fn forget_unusable(shared: &Shared) {
+    loop {
+        let changed = shared.cluster.endpoints_changed();
+        let usable = shared.cluster.usable_endpoints();
+        shared.stuck.lock().retain(|it| usable.contains(it));
+        changed.await;
     }
 }
 

@@ -126,6 +126,25 @@ async fn a_stuck_apiserver_is_still_named_while_it_is_the_only_one() {
     assert_eq!(gateway.stuck(), [""; 0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_apiserver_that_comes_back_is_named_only_if_it_is_still_stuck() {
+    for has_restarted in [true, false] {
+        let (gateway, apiserver) = start(2).await;
+        let other = apiserver.only(1);
+        other.freeze(true);
+        gateway.stuck_within(190, |_| apiserver.renew_lease()).await;
+        assert_eq!(gateway.stuck(), ["1"]);
+        other.set(|endpoint| endpoint.is_unready = true);
+        sleep(SECOND).await;
+        match has_restarted {
+            true => other.restart(),
+            false => other.set(|endpoint| endpoint.is_unready = false),
+        }
+        let found = gateway.stuck_within(31, |_| apiserver.renew_lease()).await;
+        assert_eq!(found.is_empty(), has_restarted);
+    }
+}
+
 /// Only the feed's proofs move an apiserver's cache of an idle resource, and only at its own.
 #[tokio::test(start_paused = true)]
 async fn an_idle_resource_a_restart_and_slow_responses_raise_nothing() {
