@@ -22,7 +22,7 @@ fn note(found: &MassDeletion) -> Line {
     let cluster = argument(&found.cluster, "CLUSTER");
     let batches = Vec::from_iter(found.batches.iter().map(|it| argument(it, "BATCH"))).join(" ");
     let text = format!(
-        "{} deleted {} {} in {}, which has {} left",
+        "{} deleted {} {} in {}, which then had {} left",
         found.user, found.deleted, found.kind, found.cluster, found.remaining
     );
     Line::new(false, printable(&text)).with_fix(format!(

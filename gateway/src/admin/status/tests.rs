@@ -310,7 +310,7 @@ async fn a_mass_deletion_is_one_note_with_the_batches_of_all_replicas() {
     let mut merged = merged.unwrap();
     merged["items"] = json!([]);
     let note = deletions_note(merged).await;
-    let text = "argo deleted 56 Application.argoproj.io in prod, which has 20 left";
+    let text = "argo deleted 56 Application.argoproj.io in prod, which then had 20 left";
     assert_eq!(note.text, text);
     let fix = note.fix.unwrap();
     let commands = [

@@ -100,7 +100,7 @@ pub(super) async fn the_commands_of_its_note_undo_a_mass_deletion(rig: &Rig) {
     let controller = rig.person(CONTROLLER);
     delete(&controller, &format!("{TEMPLATES}/t{RELEASED}")).await;
     delete(&controller, TEMPLATES).await;
-    let expected = format!("{CONTROLLER} deleted 20 PodTemplate in main, which has 0 left");
+    let expected = format!("{CONTROLLER} deleted 20 PodTemplate in main, which then had 0 left");
     let note = eventually("the note", LIMIT, || async {
         let status = send(&rig.stack.gateway.admin, "GET", "/admin/v1/status", "")
             .await
