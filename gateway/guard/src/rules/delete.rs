@@ -187,7 +187,7 @@ impl Guards {
             });
             let arguments = op.arguments(name);
             commands += &format!(" && {allow} && kubectl label {arguments} {CRITICAL}-");
-            why = "The admission policy ignores overrides, so the label must be removed too. ";
+            why = "The admission policy ignores overrides, so the commands also remove this object's label. ";
         }
         let loss = match (op.resource.group, op.resource.plural) {
             ("", "namespaces") => {

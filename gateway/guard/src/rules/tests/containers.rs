@@ -72,7 +72,7 @@ fn a_denial_says_why_a_label_must_go_only_if_the_object_has_it() {
     );
     denied(
         rig.delete(NAMESPACES, &critical(shop)),
-        "so the label must be removed too. To allow it once, run: ",
+        "so the commands also remove this object's label. To allow it once, run: ",
     );
 }
 
