@@ -30,6 +30,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crc32c::{crc32c, crc32c_append};
 
 use super::files::{File, Files};
+use super::io_error;
 use super::window::Window;
 use crate::{Error, Revision};
 
@@ -39,8 +40,8 @@ pub(super) const TEMPORARY: &str = "checkpoint.tmp";
 pub(super) const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"SLUICECP";
 const SUFFIX: &str = ".checkpoint";
-pub(super) const HEADER_BYTES: usize = 64;
-pub(super) const CHUNK_HEADER_BYTES: usize = 8;
+const HEADER_BYTES: usize = 64;
+const CHUNK_HEADER_BYTES: usize = 8;
 const FOOTER_BYTES: usize = 24;
 const FOOTER_MARK: u32 = u32::MAX;
 /// The size of one write, the same as the log's limit.
@@ -133,17 +134,21 @@ fn chunk_crc(seed: u32, number: u64, bytes: u32, chunk: &[u8]) -> u32 {
     crc32c_append(crc32c_append(crc, &bytes.to_le_bytes()), chunk)
 }
 
-/// Writes a checkpoint durably, and returns its size.
+/// Writes a checkpoint durably, and returns its size and the offset of each chunk.
 pub(super) fn write(
     files: &dyn Files,
     header: &Header,
-    chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-) -> io::Result<u64> {
-    let written = CheckpointWriter::begin(files, header).and_then(|mut writer| {
+    chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
+) -> Result<(u64, Vec<u64>), Error> {
+    let failed = |source| io_error(files, "write", &name(header.at), source);
+    let begun = CheckpointWriter::begin(files, header).map_err(failed);
+    let written = begun.and_then(|mut writer| {
+        let mut offsets = Vec::new();
         for chunk in chunks {
-            writer.chunk(&chunk?)?;
+            offsets.push(writer.bytes() + CHUNK_HEADER_BYTES as u64);
+            writer.chunk(&chunk?).map_err(failed)?;
         }
-        writer.finish(files)
+        Ok((writer.finish(files).map_err(failed)?, offsets))
     });
     if written.is_err() {
         // If this fails, the next recovery removes the file.

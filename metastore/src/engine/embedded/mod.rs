@@ -393,14 +393,8 @@ impl Engine for Embedded {
             return Err(misplaced_checkpoint(at));
         }
         let files = &*shared.files;
-        let mut recorder = OffsetRecorder::of(chunks);
-        let written = checkpoint::write(files, &header, &mut recorder);
-        let OffsetRecorder { offsets, error, .. } = recorder;
-        if let Some(error) = error {
-            return Err(error);
-        }
+        let (bytes, offsets) = checkpoint::write(files, &header, chunks)?;
         let name = checkpoint::name(at);
-        let bytes = written.map_err(|source| io_error(files, "write", &name, source))?;
         // If the log is empty, it continues from this checkpoint.
         let fresh = (0, at.get(), Ordering::AcqRel, Ordering::Relaxed);
         let _ = shared
@@ -560,45 +554,6 @@ impl Shared {
             self.spares.add(spare);
         }
         Ok(())
-    }
-}
-
-/// Wraps the chunks of a checkpoint, and records the file offset of each.
-struct OffsetRecorder<'a> {
-    chunks: &'a mut dyn Iterator<Item = Result<Bytes, Error>>,
-    next: u64,
-    offsets: Vec<u64>,
-    /// The error that ended the iteration.
-    error: Option<Error>,
-}
-
-impl<'a> OffsetRecorder<'a> {
-    fn of(chunks: &'a mut dyn Iterator<Item = Result<Bytes, Error>>) -> Self {
-        OffsetRecorder {
-            chunks,
-            next: checkpoint::HEADER_BYTES as u64,
-            offsets: Vec::new(),
-            error: None,
-        }
-    }
-}
-
-impl Iterator for OffsetRecorder<'_> {
-    type Item = io::Result<Bytes>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match self.chunks.next()? {
-            Ok(chunk) => {
-                let at = self.next + checkpoint::CHUNK_HEADER_BYTES as u64;
-                self.offsets.push(at);
-                self.next = at + chunk.len() as u64;
-                Some(Ok(chunk))
-            }
-            Err(error) => {
-                self.error = Some(error);
-                Some(Err(io::ErrorKind::InvalidData.into()))
-            }
-        }
     }
 }
 
