@@ -35,7 +35,7 @@ const BATCH_BYTES_MAX: usize = 256 << 20;
 /// A request to the log thread.
 pub(super) enum Request {
     /// Recovery has finished, and appends may follow.
-    Begin(Begin),
+    Begin(Box<Open>),
     Append {
         epoch: Epoch,
         batch: Batch,
@@ -43,15 +43,6 @@ pub(super) enum Request {
     },
     Resume(Epoch),
     Close(SyncSender<()>),
-}
-
-/// The state that recovery passes to the log.
-pub(super) struct Begin {
-    pub(super) epoch: Epoch,
-    pub(super) lock: Arc<dyn Lock>,
-    pub(super) tail: Option<Revision>,
-    /// The newest segment, which is never appended to again.
-    pub(super) newest: Option<Info>,
 }
 
 /// The state of the log writer.
@@ -73,14 +64,14 @@ enum State {
 }
 
 /// A writable log.
-struct Open {
+pub(super) struct Open {
     epoch: Epoch,
     lock: Arc<dyn Lock>,
     /// The last durable revision.
     tail: Option<Revision>,
     /// The segment being written, or `None` before the first append.
     active: Option<Active>,
-    /// The newest segment found by recovery.
+    /// The newest segment found by recovery, which is never appended to again.
     newest: Option<Info>,
     /// Set from `NoSpace` until the log is resumed.
     is_out_of_disk: bool,
@@ -151,7 +142,7 @@ impl Log {
 
     fn handle_next(&mut self, work: &mut VecDeque<Request>) {
         match work.pop_front() {
-            Some(Request::Begin(begin)) => self.begin(begin),
+            Some(Request::Begin(open)) => self.state = State::Open(open),
             Some(Request::Append { epoch, batch, done }) => {
                 match self.validate(epoch, &batch, self.tail()) {
                     Some(outcome) => done(outcome, None),
@@ -166,23 +157,6 @@ impl Log {
             }
             None => {}
         }
-    }
-
-    fn begin(&mut self, begin: Begin) {
-        let Begin {
-            epoch,
-            lock,
-            tail,
-            newest,
-        } = begin;
-        self.state = State::Open(Box::new(Open {
-            epoch,
-            lock,
-            tail,
-            active: None,
-            newest,
-            is_out_of_disk: false,
-        }));
     }
 
     fn resume(&mut self, epoch: Epoch) {
@@ -338,6 +312,22 @@ enum WriteError {
 }
 
 impl Open {
+    pub(super) fn new(
+        epoch: Epoch,
+        lock: Arc<dyn Lock>,
+        tail: Option<Revision>,
+        newest: Option<Info>,
+    ) -> Self {
+        Open {
+            epoch,
+            lock,
+            tail,
+            active: None,
+            newest,
+            is_out_of_disk: false,
+        }
+    }
+
     /// The last durable revision, which is the checkpoint's if the log is empty.
     fn tail(&self, shared: &Shared) -> Option<Revision> {
         let durable = Revision::new(shared.durable.load(Ordering::Acquire));

@@ -48,7 +48,7 @@ use parking_lot::Mutex;
 
 use self::ahead::Ahead;
 use self::files::{Files, Lock};
-use self::log::{Begin, Log, Request};
+use self::log::{Log, Open, Request};
 use self::recover::{RecoveredLog, Sources, open_source};
 use self::remove::remove;
 use self::segment::Info;
@@ -263,12 +263,8 @@ impl Embedded {
             sources: found.sources,
             stale: found.stale,
         };
-        self.shared.queue.push(Request::Begin(Begin {
-            epoch,
-            lock,
-            tail: found.tail,
-            newest,
-        }));
+        let open = Open::new(epoch, lock, found.tail, newest);
+        self.shared.queue.push(Request::Begin(Box::new(open)));
         self.shared.spares.find_reserve(&*self.shared.files);
         self.shared.spares.request();
     }
