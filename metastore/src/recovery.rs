@@ -17,7 +17,7 @@ use crate::changelog::log::{Log, Stored};
 use crate::changelog::order::{self, Orders};
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::{Residence, StoredRecord, load};
-use crate::engine::{Batch, Engine, Epoch, Location, Recovered};
+use crate::engine::{Batch, Engine, Epoch, Location, Recovered, Sink};
 use crate::faults::{Fault, injected};
 use crate::index::{Keyed, Version};
 use crate::options::StoreOptions;
@@ -86,12 +86,10 @@ pub(crate) fn recover(
     Ok(loading.finish())
 }
 
-type Sink<'a> = dyn FnMut(Recovered, Option<Location>) -> Result<(), Error> + 'a;
-
 /// Runs `read` on another thread, so that reading and checksumming overlap with loading.
 fn take_all<T: Send>(
     loading: &mut Loading,
-    read: impl FnOnce(&mut Sink<'_>) -> Result<T, Error> + Send,
+    read: impl FnOnce(Sink<'_>) -> Result<T, Error> + Send,
 ) -> Result<T, Error> {
     let (sender, parts) = sync_channel(PARTS_AHEAD);
     std::thread::scope(|scope| {

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::engine::{
-    AppendDone, AppendDoneWithLocation, Batch, Engine, Epoch, Location, Recovered,
-};
+use crate::engine::{AppendDone, AppendDoneWithLocation, Batch, Engine, Epoch, Location, Sink};
 use crate::stats::Timings;
 use crate::txn::{Txn, TxnResult};
 use crate::{Error, LeaseId, LeaseView, Revision};
@@ -222,11 +220,7 @@ impl Engine for SharedLog {
         Ok(Epoch::default())
     }
 
-    fn recover_placed(
-        &self,
-        _epoch: Epoch,
-        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    fn recover_placed(&self, _epoch: Epoch, _sink: Sink<'_>) -> Result<(), Error> {
         Ok(())
     }
 

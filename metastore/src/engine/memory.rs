@@ -22,7 +22,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::queue::Queue;
 use super::{
-    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered, Sink,
     misplaced_checkpoint,
 };
 use crate::{Error, Revision};
@@ -211,11 +211,7 @@ impl Engine for Memory {
         Ok(Epoch(disk.epoch))
     }
 
-    fn recover_placed(
-        &self,
-        epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    fn recover_placed(&self, epoch: Epoch, sink: Sink<'_>) -> Result<(), Error> {
         let (checkpoint, batches) = {
             let disk = self.shared.disk.lock();
             check_epoch(&disk, epoch)?;

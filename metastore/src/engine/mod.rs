@@ -82,6 +82,9 @@ pub enum Recovered {
     Batch(Batch),
 }
 
+/// Receives each part of a recovery, with its location if the engine can read it back.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>;
+
 /// The free space on an engine's disk, and the steps in which the log takes it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
@@ -132,11 +135,7 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// `Corrupt` if corruption precedes valid data, `Io`, or any error from `sink`.
-    fn recover_placed(
-        &self,
-        epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<(), Error>;
+    fn recover_placed(&self, epoch: Epoch, sink: Sink<'_>) -> Result<(), Error>;
 
     /// Reads what another process has written so far, without the lock. The data is valid only once
     /// [`Engine::recover_rest`] has returned `true`. Returns `false` if unsupported.
@@ -144,10 +143,7 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// As for [`Engine::recover_placed`], and also if the other process changed the files
     /// meanwhile. Discard what was read and recover normally.
-    fn read_ahead(
-        &self,
-        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
+    fn read_ahead(&self, _sink: Sink<'_>) -> Result<bool, Error> {
         Ok(false)
     }
 
@@ -157,11 +153,7 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// As for [`Engine::recover_placed`].
-    fn recover_rest(
-        &self,
-        _epoch: Epoch,
-        _sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
+    fn recover_rest(&self, _epoch: Epoch, _sink: Sink<'_>) -> Result<bool, Error> {
         Ok(false)
     }
 

@@ -10,8 +10,9 @@
 //! newest checkpoint and the first segments are still the same. After a checkpoint, a trim or any
 //! error in between, recovery starts over.
 
+use super::super::Sink;
 use super::files::Files;
-use super::recover::{self, RecoveredLog, Sink, Sources};
+use super::recover::{self, RecoveredLog, Sources};
 use super::replay::{Progress, Replay};
 use super::{checkpoint, segment};
 use crate::{Error, Revision};
@@ -27,7 +28,7 @@ pub(super) struct Ahead {
 }
 
 /// Passes the current checkpoint and log to `sink`.
-pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Error> {
+pub(super) fn read(files: &dyn Files, sink: Sink<'_>) -> Result<Ahead, Error> {
     let names = recover::names(files)?;
     let (headers, _) = recover::read_headers(files, &names)?;
     let base = newest(files, &names)?;
@@ -52,7 +53,7 @@ pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Erro
 pub(super) fn read_rest(
     files: &dyn Files,
     ahead: Ahead,
-    sink: &mut Sink<'_>,
+    sink: Sink<'_>,
 ) -> Result<Option<RecoveredLog>, Error> {
     let Ahead {
         base: earlier_base,

@@ -56,8 +56,8 @@ use self::spare::Spares;
 use super::queue::Queue;
 use super::timings::{SharedTimings, Timings};
 use super::{
-    AppendDoneWithLocation, AppendOutcome, Batch, DiskSpace, Engine, Epoch, Location, Recovered,
-    Source, misplaced_checkpoint,
+    AppendDoneWithLocation, AppendOutcome, Batch, DiskSpace, Engine, Epoch, Location, Sink, Source,
+    misplaced_checkpoint,
 };
 use crate::{Error, Revision};
 
@@ -310,11 +310,7 @@ impl Engine for Embedded {
         Ok(Epoch(epoch))
     }
 
-    fn recover_placed(
-        &self,
-        epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    fn recover_placed(&self, epoch: Epoch, sink: Sink<'_>) -> Result<(), Error> {
         self.check_epoch(epoch)?;
         let mut ownership = self.shared.ownership.lock();
         let lock = ownership.recoverable()?;
@@ -324,20 +320,13 @@ impl Engine for Embedded {
         Ok(())
     }
 
-    fn read_ahead(
-        &self,
-        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
+    fn read_ahead(&self, sink: Sink<'_>) -> Result<bool, Error> {
         let ahead = ahead::read(&*self.shared.files, sink)?;
         self.shared.ownership.lock().ahead = Some(ahead);
         Ok(true)
     }
 
-    fn recover_rest(
-        &self,
-        epoch: Epoch,
-        sink: &mut dyn FnMut(Recovered, Option<Location>) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
+    fn recover_rest(&self, epoch: Epoch, sink: Sink<'_>) -> Result<bool, Error> {
         self.check_epoch(epoch)?;
         let mut ownership = self.shared.ownership.lock();
         let lock = ownership.recoverable()?;

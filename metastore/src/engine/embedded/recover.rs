@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use super::super::{Location, Recovered, Source};
+use super::super::{Location, Recovered, Sink, Source};
 use super::files::Files;
 use super::replay::Replay;
 use super::segment::{self, Info};
@@ -17,8 +17,6 @@ use crate::{Error, Revision};
 pub(super) const RESTORE: &str = "nothing was changed: restore the data directory from a backup";
 
 const OTHER_BUILD: &str = "nothing was changed: run the build that wrote it";
-
-pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Location>) -> Result<(), Error> + 'a;
 
 /// Files that evicted values or readers may refer to, by name.
 pub(super) type Sources = BTreeMap<String, Weak<Source>>;
@@ -38,7 +36,7 @@ pub(super) struct RecoveredLog {
 }
 
 /// Passes the checkpoint and the log to `sink`.
-pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<RecoveredLog, Error> {
+pub(super) fn recover(files: &dyn Files, sink: Sink<'_>) -> Result<RecoveredLog, Error> {
     let names = names(files)?;
     remove_leftovers(files, &names)?;
     let (headers, stale) = read_headers(files, &names)?;
@@ -75,7 +73,7 @@ pub(super) fn read_checkpoint(
     files: &dyn Files,
     at: Revision,
     sources: &mut Sources,
-    sink: &mut Sink<'_>,
+    sink: Sink<'_>,
 ) -> Result<(Revision, u64), Error> {
     let name = checkpoint::name(at);
     sink(Recovered::Checkpoint(at), None)?;

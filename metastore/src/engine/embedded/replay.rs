@@ -8,10 +8,10 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::super::{Batch, Location, Recovered};
+use super::super::{Batch, Location, Recovered, Sink};
 use super::files::Files;
 use super::frame::{self, Kind, Position};
-use super::recover::{RESTORE, RecoveredLog, Sink, Sources, open_source};
+use super::recover::{RESTORE, RecoveredLog, Sources, open_source};
 use super::segment::{self, Info};
 use super::window::Window;
 use super::{checkpoint, corrupt, io_error};
@@ -36,22 +36,22 @@ pub(super) struct Progress {
 }
 
 /// A replay in progress.
-pub(super) struct Replay<'a, 'b> {
+pub(super) struct Replay<'a> {
     files: &'a dyn Files,
     /// The checkpoint's revision.
     at: Option<Revision>,
-    sink: &'a mut Sink<'b>,
+    sink: Sink<'a>,
     /// Another process may be writing, so an invalid last frame is just the current end.
     is_ahead: bool,
     progress: Progress,
 }
 
-impl<'a, 'b> Replay<'a, 'b> {
+impl<'a> Replay<'a> {
     pub(super) fn new(
         files: &'a dyn Files,
         at: Option<Revision>,
         sources: Sources,
-        sink: &'a mut Sink<'b>,
+        sink: Sink<'a>,
     ) -> Self {
         let progress = Progress {
             tail: None,
@@ -68,7 +68,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         files: &'a dyn Files,
         at: Option<Revision>,
         progress: Progress,
-        sink: &'a mut Sink<'b>,
+        sink: Sink<'a>,
     ) -> Self {
         Replay {
             files,
