@@ -12,7 +12,7 @@
 
 use super::super::Sink;
 use super::files::Files;
-use super::recover::{self, RecoveredLog, Sources};
+use super::recover::{self, RecoveredLog};
 use super::replay::{Progress, Replay};
 use super::{checkpoint, segment};
 use crate::{Error, Revision};
@@ -33,12 +33,12 @@ pub(super) fn read(files: &dyn Files, sink: Sink<'_>) -> Result<Ahead, Error> {
     let (headers, _) = recover::read_headers(files, &names)?;
     let base = newest(files, &names)?;
     recover::check_continuity(files, &headers, base.as_ref(), None)?;
-    let mut sources = Sources::new();
+    let mut progress = Progress::default();
     let checkpoint = base
-        .map(|header| recover::read_checkpoint(files, header.at, &mut sources, sink))
+        .map(|header| recover::read_checkpoint(files, header.at, &mut progress.sources, sink))
         .transpose()?;
     let at = checkpoint.map(|(at, _)| at);
-    let mut replay = Replay::new(files, at, sources, sink).ahead();
+    let mut replay = Replay::new(files, at, progress, sink).ahead();
     replay.all(&headers)?;
     Ok(Ahead {
         base,
@@ -78,7 +78,7 @@ pub(super) fn read_rest(
     }
     recover::check_continuity(files, &headers, base.as_ref(), None)?;
     recover::remove_leftovers(files, &names)?;
-    let mut replay = Replay::resume_from(files, at, progress, sink);
+    let mut replay = Replay::new(files, at, progress, sink);
     replay.all(&headers)?;
     replay.make_durable()?;
     Ok(Some(replay.found(checkpoint, stale, &names)))

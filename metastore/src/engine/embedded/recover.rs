@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use super::super::{Location, Recovered, Sink, Source};
 use super::files::Files;
-use super::replay::Replay;
+use super::replay::{Progress, Replay};
 use super::segment::{self, Info};
 use super::{checkpoint, corrupt, io_error, lock, spare};
 use crate::{Error, Revision};
@@ -41,11 +41,11 @@ pub(super) fn recover(files: &dyn Files, sink: Sink<'_>) -> Result<RecoveredLog,
     remove_leftovers(files, &names)?;
     let (headers, stale) = read_headers(files, &names)?;
     let base = choose_base(files, &names, &headers)?;
-    let mut sources = Sources::new();
+    let mut progress = Progress::default();
     let checkpoint = base
-        .map(|header| read_checkpoint(files, header.at, &mut sources, sink))
+        .map(|header| read_checkpoint(files, header.at, &mut progress.sources, sink))
         .transpose()?;
-    let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), sources, sink);
+    let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), progress, sink);
     replay.all(&headers)?;
     replay.make_durable()?;
     Ok(replay.found(checkpoint, stale, &names))

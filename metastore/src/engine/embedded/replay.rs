@@ -22,13 +22,13 @@ const BLOCK: u64 = 4096;
 const ZEROS: [u8; 4096] = [0; 4096];
 
 /// How far a replay has come, which is enough to resume it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The last revision seen in the log.
     tail: Option<Revision>,
     /// The segments read so far, oldest first.
-    pub(super) segments: VecDeque<Info>,
-    sources: Sources,
+    segments: VecDeque<Info>,
+    pub(super) sources: Sources,
     /// The position of the next frame in the newest segment.
     next: Position,
     /// The offset and header of the last frame in that segment.
@@ -47,24 +47,8 @@ pub(super) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
+    /// Continues from `progress`.
     pub(super) fn new(
-        files: &'a dyn Files,
-        at: Option<Revision>,
-        sources: Sources,
-        sink: Sink<'a>,
-    ) -> Self {
-        let progress = Progress {
-            tail: None,
-            segments: VecDeque::new(),
-            sources,
-            next: Position::default(),
-            last: None,
-        };
-        Replay::resume_from(files, at, progress, sink)
-    }
-
-    /// Resumes an earlier replay.
-    pub(super) fn resume_from(
         files: &'a dyn Files,
         at: Option<Revision>,
         progress: Progress,
