@@ -134,17 +134,8 @@ impl Loading {
     pub(crate) fn of(options: &StoreOptions) -> Self {
         let limit = options.memory_limit_bytes;
         let residence = limit.map(|limit| Arc::new(Residence::new(limit)));
-        Loading::new(State::with(residence))
-    }
-
-    /// The revision loaded so far.
-    pub(crate) fn revision(&self) -> Revision {
-        self.state.revision
-    }
-
-    fn new(state: State) -> Self {
         Loading {
-            state,
+            state: State::with(residence),
             sorted: Some(Sorted::default()),
             changes: Changes::default(),
             orders: Orders::default(),
@@ -152,6 +143,11 @@ impl Loading {
             previous: None,
             seen: None,
         }
+    }
+
+    /// The revision loaded so far.
+    pub(crate) fn revision(&self) -> Revision {
+        self.state.revision
     }
 
     pub(crate) fn take(&mut self, part: Recovered, place: Option<Location>) -> Result<(), Error> {
@@ -474,7 +470,7 @@ mod tests {
             let record = Record::new(b"/k", &value, at, at, 1, LeaseId::NONE);
             state.set(&Fields::of(record.encoded()).unwrap(), None);
         }
-        let mut loading = Loading::new(State::new());
+        let mut loading = Loading::of(&StoreOptions::default());
         for chunk in Checkpoint::of(&state, &Log::new(0)) {
             let chunk = chunk.unwrap();
             assert!(chunk.len() < 2 * CHUNK_BYTES, "{} bytes", chunk.len());
@@ -495,7 +491,7 @@ mod tests {
             all.cloned().collect()
         };
         let keys: Vec<String> = (0..23).map(|number| format!("/k/{number}")).collect();
-        let (mut state, mut loading) = (State::new(), Loading::new(State::new()));
+        let (mut state, mut loading) = (State::new(), Loading::of(&StoreOptions::default()));
         for number in 2..400_usize {
             let (previous, at) = (state.revision, state.revision.next());
             let (key, mut payload) = (keys[number * number % 23].as_bytes(), codec::payload(0));
@@ -555,7 +551,7 @@ mod tests {
             state.set(&Fields::of(record.encoded()).unwrap(), None);
         }
         state.raise_compact_revision(Revision::new(50));
-        let mut loading = Loading::new(State::new());
+        let mut loading = Loading::of(&StoreOptions::default());
         let mut chunks = 0;
         for chunk in Checkpoint::of(&state, &Log::new(0)) {
             chunks += 1;

@@ -1,7 +1,5 @@
 //! Varints and length-delimited fields, as protobuf and the stored formats write them.
 
-use std::ops::Range;
-
 use bytes::BufMut;
 
 /// A cursor over encoded bytes; every read is checked.
@@ -46,18 +44,6 @@ impl<'a> Reader<'a> {
         usize::try_from(self.varint()?).ok()
     }
 
-    /// Reads a length-delimited field, and returns the range of its contents.
-    pub(crate) fn span(&mut self) -> Option<Range<usize>> {
-        let length = self.number()?;
-        let end = self.at.checked_add(length)?;
-        if end > self.bytes.len() {
-            return None;
-        }
-        let span = self.at..end;
-        self.at = end;
-        Some(span)
-    }
-
     /// Consumes the next byte if it equals `byte`.
     pub(crate) fn takes(&mut self, byte: u8) -> bool {
         let is_next = self.bytes.get(self.at) == Some(&byte);
@@ -65,9 +51,13 @@ impl<'a> Reader<'a> {
         is_next
     }
 
+    /// Reads a length-delimited field, and returns its contents.
     pub(crate) fn slice(&mut self) -> Option<&'a [u8]> {
-        let span = self.span()?;
-        self.bytes.get(span)
+        let length = self.number()?;
+        let end = self.at.checked_add(length)?;
+        let contents = self.bytes.get(self.at..end)?;
+        self.at = end;
+        Some(contents)
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::mailbox::{CompletionSender, WakeList};
 use crate::cold::StoredRecord;
 use crate::state::Lease;
-use crate::txn::evaluate::restamp;
+use crate::txn::evaluate::stamp;
 use crate::txn::{Txn, TxnResult};
 use crate::{Error, LeaseId, Revision};
 
@@ -125,7 +125,7 @@ impl Decided {
     /// Sets the revision of a result that depends only on visible data.
     pub(crate) fn set_revision(&mut self, revision: Revision) {
         if let Answer::Txn(answer) = &mut self.answer {
-            restamp(answer, revision);
+            stamp(answer, revision);
         }
     }
 }

@@ -113,7 +113,7 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<TxnEvaluation, Re
 }
 
 /// Sets the revision in a result and in all nested ones.
-fn stamp(answer: &mut TxnResult, revision: Revision) {
+pub(crate) fn stamp(answer: &mut TxnResult, revision: Revision) {
     answer.revision = revision;
     for answer in &mut answer.answers {
         match answer {
@@ -122,11 +122,6 @@ fn stamp(answer: &mut TxnResult, revision: Revision) {
             OpResult::Put(_) | OpResult::Delete(..) => {}
         }
     }
-}
-
-/// Sets the revision at which a transaction that wrote nothing was served.
-pub(crate) fn restamp(answer: &mut TxnResult, revision: Revision) {
-    stamp(answer, revision);
 }
 
 fn is_flat(ops: &[Op]) -> bool {

@@ -139,20 +139,12 @@ struct Directory {
     path: PathBuf,
 }
 
-impl Directory {
-    /// Durably creates the directory if it is missing.
-    fn open(path: &Path) -> io::Result<Self> {
-        private::make_folder(path)?;
-        Ok(Directory {
-            path: path.to_owned(),
-        })
-    }
-}
-
-/// Opens or creates a directory. With the `injected-faults` feature, each change to it is a crash
-/// point.
+/// Opens or durably creates a directory. With the `injected-faults` feature, each change to it is a
+/// crash point.
 pub(crate) fn open(path: &Path) -> io::Result<Arc<dyn Files>> {
-    let files: Arc<dyn Files> = Arc::new(Directory::open(path)?);
+    private::make_folder(path)?;
+    let path = path.to_owned();
+    let files: Arc<dyn Files> = Arc::new(Directory { path });
     #[cfg(feature = "injected-faults")]
     let files: Arc<dyn Files> = Arc::new(super::crash_points::CrashPointFiles::over(files));
     Ok(files)

@@ -268,22 +268,6 @@ impl Embedded {
         self.shared.spares.find_reserve(&*self.shared.files);
         self.shared.spares.request();
     }
-
-    /// Marks the end of the log and releases the lock.
-    fn shut_down(&self) {
-        // Stop this first, because the next process uses the same names for its spares.
-        self.shared.spares.stop();
-        let (sender, closed) = sync_channel(1);
-        self.shared.queue.push(Request::Close(sender));
-        if self.is_own_thread() {
-            // An append callback dropped the last handle. The log closes when it returns.
-            return;
-        }
-        // An error means that the thread has exited already.
-        let _ = closed.recv();
-        let _background = self.shared.background.lock();
-        self.shared.ownership.lock().lock = None;
-    }
 }
 
 impl Ownership {
@@ -426,14 +410,26 @@ impl Engine for Embedded {
         })
     }
 
+    /// Marks the end of the log and releases the lock.
     fn close(&self) {
-        self.shut_down();
+        // Stop this first, because the next process uses the same names for its spares.
+        self.shared.spares.stop();
+        let (sender, closed) = sync_channel(1);
+        self.shared.queue.push(Request::Close(sender));
+        if self.is_own_thread() {
+            // An append callback dropped the last handle. The log closes when it returns.
+            return;
+        }
+        // An error means that the thread has exited already.
+        let _ = closed.recv();
+        let _background = self.shared.background.lock();
+        self.shared.ownership.lock().lock = None;
     }
 }
 
 impl Drop for Embedded {
     fn drop(&mut self) {
-        self.shut_down();
+        self.close();
         self.shared.queue.stop();
         let current = std::thread::current().id();
         for thread in self.threads.drain(..) {
