@@ -22,7 +22,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::queue::Queue;
 use super::{
-    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered, Sink,
+    AppendDoneWithLocation, AppendOutcome, Batch, Engine, Epoch, Location, Recovered, Sink, failed,
     misplaced_checkpoint,
 };
 use crate::{Error, Revision};
@@ -442,12 +442,6 @@ impl Worker {
         self.unsettled = None;
         self.is_refusing = false;
         outcome
-    }
-}
-
-fn failed(reason: &str) -> AppendOutcome {
-    AppendOutcome::Failed {
-        reason: reason.to_owned(),
     }
 }
 

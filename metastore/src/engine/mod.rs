@@ -254,6 +254,12 @@ pub trait Engine: Send + Sync + 'static {
     fn close(&self);
 }
 
+fn failed(reason: &str) -> AppendOutcome {
+    AppendOutcome::Failed {
+        reason: reason.to_owned(),
+    }
+}
+
 /// The error for a checkpoint whose revision is not durable or precedes the newest checkpoint.
 fn misplaced_checkpoint(at: Revision) -> Error {
     Error::Io {

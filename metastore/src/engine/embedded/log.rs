@@ -19,7 +19,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::super::queue::Queue;
-use super::super::{AppendDoneWithLocation, AppendOutcome, Batch, Epoch, Location, Source};
+use super::super::{AppendDoneWithLocation, AppendOutcome, Batch, Epoch, Location, Source, failed};
 use super::files::{File, Files, Lock};
 use super::frame::{self, Builder, Kind, Position};
 use super::segment::{self, Info};
@@ -524,11 +524,5 @@ fn truncate_previous_segment(shared: &Shared, newest: Option<Info>) {
         .and_then(|file| file.truncate(info.end))
     {
         tracing::debug!(%error, segment = name, "cannot release the unused end of a segment");
-    }
-}
-
-fn failed(reason: &str) -> AppendOutcome {
-    AppendOutcome::Failed {
-        reason: reason.to_owned(),
     }
 }
