@@ -13,7 +13,7 @@ use std::sync::mpsc::sync_channel;
 use bytes::{Bytes, BytesMut};
 
 use self::changes::Changes;
-use crate::changelog::log::{Log, Stored};
+use crate::changelog::log::Log;
 use crate::changelog::order::{self, Orders};
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::{Residence, StoredRecord, load};
@@ -162,7 +162,7 @@ impl Loading {
                             positions,
                         },
                         _,
-                    ) => self.orders.learn(revision, positions),
+                    ) => drop(self.orders.insert(revision, positions)),
                     (entry, Some(sorted)) => {
                         if let Some((revision, key)) = entry.change()
                             && revision >= self.state.compact_revision
@@ -293,7 +293,7 @@ pub(crate) fn extend_log(found: &RecoveredState, log: &Log, after: Revision) -> 
             log.fill(chunk.iter().copied());
             chunk.clear();
         }
-        let Some(positions) = found.orders.of(revision) else {
+        let Some(positions) = found.orders.get(&revision) else {
             chunk.extend(keys.map(|key| (revision, key)));
             continue;
         };
@@ -405,30 +405,18 @@ impl<'a> Checkpoint<'a> {
             }
             for chunk in changes {
                 let from = chunk.changes_from(self.next);
-                for written in from.chunk_by(|one, two| one.revision == two.revision) {
-                    put_order(out, written, self.last);
+                for (revision, positions) in order::of_changes(&from) {
+                    if revision <= self.last {
+                        let entry = Entry::Order {
+                            revision,
+                            positions,
+                        };
+                        entry.encode(out);
+                    }
                 }
                 self.next = chunk.last.next();
             }
         }
-    }
-}
-
-/// Appends the order of one revision's changes, unless it is key order.
-fn put_order(out: &mut BytesMut, written: &[Stored], last: Revision) {
-    let [first, _, ..] = written else {
-        return;
-    };
-    let revision = first.revision;
-    let keys: Vec<&[u8]> = written.iter().map(Stored::key).collect();
-    if revision <= last
-        && let Some(positions) = order::positions(&keys)
-    {
-        Entry::Order {
-            revision,
-            positions,
-        }
-        .encode(out);
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::bolt::Bucket;
 use super::layout::{self, RowKey};
-use crate::changelog::log::{Log, Stored};
+use crate::changelog::log::Log;
 use crate::changelog::order;
 use crate::cold::{StoredRecord, load};
 use crate::index::{History, Version};
@@ -157,22 +157,11 @@ impl Orders {
             }
             for chunk in chunks {
                 let changes = chunk.changes_from(next);
-                for ordered in changes.chunk_by(|one, two| one.revision == two.revision) {
-                    orders.record_order(ordered);
-                }
+                orders.positions.extend(order::of_changes(&changes));
                 next = chunk.last.next();
             }
         }
         Some(orders)
-    }
-
-    fn record_order(&mut self, ordered: &[Stored]) {
-        if let [first, _, ..] = ordered {
-            let keys: Vec<&[u8]> = ordered.iter().map(Stored::key).collect();
-            if let Some(positions) = order::positions(&keys) {
-                self.positions.insert(first.revision, positions);
-            }
-        }
     }
 
     pub(super) fn compact_revision(&self) -> Revision {

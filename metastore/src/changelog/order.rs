@@ -14,7 +14,11 @@
 
 use std::collections::BTreeMap;
 
+use super::log::Stored;
 use crate::Revision;
+
+/// The positions of each revision that did not write in key order.
+pub(crate) type Orders = BTreeMap<Revision, Vec<usize>>;
 
 /// Returns the sorted position of each key, or `None` if the keys are sorted already.
 pub(crate) fn positions(keys: &[&[u8]]) -> Option<Vec<usize>> {
@@ -34,6 +38,16 @@ pub(crate) fn positions(keys: &[&[u8]]) -> Option<Vec<usize>> {
     )
 }
 
+/// Returns the [`Orders`] of whole revisions from the change log.
+pub(crate) fn of_changes(changes: &[Stored]) -> impl Iterator<Item = (Revision, Vec<usize>)> {
+    let revisions = changes.chunk_by(|one, two| one.revision == two.revision);
+    revisions.filter_map(|written| {
+        let [first, _, ..] = written else { return None };
+        let keys: Vec<&[u8]> = written.iter().map(Stored::key).collect();
+        Some((first.revision, positions(&keys)?))
+    })
+}
+
 /// Reorders items from key order to write order. Returns `None` unless `positions` is a permutation
 /// of them.
 pub(crate) fn arrange<T>(sorted: impl Iterator<Item = T>, positions: &[usize]) -> Option<Vec<T>> {
@@ -43,23 +57,6 @@ pub(crate) fn arrange<T>(sorted: impl Iterator<Item = T>, positions: &[usize]) -
     }
     let take = |position: &usize| left.get_mut(*position)?.take();
     positions.iter().map(take).collect()
-}
-
-/// The orders read from a checkpoint.
-#[derive(Debug, Default)]
-pub(crate) struct Orders {
-    known: BTreeMap<Revision, Vec<usize>>,
-}
-
-impl Orders {
-    pub(crate) fn learn(&mut self, revision: Revision, positions: Vec<usize>) {
-        self.known.insert(revision, positions);
-    }
-
-    /// Returns `None` if the revision was written in key order, or was replayed from the log.
-    pub(crate) fn of(&self, revision: Revision) -> Option<&[usize]> {
-        self.known.get(&revision).map(Vec::as_slice)
-    }
 }
 
 #[cfg(test)]
