@@ -10,7 +10,7 @@ use super::layout::{self, RowKey};
 use crate::changelog::log::Log;
 use crate::changelog::order;
 use crate::cold::{StoredRecord, load};
-use crate::index::{History, Version};
+use crate::index::Version;
 use crate::state::State;
 use crate::{Error, Revision};
 
@@ -177,7 +177,7 @@ impl Versions {
     pub(super) fn of(state: &State, orders: &Orders) -> Result<Self, Error> {
         let mut rows: Vec<Row> = Vec::new();
         for (key, history) in state.index.iter() {
-            let least = oldest_visible(history, orders.compact_revision);
+            let least = history.oldest_visible(orders.compact_revision);
             let seen = history.versions().filter(|v| v.revision() >= least);
             rows.extend(seen.map(|version| Row {
                 at: RowKey {
@@ -236,17 +236,6 @@ fn number(rows: Vec<Row>, revision: Revision, orders: &Orders) -> Result<Vec<Row
         row.at.sub = sub;
     }
     Ok(rows)
-}
-
-/// The oldest revision of a key that a read or watch from `compact_revision` on can see.
-fn oldest_visible(history: &History, compact_revision: Revision) -> Revision {
-    match history.at(compact_revision) {
-        Some(Version::Tombstone(gone)) if gone.mod_revision() < compact_revision => {
-            gone.mod_revision().next()
-        }
-        Some(seen) => seen.revision(),
-        None => Revision::ZERO,
-    }
 }
 
 /// The `lease` bucket. TTLs are in whole seconds, as clients request them.

@@ -156,16 +156,21 @@ impl History {
         chunks.chain(tail).chain([self.newest()])
     }
 
+    /// The oldest revision that a read or watch from `compact_revision` on can see.
+    pub(crate) fn oldest_visible(&self, compact_revision: Revision) -> Revision {
+        match self.at(compact_revision) {
+            Some(Version::Tombstone(gone)) if gone.mod_revision() < compact_revision => {
+                gone.mod_revision().next()
+            }
+            Some(seen) => seen.revision(),
+            None => Revision::ZERO,
+        }
+    }
+
     /// Drops the versions that no read at or above `compact_revision` sees. Returns the bytes
     /// freed, and whether the key can be removed from the index.
     pub(crate) fn truncate(&mut self, compact_revision: Revision) -> (u64, bool) {
-        let gone = match self.at(compact_revision) {
-            Some(Version::Tombstone(record)) if record.mod_revision() < compact_revision => {
-                record.mod_revision().next()
-            }
-            Some(seen) => seen.revision(),
-            None => return (0, false),
-        };
+        let gone = self.oldest_visible(compact_revision);
         let mut freed = 0;
         if let History::Many(many) = self {
             let Many { newest, older } = Arc::make_mut(many);
@@ -185,11 +190,7 @@ impl History {
             return false;
         }
         let oldest = self.versions().next().unwrap_or(self.newest());
-        match self.at(compact_revision) {
-            Some(Version::Tombstone(record)) if record.mod_revision() < compact_revision => true,
-            Some(seen) => oldest.revision() < seen.revision(),
-            None => false,
-        }
+        oldest.revision() < self.oldest_visible(compact_revision)
     }
 }
 
