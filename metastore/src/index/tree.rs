@@ -90,7 +90,7 @@ pub(crate) struct Tree<V> {
 impl<V: Weigh + Keyed> Tree<V> {
     pub(crate) fn new() -> Self {
         Tree {
-            root: Child::new(Node::Leaf(Leaf::new(Vec::new())), Summary::default()),
+            root: Child::leaf(Leaf::new(Vec::new())),
         }
     }
 
@@ -114,16 +114,7 @@ impl<V: Weigh + Keyed> Tree<V> {
     pub(crate) fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&mut V>) -> Option<V>) {
         if let Some((bound, right)) = self.root.upsert(key, change) {
             let least = Arc::from([]);
-            let left = std::mem::replace(
-                &mut self.root,
-                Child::new(Node::Leaf(Leaf::new(Vec::new())), Summary::default()),
-            );
-            let inner = Inner {
-                bounds: Arc::new(Bounds::new(vec![least, bound])),
-                children: vec![left, right],
-            };
-            let summary = inner.summary();
-            self.root = Child::new(Node::Inner(inner), summary);
+            self.root = Child::inner(vec![least, bound], vec![self.root.clone(), right]);
         }
     }
 
@@ -177,11 +168,21 @@ impl<V: Weigh + Keyed> Tree<V> {
 }
 
 impl<V: Weigh + Keyed> Child<V> {
-    fn new(node: Node<V>, summary: Summary) -> Self {
-        Child {
-            node: Arc::new(node),
-            summary,
-        }
+    fn leaf(leaf: Leaf<V>) -> Self {
+        let summary = Summary {
+            weight: leaf.entries.iter().map(Weigh::weight).sum(),
+            stamp: leaf.entries.iter().map(Weigh::stamp).max().unwrap_or(0),
+        };
+        let node = Arc::new(Node::Leaf(leaf));
+        Child { node, summary }
+    }
+
+    fn inner(keys: Vec<Arc<[u8]>>, children: Vec<Child<V>>) -> Self {
+        let bounds = Arc::new(Bounds::new(keys));
+        let inner = Inner { bounds, children };
+        let summary = inner.summary();
+        let node = Arc::new(Node::Inner(inner));
+        Child { node, summary }
     }
 
     /// Like [`Tree::upsert`]. If the node splits, returns the right half and its first key.
@@ -331,12 +332,7 @@ impl<V: Weigh + Keyed> Inner<V> {
         let at = self.children.len() / 2;
         let keys = self.change_bounds(|keys| keys.split_off(at));
         let bound = keys.first().cloned()?;
-        let right = Inner {
-            bounds: Arc::new(Bounds::new(keys)),
-            children: self.children.split_off(at),
-        };
-        let summary = right.summary();
-        Some((bound, Child::new(Node::Inner(right), summary)))
+        Some((bound, Child::inner(keys, self.children.split_off(at))))
     }
 
     /// After a removal below child `at`, drops it if it is empty, or merges it if it is small.
@@ -492,12 +488,9 @@ impl<V: Weigh + Keyed> Leaf<V> {
         };
         let first = right.entries.first();
         let bound = first.map_or(Arc::from([]), |first| Arc::from(first.key()));
-        let moved = Summary {
-            weight: right.entries.iter().map(Weigh::weight).sum(),
-            stamp: right.entries.iter().map(Weigh::stamp).max().unwrap_or(0),
-        };
-        summary.weight -= moved.weight;
-        (bound, Child::new(Node::Leaf(right), moved))
+        let right = Child::leaf(right);
+        summary.weight -= right.summary.weight;
+        (bound, right)
     }
 }
 
@@ -569,20 +562,14 @@ impl<'a, V: Weigh + Keyed> Iterator for Walk<'a, V> {
     type Item = (&'a [u8], &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some(value) = self.leaf.next() {
-                let key = value.key();
-                if self.end.is_some_and(|end| end <= key) {
-                    self.above.clear();
-                    self.leaf = [].iter();
-                    return None;
-                }
-                return Some((key, value));
-            }
-            if !self.advance() {
-                return None;
-            }
+        let value = self.next_value()?;
+        let key = value.key();
+        if self.end.is_some_and(|end| end <= key) {
+            self.above.clear();
+            self.leaf = [].iter();
+            return None;
         }
+        Some((key, value))
     }
 }
 

@@ -2,8 +2,7 @@
 //!
 //! It needs no searches or splits, and every node is full except the last of each level.
 
-use super::{Arc, Bounds};
-use super::{Child, INNER_MAX, Inner, Keyed, LEAF_MAX, Leaf, Node, Summary, Tree, Weigh};
+use super::{Arc, Child, INNER_MAX, Keyed, LEAF_MAX, Leaf, Tree, Weigh};
 
 /// A node that has no parent yet, with its first key.
 type Waiting<V> = (Arc<[u8]>, Child<V>);
@@ -41,11 +40,7 @@ impl<V: Weigh + Keyed> Builder<V> {
         let values = std::mem::take(&mut self.leaf);
         if let Some(first) = values.first() {
             let least = Arc::from(first.key());
-            let summary = Summary {
-                weight: values.iter().map(Weigh::weight).sum(),
-                stamp: values.iter().map(Weigh::stamp).max().unwrap_or(0),
-            };
-            self.add(0, least, Child::new(Node::Leaf(Leaf::new(values)), summary));
+            self.add(0, least, Child::leaf(Leaf::new(values)));
         }
     }
 
@@ -69,12 +64,7 @@ impl<V: Weigh + Keyed> Builder<V> {
     fn end_inner(&mut self, level: usize, children: Vec<Waiting<V>>) {
         let (keys, children): (Vec<Arc<[u8]>>, Vec<Child<V>>) = children.into_iter().unzip();
         if let Some(least) = keys.first().cloned() {
-            let inner = Inner {
-                bounds: Arc::new(Bounds::new(keys)),
-                children,
-            };
-            let summary = inner.summary();
-            self.add(level + 1, least, Child::new(Node::Inner(inner), summary));
+            self.add(level + 1, least, Child::inner(keys, children));
         }
     }
 
