@@ -231,12 +231,15 @@ impl State {
         self.leases.get(&id.0.to_be_bytes()).map(|found| found.1)
     }
 
-    pub(crate) fn lease_ids(&self) -> Vec<LeaseId> {
-        let ids = self.leases.iter().filter_map(|(key, _)| {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (LeaseId, Lease)> {
+        self.leases.iter().filter_map(|(key, found)| {
             let bytes = <[u8; 8]>::try_from(key).ok()?;
-            Some(LeaseId(i64::from_be_bytes(bytes)))
-        });
-        ids.collect()
+            Some((LeaseId(i64::from_be_bytes(bytes)), found.1))
+        })
+    }
+
+    pub(crate) fn lease_ids(&self) -> Vec<LeaseId> {
+        self.leases().map(|(id, _)| id).collect()
     }
 
     /// Estimates the size of a checkpoint, with a sixteenth for framing, tombstones and leases.
@@ -436,10 +439,8 @@ impl State {
         };
         mark.encode(&mut out);
         Entry::CompactRevision(self.compact_revision).encode(&mut out);
-        for id in self.lease_ids() {
-            if let Some(Lease { ttl, .. }) = self.lease(id) {
-                Entry::Grant { id, ttl }.encode(&mut out);
-            }
+        for (id, Lease { ttl, .. }) in self.leases() {
+            Entry::Grant { id, ttl }.encode(&mut out);
         }
         out
     }

@@ -95,10 +95,8 @@ impl Store {
         recovery::inject_faults(&mut found.state);
         let mut expiry = Expiry::default();
         let now = (options.now)();
-        for id in found.state.lease_ids() {
-            if let Some(lease) = found.state.lease(id) {
-                expiry.grant(id, lease.ttl, now);
-            }
+        for (id, lease) in found.state.leases() {
+            expiry.grant(id, lease.ttl, now);
         }
         let shared = Arc::new(Shared {
             newest: watch::Sender::new(found.state.revision),

@@ -241,14 +241,9 @@ fn number(rows: Vec<Row>, revision: Revision, orders: &Orders) -> Result<Vec<Row
 /// The `lease` bucket. TTLs are in whole seconds, as clients request them.
 pub(super) fn leases(state: &State) -> MemoryBucket {
     let mut rows = Vec::new();
-    for id in state.lease_ids() {
-        if let Some(lease) = state.lease(id) {
-            let seconds = lease.ttl.as_millis().div_ceil(1000);
-            rows.push(layout::lease_row(
-                id,
-                u64::try_from(seconds).unwrap_or(u64::MAX),
-            ));
-        }
+    for (id, lease) in state.leases() {
+        let seconds = u64::try_from(lease.ttl.as_millis().div_ceil(1000));
+        rows.push(layout::lease_row(id, seconds.unwrap_or(u64::MAX)));
     }
     MemoryBucket {
         name: layout::LEASE,

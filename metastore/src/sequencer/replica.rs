@@ -119,10 +119,8 @@ impl Sequencer {
         *expiry = Expiry::default();
         if is_leading {
             let now = self.shared.now();
-            for id in self.state.lease_ids() {
-                if let Some(lease) = self.state.lease(id) {
-                    expiry.grant(id, lease.ttl, now);
-                }
+            for (id, lease) in self.state.leases() {
+                expiry.grant(id, lease.ttl, now);
             }
         }
         // A follower writes no checkpoint that would clear this.
