@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Revision;
-use crate::cold::Residence;
 use crate::engine::timings::SharedTimings;
 use crate::state::State;
 
@@ -94,12 +93,8 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn read(
-        &self,
-        state: &State,
-        ring_bytes: usize,
-        residence: Option<&Residence>,
-    ) -> StoreStats {
+    pub(crate) fn read(&self, state: &State, ring_bytes: usize) -> StoreStats {
+        let residence = state.residence.as_deref();
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         StoreStats {
             revision: state.revision,

@@ -447,11 +447,10 @@ impl Store {
     pub fn stats(&self) -> StoreStats {
         let shared = self.shared();
         let state = shared.view();
-        let residence = shared.residence.as_deref();
         StoreStats {
             waiting: shared.inbox.taken() as u64,
             syncs: shared.engine.syncs(),
-            ..shared.counters.read(&state, shared.log.bytes(), residence)
+            ..shared.counters.read(&state, shared.log.bytes())
         }
     }
 
