@@ -5,7 +5,6 @@
 //! keeps no superseded nodes alive. It skips values that are not durable yet, and those that the
 //! ring or a reader holds, because evicting them would free nothing.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,18 +64,13 @@ fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) 
     let mut walk = state.index.iter_from(hand);
     for (key, history) in walk.by_ref().take(STEP_KEYS) {
         let cells = history.versions().filter_map(Version::stored_record);
-        let done = cells.filter_map(cell_of).try_for_each(|cell| {
+        for cell in cells.filter_map(cell_of) {
             let freed = cell.evict();
             count += usize::from(freed > 0);
             bytes += freed;
             if bytes >= wanted {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
+                return ((count, bytes), Bytes::copy_from_slice(key));
             }
-        });
-        if done.is_break() {
-            return ((count, bytes), Bytes::copy_from_slice(key));
         }
     }
     let next = walk.next().map(|(key, _)| Bytes::copy_from_slice(key));
