@@ -98,13 +98,8 @@ impl Contents {
     ) -> Result<Self, Error> {
         let mut scan = Scan {
             path: path.to_owned(),
-            crc: 0,
-            summary: Summary::default(),
-            keys: Vec::new(),
-            rows: Vec::new(),
-            leases: BTreeMap::new(),
             next_lease: 1,
-            referenced_leases: BTreeSet::new(),
+            ..Scan::default()
         };
         let tree = scan.all(check, progress);
         let tree = tree.map_err(|read_error| describe(path, read_error))?;
@@ -198,10 +193,9 @@ pub(super) fn describe(path: &Path, read_error: ReadError) -> Error {
 }
 
 /// What a scan of the file has collected so far.
+#[derive(Default)]
 struct Scan {
     path: PathBuf,
-    /// The running checksum of bucket names, keys and values.
-    crc: u32,
     summary: Summary,
     keys: Vec<u8>,
     rows: Vec<Row>,
@@ -246,11 +240,11 @@ impl Scan {
             }
         }
         for bucket in &buckets {
-            self.crc = crc32c::crc32c_append(self.crc, &bucket.name);
+            self.summary.hash = crc32c::crc32c_append(self.summary.hash, &bucket.name);
             let name = String::from_utf8_lossy(&bucket.name).into_owned();
             tree.rows(bucket, &mut |entry| {
-                self.crc = crc32c::crc32c_append(self.crc, entry.key);
-                self.crc = crc32c::crc32c_append(self.crc, entry.value);
+                self.summary.hash = crc32c::crc32c_append(self.summary.hash, entry.key);
+                self.summary.hash = crc32c::crc32c_append(self.summary.hash, entry.value);
                 self.row(&name, &entry)
             })?;
         }
@@ -324,7 +318,6 @@ impl Scan {
 
     fn done(self, tree: Tree) -> Contents {
         let mut summary = self.summary;
-        summary.hash = self.crc;
         summary.versions = self.rows.len() as u64;
         summary.leases = self.leases.len() as u64;
         // Compaction may have removed every row.

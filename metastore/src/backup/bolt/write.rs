@@ -105,14 +105,7 @@ impl Image {
     }
 
     fn meta(&self, id: u64) -> Vec<u8> {
-        let mut page = Vec::with_capacity(PAGE_BYTES);
-        let header = Header {
-            id,
-            flags: META,
-            count: 0,
-            overflow: 0,
-        };
-        header.put(&mut page);
+        let mut page = start_page(id, META, 0, PAGE_BYTES);
         let meta = Meta {
             page_bytes: PAGE_BYTES_U32,
             root: self.root,
