@@ -18,11 +18,12 @@ use sluice_core::body::{Body, BodyError};
 use sluice_core::context::Names;
 use sluice_core::cost::{ListCost, Price};
 use sluice_core::runtime::clock;
+use sluice_kube::Encoding;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::attribution;
 use super::body_timeout::BodyTimeout;
-use super::framing::{Framer, Framing};
+use super::framing::Framer;
 use super::inflate::Inflater;
 use super::min_watch_duration::MinWatchDuration;
 use super::prefetch::UpstreamBody;
@@ -152,7 +153,7 @@ pub(super) fn watch(
         handle: in_flight.ticket.endpoint.watches.register(),
         in_flight: Some(in_flight),
         inflater: is_gzip.then(Box::default),
-        framer: Framer::new(framing(&parts.headers)),
+        framer: Framer::new(event_encoding(&parts.headers)),
         trailers: None,
         min_duration,
         ending: Some(Box::pin(ending.cancelled_owned())),
@@ -161,16 +162,16 @@ pub(super) fn watch(
     })
 }
 
-fn framing(headers: &HeaderMap) -> Framing {
+fn event_encoding(headers: &HeaderMap) -> Option<Encoding> {
     if headers.contains_key(CONTENT_ENCODING) {
-        return Framing::Opaque;
+        return None;
     }
     let media = headers.get(CONTENT_TYPE).map(|v| v.as_bytes());
     let media = media.and_then(|media| media.split(|&b| b == b';').next());
     match media.map(<[u8]>::trim_ascii) {
-        Some(b"application/json") => Framing::Lines,
-        Some(b"application/vnd.kubernetes.protobuf") => Framing::Lengths,
-        _ => Framing::Opaque,
+        Some(b"application/json") => Some(Encoding::Json),
+        Some(b"application/vnd.kubernetes.protobuf") => Some(Encoding::Protobuf),
+        _ => None,
     }
 }
 

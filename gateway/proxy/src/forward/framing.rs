@@ -12,17 +12,6 @@ use sluice_kube::{Encoding, EventBoundaries};
 /// The most that is buffered of one event: the largest object that etcd accepts, in JSON.
 const HELD_MAX: usize = 3 * 1024 * 1024;
 
-/// How events are delimited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Framing {
-    /// A newline after each.
-    Lines,
-    /// A big-endian length of four bytes before each.
-    Lengths,
-    /// Boundaries are not visible: the stream is compressed, or of an unknown type.
-    Opaque,
-}
-
 /// Cuts a stream of chunks between events.
 #[derive(Debug)]
 pub(super) struct Framer {
@@ -36,18 +25,14 @@ pub(super) struct Framer {
 }
 
 impl Framer {
-    pub(super) fn new(framing: Framing) -> Self {
-        let encoding = match framing {
-            Framing::Lines => Some(Encoding::Json),
-            Framing::Lengths => Some(Encoding::Protobuf),
-            Framing::Opaque => None,
-        };
+    /// Without an encoding, the stream is opaque: it is compressed, or of an unknown type.
+    pub(super) fn new(encoding: Option<Encoding>) -> Self {
         Framer {
             boundaries: encoding.map(EventBoundaries::new),
             ready: VecDeque::new(),
             held: VecDeque::new(),
             held_bytes: 0,
-            is_torn: framing == Framing::Opaque,
+            is_torn: encoding.is_none(),
         }
     }
 
@@ -117,7 +102,7 @@ mod tests {
 
     #[test]
     fn half_a_line_waits_for_its_end() {
-        let mut framer = Framer::new(Framing::Lines);
+        let mut framer = Framer::new(Some(Encoding::Json));
         assert_eq!(pass(&mut framer, b"{1}\n{2"), b"{1}\n");
         assert_eq!(pass(&mut framer, b"22"), b"");
         assert_eq!(pass(&mut framer, b"}\n{3}\n{"), b"{222}\n{3}\n");
@@ -138,7 +123,7 @@ mod tests {
         }
         let ends = [0, 7, 11, 20];
         for cut in 0..=stream.len() {
-            let mut framer = Framer::new(Framing::Lengths);
+            let mut framer = Framer::new(Some(Encoding::Protobuf));
             let first = pass(&mut framer, &stream[..cut]);
             let boundary = *ends.iter().rfind(|&&end| end <= cut).unwrap();
             assert_eq!(first, &stream[..boundary], "cut at {cut}");
@@ -152,7 +137,7 @@ mod tests {
 
     #[test]
     fn huge_event_passes_and_is_torn_until_its_end() {
-        let mut framer = Framer::new(Framing::Lines);
+        let mut framer = Framer::new(Some(Encoding::Json));
         let half = vec![b'x'; HELD_MAX / 2 + 1];
         assert!(pass(&mut framer, &half).is_empty());
         assert_eq!(pass(&mut framer, &half).len(), half.len() * 2);
