@@ -40,32 +40,15 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An upgraded request, with the resources that it holds until it closes.
 pub(super) struct Tunnel {
-    _ticket: Ticket,
-    permit: TunnelPermit,
-    guard: TunnelGuard,
-    names: Names,
-    frame_tracker: FrameTracker,
-    cancellation: Option<Arc<Cancellation>>,
+    pub(super) _ticket: Ticket,
+    pub(super) permit: TunnelPermit,
+    pub(super) guard: TunnelGuard,
+    pub(super) names: Names,
+    pub(super) frame_tracker: FrameTracker,
+    pub(super) cancellation: Option<Arc<Cancellation>>,
 }
 
 impl Tunnel {
-    pub(super) fn new(
-        ticket: Ticket,
-        permit: TunnelPermit,
-        (guard, names): (TunnelGuard, Names),
-        frame_tracker: FrameTracker,
-        cancellation: Option<Arc<Cancellation>>,
-    ) -> Self {
-        Tunnel {
-            _ticket: ticket,
-            permit,
-            guard,
-            names,
-            frame_tracker,
-            cancellation,
-        }
-    }
-
     /// Copies bytes until the tunnel closes.
     pub(super) async fn run(
         self,
@@ -109,7 +92,7 @@ impl Tunnel {
         let end = end
             .inspect(|cause| traffic.record_end(cause.label()))
             .shared();
-        let upward = up.copy(&mut from_client, &mut to_upstream);
+        let upward = up.copy_until(&mut from_client, &mut to_upstream, std::future::pending());
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
             copied = both(upward, downward) => copied,
@@ -183,23 +166,8 @@ impl Direction<'_> {
         Ok(())
     }
 
-    /// Copies until the end of the stream, then shuts down `to`.
-    async fn copy(
-        &mut self,
-        from: &mut (impl AsyncRead + Unpin),
-        to: &mut (impl AsyncWrite + Unpin),
-    ) -> io::Result<()> {
-        let mut buffer = vec![0; COPY_BYTES];
-        loop {
-            let count = from.read(&mut buffer).await?;
-            if count == 0 {
-                return to.shutdown().await;
-            }
-            self.pass(&buffer, count, to).await?;
-        }
-    }
-
-    /// As [`Direction::copy`]. When `end` completes, sends the reason at the next frame boundary.
+    /// Copies until the end of the stream, then shuts down `to`. When `end` completes, sends the
+    /// reason at the next frame boundary instead.
     async fn copy_until(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),

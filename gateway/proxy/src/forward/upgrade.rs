@@ -270,9 +270,14 @@ fn join(
     let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
     let chosen = chosen.or_else(|| response.headers().get(SPDY_PROTOCOL));
     let frame_tracker = FrameTracker::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
-    let cancellation = ctx.tether.clone();
-    let ends = (guard.clone(), ctx.names());
-    let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, cancellation);
+    let tunnel = Tunnel {
+        _ticket: ticket,
+        permit,
+        guard: guard.clone(),
+        names: ctx.names(),
+        frame_tracker,
+        cancellation: ctx.tether.clone(),
+    };
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.close_token(), idle_max));
     let mut response = response.map(|_| Body::Empty);
