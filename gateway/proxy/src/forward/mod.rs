@@ -396,8 +396,8 @@ impl Outgoing {
                 }
                 Err(failure) => {
                     let attributed = attribution::of_failure(&self.shape, &failure);
-                    let outcome = self.suspect.resolve(false, attributed, (cluster, view));
-                    ticket.endpoint.observe(outcome, &view.spec, clock::now());
+                    self.suspect
+                        .resolve(&ticket, false, attributed, (cluster, view));
                     self.recorder.record_failure(&ticket.endpoint.id, &failure);
                     failure.log(&ticket.endpoint.id, ctx.names());
                     // Only the connection is closing. Its endpoint is still better than an
@@ -595,10 +595,8 @@ impl Outgoing {
         let status = response.status();
         let is_failure = self.shape.is_telling && self.is_safe() && status.is_server_error();
         if status == StatusCode::TOO_MANY_REQUESTS {
-            let outcome = self
-                .suspect
-                .resolve(false, AttemptOutcome::Success, (cluster, view));
-            ticket.endpoint.observe(outcome, &view.spec, clock::now());
+            self.suspect
+                .resolve(ticket, false, AttemptOutcome::Success, (cluster, view));
             return self.should_retry_throttled(
                 cluster,
                 view,
@@ -621,8 +619,8 @@ impl Outgoing {
             self.suspect.set(ticket);
             return true;
         }
-        let outcome = self.suspect.resolve(is_500, attributed, (cluster, view));
-        ticket.endpoint.observe(outcome, &view.spec, clock::now());
+        self.suspect
+            .resolve(ticket, is_500, attributed, (cluster, view));
         will_retry
     }
 
@@ -634,10 +632,8 @@ impl Outgoing {
         ticket: &Ticket,
         criteria: &PickCriteria<'_>,
     ) -> bool {
-        let outcome = self
-            .suspect
-            .resolve(false, AttemptOutcome::Neutral, (cluster, view));
-        ticket.endpoint.observe(outcome, &view.spec, clock::now());
+        self.suspect
+            .resolve(ticket, false, AttemptOutcome::Neutral, (cluster, view));
         ticket.endpoint.request_probe();
         self.is_safe() && self.may_retry_read(cluster, view, criteria, self.shape.is_own)
     }

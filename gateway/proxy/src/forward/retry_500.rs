@@ -21,14 +21,15 @@ impl Suspect {
         self.0 = Some(Arc::clone(&ticket.endpoint));
     }
 
-    /// Settles the suspect's outcome, and returns that of the current attempt.
+    /// Records the suspect's outcome, and then that of the current attempt.
     pub(super) fn resolve(
         &mut self,
+        ticket: &Ticket,
         is_500: bool,
         outcome: AttemptOutcome,
         (cluster, view): (&Cluster, &View),
-    ) -> AttemptOutcome {
-        match self.0.take() {
+    ) {
+        let outcome = match self.0.take() {
             None => outcome,
             Some(_) if is_500 => AttemptOutcome::Neutral,
             Some(first) => {
@@ -36,6 +37,7 @@ impl Suspect {
                 first.observe(AttemptOutcome::Failure, &view.spec, clock::now());
                 outcome
             }
-        }
+        };
+        ticket.endpoint.observe(outcome, &view.spec, clock::now());
     }
 }
