@@ -172,12 +172,11 @@ fn add_gateway_headers(
             }
         }
     }
-    let style = identity::style(mode);
     let names = &view.spec.request_headers;
     let cached = ctx.connection.lines.load();
     match cached.as_ref() {
         Some(lines)
-            if lines.style == style
+            if lines.style == mode as u8
                 && lines.client == ctx.client
                 && Arc::ptr_eq(&lines.user, user)
                 && Arc::ptr_eq(&lines.names, names) =>

@@ -122,19 +122,10 @@ pub(super) fn lines(
     Ok(HeaderLines {
         user: Arc::clone(user),
         client,
-        style: style(mode),
+        style: mode as u8,
         names: Arc::clone(names),
         lines,
     })
-}
-
-/// Identifies the mode of cached header fields.
-pub(super) fn style(mode: IdentityMode) -> u8 {
-    match mode {
-        IdentityMode::Impersonate => 0,
-        IdentityMode::FrontProxy => 1,
-        IdentityMode::PassThrough => 2,
-    }
 }
 
 fn encode(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderValue)>, Refusal> {

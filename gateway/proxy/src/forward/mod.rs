@@ -253,7 +253,6 @@ fn criteria<'a>(
         LoadClass::Short
     };
     PickCriteria {
-        class,
         subset,
         // A client is a user at an address, so that the agents of one service account are spread.
         client: shape.reads_cache.then(|| {
@@ -261,11 +260,9 @@ fn criteria<'a>(
             hasher.hash_one((&ctx.user.name, ctx.connection.peer.ip()))
         }),
         caller: Some(&ctx.user.name),
-        preferred: None,
-        cost: 1,
         is_resumed: shape.is_resumed,
         access,
-        is_scrape: false,
+        ..PickCriteria::any(class)
     }
 }
 

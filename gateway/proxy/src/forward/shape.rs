@@ -56,7 +56,8 @@ impl Shape {
             is_streamed_list: info.send_initial_events() == Some(true),
             is_long_running: info.is_long_running(),
             is_own: is_own(info),
-            is_telling: is_own(info) && is_read(info),
+            // No admission webhook is involved in a read.
+            is_telling: is_own(info) && info.verb().is_read_only(),
             sets_terms: info.has_timeout() || names_version || !info.continue_token().is_empty(),
             is_proxied,
             is_proxied_locally: is_proxied && local_target::is_named(info.resource(), info.name()),
@@ -137,11 +138,6 @@ fn reads_cache(info: &RequestInfo) -> bool {
         Verb::Watch => version == "0",
         _ => false,
     }
-}
-
-/// Whether no admission webhook is involved.
-fn is_read(info: &RequestInfo) -> bool {
-    matches!(info.verb(), Verb::Get | Verb::List | Verb::Watch)
 }
 
 fn is_built_in(group: &str) -> bool {
