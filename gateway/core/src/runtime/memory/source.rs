@@ -166,18 +166,13 @@ fn tightest_of(root: &Path, path: &str, limit_file: &str) -> Option<(u64, PathBu
         .components()
         .filter(|part| matches!(part, Component::Normal(_)))
         .collect();
-    let mut found: Option<(u64, PathBuf)> = None;
-    for folder in below.ancestors().map(|below| root.join(below)) {
-        let limit = std::fs::read_to_string(folder.join(limit_file));
-        let limit = limit.ok().and_then(|text| text.trim().parse::<u64>().ok());
-        let Some(limit) = limit.filter(|limit| *limit < UNLIMITED) else {
-            continue;
-        };
-        if found.as_ref().is_none_or(|(least, _)| limit < *least) {
-            found = Some((limit, folder));
-        }
-    }
-    found
+    let limits = below.ancestors().filter_map(|below| {
+        let folder = root.join(below);
+        let text = std::fs::read_to_string(folder.join(limit_file)).ok()?;
+        let limit = text.trim().parse::<u64>().ok()?;
+        (limit < UNLIMITED).then_some((limit, folder))
+    });
+    limits.min_by_key(|(limit, _)| *limit)
 }
 
 /// Reads a file from its beginning, up to [`FILE_MAX`].
