@@ -18,7 +18,7 @@ use crate::rules::Operation;
 enum Shortcut {
     /// The client's request names what the feed shows, so a conflict is the client's own.
     Unchanged,
-    /// The request with the feed's UID and version as preconditions.
+    /// The request with what the feed shows as preconditions.
     Pinned(Variant),
 }
 
@@ -57,20 +57,22 @@ fn find(call: &Call<'_>, op: &Operation<'_>) -> Option<Shortcut> {
 fn for_pod(call: &Call<'_>, op: &Operation<'_>, pod: &FeedEntry) -> Option<Shortcut> {
     let options = Options::read(op, &call.query, &call.media_type(), &call.body);
     // Only the fence looks at a terminating pod, and it exempts the pod's own kubelet.
-    if pod.node_name().is_some_and(|node| op.is_by_kubelet(node))
-        && pod.is_terminating(&options.uid) == Some(true)
-    {
+    let is_own = pod.node_name().is_some_and(|node| op.is_by_kubelet(node));
+    let is_final = |uid: &str| is_own && pod.is_terminating(uid) == Some(true);
+    if is_final(&options.uid) {
         return Some(Shortcut::Unchanged);
     }
     // Preconditions make an unsafe deletion invalid.
     if options.is_unsafe || call.is_saved() || !is_unprotected(call, op, pod) {
         return None;
     }
-    let pin = Pin {
-        uid: pod.uid()?,
-        version: pod.object().resource_version().to_string(),
+    let uid = pod.uid()?;
+    // The UID is enough then, and the feed often lacks the status that the node has just written.
+    let version = match is_final(&uid) {
+        true => String::new(),
+        false => pod.object().resource_version().to_string(),
     };
-    let (request, is_pinned) = delete::pinned(call, op, &options, &pin);
+    let (request, is_pinned) = delete::pinned(call, op, &options, &Pin { uid, version });
     is_pinned.then_some(Shortcut::Pinned(request))
 }
 

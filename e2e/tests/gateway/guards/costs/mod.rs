@@ -241,6 +241,7 @@ pub(super) async fn a_feed_that_is_held_back_admits_nothing(rig: &Rig) {
     while_held(&front, async || changed_pods_stay(&front).await).await;
     while_held(&front, async || changed_secrets_stay(&front).await).await;
     while_held(&front, async || conflicts_are_the_clients_own(&front).await).await;
+    while_held(&front, async || a_node_needs_no_uid(&front).await).await;
     only_an_authorized_caller_learns_or_is_charged(&front).await;
 }
 
@@ -374,6 +375,19 @@ async fn conflicts_are_the_clients_own(front: &Front) -> bool {
     let result = front.write(&controller, ("DELETE", &pod), (JSON, "")).await;
     assert_status(&result, 200, "deletionTimestamp");
     result.1.first().unwrap() == "DELETE 409"
+}
+
+/// A node writes a pod's last status just before it finishes the deletion.
+async fn a_node_needs_no_uid(front: &Front) -> bool {
+    let kubelet = front.client(KUBELET);
+    let pod = front.create("pods", "any", true).await;
+    front.relay.hold_watches(true);
+    front.label(&pod, &labels("changed", false)).await;
+
+    let options = (JSON, r#"{"gracePeriodSeconds": 0}"#);
+    let result = front.write(&kubelet, ("DELETE", &pod), options).await;
+    assert_status(&result, 200, "");
+    result.1 == ["DELETE 200"]
 }
 
 async fn only_an_authorized_caller_learns_or_is_charged(front: &Front) {
