@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::client::Client;
+use sluice_e2e::process::eventually;
 use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
@@ -197,8 +198,16 @@ async fn an_idle_watch_holds_little_memory() {
     let (front, all) = measure_clients(24 * WATCHES, Some(RELEASE_DELAY), async |user| {
         let (connection, mut watches) = (user.http2().await.unwrap(), Vec::new());
         for _ in 0..WATCHES {
-            let request = user.request("GET", WATCH).body(Default::default());
-            watches.push(connection.open(request.unwrap()).await.unwrap());
+            // A fast machine opens more watches between two samples than the gateway reserves for.
+            let watch = eventually("a watch to be admitted", TIMEOUT, || async {
+                let request = user.request("GET", WATCH).body(Default::default());
+                let watch = connection.open(request.unwrap()).await.unwrap();
+                match watch.status().as_u16() {
+                    429 => Err("it was shed".to_owned()),
+                    _ => Ok(watch),
+                }
+            });
+            watches.push(watch.await);
         }
         watches
     })
