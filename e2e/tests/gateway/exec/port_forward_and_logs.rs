@@ -78,6 +78,8 @@ impl Forwarded {
 pub(crate) async fn exchange(sender: &mut http1::SendRequest<Full<Bytes>>, payload: &Bytes) {
     let request = Request::post("/").header("host", "pod");
     let request = request.body(Full::new(payload.clone())).unwrap();
+    // hyper refuses a request until its task has finished the previous exchange.
+    within("an idle connection", sender.ready()).await.unwrap();
     let response = within("a response", sender.send_request(request))
         .await
         .unwrap();
