@@ -44,7 +44,7 @@ func main() {
 	flag.Parse()
 	modes := map[string]func(){
 		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare, "consistent": consistent,
-		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
+		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm, "probes": probes,
 		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet, "streams": streams,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -10,12 +11,10 @@ import (
 	"time"
 )
 
-const (
-	leasesPath    = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
-	probeInterval = 100 * time.Millisecond
-)
+const probeInterval = 100 * time.Millisecond
 
 // minute is what happened during one minute of a storm.
+// The probes fill in the leases and gets, in their own process.
 type minute struct {
 	lists, rejectedLists     int
 	leases, gets             []time.Duration
@@ -29,6 +28,10 @@ type timeline struct {
 	minutes []minute
 }
 
+func newTimeline() *timeline {
+	return &timeline{began: time.Now(), minutes: make([]minute, (runLength()+time.Minute-1)/time.Minute)}
+}
+
 // record changes the minute that at falls into. What ends after the storm counts for its last minute.
 func (t *timeline) record(at time.Time, change func(*minute)) {
 	t.mu.Lock()
@@ -36,63 +39,47 @@ func (t *timeline) record(at time.Time, change func(*minute)) {
 	change(&t.minutes[min(int(at.Sub(t.began).Minutes()), len(t.minutes)-1)])
 }
 
+// repeat does the action every probeInterval, plus the time that it takes, until ctx ends.
+func repeat(ctx context.Context, action func(began time.Time)) {
+	for ; ctx.Err() == nil; time.Sleep(probeInterval) {
+		action(time.Now())
+	}
+}
+
 // storm floods --path while a node renews its lease and a bystander reads one pod.
 func storm() {
 	if *nodePair == "" || *pid == 0 {
 		fail("storm needs --node and the apiserver's --pid")
 	}
-	readers, kubelet, bystander := pool(*conns), connect(*nodePair), connect(*admin)
-	if code := send(kubelet, "POST", *server+leasesPath, jsonType, `{"metadata":{"name":"node-0"}}`); code != 201 && code != 409 {
-		fail("creating the lease returned", code)
-	}
-	send(bystander, "GET", *server+podPath(0), "", "")
-	t := timeline{began: time.Now(), minutes: make([]minute, (runLength()+time.Minute-1)/time.Minute)}
+	readers := pool(*conns)
+	awaitProbes := startProbes()
+	t := newTimeline()
 	ctx, cancel := context.WithTimeout(context.Background(), runLength())
 	defer cancel()
 
-	var tasks []func()
-	every := func(action func(began time.Time)) {
-		tasks = append(tasks, func() {
-			for ; ctx.Err() == nil; time.Sleep(probeInterval) {
-				action(time.Now())
-			}
-		})
-	}
-	every(func(began time.Time) {
-		patch := `{"spec":{"renewTime":"` + began.UTC().Format("2006-01-02T15:04:05.000000Z") + `"}}`
-		code := send(kubelet, "PATCH", *server+leasesPath+"/node-0", mergePatch, patch)
-		t.record(began, func(m *minute) { observe(&m.leases, &m.failedLeases, code, began) })
-	})
-	every(func(began time.Time) {
-		code := send(bystander, "GET", *server+podPath(0), "", "")
-		t.record(began, func(m *minute) { observe(&m.gets, &m.failedGets, code, began) })
-	})
-	every(func(now time.Time) {
+	var probed []row
+	sampleMemory := func(now time.Time) {
 		t.record(now, func(m *minute) { m.peakBytes = max(m.peakBytes, residentBytes()) })
-	})
+	}
+	tasks := []func(){
+		func() { probed = awaitProbes() },
+		func() { repeat(ctx, sampleMemory) },
+	}
 	for i := range *clients {
-		tasks = append(tasks, func() { flood(ctx, readers[i%len(readers)], &t) })
+		tasks = append(tasks, func() { flood(ctx, readers[i%len(readers)], t) })
 	}
 	parallel(len(tasks), func(i int) { tasks[i]() })
 
 	for i, m := range t.minutes {
 		out := row{
 			"minute": i + 1, "lists": m.lists, "lists_rejected": m.rejectedLists,
-			"lease_p50_ms": percentileMs(m.leases, 50), "lease_p99_ms": percentileMs(m.leases, 99),
-			"bystander_p99_ms": percentileMs(m.gets, 99), "errors": m.failedLeases + m.failedGets,
 			"peak_mib": round(m.peakBytes / (1 << 20)),
 		}
+		maps.Copy(out, probed[i])
 		if *recovery && i == len(t.minutes)-1 {
 			out["recovery_s"] = round(recoveryTime(readers[0], t.began.Add(runLength())).Seconds())
 		}
 		out.print()
-	}
-}
-
-func observe(times *[]time.Duration, failed *int, code int, began time.Time) {
-	*times = append(*times, time.Since(began))
-	if code != http.StatusOK {
-		*failed++
 	}
 }
 
