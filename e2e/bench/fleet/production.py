@@ -32,10 +32,8 @@ RESTARTS: dict[str, Callable[[BalancedPlane], Steps]] = {
 
 def joint_report(nodes: Nodes, timed: Nodes | None) -> Row:
     report = nodes.report()
-    report["is_current"] = nodes.are_current(report=report)
     if timed:
         theirs = timed.report()
-        report["is_current"] &= timed.are_current(report=theirs)
         for field in ("watches", "synced", "lists"):
             report[field] += theirs[field]
         report["errors"] = Counter(report["errors"]) + Counter(theirs["errors"])
@@ -61,7 +59,7 @@ def sample(servers: BalancedPlane, nodes: Nodes, timed: Nodes | None, steps: Ste
         previous, elapsed = elapsed, time.monotonic() - began
         blind += (elapsed - previous) * (report["watches"] - report["synced"]) / max(report["watches"], 1)
         peak_mib |= servers.by_program(plane.resident_mib)
-        if not report["is_current"]:
+        if not nodes.are_current(report=report):
             synced_after, is_settled = elapsed, False
     return {
         "synced_after": round(synced_after), "blind": round(blind, 1),
@@ -85,6 +83,9 @@ def measure_phases(servers: BalancedPlane, args: argparse.Namespace) -> Iterator
     nodes = Nodes(servers.plane, "driver", [servers.port], range(first_timed), spread)
     # The large process delays its own requests.
     timed = Nodes(servers.plane, "timed", [servers.port], range(first_timed, args.nodes), spread) if args.timed_nodes else None
+    if timed:
+        # Both processes are judged by their joint report.
+        nodes.watches_min += timed.watches_min
     for phase, steps, at_least in phases:
         row = {"phase": phase, **sample(servers, nodes, timed, steps, at_least), "apiserver_watches": servers.apiserver_watches()}
         if servers.gateways:
