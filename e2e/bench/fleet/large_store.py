@@ -56,6 +56,17 @@ def postgres(plane: Plane) -> Iterator[str]:
         server.wait()
 
 
+def postgres_cpu_seconds(plane: Plane) -> float:
+    """The CPU time of the server and its processes, including those that have ended."""
+    if "postgres" not in plane.processes:
+        return 0
+    server, ticks = plane.processes["postgres"].pid, 0
+    for pid in [str(server), *Path(f"/proc/{server}/task/{server}/children").read_text().split()]:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 class LoadedStore:
     """A store, and the driver that writes to it."""
 
@@ -101,15 +112,18 @@ class LoadedStore:
         return {**json.loads(line), "mib": self.plane.resident_mib("store"), "peak_mib": int(status.split("VmHWM:")[1].split()[0]) >> 10,
                 "disk_mib": self.disk_mib(), "checkpoints": self.checkpoints()}
 
+    def cpu_seconds(self) -> dict[str, float]:
+        return {"cores": self.plane.cpu_seconds("store"), "postgres_cores": postgres_cpu_seconds(self.plane),
+                "driver_cores": self.plane.cpu_seconds("driver")}
+
     def measure(self, is_done: Callable[[], bool], then: str = "report") -> Row:
-        cpu, began, peak_disk = self.plane.cpu_seconds("store"), time.monotonic(), 0
-        driver_cpu = self.plane.cpu_seconds("driver")
+        before, began, peak_disk = self.cpu_seconds(), time.monotonic(), 0
         while not is_done():
             peak_disk = max(peak_disk, self.disk_mib())
             time.sleep(SAMPLE_SECONDS)
-        cores = (self.plane.cpu_seconds("store") - cpu) / (time.monotonic() - began)
-        driver_cores = (self.plane.cpu_seconds("driver") - driver_cpu) / (time.monotonic() - began)
-        return {**self.ask(then), "peak_disk_mib": peak_disk, "cores": round(cores, 2), "driver_cores": round(driver_cores, 2)}
+        elapsed = time.monotonic() - began
+        cores = {name: round((after - before[name]) / elapsed, 3) for name, after in self.cpu_seconds().items()}
+        return {**self.ask(then), "peak_disk_mib": peak_disk, **cores}
 
     def run_for(self, seconds: float, then: str = "report") -> Row:
         end = time.monotonic() + seconds
