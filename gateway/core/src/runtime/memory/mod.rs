@@ -29,6 +29,7 @@ mod upload;
 #[cfg(test)]
 mod tests;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
@@ -75,7 +76,8 @@ pub struct Memory {
     level: AtomicU8,
     passing: AtomicU32,
     reservations: Reservations,
-    uploads: parking_lot::Mutex<upload::Ledger>,
+    /// The wrapper keeps `Memory` unwind safe, as released programs may expect.
+    uploads: AssertUnwindSafe<parking_lot::Mutex<upload::Ledger>>,
     shed: [AtomicU64; 4],
 }
 
