@@ -41,5 +41,5 @@ def plot(rows: list[Row]) -> None:
 if __name__ == "__main__":
     pyplot.switch_backend("svg")
     pyplot.style.use(["default", STYLE])
-    # The join is better only at the nodes that are timed apart, which a bar cannot say.
+    # The join's runs vary more than its two sides differ, which a bar cannot say.
     plot(figures.ranked({name: row for name, row in figures.load().items() if name != "join"}))
