@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, Method, Response, Uri};
+use http::header::ACCEPT;
+use http::{HeaderMap, Method, Request, Response, Uri};
+use http_body::Body as _;
 use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue;
 use sluice_kube::ResponseFuture;
-use sluice_policy::overload::{Caller, Overload};
+use sluice_policy::overload::{Caller, Overload, Payload};
 use sluice_policy::{authn, rules};
 use sluice_proxy::forward::PreferredEndpoint;
 
@@ -50,6 +52,15 @@ pub(super) fn caller_of<'a>(
     caller
 }
 
+fn payload_of(request: &Request<Body>) -> Payload {
+    let accept = request.headers().get(ACCEPT);
+    let accept = accept.and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let mut payload = Payload::default();
+    payload.body_bytes = request.body().size_hint().exact();
+    payload.is_partial = accept.contains("as=Table") || accept.contains("as=PartialObjectMetadata");
+    payload
+}
+
 /// Calls the inner backend once the apiservers have capacity for the request.
 #[derive(Clone, Copy)]
 pub(super) struct Queued<B>(pub(super) B);
@@ -59,7 +70,9 @@ impl<B: Backend> Backend for Queued<B> {
         let (overload, mut permit) = (exchange.features.overload.as_ref(), None);
         if let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) {
             let arrived = clock::now();
-            let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
+            let mut caller =
+                caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
+            caller.payload = payload_of(&exchange.request);
             let admitted = if let Some(seats) = exchange.seats.take() {
                 *seats
             } else {

@@ -13,7 +13,7 @@ use http::{Response, StatusCode};
 use parking_lot::Mutex;
 
 use super::{BYTES_PER_UNIT, of_bytes};
-use crate::request::RequestInfo;
+use crate::request::{ListShape, RequestInfo};
 
 /// A list that nothing is known about: some 2,000 pods.
 const UNSEEN_BYTES: u64 = 100 * BYTES_PER_UNIT;
@@ -167,7 +167,29 @@ impl CostModel {
         info: &RequestInfo,
         now: Instant,
     ) -> Option<ListCost> {
-        let shape = info.list_shape()?;
+        Some(self.estimate_shape(cluster, info, info.list_shape()?, now))
+    }
+
+    /// As [`CostModel::estimate`], but also for a watch that starts with all objects without asking
+    /// for a streaming list. Seats count such a watch as a list, while rules and profiles do not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn estimate_work(
+        self: &Arc<Self>,
+        cluster: &str,
+        info: &RequestInfo,
+        now: Instant,
+    ) -> Option<ListCost> {
+        Some(self.estimate_shape(cluster, info, info.shape_of_work()?, now))
+    }
+
+    fn estimate_shape(
+        self: &Arc<Self>,
+        cluster: &str,
+        info: &RequestInfo,
+        shape: ListShape,
+        now: Instant,
+    ) -> ListCost {
         let resource = (cluster, info.group(), info.resource());
         let selectors = (info.label_selector(), info.field_selector());
         let page = info.limit().filter(|_| !shape.is_unpaged);
@@ -190,11 +212,11 @@ impl CostModel {
             full_page: page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES)),
             scan_divisor: (!shape.has_no_selector && !is_indexed).then_some(divisor),
         };
-        Some(ListCost {
+        ListCost {
             model: Arc::clone(self),
             estimate: self.tables.lock().estimate(&query, now),
             query,
-        })
+        }
     }
 
     /// Takes the size of a resource in all namespaces from the watch cache.

@@ -35,7 +35,17 @@ impl RequestInfo {
     /// selects one object by name.
     #[must_use]
     pub fn list_shape(&self) -> Option<ListShape> {
-        let is_streaming = self.is_watch() && self.send_initial_events() == Some(true);
+        self.shape(self.is_watch() && self.send_initial_events() == Some(true))
+    }
+
+    /// As [`RequestInfo::list_shape`], but also for a watch that gets all objects first because it
+    /// names no version, or version `0`. That is as much work for an apiserver as a list.
+    pub(crate) fn shape_of_work(&self) -> Option<ListShape> {
+        let by_default = matches!(self.resource_version(), "" | "0");
+        self.shape(self.is_watch() && self.send_initial_events().unwrap_or(by_default))
+    }
+
+    fn shape(&self, is_streaming: bool) -> Option<ListShape> {
         if !(self.is_list() || is_streaming) || !self.name().is_empty() {
             return None;
         }

@@ -19,8 +19,24 @@ const STALLED_TICKS: u32 = 8;
 /// A small request queues for the CPU a few times where a probe does once, but not this often.
 const PROBE_MULTIPLE: u32 = 20;
 
-/// A large list is silent while its objects are collected, and that is work.
+/// A large request is silent while its objects are collected or decoded, and that is work.
 const LARGE_SILENCE: Duration = Duration::from_millis(500);
+
+/// How often a large object queues for the CPU for each of its seats, at most.
+const PROBES_PER_SEAT: u32 = 4;
+
+/// An object of unknown size gets the patience of one with this many seats: 200 kB.
+const UNKNOWN_SEATS: u64 = 25;
+
+/// The initial events of a watch come without a break, so this long a pause is their end.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// On a busy apiserver, a pause also has to last this many probes.
+const PAUSE_PROBES: u32 = 4;
+
+/// A resource that keeps gaining objects is never silent. So few bytes are a pause too, because
+/// initial events come a hundred times faster.
+const PAUSE_BYTES_MAX: u64 = 16 * 1024;
 
 /// The cost of the large lists of one group that may wait at each endpoint: 150 MB of responses, or
 /// 15 lists of unknown size.
@@ -31,15 +47,34 @@ pub(super) enum Phase {
     Working,
     WaitsAtApiserver,
     WaitsForClient,
+    /// It is a watch whose initial events have no marker at their end, and are over.
+    Sent,
+}
+
+/// How much work a request may be, which decides how long it can be silent while it works.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Load {
+    Small,
+    LargeObject { seats: u64 },
+    UnknownObject,
+    LargeList,
+}
+
+/// The last time at which a watch had sent more than a trickle.
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    at: Instant,
+    bytes: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Activity {
     /// Set once the response of a list is being sent.
-    pub(super) progress: Option<Arc<Progress>>,
+    progress: Option<Arc<Progress>>,
     silent_since: Instant,
     only_waits: bool,
     stalled_ticks: u32,
+    burst: Burst,
 }
 
 impl Activity {
@@ -49,16 +84,21 @@ impl Activity {
             silent_since: now,
             only_waits: false,
             stalled_ticks: 0,
+            burst: Burst { at: now, bytes: 0 },
         }
     }
 
+    pub(super) fn progress(&self) -> Option<&Arc<Progress>> {
+        self.progress.as_ref()
+    }
+
+    pub(super) fn follow(&mut self, progress: Arc<Progress>, now: Instant) {
+        self.progress = Some(progress);
+        self.burst.at = now;
+    }
+
     /// To be called at each tick, with the probes of the request's endpoint.
-    pub(super) fn update(
-        &mut self,
-        evidence: Option<Evidence>,
-        is_large: bool,
-        now: Instant,
-    ) -> Phase {
+    pub(super) fn update(&mut self, evidence: Option<Evidence>, load: Load, now: Instant) -> Phase {
         if let Some(progress) = &self.progress {
             let is_stalled = progress.waits_for_client();
             self.stalled_ticks = if is_stalled {
@@ -67,29 +107,63 @@ impl Activity {
                 0
             };
             if progress.take_has_moved() || is_stalled {
-                (self.silent_since, self.only_waits) = (now, false);
+                self.silent_since = now;
+                self.only_waits = false;
+            }
+            let bytes = progress.bytes();
+            if is_stalled || bytes > self.burst.bytes + PAUSE_BYTES_MAX {
+                self.burst = Burst { at: now, bytes };
+            }
+            if progress.ends_at_pause() {
+                return self.phase_of_unmarked(evidence, now);
             }
         }
-        self.only_waits |= evidence.is_some_and(|it| self.is_shown_to_wait(it, is_large));
+        self.only_waits |= evidence.is_some_and(|it| self.is_shown_to_wait(it, load));
         if self.only_waits {
             Phase::WaitsAtApiserver
-        } else if self.stalled_ticks >= STALLED_TICKS {
+        } else {
+            self.phase_of_sending()
+        }
+    }
+
+    fn phase_of_sending(&self) -> Phase {
+        if self.stalled_ticks >= STALLED_TICKS {
             Phase::WaitsForClient
         } else {
             Phase::Working
         }
     }
 
-    fn is_shown_to_wait(&self, probes: Evidence, is_large: bool) -> bool {
+    /// Silence is the normal state of a watch, so it never counts as hung once it has responded.
+    fn phase_of_unmarked(&self, evidence: Option<Evidence>, now: Instant) -> Phase {
+        let slowest = evidence.map_or(Duration::ZERO, |it| it.slowest);
+        if now.saturating_duration_since(self.burst.at) >= PAUSE.max(PAUSE_PROBES * slowest) {
+            Phase::Sent
+        } else {
+            self.phase_of_sending()
+        }
+    }
+
+    fn is_shown_to_wait(&self, probes: Evidence, load: Load) -> bool {
         let silence = probes
             .last_sent
             .saturating_duration_since(self.silent_since);
+        let outlasts = |count: u32| silence >= count * probes.slowest;
+        // Its own work may be what slows the probes down.
+        let is_idle_apiserver = !probes.has_slow;
+        // Unlike a list, one object is a bounded amount of work, so a busy apiserver too shows in
+        // time that it only waits.
+        let object_waits = |seats: u64| {
+            let seats = u32::try_from(seats).unwrap_or(u32::MAX);
+            let count = PROBE_MULTIPLE.saturating_add(PROBES_PER_SEAT.saturating_mul(seats));
+            silence >= LARGE_SILENCE && (is_idle_apiserver || outlasts(count))
+        };
         probes.first_sent >= self.silent_since
-            && if is_large {
-                // Its own work may be what slows the probes down, however long it takes.
-                !probes.has_slow && silence >= LARGE_SILENCE
-            } else {
-                silence >= PROBE_MULTIPLE * probes.slowest
+            && match load {
+                Load::Small => outlasts(PROBE_MULTIPLE),
+                Load::LargeObject { seats } => object_waits(seats),
+                Load::UnknownObject => object_waits(UNKNOWN_SEATS),
+                Load::LargeList => silence >= LARGE_SILENCE && is_idle_apiserver,
             }
     }
 }

@@ -20,12 +20,37 @@ use sluice_core::cost::{ListCost, Price, of_bytes};
 /// How far a list has come, for the pool to read at each tick.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
+    /// It is a watch whose initial events have no marker at their end.
+    ends_at_pause: bool,
+    bytes: AtomicU64,
     units: AtomicU64,
     waits_for_apiserver: AtomicBool,
     has_moved: AtomicBool,
+    has_ended: AtomicBool,
 }
 
 impl Progress {
+    pub(super) fn new(ends_at_pause: bool) -> Self {
+        Progress {
+            ends_at_pause,
+            ..Progress::default()
+        }
+    }
+
+    pub(super) fn ends_at_pause(&self) -> bool {
+        self.ends_at_pause
+    }
+
+    /// The bytes so far, before compression.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Tells the body that whatever follows is not a part of the list.
+    pub(super) fn end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn units(&self) -> u64 {
         self.units.load(Ordering::Relaxed)
     }
@@ -49,7 +74,8 @@ pub(super) struct Sending {
     pub(super) kind: Option<u64>,
     /// When the response started.
     pub(super) started: Instant,
-    /// Finds the end of a streaming list.
+    pub(super) is_watch: bool,
+    /// Finds the end of a watch's initial events.
     pub(super) scanner: Option<Scanner>,
     pub(super) progress: Arc<Progress>,
 }
@@ -79,6 +105,8 @@ impl ListBody {
     }
 
     fn passed(&mut self, data: &Bytes) {
+        self.sending
+            .take_if(|it| it.progress.has_ended.load(Ordering::Relaxed));
         let Some(sending) = &mut self.sending else {
             return;
         };
@@ -89,6 +117,7 @@ impl ListBody {
         let units = sending.price.units(self.sent);
         sending.progress.units.store(units, Ordering::Relaxed);
         let bytes = sending.price.uncompressed(self.sent);
+        sending.progress.bytes.store(bytes, Ordering::Relaxed);
         if bytes > self.expected {
             sending.list.record(bytes, now);
             self.expected = 2 * bytes;
@@ -150,7 +179,7 @@ impl HttpBody for ListBody {
         let frame = ready!(polled);
         match &frame {
             Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|it| this.passed(it)),
-            None if sending.scanner.is_none() => this.complete(),
+            None if !sending.is_watch => this.complete(),
             Some(Err(_)) | None => this.sending = None,
         }
         Poll::Ready(frame)

@@ -5,9 +5,49 @@ use std::time::{Duration, Instant};
 
 use sluice_core::priority::Lane;
 
-use super::class::Class;
+use super::class::{Class, SMALL_SEATS_MAX};
 use super::limit::{AdaptiveLimit, LIMIT_MIN};
+use super::queue::Section;
 use super::{ByLane, SEATS_MAX};
+
+/// The seats that one request holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Holding {
+    pub(super) lane: Lane,
+    pub(super) class: Class,
+    pub(super) seats: u64,
+}
+
+/// The seats in use in one lane, and the parts that count against each class's reserve.
+#[derive(Debug, Default)]
+struct Seats {
+    all: u64,
+    singles: u64,
+    large_objects: u64,
+    small_lists: u64,
+    large_lists: u64,
+}
+
+impl Seats {
+    /// Applies `change` to each sum that includes `holding`.
+    fn update(&mut self, holding: Holding, change: impl Fn(&mut u64)) {
+        change(&mut self.all);
+        match holding.class {
+            // An object that turns out to be large must not use up the reserve of small ones.
+            Class::Single | Class::Unsized if holding.seats <= 1 => change(&mut self.singles),
+            Class::Single | Class::Unsized | Class::LargeObject => change(&mut self.large_objects),
+            Class::SmallList => {
+                // It stays in its class too, so that lists which were underestimated stop others
+                // that may be.
+                change(&mut self.small_lists);
+                if holding.seats > SMALL_SEATS_MAX {
+                    change(&mut self.large_lists);
+                }
+            }
+            Class::LargeList => change(&mut self.large_lists),
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Endpoint {
@@ -16,15 +56,12 @@ pub(super) struct Endpoint {
     pub(super) url: Option<Arc<str>>,
     pub(super) is_usable: bool,
     pub(super) limit: AdaptiveLimit,
-    in_use: ByLane<u64>,
-    /// The parts of `in_use.workload` that the two small classes hold.
-    single_seats: u64,
-    small_list_seats: u64,
+    in_use: ByLane<Seats>,
 }
 
 impl Endpoint {
     pub(super) fn in_use(&self) -> u64 {
-        self.in_use.critical + self.in_use.system + self.in_use.workload
+        self.in_use.critical.all + self.in_use.system.all + self.in_use.workload.all
     }
 
     /// The last request may exceed the limit, or a large one would never fit between small ones.
@@ -32,24 +69,29 @@ impl Endpoint {
         let limit = self.limit.seats();
         match lane {
             Lane::Critical => true,
-            Lane::System => self.in_use.system < limit,
+            Lane::System => self.in_use.system.all < limit,
             // A quarter is kept for workloads, so that higher lanes cannot starve them.
-            _ => self.in_use() < limit || self.in_use.workload < limit / 4,
+            _ => self.in_use() < limit || self.in_use.workload.all < limit / 4,
         }
     }
 
-    /// Whether a small request of a light client may go ahead of the queue.
+    /// Whether a request may start although the limit is reached.
     ///
     /// Running lists can exceed any total: the limit falls, they outgrow their estimates, or they
     /// take their seats back after a wait. So each small class also has a limit's worth to itself.
-    fn has_reserve(&self, class: Class) -> bool {
-        let of_class = match class {
-            Class::Single => self.single_seats,
-            Class::SmallList => self.small_list_seats,
-            Class::LargeList => return false,
-        };
+    /// Small requests can in turn keep the seats above the limit for ever, so each large class has
+    /// just enough to keep moving.
+    fn has_reserve(&self, lane: Lane, class: Class) -> bool {
+        let seats = self.in_use.get(lane);
         let limit = self.limit.seats();
-        of_class < limit || self.in_use.workload < 2 * limit + SEATS_MAX
+        let has_shared_reserve = seats.all < 2 * limit + SEATS_MAX;
+        match class {
+            Class::Single => seats.singles < limit || has_shared_reserve,
+            Class::SmallList => seats.small_lists < limit || has_shared_reserve,
+            Class::LargeObject => seats.large_objects < limit / 4,
+            Class::LargeList => seats.large_lists == 0,
+            Class::Unsized => false,
+        }
     }
 
     fn free(&self) -> i128 {
@@ -80,8 +122,6 @@ impl Endpoints {
             is_usable: true,
             limit: AdaptiveLimit::new(now),
             in_use: ByLane::default(),
-            single_seats: 0,
-            small_list_seats: 0,
         });
         self.next_id += 1;
     }
@@ -106,11 +146,15 @@ impl Endpoints {
         }
     }
 
-    /// The endpoints to probe at this tick. Nothing depends on the probes of one with few seats in
-    /// use, so it gets few.
-    pub(super) fn start_probes(&mut self, now: Instant) -> impl Iterator<Item = Arc<str>> {
+    /// The endpoints to probe at this tick. One with few seats in use gets few probes, unless
+    /// something `is_awaited` from them.
+    pub(super) fn start_probes(
+        &mut self,
+        is_awaited: bool,
+        now: Instant,
+    ) -> impl Iterator<Item = Arc<str>> {
         self.all.iter_mut().filter_map(move |it| {
-            let is_busy = 2 * it.in_use() >= LIMIT_MIN;
+            let is_busy = is_awaited || 2 * it.in_use() >= LIMIT_MIN;
             it.limit
                 .probes
                 .start(is_busy, now)
@@ -143,16 +187,33 @@ impl Endpoints {
         self.usable().map(|it| it.limit.seats()).sum()
     }
 
-    pub(super) fn with_room(&self, lane: Lane) -> Option<u64> {
-        self.emptiest(|it| it.has_room(lane))
+    /// The limits of the endpoints that can serve a section.
+    pub(super) fn capacity_for(&self, section: Section) -> u64 {
+        self.serving(section).map(|it| it.limit.seats()).sum()
     }
 
-    pub(super) fn with_reserve(&self, class: Class) -> Option<u64> {
-        self.emptiest(|it| it.has_reserve(class))
+    pub(super) fn are_full(&self, lane: Lane) -> bool {
+        !self.usable().any(|it| it.has_room(lane))
     }
 
-    fn emptiest(&self, accepts: impl Fn(&Endpoint) -> bool) -> Option<u64> {
-        let candidates = self.usable().filter(|it| accepts(it));
+    pub(super) fn with_room(&self, lane: Lane, section: Section) -> Option<u64> {
+        self.emptiest(section, |it| it.has_room(lane))
+    }
+
+    pub(super) fn with_reserve(&self, lane: Lane, section: Section) -> Option<u64> {
+        self.emptiest(section, |it| it.has_reserve(lane, section.class))
+    }
+
+    /// Requests that are bound to an endpoint go elsewhere only once it is no longer usable.
+    fn serving(&self, section: Section) -> impl Iterator<Item = &Endpoint> {
+        let is_usable = |id: &u64| self.usable().any(|it| it.id == *id);
+        let bound = section.endpoint.filter(is_usable);
+        self.usable()
+            .filter(move |it| bound.is_none_or(|id| it.id == id))
+    }
+
+    fn emptiest(&self, section: Section, accepts: impl Fn(&Endpoint) -> bool) -> Option<u64> {
+        let candidates = self.serving(section).filter(|it| accepts(it));
         candidates.max_by_key(|it| it.free()).map(|it| it.id)
     }
 
@@ -163,17 +224,17 @@ impl Endpoints {
         chosen?.url.clone()
     }
 
-    /// Changes the seats that a request holds at an endpoint.
-    pub(super) fn resize(&mut self, id: u64, lane: Lane, class: Class, from: u64, to: u64) {
-        let Some(endpoint) = self.get(id) else {
-            return;
-        };
-        let resize = |seats: &mut u64| *seats = seats.saturating_sub(from) + to;
-        resize(endpoint.in_use.get_mut(lane));
-        match (lane, class) {
-            (Lane::Workload, Class::Single) => resize(&mut endpoint.single_seats),
-            (Lane::Workload, Class::SmallList) => resize(&mut endpoint.small_list_seats),
-            _ => {}
+    pub(super) fn hold(&mut self, id: u64, holding: Holding) {
+        if let Some(endpoint) = self.get(id) {
+            let seats = endpoint.in_use.get_mut(holding.lane);
+            seats.update(holding, |sum| *sum += holding.seats);
+        }
+    }
+
+    pub(super) fn release(&mut self, id: u64, holding: Holding) {
+        if let Some(endpoint) = self.get(id) {
+            let seats = endpoint.in_use.get_mut(holding.lane);
+            seats.update(holding, |sum| *sum = sum.saturating_sub(holding.seats));
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Overload protection: keeps the work at each apiserver below the point where it slows down.
 //!
-//! A request takes seats by its estimated cost ([`CostModel`]). Each endpoint has a limit of seats
-//! (`limit`) that follows the latency of the gateway's own trivial requests (`probes`) and the
-//! speed of large lists (`transfers`). A request that only waits at an apiserver gives its seats
-//! back (`activity`). Requests beyond the limits wait by lane and fairly between clients (`queue`),
-//! for a bounded time. `pool` holds that state under one lock. `etcd` protects the database's space.
+//! A list takes seats by its estimated cost ([`CostModel`]), and any other request by the size of its
+//! object (`sizes`, `gates`). Each endpoint has a limit of seats (`limit`) that follows the latency
+//! of the gateway's own trivial requests (`probes`) and the speed of large lists (`transfers`). A
+//! request that only waits at an apiserver gives its seats back (`activity`). Requests beyond the
+//! limits wait by lane and fairly between clients (`queue`), for a bounded time. `pool` holds that
+//! state under one lock. `etcd` protects the database's space.
 
 mod activity;
 mod aggregated;
@@ -12,13 +13,16 @@ mod body;
 mod class;
 mod endpoints;
 mod etcd;
+mod gates;
 mod limit;
+mod object_body;
 mod observe;
 mod permit;
 mod pool;
 mod probes;
 mod queue;
 pub(crate) mod scanner;
+mod sizes;
 mod status;
 mod transfers;
 mod uncertain;
@@ -48,7 +52,9 @@ use aggregated::AggregatedApis;
 pub use etcd::{EtcdSettings, EtcdStatus, EtcdWrite, FinalizerCheck};
 pub use observe::WouldQueue;
 pub use permit::Permit;
-use pool::{Arrival, Joined, Pool, Ranks};
+use pool::{Arrival, Joined, Pool, Ranks, Work};
+use sizes::ObjectQuery;
+pub use sizes::Payload;
 pub use sluice_core::cost::{CostModel, ListCost, Price};
 pub use status::{ClientStatus, EndpointStatus, LaneStatus, Status};
 
@@ -162,6 +168,12 @@ pub struct Caller<'a> {
     pub subset: Option<&'a str>,
     /// A rule exempts it: it is counted, but never waits.
     pub is_exempt: bool,
+    /// The URL of the endpoint that the request goes to, however busy that is.
+    #[doc(hidden)]
+    pub bound_to: Option<&'a str>,
+    /// What the request's headers say about its size.
+    #[doc(hidden)]
+    pub payload: Payload,
 }
 
 impl<'a> Caller<'a> {
@@ -174,6 +186,8 @@ impl<'a> Caller<'a> {
             source,
             subset: None,
             is_exempt: false,
+            bound_to: None,
+            payload: Payload::default(),
         }
     }
 }
@@ -325,11 +339,12 @@ impl Overload {
             let joined = Joined::Running;
             return Entry { permit, joined };
         }
-        let list = self.costs.estimate(&self.cluster, info, now);
+        let list = self.costs.estimate_work(&self.cluster, info, now);
         let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
         // Acting under many names must not multiply a caller's share.
         let real = caller.impersonator.unwrap_or(caller.user);
         let is_observed = self.is_observing();
+        let (work, resource) = self.work_of(info, list.as_ref(), caller.payload, lane);
         let arrival = Arrival {
             user: real,
             client: self.hasher.hash_one(&real.name),
@@ -339,12 +354,9 @@ impl Overload {
             } else {
                 lane
             },
-            cost: list.as_ref().map_or(1, ListCost::units),
-            list: list.as_ref(),
-            resource: list.as_ref().map_or(0, |_| {
-                let resource = (info.group(), info.version(), info.resource());
-                self.hasher.hash_one(resource)
-            }),
+            work,
+            resource,
+            bound_to: caller.bound_to,
             is_exempt: caller.is_exempt,
             is_observed,
             watches_one_object: info.is_watch() && !info.name().is_empty(),
@@ -354,8 +366,10 @@ impl Overload {
         let mut pool = shared.lock();
         let (id, joined) = pool.join(arrival, ranks, now);
         // Small requests keep the balancer's choice, which knows about zones and cached reads.
-        let preferred = (list.as_ref().filter(|_| !is_observed)).and_then(|_| pool.preference(id));
-        let needs_ticks = list.is_some() || pool.has_many_requests();
+        let is_plain = pool.is_plain(id);
+        let is_placed = !is_plain && !is_observed;
+        let preferred = is_placed.then(|| pool.preference(id)).flatten();
+        let needs_ticks = !is_plain || pool.has_many_requests();
         drop(pool);
         if needs_ticks {
             self.loaded.notify_waiters();
@@ -367,6 +381,24 @@ impl Overload {
             preferred,
         };
         Entry { permit, joined }
+    }
+
+    /// What a request makes an apiserver do, and a hash of its resource.
+    fn work_of<'a>(
+        &self,
+        info: &RequestInfo,
+        list: Option<&'a ListCost>,
+        payload: Payload,
+        lane: Lane,
+    ) -> (Work<'a>, u64) {
+        if let Some(list) = list {
+            let resource = (info.group(), info.version(), info.resource());
+            return (Work::List(list), self.hasher.hash_one(resource));
+        }
+        match ObjectQuery::of(info, payload, lane == Lane::Critical, &self.hasher) {
+            Some(query) => (Work::Object(query), query.resource),
+            None => (Work::Trivial, 0),
+        }
     }
 
     /// Waits for the request's turn, if it is queued.
@@ -395,7 +427,7 @@ impl Overload {
         Ok(permit)
     }
 
-    /// Returns once there is a list, more than a few small requests, or a limit to adjust. Until then,
+    /// Returns once there is a list, a large object, more than a few small requests, or a limit to adjust. Until then,
     /// one [`Overload::tick`] a second is enough.
     pub async fn busy(&self) {
         let loaded = self.loaded.notified();
@@ -420,7 +452,7 @@ impl Overload {
     pub fn start_probes(&self, now: Instant) -> Vec<Arc<str>> {
         let mut due = Vec::new();
         for (_, pool) in self.pools() {
-            due.extend(pool.lock().endpoints.start_probes(now));
+            due.extend(pool.lock().start_probes(now));
         }
         due.sort_unstable();
         due.dedup();

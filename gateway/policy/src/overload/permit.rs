@@ -12,7 +12,8 @@ use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
-use super::body::{ListBody, Sending};
+use super::body::{ListBody, Progress, Sending};
+use super::object_body;
 use super::pool::Pool;
 use super::scanner::Scanner;
 use super::transfers::Transfer;
@@ -35,8 +36,8 @@ impl Permit {
         self.preferred.as_ref()
     }
 
-    /// Takes the response that `endpoint` gave. A list keeps its seats until it has been sent; any
-    /// other request is over for the apiserver.
+    /// Takes the response that `endpoint` gave. A list keeps its seats until it has been sent; most
+    /// other requests are over for the apiserver.
     #[must_use]
     pub fn respond(
         mut self,
@@ -46,30 +47,38 @@ impl Permit {
         now: Instant,
     ) -> (Response<Body>, Price) {
         let list = self.list.take();
-        let price = Price::of(list.as_ref(), &response);
-        let Some(id) = self.id else {
+        // Profiles do not count a watch as a list unless it asks to be one.
+        let listed = list.as_ref().filter(|_| info.list_shape().is_some());
+        let price = Price::of(listed, &response);
+        let Some(id) = self.id.take() else {
             return (response, price);
         };
-        let headers = response.headers();
-        let scanner = (list.is_some() && info.is_watch() && info.allow_watch_bookmarks())
-            .then(|| Scanner::of(headers))
-            .flatten();
-        let has_end = !info.is_watch() || scanner.is_some();
-        let list = list.filter(|_| has_end && response.status() == StatusCode::OK);
-
         let mut pool = self.pool.lock();
         if let Some(url) = endpoint {
             pool.place(id, url, is_throttled(&response));
         }
-        let Some(list) = list else {
-            pool.finish(id, Some(1), now);
+        if let Some(object) = pool.object_of(id) {
+            let measurement = object_body::respond(&mut pool, id, object, info, &response, now);
             drop(pool);
-            self.id = None;
+            return match measurement {
+                Some(it) => (it.attach(Arc::clone(&self.pool), response), price),
+                None => (response, price),
+            };
+        }
+        let Some(list) = list.filter(|_| response.status() == StatusCode::OK) else {
+            pool.finish(id, Some(1), now);
             return (response, price);
         };
-        let progress = Arc::default();
-        pool.follow(id, Arc::clone(&progress));
+
+        let headers = response.headers();
+        let scanner = info.is_watch().then(|| Scanner::of(headers)).flatten();
+        let has_final_bookmark =
+            info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
+        let ends_at_pause = info.is_watch() && !(has_final_bookmark && scanner.is_some());
+        let progress = Arc::new(Progress::new(ends_at_pause));
+        pool.follow(id, Arc::clone(&progress), now);
         drop(pool);
+        self.id = Some(id);
         let resource = (info.group(), info.version(), info.resource());
         let encoding = (headers.get(CONTENT_TYPE), headers.get(CONTENT_ENCODING));
         // A streaming list is converted while it is sent, so a webhook can slow it down.
@@ -77,17 +86,16 @@ impl Permit {
             .then(|| FixedState::default().hash_one((resource, encoding)));
         let sending = Sending {
             permit: self,
+            price: Price::of(Some(&list), &response),
             list,
-            price,
             kind,
             started: now,
-            scanner,
+            is_watch: info.is_watch(),
+            scanner: scanner.map(|it| if ends_at_pause { it.unmarked() } else { it }),
             progress,
         };
-        (
-            response.map(|it| Body::boxed(ListBody::new(it, sending))),
-            price,
-        )
+        let response = response.map(|it| Body::boxed(ListBody::new(it, sending)));
+        (response, price)
     }
 
     pub(super) fn finish(mut self, cost: u64, transfer: Option<Transfer>, now: Instant) {

@@ -1,29 +1,71 @@
 //! Self-clocked fair queuing between the clients of one lane.
 //!
-//! Each waiting client has a tag: the virtual time at which its next request would finish. The
-//! lowest tag goes next, so clients get equal cost, however many requests each sends. Within a
-//! client, requests go by the rank of their source, so that the same sources succeed repeatedly.
+//! Each waiting flow has a tag: the virtual time at which its next request would finish. The lowest
+//! tag goes next, so clients get equal cost, however many requests each sends. The flows are kept
+//! in sections that share the virtual time. All flows of a section need the same kind of room, so
+//! that a release finds the next request without visiting those that cannot use its seats.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
 
-/// Orders the requests of one client: the rank of the source, then the request's id.
-pub(super) type Position = (u64, u64);
+use super::class::Class;
+
+/// The flows that need the same kind of room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Section {
+    pub(super) class: Class,
+    /// The endpoint that their requests are bound to.
+    pub(super) endpoint: Option<u64>,
+}
+
+/// Orders the requests of one flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    /// For a large object, its resource. Those take turns, so that a resource whose webhook hangs
+    /// holds up no other. For any other request, the rank of its source, so that the same sources
+    /// succeed repeatedly.
+    pub(super) line: u64,
+    pub(super) id: u64,
+}
+
+/// The next request of a flow.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    pub(super) tag: u64,
+    pub(super) flow: u64,
+    pub(super) position: Position,
+}
 
 #[derive(Debug)]
 struct Backlog {
+    section: Section,
     tag: u64,
-    /// Set for a client's large requests. The highest rank is shed first.
+    /// Set for a client's large lists. The highest rank is shed first.
     rank: Option<u64>,
     /// The cost of each request.
     requests: BTreeMap<Position, u64>,
+    /// Where the search for the next request begins.
+    next_line: u64,
+}
+
+impl Backlog {
+    fn next(&self) -> Option<(Position, u64)> {
+        let start = Position {
+            line: self.next_line,
+            id: 0,
+        };
+        let later = self.requests.range(start..).next();
+        let (position, cost) = later.or_else(|| self.requests.first_key_value())?;
+        Some((*position, *cost))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
     backlogs: HashMap<u64, Backlog>,
-    by_tag: BTreeSet<(u64, u64)>,
+    /// The tag and the key of each flow. No section is empty.
+    by_tag: BTreeMap<Section, BTreeSet<(u64, u64)>>,
     by_rank: BTreeSet<(u64, u64)>,
     virtual_time: u64,
     len: usize,
@@ -34,52 +76,65 @@ impl FairQueue {
         self.len
     }
 
-    pub(super) fn len_of(&self, flow: u64) -> usize {
-        self.backlogs.get(&flow).map_or(0, |it| it.requests.len())
-    }
-
-    pub(super) fn push(&mut self, flow: u64, rank: Option<u64>, position: Position, cost: u64) {
+    /// Adds a request. `rank` is that of its client in a herd.
+    pub(super) fn push(
+        &mut self,
+        flow: u64,
+        section: Section,
+        rank: u64,
+        position: Position,
+        cost: u64,
+    ) {
         let backlog = self.backlogs.entry(flow).or_insert_with(|| {
             let tag = self.virtual_time + cost;
-            self.by_tag.insert((tag, flow));
+            let rank = (section.class == Class::LargeList).then_some(rank);
+            self.by_tag.entry(section).or_default().insert((tag, flow));
             self.by_rank.extend(rank.map(|rank| (rank, flow)));
             Backlog {
+                section,
                 tag,
                 rank,
                 requests: BTreeMap::new(),
+                next_line: 0,
             }
         });
         backlog.requests.insert(position, cost);
         self.len += 1;
     }
 
-    /// Takes the id of the next request, passing over clients whose next one may not start.
-    pub(super) fn pop(&mut self, may_start: impl Fn(u64) -> bool) -> Option<u64> {
-        let (tag, flow, position) = self.by_tag.iter().find_map(|&(tag, flow)| {
-            let position = self.first_of(flow)?;
-            may_start(position.1).then_some((tag, flow, position))
-        })?;
+    /// The sections in which requests wait.
+    pub(super) fn sections(&self) -> impl Iterator<Item = Section> {
+        self.by_tag.keys().copied()
+    }
+
+    /// The next request of each flow in a section, in the order of their turns.
+    pub(super) fn turns(&self, section: Section) -> impl Iterator<Item = Turn> {
+        let flows = self.by_tag.get(&section).into_iter().flatten();
+        flows.filter_map(|&(tag, flow)| {
+            let (position, _) = self.backlogs.get(&flow)?.next()?;
+            Some(Turn {
+                tag,
+                flow,
+                position,
+            })
+        })
+    }
+
+    /// Removes a request whose turn has come, and charges its flow for the next one.
+    pub(super) fn take(&mut self, turn: Turn) {
         // A client that was passed over has not saved up turns.
-        self.virtual_time = self.virtual_time.max(tag);
+        self.virtual_time = self.virtual_time.max(turn.tag);
         let started = self.virtual_time;
-        self.remove(flow, position);
-        let next = self.backlogs.get(&flow);
-        if let Some((_, &cost)) = next.and_then(|it| it.requests.first_key_value()) {
-            self.retag(flow, |_| started + cost);
+        self.remove(turn.flow, turn.position);
+        let Some(backlog) = self.backlogs.get_mut(&turn.flow) else {
+            return;
+        };
+        if backlog.section.class == Class::LargeObject {
+            backlog.next_line = turn.position.line.wrapping_add(1);
         }
-        Some(position.1)
-    }
-
-    /// The flows that wait with small requests, in the order of their turns.
-    pub(super) fn small_flows(&self) -> Vec<u64> {
-        let is_small = |flow: &u64| self.backlogs.get(flow).is_some_and(|it| it.rank.is_none());
-        self.by_tag.iter().map(|it| it.1).filter(is_small).collect()
-    }
-
-    /// The request that a client would get next.
-    pub(super) fn first_of(&self, flow: u64) -> Option<Position> {
-        let (position, _) = self.backlogs.get(&flow)?.requests.first_key_value()?;
-        Some(*position)
+        if let Some((_, cost)) = backlog.next() {
+            self.retag(turn.flow, |_| started + cost);
+        }
     }
 
     pub(super) fn remove(&mut self, flow: u64, position: Position) {
@@ -87,13 +142,19 @@ impl FairQueue {
             return;
         };
         self.len -= usize::from(backlog.requests.remove(&position).is_some());
-        if backlog.requests.is_empty() {
-            self.by_tag.remove(&(backlog.tag, flow));
-            if let Some(rank) = backlog.rank {
-                self.by_rank.remove(&(rank, flow));
-            }
-            self.backlogs.remove(&flow);
+        if !backlog.requests.is_empty() {
+            return;
         }
+        if let Some(flows) = self.by_tag.get_mut(&backlog.section) {
+            flows.remove(&(backlog.tag, flow));
+            if flows.is_empty() {
+                self.by_tag.remove(&backlog.section);
+            }
+        }
+        if let Some(rank) = backlog.rank {
+            self.by_rank.remove(&(rank, flow));
+        }
+        self.backlogs.remove(&flow);
     }
 
     /// Charges a waiting client what a finished request really cost, instead of its estimate.
@@ -107,10 +168,10 @@ impl FairQueue {
     /// The id of the request that a client would get last.
     pub(super) fn last_of(&self, flow: u64) -> Option<u64> {
         let (position, _) = self.backlogs.get(&flow)?.requests.last_key_value()?;
-        Some(position.1)
+        Some(position.id)
     }
 
-    /// A request to shed while more than `clients_max` clients wait with large requests.
+    /// A request to shed while more than `clients_max` clients wait with large lists.
     pub(super) fn excess(&self, clients_max: usize) -> Option<u64> {
         let &(_, flow) = self.by_rank.last()?;
         self.last_of(flow)
@@ -118,10 +179,12 @@ impl FairQueue {
     }
 
     fn retag(&mut self, flow: u64, change: impl FnOnce(u64) -> u64) {
-        if let Some(backlog) = self.backlogs.get_mut(&flow) {
-            self.by_tag.remove(&(backlog.tag, flow));
+        if let Some(backlog) = self.backlogs.get_mut(&flow)
+            && let Some(flows) = self.by_tag.get_mut(&backlog.section)
+        {
+            flows.remove(&(backlog.tag, flow));
             backlog.tag = change(backlog.tag);
-            self.by_tag.insert((backlog.tag, flow));
+            flows.insert((backlog.tag, flow));
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Finds the bookmark that ends the initial events of a streaming list.
+//! Finds the event that ends the initial events of a watch.
 //!
-//! The response is split into events, so that an object which merely contains the text of the
-//! final bookmark does not end the list early.
+//! That is a bookmark in a streaming list, and otherwise the first event that adds no object. The
+//! response is split into events, so that an object which merely contains the text of such an event
+//! does not end the list early.
 
 use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -13,7 +14,12 @@ const END_ANNOTATION: &[u8] = b"k8s.io/initial-events-end";
 /// Field 1 of a protobuf `WatchEvent`.
 const PROTOBUF_BOOKMARK: &[u8] = b"\x0a\x08BOOKMARK";
 
-/// Larger events are not inspected. The largest bookmark is a `Table` with column definitions.
+const PROTOBUF_ADDED: &[u8] = b"\x0a\x05ADDED";
+
+/// An apiserver writes the type first, and never indents an event.
+const JSON_ADDED: &[u8] = br#"{"type":"ADDED""#;
+
+/// Only the start of a larger event is inspected. The largest bookmark is a `Table` with column definitions.
 const BOOKMARK_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,9 +30,16 @@ enum Framing {
     Lengths,
 }
 
-/// Looks for the final bookmark in a stream that arrives in arbitrary chunks.
+#[derive(Clone, Copy, Debug)]
+enum End {
+    Bookmark,
+    OtherThanAdded,
+}
+
+/// Looks for the end of the initial events in a stream that arrives in arbitrary chunks.
 pub(crate) struct Scanner {
     framing: Framing,
+    end: End,
     /// The start of the current event, including its length prefix.
     event: Vec<u8>,
     /// Bytes of the current event so far, including those that `event` had no capacity for.
@@ -47,9 +60,18 @@ impl Scanner {
         }
     }
 
+    /// Makes it look for the first event that is not `ADDED`, in a watch without the final bookmark.
+    pub(super) fn unmarked(self) -> Self {
+        Scanner {
+            end: End::OtherThanAdded,
+            ..self
+        }
+    }
+
     fn new(framing: Framing) -> Self {
         Scanner {
             framing,
+            end: End::Bookmark,
             event: Vec::new(),
             seen: 0,
         }
@@ -64,15 +86,15 @@ impl Scanner {
             let (part, rest) = chunk.split_at(wanted.min(chunk.len()));
             chunk = rest;
             self.seen = self.seen.saturating_add(part.len());
-            if self.seen <= BOOKMARK_BYTES_MAX {
-                self.event.extend_from_slice(part);
-            }
+            let room = BOOKMARK_BYTES_MAX - self.event.len();
+            self.event
+                .extend_from_slice(part.get(..room).unwrap_or(part));
             let is_complete = match self.framing {
                 Framing::Lines => part.ends_with(b"\n"),
                 Framing::Lengths => self.seen == self.framed_length(),
             };
             if is_complete {
-                if self.seen <= BOOKMARK_BYTES_MAX && self.is_end_bookmark() {
+                if self.is_end() {
                     return true;
                 }
                 self.event.clear();
@@ -92,6 +114,19 @@ impl Scanner {
         usize::try_from(length).map_or(usize::MAX, |length| length.saturating_add(4))
     }
 
+    fn is_end(&self) -> bool {
+        match (self.end, self.framing) {
+            (End::Bookmark, _) => self.seen <= BOOKMARK_BYTES_MAX && self.is_end_bookmark(),
+            (End::OtherThanAdded, Framing::Lines) => !self.event.starts_with(JSON_ADDED),
+            (End::OtherThanAdded, Framing::Lengths) => !self.is_protobuf_of(PROTOBUF_ADDED),
+        }
+    }
+
+    fn is_protobuf_of(&self, kind: &[u8]) -> bool {
+        let event = self.event.get(4..);
+        event.is_some_and(|it| it.starts_with(kind))
+    }
+
     fn is_end_bookmark(&self) -> bool {
         #[derive(Deserialize)]
         struct Event<'a> {
@@ -103,10 +138,7 @@ impl Scanner {
         match self.framing {
             Framing::Lines => serde_json::from_slice::<Event<'_>>(&self.event)
                 .is_ok_and(|event| event.r#type == "BOOKMARK"),
-            Framing::Lengths => self
-                .event
-                .get(4..)
-                .is_some_and(|event| event.starts_with(PROTOBUF_BOOKMARK)),
+            Framing::Lengths => self.is_protobuf_of(PROTOBUF_BOOKMARK),
         }
     }
 }
@@ -142,6 +174,25 @@ mod tests {
             let stream = [list.clone(), event(framing, "ADDED", &large)].concat();
             for size in [1, 2, 3, 5, 100, BOOKMARK_BYTES_MAX, stream.len()] {
                 let mut scanner = Scanner::new(framing);
+                let found = stream.chunks(size).position(|it| scanner.finds_end(it));
+                assert_eq!(found, Some((list.len() - 1) / size), "{framing:?} {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_unmarked_list_ends_with_the_first_event_that_adds_nothing() {
+        let large = format!("\"{}\"", "x".repeat(2 * BOOKMARK_BYTES_MAX));
+        for framing in [Framing::Lines, Framing::Lengths] {
+            let list = [
+                event(framing, "ADDED", r#"{"type":"MODIFIED"}"#),
+                event(framing, "ADDED", &large),
+                event(framing, "MODIFIED", &large),
+            ]
+            .concat();
+            let stream = [list.clone(), event(framing, "ADDED", "{}")].concat();
+            for size in [1, 3, 100, BOOKMARK_BYTES_MAX, stream.len()] {
+                let mut scanner = Scanner::new(framing).unmarked();
                 let found = stream.chunks(size).position(|it| scanner.finds_end(it));
                 assert_eq!(found, Some((list.len() - 1) / size), "{framing:?} {size}");
             }

@@ -131,15 +131,15 @@ impl Overload {
             for (lane, sum) in Lane::ALL.into_iter().zip(&mut status.lanes) {
                 let counts = pool.counts.get(lane);
                 sum.running += counts.running;
-                sum.waiting += pool.queues.get(lane).len() as u64;
+                sum.waiting += counts.waiting as u64;
                 sum.admitted += counts.admitted;
                 sum.queued += counts.queued;
                 sum.rejected += counts.rejected;
                 sum.would_queue += counts.would_queue;
                 sum.would_reject += counts.would_reject;
             }
-            flows.extend(pool.flows.iter().map(|(id, it)| {
-                let waiting = pool.queues.get(it.lane).len_of(*id) as u64;
+            flows.extend(pool.flows.values().map(|it| {
+                let waiting = it.waiting as u64;
                 (it.user.clone(), it.running_seats, it.waiting_seats, waiting)
             }));
         }

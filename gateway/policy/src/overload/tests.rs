@@ -1,6 +1,9 @@
 //! The pool under a simulated clock, and the permit with real response bodies.
 
+mod bound;
 mod capacity;
+mod first_watches;
+mod objects;
 mod observing;
 mod reserve;
 mod trials;
@@ -39,6 +42,8 @@ struct Simulation {
     latency: Option<Duration>,
     /// The resource of the lists that are sent.
     resource: u64,
+    /// The endpoint that the requests are bound to.
+    bound_to: Option<&'static str>,
     waiting: Vec<(u64, oneshot::Receiver<()>)>,
 }
 
@@ -51,6 +56,7 @@ impl Simulation {
             urls: urls.iter().map(|it| Arc::from(*it)).collect(),
             latency: Some(PROMPT),
             resource: 0,
+            bound_to: None,
             waiting: Vec::new(),
         };
         simulation.pass(TICK);
@@ -61,7 +67,7 @@ impl Simulation {
         for _ in 0..time.as_millis() / TICK.as_millis() {
             self.now += TICK;
             self.pool.tick(&self.urls, self.now);
-            let due: Vec<_> = self.pool.endpoints.start_probes(self.now).collect();
+            let due: Vec<_> = self.pool.start_probes(self.now).collect();
             for url in due {
                 if let Some(took) = if &*url == "a" {
                     self.latency
@@ -83,8 +89,8 @@ impl Simulation {
             client,
             lane,
             fallback_lane: Lane::Workload,
-            cost,
-            list: None,
+            work: Work::Fixed(cost),
+            bound_to: self.bound_to,
             resource: self.resource,
             is_exempt: false,
             is_observed: false,
@@ -217,7 +223,7 @@ fn a_client_that_stops_reading_gives_up_its_seats() {
     let stalled = [sim.list(1), sim.list(1)];
     let others = [sim.list(2), sim.list(2)];
     for id in stalled {
-        sim.pool.follow(id, Arc::new(Progress::default()));
+        sim.pool.follow(id, Arc::new(Progress::default()), sim.now);
     }
     sim.pass(8 * TICK);
     assert_eq!(sim.woken().0, others);
@@ -233,8 +239,8 @@ fn shed_clients_leave_nothing_behind_and_the_queue_is_bounded() {
             client,
             lane: Lane::Workload,
             fallback_lane: Lane::Workload,
-            cost: LARGE,
-            list: None,
+            work: Work::Fixed(LARGE),
+            bound_to: None,
             resource: 0,
             is_exempt: false,
             is_observed: false,

@@ -1,0 +1,129 @@
+//! Measures the response to a request for one object, so that the next request is priced by it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::header::CONTENT_ENCODING;
+use http::{Response, StatusCode};
+use http_body::Body as _;
+use parking_lot::Mutex;
+use sluice_core::body::{Body, BodyObserver};
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+
+use super::pool::{Pool, RunningObject};
+use super::sizes::{Finding, ObjectQuery, seats_of};
+
+/// Takes the response to request `id`, and frees its seats once the apiserver's work is over.
+///
+/// That is usually now, because an apiserver encodes an object before it responds. But it compresses
+/// a document such as `/openapi/v2` while it sends it, and a trial is over only when its size is known.
+pub(super) fn respond(
+    pool: &mut Pool,
+    id: u64,
+    object: RunningObject,
+    info: &RequestInfo,
+    response: &Response<Body>,
+    now: Instant,
+) -> Option<Measurement> {
+    let query = object.query;
+    if !response.status().is_success() {
+        if response.status() == StatusCode::NOT_FOUND {
+            pool.record_size(&query, Finding::Missing);
+        }
+        // A write that fails has still been decoded, and perhaps validated.
+        pool.finish(id, query.carried_seats().or(Some(1)), now);
+        return None;
+    }
+    let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
+    let length = response.body().size_hint().exact();
+    let declared = length.filter(|_| !is_compressed).map(seats_of);
+    let is_streamed = !info.is_resource() && object.seats > 1;
+    if let Some(seats) = query.carried_seats().or(declared).filter(|_| !is_streamed) {
+        pool.record_size(&query, finding(&query, seats));
+        pool.finish(id, Some(query.price(seats)), now);
+        return None;
+    }
+    let keeps_seats = is_streamed || object.is_trial;
+    if !keeps_seats {
+        pool.finish(id, None, now);
+    }
+    Some(Measurement {
+        id: keeps_seats.then_some(id),
+        query,
+        sent: 0,
+        gzip_length: is_compressed.then_some(0),
+    })
+}
+
+fn finding(query: &ObjectQuery, seats: u64) -> Finding {
+    if query.returns_object {
+        Finding::Seats(seats)
+    } else {
+        Finding::AtLeast(seats)
+    }
+}
+
+/// A response whose size shows only at its end.
+pub(super) struct Measurement {
+    /// Set while the request holds seats.
+    id: Option<u64>,
+    query: ObjectQuery,
+    sent: u64,
+    /// For a compressed response, its last four bytes. At its end, gzip has the original length there.
+    gzip_length: Option<u32>,
+}
+
+impl Measurement {
+    pub(super) fn attach(self, pool: Arc<Mutex<Pool>>, response: Response<Body>) -> Response<Body> {
+        let observer = Observer {
+            pool,
+            measurement: self,
+            is_over: false,
+        };
+        response.map(|body| body.watched(observer))
+    }
+}
+
+struct Observer {
+    pool: Arc<Mutex<Pool>>,
+    measurement: Measurement,
+    is_over: bool,
+}
+
+impl BodyObserver for Observer {
+    fn inspect_data(&mut self, data: &[u8]) {
+        self.measurement.sent += data.len() as u64;
+        if let Some(length) = &mut self.measurement.gzip_length {
+            for byte in data.iter().skip(data.len().saturating_sub(4)) {
+                *length = *length >> 8 | u32::from(*byte) << 24;
+            }
+        }
+    }
+
+    fn ended(&mut self, is_whole: bool) {
+        if std::mem::replace(&mut self.is_over, true) {
+            return;
+        }
+        let measurement = &self.measurement;
+        let query = &measurement.query;
+        let original = measurement.gzip_length.filter(|_| is_whole);
+        let seats = seats_of(original.map_or(measurement.sent, u64::from));
+        let mut pool = self.pool.lock();
+        if is_whole {
+            pool.record_size(query, finding(query, seats));
+        } else if seats > 1 {
+            pool.record_size(query, Finding::AtLeast(seats));
+        }
+        if let Some(id) = measurement.id {
+            pool.finish(id, Some(query.price(seats)), clock::now());
+        }
+    }
+}
+
+/// A client that leaves drops the body before its end.
+impl Drop for Observer {
+    fn drop(&mut self) {
+        self.ended(false);
+    }
+}

@@ -1,0 +1,338 @@
+//! The requests that run at, or wait for, one set of endpoints. Time is an argument throughout.
+//!
+//! A request arrives in `join`, waits for its turn in `turns`, and is followed in `running`. This
+//! file keeps the accounts: every change of a request's state is a [`Pool::remove`] and an
+//! [`Pool::insert`], so that its flow, its queue and its endpoint always agree.
+
+mod join;
+mod request;
+mod running;
+mod turns;
+
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use sluice_core::identity::UserInfo;
+use sluice_core::priority::Lane;
+
+use super::ByLane;
+use super::activity::WaitingLists;
+use super::class::Class;
+use super::endpoints::Endpoints;
+use super::gates::Gates;
+use super::limit::LIMIT_MIN;
+use super::queue::FairQueue;
+use super::sizes::ObjectSizes;
+use super::uncertain::UncertainLists;
+pub(super) use request::{Arrival, Joined, Ranks, Work};
+use request::{Estimate, Flow, Request, State};
+pub(super) use running::RunningObject;
+
+/// A queue of this length is a storm, and not one client's handful of parallel lists.
+const STORM_QUEUE: usize = 32;
+
+/// How long a watch of one object may wait. It has no deadline and no cheaper form, so shedding it
+/// only makes it come back. This is the longest that an apiserver would queue it.
+const OBJECT_WATCH_WAIT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) running: u64,
+    /// In the lane's queue, or at a gate.
+    pub(super) waiting: usize,
+    pub(super) admitted: u64,
+    pub(super) queued: u64,
+    pub(super) rejected: u64,
+    pub(super) would_queue: u64,
+    pub(super) would_reject: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    pub(super) endpoints: Endpoints,
+    pub(super) flows: HashMap<u64, Flow>,
+    pub(super) counts: ByLane<Counts>,
+    pub(super) max_wait: Duration,
+    requests: HashMap<u64, Request>,
+    queues: ByLane<FairQueue>,
+    gates: Gates,
+    sizes: ObjectSizes,
+    waiting_lists: WaitingLists,
+    uncertain_lists: UncertainLists,
+    next_id: u64,
+    /// When a request last waited for half of `max_wait`.
+    long_wait_at: Option<Instant>,
+    starts: StartRate,
+}
+
+/// How quickly the queues move.
+#[derive(Debug)]
+struct StartRate {
+    since: Instant,
+    all: u32,
+    large: u32,
+    all_per_second: f64,
+    large_per_second: f64,
+}
+
+impl StartRate {
+    fn update(&mut self, now: Instant) {
+        let seconds = now.saturating_duration_since(self.since).as_secs_f64();
+        if seconds >= 1.0 {
+            self.all_per_second += (f64::from(self.all) / seconds - self.all_per_second) / 4.0;
+            self.large_per_second +=
+                (f64::from(self.large) / seconds - self.large_per_second) / 4.0;
+            self.since = now;
+            self.all = 0;
+            self.large = 0;
+        }
+    }
+}
+
+impl Pool {
+    pub(super) fn new(max_wait: Duration, now: Instant) -> Self {
+        Pool {
+            endpoints: Endpoints::new(now),
+            flows: HashMap::default(),
+            counts: ByLane::default(),
+            max_wait,
+            requests: HashMap::default(),
+            queues: ByLane::default(),
+            gates: Gates::default(),
+            sizes: ObjectSizes::default(),
+            waiting_lists: WaitingLists::default(),
+            uncertain_lists: UncertainLists::default(),
+            next_id: 0,
+            long_wait_at: None,
+            starts: StartRate {
+                since: now,
+                all: 0,
+                large: 0,
+                all_per_second: 0.0,
+                large_per_second: 0.0,
+            },
+        }
+    }
+
+    /// Adds a request to its flow, and to its endpoint or its queue.
+    fn insert(&mut self, id: u64, request: Request, user: &Arc<UserInfo>) {
+        let key = request.key;
+        let flow_id = key.id();
+        let flow = self.flows.entry(flow_id);
+        let flow = flow.or_insert_with(|| Flow::new(user, key.lane));
+        let counts = self.counts.get_mut(key.lane);
+        match request.state {
+            State::Running { endpoint, .. } => {
+                flow.running += 1;
+                flow.running_seats += request.seats;
+                counts.running += 1;
+                self.endpoints.hold(endpoint, request.holding());
+            }
+            State::Waiting { ranks, .. } => {
+                flow.waiting += 1;
+                flow.waiting_seats += request.seats;
+                counts.waiting += 1;
+                let position = request.position(id, ranks);
+                self.queue_of(&request).push(
+                    flow_id,
+                    key.section,
+                    ranks.client,
+                    position,
+                    request.cost,
+                );
+            }
+        }
+        self.requests.insert(id, request);
+    }
+
+    /// Undoes [`Pool::insert`], and returns what that was given.
+    fn remove(&mut self, id: u64) -> Option<(Request, Arc<UserInfo>)> {
+        let request = self.requests.remove(&id)?;
+        let flow_id = request.key.id();
+        if let State::Waiting { ranks, .. } = request.state {
+            let position = request.position(id, ranks);
+            self.queue_of(&request).remove(flow_id, position);
+        }
+        let Entry::Occupied(mut entry) = self.flows.entry(flow_id) else {
+            return None;
+        };
+        let flow = entry.get_mut();
+        let counts = self.counts.get_mut(request.key.lane);
+        match request.state {
+            State::Running { endpoint, .. } => {
+                flow.running -= 1;
+                flow.running_seats -= request.seats;
+                counts.running -= 1;
+                self.endpoints.release(endpoint, request.holding());
+            }
+            State::Waiting { .. } => {
+                flow.waiting -= 1;
+                flow.waiting_seats -= request.seats;
+                counts.waiting -= 1;
+            }
+        }
+        let user = if flow.running + flow.waiting == 0 {
+            entry.remove().user
+        } else {
+            Arc::clone(&flow.user)
+        };
+        Some((request, user))
+    }
+
+    fn queue_of(&mut self, request: &Request) -> &mut FairQueue {
+        if request.class() == Class::Unsized {
+            &mut self.gates.entry(request.group()).or_default().queue
+        } else {
+            self.queues.get_mut(request.key.lane)
+        }
+    }
+
+    /// How long a request may stay in the queue.
+    pub(super) fn max_wait_of(&self, id: u64) -> Duration {
+        match self.requests.get(&id) {
+            Some(request) if request.watches_one_object => self.max_wait.max(OBJECT_WATCH_WAIT),
+            _ => self.max_wait,
+        }
+    }
+
+    /// Whether a request may go on. One that still waits is rejected.
+    pub(super) fn claim(&mut self, id: u64, now: Instant) -> bool {
+        match self.requests.get(&id).map(|it| &it.state) {
+            Some(State::Running { .. }) => true,
+            Some(State::Waiting { .. }) => {
+                self.reject(id, now);
+                false
+            }
+            None => false,
+        }
+    }
+
+    fn reject(&mut self, id: u64, now: Instant) {
+        if let Some(request) = self.requests.get(&id) {
+            let counts = self.counts.get_mut(request.key.lane);
+            match request.observed() {
+                Some(observed) => {
+                    observed.shed();
+                    counts.would_reject += 1;
+                }
+                None => counts.rejected += 1,
+            }
+        }
+        self.finish(id, None, now);
+    }
+
+    /// Removes a request in any state, and starts those that have room now. `cost` is what it really
+    /// cost, if it was completed.
+    pub(super) fn finish(&mut self, id: u64, cost: Option<u64>, now: Instant) {
+        let Some((request, _)) = self.remove(id) else {
+            return;
+        };
+        if let Estimate::List {
+            is_uncertain: true, ..
+        } = request.estimate
+        {
+            self.uncertain_lists.remove(request.resource);
+        }
+        let was_running = matches!(request.state, State::Running { .. });
+        if !was_running {
+            self.note_wait(request.since, now);
+        } else if let Some(actual) = cost {
+            let queue = self.queues.get_mut(request.key.lane);
+            queue.settle(request.key.id(), request.cost, actual);
+        }
+        let was_trial = request.is_object_trial();
+        if was_trial && let Some(gate) = self.gates.get_mut(&request.group()) {
+            gate.trials -= 1;
+            self.open_gate(request.group());
+        }
+        if was_running || was_trial {
+            self.start_waiting(now);
+        }
+    }
+
+    fn note_wait(&mut self, since: Instant, now: Instant) {
+        if now.saturating_duration_since(since) >= self.max_wait / 2 {
+            self.long_wait_at = Some(now);
+        }
+    }
+
+    fn waiting(&self) -> usize {
+        self.counts.system.waiting + self.counts.workload.waiting
+    }
+
+    fn has_shown_shortage(&self, now: Instant) -> bool {
+        let mut usable = self.endpoints.usable();
+        usable.all(|endpoint| endpoint.limit.is_short_of_capacity(now))
+    }
+
+    /// Whether every endpoint has shown a shortage, or a storm has begun that they have not felt yet.
+    pub(super) fn is_short_of_capacity(&self, now: Instant) -> bool {
+        self.has_shown_shortage(now)
+            || (self.waiting() >= STORM_QUEUE && self.endpoints.are_full(Lane::Workload))
+    }
+
+    /// Whether the queue stands, as opposed to absorbing a burst.
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        let is_recent = |at| now.saturating_duration_since(at) < self.max_wait;
+        self.waiting() > 0 && self.long_wait_at.is_some_and(is_recent)
+    }
+
+    /// How long the requests that wait now would take to start.
+    pub(super) fn backlog(&self) -> Duration {
+        Duration::from_secs_f64(self.waiting() as f64 / self.starts.all_per_second.max(1.0))
+    }
+
+    /// Whether a request is not a list, and is known or assumed to take one seat.
+    pub(super) fn is_plain(&self, id: u64) -> bool {
+        let request = self.requests.get(&id);
+        request.is_some_and(|it| it.class() == Class::Single)
+    }
+
+    /// Whether it has so many requests that even small ones could make an endpoint busy.
+    pub(super) fn has_many_requests(&self) -> bool {
+        2 * self.requests.len() as u64 >= LIMIT_MIN
+    }
+
+    /// Whether a tick would change nothing that a request depends on.
+    pub(super) fn is_idle(&self) -> bool {
+        let mut usable = self.endpoints.usable();
+        !self.has_many_requests()
+            && self.requests.values().all(|it| it.class() == Class::Single)
+            && usable.all(|it| it.url.is_some() && it.limit.is_settled())
+    }
+
+    /// The endpoints to probe at this tick. Requests at a gate wait for what the probes show about
+    /// their trials, however few seats those take.
+    pub(super) fn start_probes(&mut self, now: Instant) -> impl Iterator<Item = Arc<str>> {
+        let is_gated = self.gates.values().any(|it| it.queue.len() > 0);
+        self.endpoints.start_probes(is_gated, now)
+    }
+
+    /// Adjusts the limits and the seats of running requests, and starts those that have room then.
+    pub(super) fn tick(&mut self, usable: &[Arc<str>], now: Instant) {
+        // First, so that the limits see the seats that were in use until now.
+        self.endpoints.update(usable, now);
+        for id in self.reseat(now) {
+            self.finish(id, None, now);
+        }
+        let groups: Vec<u64> = self.gates.keys().copied().collect();
+        for group in groups {
+            self.open_gate(group);
+        }
+        self.starts.update(now);
+        self.start_waiting(now);
+        self.expire_observed(now);
+    }
+
+    /// Other requests time out by themselves.
+    fn expire_observed(&mut self, now: Instant) {
+        let due = self.requests.iter().filter(|(id, request)| {
+            request.observed().is_some() && now >= request.since + self.max_wait_of(**id)
+        });
+        for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.reject(id, now);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides which waiting request starts next.
+//!
+//! Requests start in the order of the fair queue while an endpoint is below its limit. Beyond the
+//! limit, each class has a reserve, so that no class can shut another out. Its requests take that
+//! reserve in the same order, so that no client can shut another out either.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use sluice_core::priority::Lane;
+
+use super::Pool;
+use super::request::{Estimate, State};
+use crate::overload::SEATS_MAX;
+use crate::overload::class::Class;
+use crate::overload::queue::{Section, Turn};
+
+/// A waiting request that can start, and where.
+#[derive(Clone, Copy, Debug)]
+struct Opening {
+    turn: Turn,
+    endpoint: u64,
+    is_from_reserve: bool,
+}
+
+impl Pool {
+    /// Starts every waiting request that can start.
+    pub(super) fn start_waiting(&mut self, now: Instant) {
+        for lane in Lane::ALL {
+            while let Some(opening) = self.next_opening(lane) {
+                self.use_opening(lane, opening, now);
+            }
+        }
+    }
+
+    fn next_opening(&self, lane: Lane) -> Option<Opening> {
+        let sections = self.queues.get(lane).sections();
+        sections
+            .filter_map(|section| self.opening_in(lane, section))
+            .min_by_key(|it| it.turn.tag)
+    }
+
+    fn opening_in(&self, lane: Lane, section: Section) -> Option<Opening> {
+        let room = self.endpoints.with_room(lane, section);
+        let is_from_reserve = room.is_none();
+        let endpoint = room.or_else(|| self.endpoints.with_reserve(lane, section))?;
+        let turn = self.queues.get(lane).turns(section).find(|turn| {
+            !self.is_held_back(turn.position.id)
+                && (!is_from_reserve || self.may_use_reserve(turn.flow, section))
+        })?;
+        Some(Opening {
+            turn,
+            endpoint,
+            is_from_reserve,
+        })
+    }
+
+    fn is_held_back(&self, id: u64) -> bool {
+        let request = self.requests.get(&id);
+        request.is_some_and(|it| it.can_be_held_back && self.waiting_lists.is_full(it.group()))
+    }
+
+    /// The reserve of a small class is wide, so one client may run only a quarter of the limit
+    /// from it. What it has waiting does not count, or a busy client would never get a turn while
+    /// the others keep the seats above the limit.
+    pub(super) fn may_use_reserve(&self, flow: u64, section: Section) -> bool {
+        let running_seats = self.flows.get(&flow).map_or(0, |it| it.running_seats);
+        !section.class.is_small() || running_seats < self.endpoints.capacity_for(section) / 4
+    }
+
+    fn use_opening(&mut self, lane: Lane, opening: Opening, now: Instant) {
+        let id = opening.turn.position.id;
+        self.queues.get_mut(lane).take(opening.turn);
+        let Some(request) = self.requests.get(&id) else {
+            return;
+        };
+        let cost = request.revised_cost(&self.sizes, now);
+        let class = request.class();
+        let has_outgrown = class.is_small() && !Class::of(cost, class.is_list()).is_small();
+        if opening.is_from_reserve && has_outgrown {
+            self.requeue(id, cost);
+        } else {
+            self.start(id, opening.endpoint, cost, now);
+        }
+    }
+
+    fn start(&mut self, id: u64, endpoint: u64, cost: u64, now: Instant) {
+        let Some((mut request, user)) = self.remove(id) else {
+            return;
+        };
+        self.note_wait(request.since, now);
+        self.counts.get_mut(request.key.lane).admitted += 1;
+        self.starts.all += 1;
+        self.starts.large += u32::from(request.class() == Class::LargeList);
+        request.seats = cost.min(SEATS_MAX);
+        request.since = now;
+        // Dropping the old state wakes the request.
+        request.state = State::running(endpoint, now);
+        self.insert(id, request, &user);
+    }
+
+    /// Moves a waiting request to the class of its new cost. It keeps its deadline.
+    fn requeue(&mut self, id: u64, cost: u64) {
+        let Some((mut request, user)) = self.remove(id) else {
+            return;
+        };
+        let class = Class::of(cost, request.class().is_list());
+        request.key.section.class = class;
+        request.can_be_held_back |= class == Class::LargeList;
+        request.cost = cost;
+        request.seats = cost.min(SEATS_MAX);
+        self.insert(id, request, &user);
+    }
+
+    /// Moves the requests that wait at a gate to their lane's queue: all of them once their size is
+    /// known, and until then as many as there is room for trials.
+    pub(super) fn open_gate(&mut self, group: u64) {
+        let endpoints = self.endpoints.usable().count();
+        while let Some(gate) = self.gates.get_mut(&group) {
+            let turns = gate.queue.sections();
+            let next = turns
+                .filter_map(|section| gate.queue.turns(section).next())
+                .min_by_key(|it| it.tag);
+            let Some(turn) = next else {
+                if gate.is_unused() {
+                    self.gates.remove(&group);
+                }
+                return;
+            };
+            let request = self.requests.get_mut(&turn.position.id);
+            let Some(Estimate::Object { query, is_trial }) = request.map(|it| &mut it.estimate)
+            else {
+                return;
+            };
+            let known = self.sizes.seats(query);
+            if known.is_none() {
+                if !gate.has_room(endpoints) {
+                    return;
+                }
+                gate.trials += 1;
+                *is_trial = true;
+            }
+            gate.queue.take(turn);
+            self.requeue(turn.position.id, known.unwrap_or(1));
+        }
+    }
+
+    /// The endpoint that a running request should go to, if it matters.
+    pub(in crate::overload) fn preference(&self, id: u64) -> Option<Arc<str>> {
+        match self.requests.get(&id)?.state {
+            State::Running { endpoint, .. } => self.endpoints.preference(endpoint),
+            State::Waiting { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The seats of a request that is not a list, by the size of the object that it reads or writes.
+//!
+//! A create or an update carries its object. Any other request has only a name, so it is priced by
+//! earlier responses: of that object, or else of its resource in that namespace, or else of its
+//! resource. A size has no margin and never expires, because nearly all objects are small, and a
+//! wrong guess here would slow down ordinary requests.
+
+use std::hash::BuildHasher;
+
+use foldhash::HashMap;
+use sluice_core::request::{RequestInfo, Verb};
+
+use super::SEATS_MAX;
+
+/// An object of up to this size takes one seat. Ordinary pods, nodes, Leases and Events are smaller.
+const ONE_SEAT_BYTES: u64 = 32_000;
+
+/// A larger one takes another seat for each of these, so that 200 kB take 25. The initial limit
+/// then admits eight, which keep two cores busy and leave a heartbeat its turn.
+const BYTES_PER_SEAT: u64 = 7_000;
+
+/// The most seats of a read. It uses one core and little memory however large it is, while the
+/// memory of a write grows with its object.
+const READ_SEATS_MAX: u64 = 25;
+
+/// Entries in each table, of about 30 bytes. Clients choose names, so new entries replace old ones.
+const SIZES_MAX: u64 = 16_384;
+
+/// The seats of an object of `bytes`.
+pub(super) fn seats_of(bytes: u64) -> u64 {
+    let more = bytes
+        .saturating_sub(ONE_SEAT_BYTES)
+        .div_ceil(BYTES_PER_SEAT);
+    SEATS_MAX.min(1 + more)
+}
+
+/// What a request's price may rest on, beside its body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Basis {
+    /// Nothing, because the body is the whole object.
+    Body,
+    /// Only the same object, so that no other object's size can delay it.
+    SameObject,
+    /// The same object, or else similar ones.
+    Similar,
+}
+
+/// What the pipeline knows about a request, beyond its [`RequestInfo`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Payload {
+    /// The length of its body, if the client has declared one.
+    pub body_bytes: Option<u64>,
+    /// Whether it asks for a table or for metadata, which say little about an object's size.
+    pub is_partial: bool,
+}
+
+/// A request's keys in the tables, and the rest of what its price depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ObjectQuery {
+    /// `None` for a create, whose name is in its body.
+    object: Option<u64>,
+    namespace: u64,
+    pub(super) resource: u64,
+    basis: Basis,
+    body_seats: u64,
+    seats_max: u64,
+    /// Whether a successful response is the whole object.
+    pub(super) returns_object: bool,
+}
+
+impl ObjectQuery {
+    /// `None` for a request that takes one seat in any case. It must not be a list of a collection.
+    pub(super) fn of(
+        info: &RequestInfo,
+        payload: Payload,
+        is_essential: bool,
+        hasher: &impl BuildHasher,
+    ) -> Option<Self> {
+        let verb = info.verb();
+        if info.is_watch() || verb == Verb::DeleteCollection {
+            return None;
+        }
+        let (resource, name) = if info.is_resource() {
+            // A request for the status handles the whole object.
+            let part = Some(info.subresource()).filter(|it| *it != "status");
+            let resource = (info.group(), info.resource(), part.unwrap_or_default());
+            (hasher.hash_one(resource), info.name())
+        } else {
+            (hasher.hash_one(family_of(info.path())), info.path())
+        };
+        let namespace = hasher.hash_one((resource, info.namespace()));
+        let is_never_delayed = is_essential
+            || matches!(
+                (info.group(), info.resource()),
+                ("coordination.k8s.io", "leases") | ("" | "events.k8s.io", "events")
+            );
+        let basis = if matches!(verb, Verb::Create | Verb::Update) && payload.body_bytes.is_some() {
+            Basis::Body
+        } else if is_never_delayed {
+            Basis::SameObject
+        } else {
+            Basis::Similar
+        };
+        Some(ObjectQuery {
+            object: (!name.is_empty()).then(|| hasher.hash_one((namespace, name))),
+            namespace,
+            resource,
+            basis,
+            body_seats: seats_of(payload.body_bytes.unwrap_or(0)),
+            seats_max: if matches!(verb, Verb::Get | Verb::List) {
+                READ_SEATS_MAX
+            } else {
+                SEATS_MAX
+            },
+            returns_object: !payload.is_partial && verb != Verb::Delete,
+        })
+    }
+
+    /// The seats of the object, if the request carries all of it.
+    pub(super) fn carried_seats(&self) -> Option<u64> {
+        (self.basis == Basis::Body).then_some(self.body_seats)
+    }
+
+    /// The seats that this request takes for an object of `seats`.
+    pub(super) fn price(&self, seats: u64) -> u64 {
+        seats.max(self.body_seats).min(self.seats_max)
+    }
+}
+
+/// What stands for the resource of a path that has none: `/openapi/v3`, `/apis` or `/metrics`.
+fn family_of(path: &str) -> (&str, &str) {
+    let mut segments = path.split('/').skip(1);
+    match segments.next().unwrap_or_default() {
+        "openapi" => ("openapi", segments.next().unwrap_or_default()),
+        first => (first, ""),
+    }
+}
+
+/// What a response has shown about its object.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Finding {
+    Seats(u64),
+    /// The response was a part of the object, or was not read to its end.
+    AtLeast(u64),
+    /// There is no such object, which says nothing about the others.
+    Missing,
+}
+
+impl Finding {
+    /// Rises at once and falls slowly: one small object must not make a storm of large ones look cheap.
+    fn applied_to(self, before: Option<u64>) -> u64 {
+        let before = before.unwrap_or(1);
+        match self {
+            Finding::Seats(seats) => seats.max((3 * before + seats) / 4),
+            Finding::AtLeast(seats) => seats.max(before),
+            Finding::Missing => 1,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    key: u64,
+    seats: u64,
+}
+
+/// Seats by key, in a fixed number of slots.
+#[derive(Debug, Default)]
+struct Slots(HashMap<u64, Slot>);
+
+impl Slots {
+    fn get(&self, key: u64) -> Option<u64> {
+        let slot = self.0.get(&(key % SIZES_MAX))?;
+        (slot.key == key).then_some(slot.seats)
+    }
+
+    fn set(&mut self, key: u64, seats: u64) {
+        self.0.insert(key % SIZES_MAX, Slot { key, seats });
+    }
+}
+
+/// The seats of recently seen objects, and of the objects that are like them.
+#[derive(Debug, Default)]
+pub(super) struct ObjectSizes {
+    /// Only the objects that are large, or would be taken for large. Ordinary ones would push
+    /// those out.
+    objects: Slots,
+    namespaces: Slots,
+    /// Only successful requests add a resource, so these are real ones.
+    resources: HashMap<u64, u64>,
+}
+
+impl ObjectSizes {
+    /// The seats of a request; `None` if nothing is known yet.
+    pub(super) fn seats(&self, query: &ObjectQuery) -> Option<u64> {
+        let same = || self.objects.get(query.object?);
+        let seats = match query.basis {
+            Basis::Body => Some(1),
+            Basis::SameObject => same().or(Some(1)),
+            Basis::Similar => same().or_else(|| self.similar(query)),
+        };
+        let by_body = (query.body_seats > 1).then_some(1);
+        seats.or(by_body).map(|it| query.price(it))
+    }
+
+    fn similar(&self, query: &ObjectQuery) -> Option<u64> {
+        let in_namespace = self.namespaces.get(query.namespace);
+        in_namespace.or_else(|| self.resources.get(&query.resource).copied())
+    }
+
+    pub(super) fn record(&mut self, query: &ObjectQuery, finding: Finding) {
+        let expected = self.similar(query);
+        let is_lower_bound = matches!(finding, Finding::AtLeast(_));
+        if let Some(object) = query.object {
+            let before = self.objects.get(object);
+            let seats = finding.applied_to(before);
+            let is_surprisingly_small = expected != Some(1) && !is_lower_bound;
+            if before.is_some() || seats > 1 || is_surprisingly_small {
+                self.objects.set(object, seats);
+            }
+            // The other tables price objects that were never seen. One large object that is read
+            // all the time must not make those look large.
+            if before == Some(seats) && expected.is_some() {
+                return;
+            }
+        }
+        if matches!(finding, Finding::Missing) {
+            return;
+        }
+        let before = if is_lower_bound {
+            expected
+        } else {
+            self.namespaces.get(query.namespace)
+        };
+        self.namespaces
+            .set(query.namespace, finding.applied_to(before));
+        // Deleted custom resources would otherwise stay for ever.
+        if self.resources.len() as u64 >= SIZES_MAX {
+            self.resources.clear();
+        }
+        let resource = self.resources.entry(query.resource).or_insert(1);
+        *resource = finding.applied_to(Some(*resource));
+    }
+}
