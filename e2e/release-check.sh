@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-parts=(test-long test-node test-cluster faults soak robustness compat conformance replicated test-control test-observe rollout test-tikv)
+parts=(test-long test-node test-cluster faults soak storms robustness compat conformance replicated test-control test-observe rollout test-tikv)
 [ $# -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || { echo "unknown part '$part': use ${parts[*]}" >&2 && exit 2; }
@@ -26,10 +26,11 @@ for part; do
     case $part in
     conformance) arguments=(conformance INIT=1) ;;
     replicated) arguments=(conformance REPLICATED=1 COMPONENTS=gateway) ;;
+    storms) arguments=(bench PART=storms) ;;
     *) arguments=("$part") ;;
     esac
     # The part's own make must not inherit the selection, which is also a variable of `conformance`.
-    if ! "${MAKE:-make}" --no-print-directory "${arguments[@]}" PART= 2>&1 | tee "$out/$part.log"; then
+    if ! "${MAKE:-make}" --no-print-directory PART= "${arguments[@]}" 2>&1 | tee "$out/$part.log"; then
         result=FAILED status=1
     elif grep -qE '^skipping |SKIPPED' "$out/$part.log"; then
         result=INCOMPLETE status=1

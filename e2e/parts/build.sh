@@ -13,6 +13,7 @@
 #        loop protobuf informer herd fleet rate (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
 #        light-nodes (the watches of thousands of nodes, from e2e/bench/light-nodes)
+#        crowd-load (the clients of a storm, from e2e/bench/storms/crowd-load)
 #        store-load (kube-apiserver's requests to a store, from e2e/bench/store-load)
 #        robustness (etcd's robustness traffic, from e2e/conformance/etcd-robustness)
 #        tikv-standin (a test double of TiKV and PD, from e2e/tikv-standin)
@@ -242,6 +243,7 @@ for part in "$@"; do
     loop | protobuf | informer | herd | fleet | rate) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) local_part "$part" nodelet ;;
     store-load) local_part "$part" bench/store-load ;;
+    crowd-load) local_part "$part" bench/storms/crowd-load ;;
     light-nodes) local_part "$part" bench/light-nodes ;;
     robustness) local_part "$part" conformance/etcd-robustness ;;
     tikv-standin) local_part "$part" tikv-standin ;;

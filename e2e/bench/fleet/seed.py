@@ -59,7 +59,7 @@ def seeded_data(nodes: int, pods_per_node: int) -> Path:
                        lambda plane, port: populate(plane, port, nodes, pods_per_node))
 
 
-def cached_data(name: str, inputs: object, fill: Callable[[Plane, int], None]) -> Path:
+def cached_data(name: str, inputs: object, fill: Callable[[Plane, int], None], *apiserver_flags: str) -> Path:
     """The data directory that `fill` makes from these inputs. Copy it before use."""
     # The parts' paths contain their versions.
     key = json.dumps([inputs, part("etcd"), part("kube-apiserver")])
@@ -69,14 +69,14 @@ def cached_data(name: str, inputs: object, fill: Callable[[Plane, int], None]) -
     with data.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not data.exists():
-            store_data(data, fill)
+            store_data(data, fill, *apiserver_flags)
     return data
 
 
-def store_data(data: Path, fill: Callable[[Plane, int], None]) -> None:
+def store_data(data: Path, fill: Callable[[Plane, int], None], *apiserver_flags: str) -> None:
     print(f"storing the cluster's objects (once; cached in {data})", file=sys.stderr)
     with Plane(sluice="") as plane, tempfile.TemporaryDirectory(dir=data.parent) as staging:
-        port = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))
+        port = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False), *apiserver_flags)
         fill(plane, port)
         # It lists this plane's CAs, and every run has its own.
         plane.call(port, "DELETE", "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication")

@@ -1,0 +1,3 @@
+module crowd-load
+
+go 1.26.0

@@ -1,0 +1,163 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// As in client-go's reflector.
+const (
+	backoffMin seconds = 0.8
+	backoffMax seconds = 30
+)
+
+// A worker repeats its crowd's steps, one request at a time.
+type worker struct {
+	crowd  crowd
+	number int
+	server string
+	token  string
+	// The workers of one client share its connections.
+	client *http.Client
+	// All workers of the crowd share these two.
+	rounds *atomic.Int64
+	tally  *tally
+	// The resource version of the worker's last list.
+	version string
+}
+
+// newWorkers returns the workers of all of a crowd's clients. They take the servers in turn.
+func newWorkers(plan plan, crowd crowd, firstServer int, tally *tally) ([]*worker, error) {
+	config, err := tlsConfig(plan.CAFile, crowd.Certificate)
+	if err != nil {
+		return nil, err
+	}
+	var workers []*worker
+	rounds := new(atomic.Int64)
+	for index := range crowd.Clients {
+		client := &http.Client{Transport: &http.Transport{
+			TLSClientConfig:     config.Clone(),
+			TLSHandshakeTimeout: 10 * time.Second,
+			DisableCompression:  true,
+			DisableKeepAlives:   crowd.Reconnects,
+			ForceAttemptHTTP2:   !crowd.Reconnects,
+		}}
+		token := ""
+		if len(crowd.Tokens) > 0 {
+			token = crowd.Tokens[index%len(crowd.Tokens)]
+		}
+		for range crowd.Workers {
+			number := len(workers)
+			server := plan.Servers[(firstServer+number)%len(plan.Servers)]
+			workers = append(workers, &worker{
+				crowd: crowd, number: number, server: server, token: token, client: client, rounds: rounds, tally: tally,
+			})
+		}
+	}
+	return workers, nil
+}
+
+func tlsConfig(caFile, certificate string) (*tls.Config, error) {
+	pem, err := os.ReadFile(caFile)
+	if err != nil {
+		return nil, err
+	}
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	if !config.RootCAs.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("%s contains no certificate", caFile)
+	}
+	if certificate != "" {
+		pair, err := tls.LoadX509KeyPair(certificate+".crt", certificate+".key")
+		if err != nil {
+			return nil, err
+		}
+		config.Certificates = []tls.Certificate{pair}
+	}
+	return config, nil
+}
+
+func (w *worker) run(ctx context.Context) {
+	sleep(ctx, w.crowd.Spread*seconds(rand.Float64()))
+	backoff := backoffMin
+	for ctx.Err() == nil {
+		round := w.rounds.Add(1) - 1
+		if w.crowd.Rounds > 0 && round >= w.crowd.Rounds {
+			return
+		}
+		if err := w.runRound(ctx, round); err != nil && w.crowd.BacksOff {
+			sleep(ctx, backoff*seconds(1+rand.Float64()))
+			backoff = min(2*backoff, backoffMax)
+			continue
+		}
+		backoff = backoffMin
+		sleep(ctx, w.crowd.Pause)
+	}
+}
+
+// runRound stops at the first step that fails.
+func (w *worker) runRound(ctx context.Context, round int64) error {
+	for _, template := range w.crowd.Steps {
+		began := time.Now()
+		step := w.expand(template, round)
+		if err := w.runStep(ctx, step, began); err != nil {
+			// A request that the end of the run interrupts has not failed.
+			if ctx.Err() == nil {
+				w.tally.recordFailure(template.Method+" "+template.Path, began)
+			}
+			return err
+		}
+		// A watch succeeds when its initial events have arrived, and not when it ends.
+		if !strings.Contains(step.Path, "watch=") {
+			w.tally.recordSuccess(w.number, began)
+		}
+	}
+	return nil
+}
+
+func (w *worker) expand(template step, round int64) step {
+	placeholders := strings.NewReplacer(
+		"{round}", strconv.FormatInt(round, 10),
+		"{item}", strconv.FormatInt(round%max(template.Modulo, 1), 10),
+		"{worker}", strconv.Itoa(w.number),
+		"{version}", w.version,
+	)
+	expanded := template
+	expanded.Path = placeholders.Replace(template.Path)
+	expanded.Body = placeholders.Replace(template.Body)
+	return expanded
+}
+
+// runStep reads every page of a list.
+func (w *worker) runStep(ctx context.Context, first step, began time.Time) error {
+	page := first
+	for {
+		metadata, err := w.send(ctx, page, began)
+		if err != nil {
+			return err
+		}
+		if metadata.version != "" {
+			w.version = metadata.version
+		}
+		if metadata.continueToken == "" || !strings.Contains(first.Path, "limit=") {
+			return nil
+		}
+		page.Path = first.Path + "&continue=" + url.QueryEscape(metadata.continueToken)
+	}
+}
+
+func sleep(ctx context.Context, length seconds) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(length.duration()):
+	}
+}

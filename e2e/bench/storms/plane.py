@@ -1,0 +1,1 @@
+../fleet/plane.py
