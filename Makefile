@@ -2,7 +2,7 @@
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
-RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689 e3654e81
+RELEASED ?= d96eefa 7d7fb07 5c1ec90 667f925 cd93da8 06c062a e6f14b3 fca3689 e3654e81 23d91bd6
 
 # The end-to-end targets build with these flags, so the tree is compiled once. injected-faults adds
 # hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
