@@ -20,6 +20,7 @@ from servers import SETUPS, Servers
 from verdicts import Run, print_table, verdict
 
 SAMPLE_SECONDS = 0.1
+INVALID_REQUEST_CODES = {"400", "401", "403", "404", "405", "415", "422"}
 
 
 def measure(servers: Servers, name: str, setup: str, number: int, seconds: int) -> Run:
@@ -42,6 +43,13 @@ def measure(servers: Servers, name: str, setup: str, number: int, seconds: int) 
     exited = [server for server in peak_mib if server in plane.processes and plane.has_exited(server)]
     return Run(name=name, setup=setup, round=number, seconds=seconds, limit_mib=servers.limit_mib, kills=kills, exited=exited,
                peak_mib=peak_mib, bystanders=observers.report(), storm=storm.report(), setup_seconds=setup_seconds)
+
+
+def require_valid_requests(run: Run) -> None:
+    """A storm of requests that the apiserver cannot accept would be calm, and prove nothing."""
+    for name, seen in run.storm.items():
+        if seen["codes"] and seen["codes"].keys() <= INVALID_REQUEST_CODES:
+            raise PlaneError(f"every request of the crowd {name} in {run.name} was refused: {seen['codes']}")
 
 
 def read_direct_runs(file: str) -> list[Run]:
@@ -96,6 +104,7 @@ def main() -> int:
                     if done >= (args.direct_rounds if setup == "direct" else args.rounds):
                         continue
                     run = measure(servers, name, setup, number, args.seconds)
+                    require_valid_requests(run)
                     runs.append(run)
                     print(json.dumps({"verdict": verdict(run, runs), **asdict(run)}), flush=True)
                     if args.show:
