@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use sluice_core::priority::Lane;
 
+use super::ByLane;
 use super::class::{Class, SMALL_SEATS_MAX};
 use super::limit::{AdaptiveLimit, LIMIT_MIN};
 use super::queue::Section;
-use super::{ByLane, SEATS_MAX};
 
 /// The seats that one request holds.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,9 @@ impl Endpoint {
     fn has_reserve(&self, lane: Lane, class: Class) -> bool {
         let seats = self.in_use.get(lane);
         let limit = self.limit.seats();
-        let has_shared_reserve = seats.all < 2 * limit + SEATS_MAX;
+        // It absorbs a burst from many clients, and shrinks with the limit, since a heartbeat waits
+        // at a busy apiserver behind whatever has been admitted.
+        let has_shared_reserve = seats.all < 5 * limit / 2;
         match class {
             Class::Single => seats.singles < limit || has_shared_reserve,
             Class::SmallList => seats.small_lists < limit || has_shared_reserve,
