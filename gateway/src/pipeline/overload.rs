@@ -149,6 +149,8 @@ impl ReadQueue for QueuedReads {
             let mut caller = Caller::new(&self.name.user, self.source);
             caller.impersonator = self.name.impersonator.as_ref();
             caller.is_exempt = self.is_exempt;
+            // A guard may read only an object's metadata.
+            caller.payload.is_partial = true;
             let entry = self.overload.enter(&info, caller, clock::now());
             let permit = self.overload.wait(entry).await?;
             // The response teaches the cost model the size of a list.

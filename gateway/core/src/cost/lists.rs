@@ -274,6 +274,16 @@ impl ListCost {
         tables.estimate(&self.query, now).likely_units()
     }
 
+    /// Whether the same list, a similar one or its whole collection has been seen by now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_precedent(&self) -> bool {
+        let tables = self.model.tables.lock();
+        tables.exact.get(self.query.exact).is_some()
+            || tables.similar.get(self.query.similar).is_some()
+            || tables.collections.get(self.query.collection).is_some()
+    }
+
     /// The expected size of the response before compression.
     #[must_use]
     pub fn bytes(&self) -> u64 {

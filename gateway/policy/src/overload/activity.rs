@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 
-use super::body::Progress;
+use super::body::{Ending, Progress};
 use super::probes::Evidence;
 
 /// A list that has waited for its client at this many ticks in a row is not loading the apiserver.
@@ -30,6 +30,9 @@ const UNKNOWN_SEATS: u64 = 25;
 
 /// The initial events of a watch come without a break, so this long a pause is their end.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a watch may take to read its first event from etcd, before it counts as empty.
+const FIRST_EVENT_WAIT: Duration = Duration::from_secs(5);
 
 /// On a busy apiserver, a pause also has to last this many probes.
 const PAUSE_PROBES: u32 = 4;
@@ -55,7 +58,11 @@ pub(super) enum Phase {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Load {
     Small,
-    LargeObject { seats: u64 },
+    LargeObject {
+        seats: u64,
+        /// Whether another of its resource has been shown to only wait.
+        has_waiting_peer: bool,
+    },
     UnknownObject,
     LargeList,
 }
@@ -111,10 +118,18 @@ impl Activity {
                 self.only_waits = false;
             }
             let bytes = progress.bytes();
-            if is_stalled || bytes > self.burst.bytes + PAUSE_BYTES_MAX {
+            let has_just_begun = self.burst.bytes == 0 && bytes > 0;
+            if is_stalled || has_just_begun || bytes > self.burst.bytes + PAUSE_BYTES_MAX {
                 self.burst = Burst { at: now, bytes };
             }
-            if progress.ends_at_pause() {
+            let may_have_ended = match progress.ending() {
+                Ending::Marked => false,
+                Ending::Pause => true,
+                Ending::PauseAfterData => {
+                    bytes > 0 || now.saturating_duration_since(self.burst.at) >= FIRST_EVENT_WAIT
+                }
+            };
+            if may_have_ended {
                 return self.phase_of_unmarked(evidence, now);
             }
         }
@@ -134,7 +149,7 @@ impl Activity {
         }
     }
 
-    /// Silence is the normal state of a watch, so it never counts as hung once it has responded.
+    /// Silence is the normal state of a watch, so from here on it never counts as hung.
     fn phase_of_unmarked(&self, evidence: Option<Evidence>, now: Instant) -> Phase {
         let slowest = evidence.map_or(Duration::ZERO, |it| it.slowest);
         if now.saturating_duration_since(self.burst.at) >= PAUSE.max(PAUSE_PROBES * slowest) {
@@ -158,10 +173,22 @@ impl Activity {
             let count = PROBE_MULTIPLE.saturating_add(PROBES_PER_SEAT.saturating_mul(seats));
             silence >= LARGE_SILENCE && (is_idle_apiserver || outlasts(count))
         };
+        // The requests of a resource pass the same webhooks. If each had to prove that it waits for
+        // them, an idle apiserver would get only a few large writes a second.
+        let is_like_its_peer = matches!(
+            load,
+            Load::LargeObject {
+                has_waiting_peer: true,
+                ..
+            }
+        );
+        if is_like_its_peer && is_idle_apiserver && probes.last_sent > self.silent_since {
+            return true;
+        }
         probes.first_sent >= self.silent_since
             && match load {
                 Load::Small => outlasts(PROBE_MULTIPLE),
-                Load::LargeObject { seats } => object_waits(seats),
+                Load::LargeObject { seats, .. } => object_waits(seats),
                 Load::UnknownObject => object_waits(UNKNOWN_SEATS),
                 Load::LargeList => silence >= LARGE_SILENCE && is_idle_apiserver,
             }

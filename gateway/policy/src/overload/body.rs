@@ -17,11 +17,22 @@ use super::scanner::Scanner;
 use super::transfers::Transfer;
 use sluice_core::cost::{ListCost, Price, of_bytes};
 
+/// What shows that a list has been sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The end of its response, or a bookmark.
+    #[default]
+    Marked,
+    /// A pause in a watch, even before its first event.
+    Pause,
+    /// The same for a watch whose first event may be long in coming.
+    PauseAfterData,
+}
+
 /// How far a list has come, for the pool to read at each tick.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// It is a watch whose initial events have no marker at their end.
-    ends_at_pause: bool,
+    ending: Ending,
     bytes: AtomicU64,
     units: AtomicU64,
     waits_for_apiserver: AtomicBool,
@@ -30,15 +41,15 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(ends_at_pause: bool) -> Self {
+    pub(super) fn new(ending: Ending) -> Self {
         Progress {
-            ends_at_pause,
+            ending,
             ..Progress::default()
         }
     }
 
-    pub(super) fn ends_at_pause(&self) -> bool {
-        self.ends_at_pause
+    pub(super) fn ending(&self) -> Ending {
+        self.ending
     }
 
     /// The bytes so far, before compression.

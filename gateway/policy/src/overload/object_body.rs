@@ -32,7 +32,7 @@ pub(super) fn respond(
             pool.record_size(&query, Finding::Missing);
         }
         // A write that fails has still been decoded, and perhaps validated.
-        pool.finish(id, query.carried_seats().or(Some(1)), now);
+        pool.finish(id, Some(query.price(1)), now);
         return None;
     }
     let is_compressed = response.headers().contains_key(CONTENT_ENCODING);

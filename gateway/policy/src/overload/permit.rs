@@ -12,12 +12,13 @@ use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
-use super::body::{ListBody, Progress, Sending};
+use super::body::{Ending, ListBody, Progress, Sending};
+use super::class::SMALL_SEATS_MAX;
 use super::object_body;
 use super::pool::Pool;
 use super::scanner::Scanner;
 use super::transfers::Transfer;
-use sluice_core::cost::{ListCost, Price};
+use sluice_core::cost::{ListCost, Price, of_bytes};
 
 /// The right to send one request to an apiserver. Dropping it frees its seats or its queue entry.
 #[derive(Debug)]
@@ -72,11 +73,13 @@ impl Permit {
 
         let headers = response.headers();
         let scanner = info.is_watch().then(|| Scanner::of(headers)).flatten();
-        let has_final_bookmark =
-            info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
-        let ends_at_pause = info.is_watch() && !(has_final_bookmark && scanner.is_some());
-        let progress = Arc::new(Progress::new(ends_at_pause));
-        pool.follow(id, Arc::clone(&progress), now);
+        let ending = ending_of(info, &list, scanner.is_some());
+        let progress = Arc::new(Progress::new(ending));
+        if !pool.follow(id, Arc::clone(&progress), now) && ending != Ending::Marked {
+            // It is only observed, and still in the queue, where nothing would notice its end.
+            pool.finish(id, None, now);
+            return (response, price);
+        }
         drop(pool);
         self.id = Some(id);
         let resource = (info.group(), info.version(), info.resource());
@@ -91,7 +94,10 @@ impl Permit {
             kind,
             started: now,
             is_watch: info.is_watch(),
-            scanner: scanner.map(|it| if ends_at_pause { it.unmarked() } else { it }),
+            scanner: match ending {
+                Ending::Marked => scanner,
+                Ending::Pause | Ending::PauseAfterData => scanner.map(Scanner::unmarked),
+            },
             progress,
         };
         let response = response.map(|it| Body::boxed(ListBody::new(it, sending)));
@@ -106,6 +112,26 @@ impl Permit {
             }
             pool.finish(id, Some(cost), now);
         }
+    }
+}
+
+fn ending_of(info: &RequestInfo, list: &ListCost, can_find_bookmark: bool) -> Ending {
+    let has_final_bookmark =
+        info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
+    if !info.is_watch() || has_final_bookmark && can_find_bookmark {
+        return Ending::Marked;
+    }
+    // An apiserver collects the objects from its cache before it responds. It has none for Events,
+    // and reads those from etcd afterwards. An operator can turn off the cache of other resources.
+    let is_uncached = matches!(
+        (info.group(), info.resource()),
+        ("" | "events.k8s.io", "events")
+    );
+    let was_large = list.known_bytes().map(of_bytes) > Some(SMALL_SEATS_MAX);
+    if is_uncached || was_large {
+        Ending::PauseAfterData
+    } else {
+        Ending::Pause
     }
 }
 

@@ -37,9 +37,10 @@ pub(super) fn seats_of(bytes: u64) -> u64 {
 /// What a request's price may rest on, beside its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Basis {
-    /// Nothing, because the body is the whole object.
+    /// Nothing, because the body is a new object.
     Body,
-    /// Only the same object, so that no other object's size can delay it.
+    /// Only the same object: an update carries the new one, and no other object's size may delay a
+    /// heartbeat.
     SameObject,
     /// The same object, or else similar ones.
     Similar,
@@ -96,12 +97,11 @@ impl ObjectQuery {
                 (info.group(), info.resource()),
                 ("coordination.k8s.io", "leases") | ("" | "events.k8s.io", "events")
             );
-        let basis = if matches!(verb, Verb::Create | Verb::Update) && payload.body_bytes.is_some() {
-            Basis::Body
-        } else if is_never_delayed {
-            Basis::SameObject
-        } else {
-            Basis::Similar
+        let basis = match (verb, payload.body_bytes) {
+            (Verb::Create, Some(_)) => Basis::Body,
+            (Verb::Update, Some(_)) => Basis::SameObject,
+            _ if is_never_delayed => Basis::SameObject,
+            _ => Basis::Similar,
         };
         Some(ObjectQuery {
             object: (!name.is_empty()).then(|| hasher.hash_one((namespace, name))),
@@ -212,10 +212,10 @@ impl ObjectSizes {
 
     pub(super) fn record(&mut self, query: &ObjectQuery, finding: Finding) {
         let expected = self.similar(query);
-        let is_lower_bound = matches!(finding, Finding::AtLeast(_));
         if let Some(object) = query.object {
             let before = self.objects.get(object);
             let seats = finding.applied_to(before);
+            let is_lower_bound = matches!(finding, Finding::AtLeast(_));
             let is_surprisingly_small = expected != Some(1) && !is_lower_bound;
             if before.is_some() || seats > 1 || is_surprisingly_small {
                 self.objects.set(object, seats);
@@ -226,21 +226,22 @@ impl ObjectSizes {
                 return;
             }
         }
-        if matches!(finding, Finding::Missing) {
-            return;
-        }
-        let before = if is_lower_bound {
-            expected
-        } else {
-            self.namespaces.get(query.namespace)
+        let (seen, before) = match finding {
+            Finding::Seats(seats) | Finding::AtLeast(seats @ 2..) => {
+                (seats, self.namespaces.get(query.namespace))
+            }
+            // These prove nothing about the other objects, so they cannot open a gate. But they wear
+            // down a guess, or one large object would set the price of such requests for ever.
+            Finding::AtLeast(_) | Finding::Missing if expected.is_some() => (1, expected),
+            Finding::AtLeast(_) | Finding::Missing => return,
         };
-        self.namespaces
-            .set(query.namespace, finding.applied_to(before));
+        let in_namespace = Finding::Seats(seen).applied_to(before);
+        self.namespaces.set(query.namespace, in_namespace);
         // Deleted custom resources would otherwise stay for ever.
         if self.resources.len() as u64 >= SIZES_MAX {
             self.resources.clear();
         }
         let resource = self.resources.entry(query.resource).or_insert(1);
-        *resource = finding.applied_to(Some(*resource));
+        *resource = Finding::Seats(seen).applied_to(Some(*resource));
     }
 }

@@ -13,7 +13,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::Lane;
 
@@ -60,6 +60,8 @@ pub(super) struct Pool {
     gates: Gates,
     sizes: ObjectSizes,
     waiting_lists: WaitingLists,
+    /// The groups in which a large object only waited at the last tick.
+    waiting_objects: HashSet<u64>,
     uncertain_lists: UncertainLists,
     next_id: u64,
     /// When a request last waited for half of `max_wait`.
@@ -103,6 +105,7 @@ impl Pool {
             gates: Gates::default(),
             sizes: ObjectSizes::default(),
             waiting_lists: WaitingLists::default(),
+            waiting_objects: HashSet::default(),
             uncertain_lists: UncertainLists::default(),
             next_id: 0,
             long_wait_at: None,

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::Pool;
 use super::request::{Estimate, Flow, Request, State};
 use crate::overload::SEATS_MAX;
 use crate::overload::activity::{Load, Phase, WaitingLists};
-use crate::overload::body::Progress;
+use crate::overload::body::{Ending, Progress};
 use crate::overload::class::SMALL_SEATS_MAX;
 use crate::overload::endpoints::{Endpoints, Holding};
 use crate::overload::sizes::{Finding, ObjectQuery};
@@ -55,11 +55,14 @@ impl Request {
         }
     }
 
-    fn load(&self, cost: u64) -> Load {
+    fn load(&self, cost: u64, waiting_groups: &HashSet<u64>) -> Load {
         match &self.estimate {
             // A trial may be as large as any object.
             Estimate::Object { is_trial: true, .. } if cost == 1 => Load::UnknownObject,
-            Estimate::Object { .. } if cost > 1 => Load::LargeObject { seats: cost },
+            Estimate::Object { .. } if cost > 1 => Load::LargeObject {
+                seats: cost,
+                has_waiting_peer: waiting_groups.contains(&self.group()),
+            },
             _ if cost > SMALL_SEATS_MAX => Load::LargeList,
             _ => Load::Small,
         }
@@ -104,12 +107,33 @@ impl Pool {
         self.sizes.record(query, finding);
     }
 
-    /// Follows the response of a list from now on.
-    pub(in crate::overload) fn follow(&mut self, id: u64, progress: Arc<Progress>, now: Instant) {
-        let state = self.requests.get_mut(&id).map(|it| &mut it.state);
-        if let Some(State::Running { activity, .. }) = state {
-            activity.follow(progress, now);
+    /// Follows the response of a list from now on. Returns false if the list does not run.
+    pub(in crate::overload) fn follow(
+        &mut self,
+        id: u64,
+        progress: Arc<Progress>,
+        now: Instant,
+    ) -> bool {
+        let Some(request) = self.requests.get_mut(&id) else {
+            return false;
+        };
+        let State::Running { activity, .. } = &mut request.state else {
+            return false;
+        };
+        let is_unmarked = progress.ending() != Ending::Marked;
+        activity.follow(progress, now);
+        // Even an empty watch lasts for a pause. If it kept its margin meanwhile, an operator that
+        // watches each of 500 namespaces would wait for longer than it may.
+        if is_unmarked
+            && let Estimate::List { list, is_trial, .. } = &mut request.estimate
+            && list.has_precedent()
+        {
+            *is_trial = true;
+            let seats = request.revised_cost(&self.sizes, now).min(SEATS_MAX);
+            request.resize(seats, &mut self.endpoints, &mut self.flows);
+            self.start_waiting(now);
         }
+        true
     }
 
     /// Records how fast a running list was sent.
@@ -133,6 +157,7 @@ impl Pool {
     pub(super) fn reseat(&mut self, now: Instant) -> Vec<u64> {
         let mut over = Vec::new();
         self.waiting_lists = WaitingLists::new(self.endpoints.usable().count());
+        let waiting_groups = std::mem::take(&mut self.waiting_objects);
         for gate in self.gates.values_mut() {
             gate.idle_trials = 0;
         }
@@ -143,7 +168,7 @@ impl Pool {
             let progress = activity.progress().cloned();
             let sent = progress.as_ref().map_or(0, |it| it.units());
             let cost = request.revised_cost(&self.sizes, now).max(sent);
-            let load = request.load(cost);
+            let load = request.load(cost, &waiting_groups);
             let State::Running { endpoint, activity } = &mut request.state else {
                 continue;
             };
@@ -164,6 +189,9 @@ impl Pool {
             if phase == Phase::WaitsAtApiserver {
                 if request.can_be_held_back {
                     self.waiting_lists.add(request.group(), cost);
+                }
+                if matches!(load, Load::LargeObject { .. }) {
+                    self.waiting_objects.insert(request.group());
                 }
                 if request.is_object_trial()
                     && let Some(gate) = self.gates.get_mut(&request.group())

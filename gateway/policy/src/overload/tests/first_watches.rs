@@ -10,9 +10,10 @@ use super::*;
 
 const WATCH: &str = "/api/v1/pods?watch=1";
 
-/// A watch of all pods that has responded, and whose client reads at once.
+/// A watch that has responded, and whose client reads at once.
 struct Watch {
     overload: Overload,
+    uri: &'static str,
     events: mpsc::UnboundedSender<Bytes>,
     body: Body,
 }
@@ -21,8 +22,14 @@ impl Watch {
     /// The pods are thought to have 5 MB, so it takes 51 seats.
     fn start() -> Self {
         let overload = overload(Settings::new("default", MAX_WAIT));
+        overload
+            .costs
+            .set_size("prod", "", "pods", 5_000_000, clock::now());
+        Watch::of(overload, WATCH)
+    }
+
+    fn of(overload: Overload, uri: &'static str) -> Self {
         let now = clock::now();
-        overload.costs.set_size("prod", "", "pods", 5_000_000, now);
         let (events, mut receiver) = mpsc::unbounded_channel();
         let frames = futures_util::stream::poll_fn(move |cx| {
             let next = receiver.poll_recv(cx);
@@ -30,10 +37,11 @@ impl Watch {
         });
         let response = Response::builder().header("content-type", "application/json");
         let response = response.body(Body::boxed(StreamBody::new(frames))).unwrap();
-        let permit = enter(&overload, WATCH, now).permit;
-        let (response, _) = permit.respond(&request(Method::GET, WATCH), Some("a"), response, now);
+        let permit = enter(&overload, uri, now).permit;
+        let (response, _) = permit.respond(&request(Method::GET, uri), Some("a"), response, now);
         Watch {
             overload,
+            uri,
             events,
             body: response.into_body(),
         }
@@ -58,7 +66,7 @@ impl Watch {
     }
 
     fn known_bytes(&self) -> Option<u64> {
-        let info = request(Method::GET, WATCH);
+        let info = request(Method::GET, self.uri);
         let list = self
             .overload
             .costs
@@ -118,8 +126,8 @@ async fn an_event_that_adds_nothing_ends_the_list_at_once() {
 #[tokio::test(start_paused = true)]
 async fn an_empty_resource_and_one_that_keeps_growing_hold_no_seats() {
     for bytes in [None, Some(2000)] {
-        let mut watch = Watch::start();
-        for _ in 0..2 {
+        let mut watch = Watch::of(overload(Settings::new("default", MAX_WAIT)), WATCH);
+        for _ in 0..3 {
             bytes.into_iter().for_each(|it| watch.send("ADDED", it));
             watch.tick(PROMPT).await;
         }
@@ -134,8 +142,78 @@ async fn a_busy_apiserver_may_pause_for_longer() {
     for _ in 0..3 {
         watch.overload.record_probe("a", 2 * TICK, clock::now());
     }
-    for _ in 0..7 {
+    watch.send("ADDED", 100_000);
+    for _ in 0..8 {
         assert_eq!(watch.tick(2 * TICK).await, 51);
     }
     assert_eq!(watch.tick(2 * TICK).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_of_events_may_take_seconds_to_begin() {
+    let uri = "/api/v1/events?watch=1";
+    for bytes in [0, 3_000_000] {
+        let mut watch = Watch::of(overload(Settings::new("default", MAX_WAIT)), uri);
+        for _ in 0..40 {
+            watch.tick(PROMPT).await;
+        }
+        assert_eq!(watch.known_bytes(), None);
+        if bytes > 0 {
+            watch.send("ADDED", bytes);
+            assert_eq!(watch.tick(PROMPT).await, 31);
+        }
+        for _ in 0..10 {
+            watch.tick(PROMPT).await;
+        }
+        assert_eq!(watch.overload.status(clock::now()).lanes[2].running, 0);
+        let recorded = watch.known_bytes().map(|it| it / 1000);
+        assert_eq!(recorded, Some(bytes as u64 / 1000));
+    }
+}
+
+/// Opens a watch in each of 500 empty namespaces, and responds to those that have been sent on.
+/// Returns their bodies, once half a second has passed.
+async fn watch_empty_namespaces(overload: &Overload) -> Vec<Body> {
+    let uris = (0..500).map(|n| format!("/api/v1/namespaces/n{n}/pods?watch=1"));
+    let enter = |uri: String| (enter(overload, &uri, clock::now()), uri);
+    let mut waiting: Vec<_> = uris.map(enter).collect();
+    let mut bodies = Vec::new();
+    for _ in 0..5 {
+        let has_turn = |(entry, _): &mut (Entry, String)| match &mut entry.joined {
+            Joined::Waiting(woken) => woken.try_recv() == Err(oneshot::error::TryRecvError::Closed),
+            _ => true,
+        };
+        while let Some(at) = waiting.iter_mut().position(has_turn) {
+            let (entry, uri) = waiting.swap_remove(at);
+            let silence = futures_util::stream::pending::<Result<Frame<Bytes>, BodyError>>();
+            let response = Response::new(Body::boxed(StreamBody::new(silence)));
+            let info = request(Method::GET, &uri);
+            let (response, _) = entry
+                .permit
+                .respond(&info, Some("a"), response, clock::now());
+            let mut body = response.into_body();
+            assert!(body.frame().now_or_never().is_none());
+            bodies.push(body);
+        }
+        tokio::time::advance(TICK).await;
+        overload.tick(|_| vec!["a".into()], clock::now());
+    }
+    bodies
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_many_empty_namespaces_do_not_wait_for_each_others_pauses() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let opened = watch_empty_namespaces(&overload).await.len();
+    assert!(opened >= 300, "{opened}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn observed_watches_leave_nothing_behind() {
+    let mut settings = Settings::new("default", MAX_WAIT);
+    settings.mode = Mode::Observe;
+    let overload = overload(settings);
+    let open = watch_empty_namespaces(&overload).await;
+    assert_eq!(open.len(), 500);
+    assert!(overload.main.lock().flows.is_empty());
 }

@@ -159,11 +159,15 @@ fn a_request_by_name_is_priced_by_its_object_or_else_by_similar_ones() {
     let site = Site::new();
     site.get(&format!("{FLOWS}/small"), object(1000));
     site.get("/apis/example.com/v1/namespaces/b/flows/x", object(1000));
+    site.get(&format!("{FLOWS}/gone"), failure(StatusCode::NOT_FOUND));
     site.get(&format!("{FLOWS}/large"), object(BIG));
     site.get(&format!("{FLOWS}/gone"), failure(StatusCode::NOT_FOUND));
+    site.get(&format!("{FLOWS}/other"), object(BIG));
     for (method, path, seats) in [
         (Method::GET, "a/flows/large", 25),
         (Method::PATCH, "a/flows/large/status", 25),
+        (Method::PUT, "a/flows/large/status", 25),
+        (Method::PUT, "a/flows/unseen", 1),
         (Method::DELETE, "a/flows/large", 25),
         (
             Method::GET,
@@ -329,4 +333,48 @@ fn objects_that_turn_out_to_be_large_leave_the_reserve_to_small_ones() {
     site.pass(TICK);
     assert!(running(&mut gets) <= admitted);
     assert!(site.send("tenant", Method::POST, SECRETS, 500).is_running());
+}
+
+fn patch_metadata(site: &Site, name: &str) -> Sent {
+    let metadata = Payload {
+        is_partial: true,
+        ..body(50)
+    };
+    let uri = format!("{FLOWS}/{name}");
+    site.send_as(&user("collector", &[]), Method::PATCH, &uri, metadata)
+}
+
+#[test]
+fn metadata_does_not_open_a_gate() {
+    let site = Site::new();
+    read(site.respond(patch_metadata(&site, "a"), object(500)));
+    let mut burst = site.burst(&Method::PATCH, FLOWS, 50);
+    assert_eq!(running(&mut burst), TRIALS_MAX);
+}
+
+#[test]
+fn metadata_and_missing_objects_wear_down_a_guess() {
+    for is_missing in [false, true] {
+        let site = Site::new();
+        let large = format!("{FLOWS}/large");
+        site.get(&large, object(BIG));
+        for n in 0..15 {
+            let response = if is_missing {
+                failure(StatusCode::NOT_FOUND)
+            } else {
+                object(500)
+            };
+            read(site.respond(patch_metadata(&site, &n.to_string()), response));
+        }
+        assert_eq!(site.price(Method::PATCH, &format!("{FLOWS}/unseen"), 50), 1);
+        assert_eq!(site.price(Method::PATCH, &large, 50), 25);
+    }
+}
+
+#[test]
+fn large_writes_that_wait_for_the_same_webhook_need_not_each_prove_it() {
+    let mut site = Site::new();
+    let mut writes = site.burst(&Method::PUT, FLOWS, 700_000);
+    site.pass(5 * SECOND);
+    assert!(running(&mut writes) >= 80, "{}", running(&mut writes));
 }
