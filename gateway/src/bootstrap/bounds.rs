@@ -33,6 +33,14 @@ fn describe(bound: Bound) -> (&'static str, &'static str) {
         Bound::Endpoints => ("discovered apiservers", "the others are not used"),
         Bound::RuleKeys => ("bucket keys", "the new keys of a rule share one limit"),
         Bound::RuleQueues => ("requests in the rules' queues", "further ones get 429"),
+        Bound::UploadShare => (
+            "MiB of waiting request bodies from one user or namespace",
+            "its large writes get 429",
+        ),
+        Bound::Uploads => (
+            "MiB of waiting request bodies",
+            "the large writes of other clients get 429 too",
+        ),
         Bound::SharedKeys => ("global buckets in a report", "the others count per replica"),
         Bound::RbacCopy => (
             "MiB of roles or bindings",
@@ -63,10 +71,14 @@ fn fix(bound: Bound) -> Option<&'static str> {
         Bound::Endpoints => "check what spec.discovery finds",
         Bound::RuleKeys | Bound::SharedKeys => "give the rules fewer or coarser keys",
         Bound::RuleQueues => "shorten the rules' queues, or raise their limits",
+        Bound::Uploads => {
+            "`sluice tap --rejected` shows who sends them; stop those clients, or raise the gateway's memory limit"
+        }
         Bound::RbacCopy => {
             "delete unused ones, or remove `authorization` from the CachePolicy; `sluice cache status` names the resource"
         }
-        Bound::Feeds
+        Bound::UploadShare
+        | Bound::Feeds
         | Bound::Tokens
         | Bound::Reviews
         | Bound::ExpiredNodes
@@ -85,11 +97,21 @@ mod tests {
 
     #[test]
     fn only_a_bound_that_harms_clients_needs_attention() {
-        let _held = [Bound::RuleKeys.hold(7), Bound::Profiles.hold(9)];
+        let _held = [
+            Bound::RuleKeys.hold(7),
+            Bound::Profiles.hold(9),
+            Bound::Uploads.hold(16),
+            Bound::UploadShare.hold(8),
+        ];
         let mut found = Problems::default();
         find(&mut found);
         let found = serde_json::to_value(found).unwrap();
-        for (text, expected) in [("7 bucket keys", true), ("9 client profiles", false)] {
+        for (text, expected) in [
+            ("7 bucket keys", true),
+            ("9 client profiles", false),
+            ("the large writes of other clients", true),
+            ("from one user or namespace", false),
+        ] {
             let mut items = found["items"].as_array().unwrap().iter();
             let item = items.find(|it| it["text"].as_str().unwrap().contains(text));
             assert_eq!(item.unwrap()["needsAttention"], expected, "{text}");

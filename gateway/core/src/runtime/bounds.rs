@@ -37,6 +37,10 @@ pub enum Bound {
     RuleKeys,
     /// Requests in the queues of all rules.
     RuleQueues,
+    /// The waiting request bodies of one client, in MiB.
+    UploadShare,
+    /// The waiting request bodies of all clients, in MiB.
+    Uploads,
     /// The keys in one report to the other replicas.
     SharedKeys,
     /// The copy of one RBAC resource, in MiB.

@@ -2,7 +2,8 @@
 //!
 //! Only bytes that have arrived count, so a declared length takes nothing from others. A client may
 //! hold as much as stays free: half of the budget when it is alone. Clients without a verified
-//! name count as one.
+//! name count as one, and so do the service accounts of a namespace, because its owner can create
+//! any number of them.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -15,7 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Memory;
 use crate::body::{Body, BodyObserver};
-use crate::identity::{UNAUTHENTICATED, UNVERIFIED, UserInfo};
+use crate::identity::{UNAUTHENTICATED, UNVERIFIED, UserInfo, service_account};
+use crate::priority::is_control_plane;
+use crate::runtime::bounds::Bound;
 use crate::status::{Refusal, Stage};
 
 /// Such a body, as of a Lease, may stay unread: 250 of them fit in a quarter of a connection's window.
@@ -51,10 +54,39 @@ pub struct Upload {
 
 #[derive(Debug, Default)]
 struct Held {
-    /// A hash of the cluster and the user; `None` without a verified name.
+    /// A hash of the cluster and the [`Owner`]; `None` without a verified name.
     client: Option<u64>,
     bytes: u64,
     charged: u64,
+}
+
+/// Whose share an upload counts against.
+#[derive(Hash)]
+enum Owner<'a> {
+    User(&'a str),
+    Namespace(&'a str),
+}
+
+impl<'a> Owner<'a> {
+    /// The control plane's controllers do not share with the agents that also run in `kube-system`.
+    fn of(user: &'a UserInfo) -> Self {
+        match service_account(&user.name) {
+            Some((namespace, _)) if !is_control_plane(user) => Owner::Namespace(namespace),
+            _ => Owner::User(&user.name),
+        }
+    }
+}
+
+/// The bound that a client has reached which wants to hold `own` of the `total`, with its MiB.
+fn reached_bound(own: u64, total: u64, budget: u64) -> (Bound, usize) {
+    let others = total - own;
+    let mib = |bytes: u64| usize::try_from(bytes >> 20).unwrap_or(usize::MAX);
+    // No one client can hold over half, so several have left no room for an ordinary write.
+    if others > budget / 2 && own <= BUDGET_BYTES_MIN / 2 {
+        (Bound::Uploads, mib(budget))
+    } else {
+        (Bound::UploadShare, mib(budget.saturating_sub(others) / 2))
+    }
 }
 
 impl Upload {
@@ -77,7 +109,7 @@ impl Upload {
             let mut held = self.held.lock();
             self.charge(&mut held, 0);
             let hasher = foldhash::quality::FixedState::default();
-            held.client = Some(hasher.hash_one((cluster, &user.name)));
+            held.client = Some(hasher.hash_one((cluster, Owner::of(user))));
             drop(held);
             self.hold(0);
         }
@@ -128,6 +160,8 @@ impl Upload {
         let own = ledger.by_client.get(&held.client).unwrap_or(&0) + bytes - held.charged;
         let total = ledger.total + bytes - held.charged;
         if bytes > held.charged && own > budget.saturating_sub(total) {
+            let (bound, limit) = reached_bound(own, total, budget);
+            bound.hit(limit);
             return self.rejected.cancel();
         }
         (ledger.total, held.charged) = (total, bytes);
@@ -198,6 +232,34 @@ mod tests {
         drop(all);
         let ledger = memory.uploads.lock();
         assert_eq!((ledger.total, ledger.by_client.len()), (0, 0));
+    }
+
+    #[test]
+    fn the_service_accounts_of_a_namespace_have_one_share() {
+        let memory = memory();
+        let fill_as = |account: &str| {
+            let account = user(&format!("system:serviceaccount:{account}"));
+            fill(&memory, Some(&account))
+        };
+        let team = Vec::from_iter((0..16).flat_map(|n| fill_as(&format!("team:job-{n}"))));
+        assert_eq!(team.len(), 8);
+        assert!(crate::runtime::bounds::reached().contains_key(&Bound::UploadShare));
+        assert_eq!(fill_as("other:job-0").len(), 4);
+        assert_eq!(fill(&memory, Some(&user("team"))).len(), 4);
+
+        let _agent = fill_as("kube-system:agent");
+        assert_eq!(fill_as("kube-system:other-agent").len(), 0);
+        assert_eq!(fill_as("kube-system:deployment-controller").len(), 2);
+    }
+
+    #[test]
+    fn only_a_client_that_others_crowd_out_reaches_the_bound_of_all() {
+        let bound =
+            |own: u64, others: u64| reached_bound(own << 20, (own + others) << 20, 64 << 20);
+        assert_eq!(bound(33, 0), (Bound::UploadShare, 32));
+        assert_eq!(bound(17, 32), (Bound::UploadShare, 16));
+        assert_eq!(bound(9, 48), (Bound::UploadShare, 8));
+        assert_eq!(bound(3, 60), (Bound::Uploads, 64));
     }
 
     #[test]
