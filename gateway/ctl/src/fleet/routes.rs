@@ -206,7 +206,7 @@ const OBSERVING: Rows = rows(
 
 const SEATS: Fields = &[
     (
-        "limit inUse running waiting admitted queued rejected wouldQueue wouldReject seats",
+        "limit inUse running waiting admitted queued rejected wouldQueue wouldReject seats demand",
         Sum,
     ),
     ("slowPercent", Max),
@@ -214,6 +214,7 @@ const SEATS: Fields = &[
 const SEATS_BY_ENDPOINT: Rows = rows("endpoint subset", SEATS, Order::AsReported);
 const SEATS_BY_LANE: Rows = rows("lane", SEATS, Order::AsReported);
 const SEATS_BY_CLIENT: Rows = rows("client", SEATS, Order::Descending("seats waiting"));
+const SEATS_BY_NAMESPACE: Rows = rows("namespace", SEATS, Order::Descending("demand"));
 /// All replicas read the same database.
 const ETCD: Fields = &[
     ("sizeBytes growthBytesPerSecond", Max),
@@ -233,6 +234,8 @@ const OVERLOAD: Rows = rows(
         ("endpoints", Rule::Rows(&SEATS_BY_ENDPOINT)),
         ("lanes", Rule::Rows(&SEATS_BY_LANE)),
         ("clients", Rule::Rows(&SEATS_BY_CLIENT)),
+        ("namespaces", Rule::Rows(&SEATS_BY_NAMESPACE)),
+        ("demand", Sum),
     ],
     Order::AsReported,
 );

@@ -56,7 +56,7 @@ use pool::{Arrival, Joined, Pool, Ranks, Work};
 use sizes::ObjectQuery;
 pub use sizes::Payload;
 pub use sluice_core::cost::{CostModel, ListCost, Price};
-pub use status::{ClientStatus, EndpointStatus, LaneStatus, Status};
+pub use status::{ClientStatus, EndpointStatus, LaneStatus, NamespaceStatus, Status};
 
 /// How often [`Overload::tick`] has to be called while the apiservers are [busy](Overload::busy).
 pub const TICK: Duration = Duration::from_millis(100);

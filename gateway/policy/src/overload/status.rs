@@ -6,7 +6,8 @@ use std::time::Instant;
 use foldhash::HashMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sluice_core::priority::Lane;
+use sluice_core::identity::{UserInfo, service_account};
+use sluice_core::priority::{Lane, is_control_plane};
 
 use super::{EtcdStatus, Overload};
 
@@ -34,6 +35,12 @@ pub struct Status {
     pub lanes: Vec<LaneStatus>,
     /// The clients that ask for the most seats now.
     pub clients: Vec<ClientStatus>,
+    /// The seats that all requests hold or wait for now.
+    #[serde(default)]
+    pub demand: u64,
+    /// The namespaces whose service accounts ask for the most seats now.
+    #[serde(default)]
+    pub namespaces: Vec<NamespaceStatus>,
     /// etcd's space; null unless the policy has `etcd`.
     #[serde(default)]
     pub etcd: Option<EtcdStatus>,
@@ -95,6 +102,40 @@ pub struct ClientStatus {
     pub seats: u64,
     /// Requests in the queue.
     pub waiting: u64,
+    /// The seats that its requests hold or wait for.
+    #[serde(default)]
+    pub demand: u64,
+}
+
+/// The demand of one namespace's service accounts, without those of the control plane.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverloadNamespace")]
+#[non_exhaustive]
+pub struct NamespaceStatus {
+    /// Its name.
+    pub namespace: String,
+    /// The seats that their requests hold or wait for.
+    pub demand: u64,
+}
+
+/// Adds up the demand of users by the namespace of their service account.
+fn heaviest_namespaces<'a>(
+    demands: impl Iterator<Item = (&'a UserInfo, u64)>,
+) -> Vec<NamespaceStatus> {
+    let mut sums: HashMap<&str, u64> = HashMap::default();
+    for (user, demand) in demands.filter(|(user, _)| !is_control_plane(user)) {
+        if let Some((namespace, _)) = service_account(&user.name) {
+            *sums.entry(namespace).or_default() += demand;
+        }
+    }
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_unstable_by_key(|(namespace, demand)| (Reverse(*demand), *namespace));
+    let heaviest = sums.into_iter().take(CLIENTS_SHOWN);
+    let status = |(namespace, demand): (&str, u64)| NamespaceStatus {
+        namespace: namespace.to_owned(),
+        demand,
+    };
+    heaviest.map(status).collect()
 }
 
 impl Overload {
@@ -143,22 +184,71 @@ impl Overload {
                 (it.user.clone(), it.running_seats, it.waiting_seats, waiting)
             }));
         }
-        let mut clients: HashMap<&str, (u64, ClientStatus)> = HashMap::default();
+        let demands = flows.iter().map(|(user, running_seats, waiting_seats, _)| {
+            (&**user, running_seats + waiting_seats)
+        });
+        status.demand = demands.clone().map(|(_, demand)| demand).sum();
+        status.namespaces = heaviest_namespaces(demands);
+        let mut clients: HashMap<&str, ClientStatus> = HashMap::default();
         for (user, running_seats, waiting_seats, waiting) in &flows {
-            let (demand, client) = clients.entry(user.name.as_str()).or_default();
-            *demand += running_seats + waiting_seats;
+            let client = clients.entry(user.name.as_str()).or_default();
+            client.demand += running_seats + waiting_seats;
             client.seats += running_seats;
             client.waiting += waiting;
         }
         let mut clients: Vec<_> = clients.into_iter().collect();
-        clients.sort_unstable_by_key(|(name, (demand, _))| (Reverse(*demand), *name));
+        clients.sort_unstable_by_key(|(name, it)| (Reverse(it.demand), *name));
         let heaviest = clients.into_iter().take(CLIENTS_SHOWN);
         status
             .clients
-            .extend(heaviest.map(|(name, (_, it))| ClientStatus {
+            .extend(heaviest.map(|(name, it)| ClientStatus {
                 client: name.to_owned(),
                 ..it
             }));
         status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use http::Method;
+    use sluice_core::runtime::clock;
+
+    use super::super::{Caller, Settings};
+    use super::*;
+    use crate::test_request;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_demand_of_service_accounts_adds_up_by_namespace() {
+        let settings = Settings::new("default", Duration::from_secs(10));
+        let overload = Overload::new("prod", settings, Arc::default(), clock::now());
+        let info = test_request(Method::POST, "/api/v1/namespaces/ci/events");
+        let enter = |name: String| {
+            let user = Arc::new(UserInfo {
+                name,
+                ..UserInfo::default()
+            });
+            let caller = Caller::new(&user, Ipv4Addr::LOCALHOST.into());
+            overload.enter(&info, caller, clock::now())
+        };
+        let jobs = (0..900).map(|n| format!("system:serviceaccount:ci:job-{}", n % 100));
+        let others = [
+            "system:serviceaccount:web:app",
+            "system:serviceaccount:kube-system:job-controller",
+            "jane",
+        ];
+        let entries = Vec::from_iter(jobs.chain(others.map(str::to_owned)).map(enter));
+        assert!(entries.iter().any(super::super::Entry::is_queued));
+
+        let status = overload.status(clock::now());
+        let namespaces = status.namespaces.iter();
+        let namespaces = Vec::from_iter(namespaces.map(|it| (&*it.namespace, it.demand)));
+        assert_eq!(namespaces, [("ci", 900), ("web", 1)]);
+        assert_eq!(status.demand, 903);
+        assert_eq!(status.clients[0].demand, 9);
     }
 }

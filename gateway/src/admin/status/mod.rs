@@ -6,6 +6,7 @@
 
 mod etcd;
 mod mass_deletions;
+mod overload;
 mod sections;
 #[cfg(test)]
 mod tests;

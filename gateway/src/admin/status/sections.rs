@@ -276,10 +276,10 @@ pub(super) fn etcd(list: List<overload::Status>, largest: &[LargeResource]) -> V
 }
 
 pub(super) fn overloaded(list: List<overload::Status>) -> Vec<Line> {
-    let overloaded = list.items.into_iter().filter(|status| status.overloaded);
-    let fix = "`sluice overload` names the clients that take the seats";
-    let line = |cluster| Line::problem(format!("{cluster} is overloaded"), fix);
-    overloaded.map(|status| line(status.cluster)).collect()
+    list.items
+        .iter()
+        .filter_map(super::overload::line)
+        .collect()
 }
 
 /// Any one client can cause each of these, so none needs attention.
