@@ -115,6 +115,14 @@ impl<'a> Read<'a> {
     }
 }
 
+/// Whether it is a watch that begins with every object that it selects, and so costs as much as a
+/// list. A watch of one name does not.
+#[must_use]
+pub fn starts_with_all_objects(info: &RequestInfo) -> bool {
+    let by_default = matches!(info.resource_version(), "" | "0");
+    info.is_watch() && info.name().is_empty() && info.send_initial_events().unwrap_or(by_default)
+}
+
 /// These versions keep some fields in annotations. An apiserver takes a metadata-only response from
 /// its internal version, which lacks them.
 fn converts_annotations(info: &RequestInfo) -> bool {
@@ -317,6 +325,23 @@ mod tests {
         ] {
             let found = parse(&format!("/api/v1/pods?{query}"), "*/*");
             assert_eq!(found, Ok((expected, Encoding::Json)), "{query}");
+        }
+    }
+
+    #[test]
+    fn a_watch_starts_with_all_objects_unless_it_resumes_or_has_one_name() {
+        for (query, expected) in [
+            ("watch=1", true),
+            ("watch=1&resourceVersion=0&labelSelector=a", true),
+            ("watch=1&resourceVersion=9&sendInitialEvents=true", true),
+            ("watch=1&resourceVersion=9", false),
+            ("watch=1&sendInitialEvents=false", false),
+            ("watch=1&fieldSelector=metadata.name%3Da", false),
+            ("resourceVersion=0", false),
+        ] {
+            let uri = format!("/api/v1/pods?{query}").parse().unwrap();
+            let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
+            assert_eq!(starts_with_all_objects(&info), expected, "{query}");
         }
     }
 

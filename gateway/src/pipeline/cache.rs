@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use futures_util::future::Either;
 use http::{Method, Response};
-use sluice_cache::{Admission, Observation, Outcome};
+use sluice_cache::{Admission, Observation, Outcome, starts_with_all_objects};
 use sluice_core::body::Body;
 use sluice_core::mode::Mode;
 use sluice_core::request::Verb;
@@ -94,12 +94,15 @@ struct ReadAdmission<'a> {
 
 impl ReadAdmission<'_> {
     /// Queues a list for an apiserver while its token's review goes on. Whichever ends first decides,
-    /// so a storm of new pods stays in the cache, and a hung review delays nobody.
+    /// so a storm of new pods stays in the cache, and a hung review delays nobody. A watch that starts
+    /// with all objects is a list too.
     async fn is_reviewed_before_its_turn(&mut self) -> bool {
         let Some(digest) = self.exchange.caller.passed_token() else {
             return false;
         };
-        if self.exchange.info.verb() != Verb::List || !self.has_fair_queue() {
+        let info = &self.exchange.info;
+        let is_list = info.verb() == Verb::List || starts_with_all_objects(info);
+        if !is_list || !self.has_fair_queue() {
             return false;
         }
         let route = self.exchange.route.clone();

@@ -21,7 +21,7 @@ use crate::aggregation::is_built_in;
 use crate::cache::Shared;
 use crate::codec::Malformed;
 use crate::contents::Contents;
-use crate::feed::Feed;
+use crate::feed::{Arrivals, Feed};
 use definition::DefinitionCheck;
 use metastore::{Location, StoreHealth};
 use probe::Prober;
@@ -82,6 +82,10 @@ pub(crate) struct Barrier {
     lag: Mutex<Option<Lag>>,
     /// When the last successful [`Barrier::prove`] began.
     proven_at: Mutex<Option<Instant>>,
+    /// When the last successful check began.
+    checked_at: Mutex<Option<Instant>>,
+    /// Forwarded watches of absent objects, which the cache can take over only after a check.
+    pub(crate) silent_watches: Arrivals,
     is_stalled: AtomicBool,
     /// Since the last check, a read has asked whether the cluster is quiet.
     is_quiet_wanted: AtomicBool,
@@ -98,6 +102,8 @@ impl Barrier {
             check_requested: Notify::new(),
             lag: Mutex::default(),
             proven_at: Mutex::default(),
+            checked_at: Mutex::default(),
+            silent_watches: Arrivals::default(),
             is_stalled: AtomicBool::new(false),
             is_quiet_wanted: AtomicBool::new(false),
         }
@@ -196,6 +202,11 @@ impl Barrier {
     /// The contents have every write that was acknowledged before this time.
     pub(crate) fn proven_at(&self) -> Option<Instant> {
         *self.proven_at.lock()
+    }
+
+    /// Whether a check has shown that the contents have every write that was acknowledged by `time`.
+    pub(crate) fn has_passed_check_after(&self, time: Instant) -> bool {
+        *self.checked_at.lock() > Some(time)
     }
 
     async fn pass_by_probe(&self, contents: &Contents, probe_delay: Duration) -> bool {
@@ -354,6 +365,7 @@ impl Barrier {
         };
         let Some(cause) = cause else {
             *self.lag.lock() = None;
+            *self.checked_at.lock() = Some(began);
             feed.backfill.note_progress();
             return true;
         };

@@ -17,6 +17,20 @@ impl Contents {
         ring.floor() <= revision
     }
 
+    /// Whether the history shows that no object has had this key from `revision` on.
+    pub(crate) fn is_absent_since(&self, key: &str, revision: u64) -> bool {
+        let state = self.state.read();
+        let position = state.ring.position_above(revision);
+        let changes = position.and_then(|position| state.ring.since(position));
+        // One that was created and is gone again has been deleted.
+        let is_deletion = |change: &Change| {
+            change.new.is_none() && change.old.as_ref().is_some_and(|old| *old.key == *key)
+        };
+        revision <= state.revision
+            && state.store.objects().get(key).is_none()
+            && changes.is_some_and(|mut changes| !changes.any(is_deletion))
+    }
+
     /// Whether `revision` is known not to be a transaction of several objects.
     pub(crate) fn has_one_change_at_most(&self, revision: u64) -> bool {
         let is_complete = self.resume_revision() >= revision;

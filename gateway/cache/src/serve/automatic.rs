@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::Outcome;
 use super::attempt::Attempt;
+use super::initial_events::{at_first_pause, lacks_end_marker};
 use super::overlap::Member;
 use crate::access::Decision;
 use crate::aggregation::is_built_in;
@@ -43,6 +44,7 @@ pub(super) struct Meter {
     key: FeedKey,
     client: ClientId,
     is_watch: bool,
+    lacks_end_marker: bool,
     is_first_page: bool,
     /// A feed would forward it too if its result is smaller.
     bytes_min: u64,
@@ -69,12 +71,12 @@ impl Meter {
         if read.falls_back_to_json && !is_built_in(&key.group) {
             key.encoding = Encoding::Json;
         }
-        let (is_list, is_taken_over) = match read.operation {
+        let (is_list, is_servable_watch) = match read.operation {
             Operation::Get => (false, false),
             Operation::List(_) => (true, false),
             Operation::Watch(options) => (
-                options.sends_initial_events && options.sends_bookmarks,
-                options.sends_bookmarks,
+                options.sends_initial_events,
+                options.sends_initial_events || options.sends_bookmarks,
             ),
         };
         let overlap = (is_list && !attempt.is_narrow).then(|| {
@@ -86,7 +88,7 @@ impl Meter {
             [lists.join(&key), lists.join((&key, selection, page))]
         });
         let is_saved = matches!(read.version, Version::Any | Version::AtLeast(_))
-            || is_taken_over
+            || is_servable_watch
             || settings.metastore_prefix.is_some()
             || (overlap.as_ref()).is_some_and(|[all, _]| all.is_in_burst || is_short_of_capacity());
         Some(Box::new(Meter {
@@ -97,6 +99,7 @@ impl Meter {
                 attempt.context.client.ip(),
             ),
             is_watch: info.is_watch(),
+            lacks_end_marker: lacks_end_marker(info),
             is_first_page: info.continue_token().is_empty(),
             bytes_min: if is_saved { 0 } else { settings.forward_below },
             overlap,
@@ -168,20 +171,30 @@ impl Meter {
             self.reader = Some(demand.add_reader());
         }
         self.cache.meet_demand(&self.key, &demand);
+        let is_compressed = headers.contains_key(CONTENT_ENCODING);
+        let mut list = self.overlap.map(|overlap| OpenList {
+            overlap,
+            demand: Arc::clone(&demand),
+            client: self.client,
+            is_first_page: self.is_first_page,
+            is_compressed,
+        });
+        let mut body = std::mem::take(response.body_mut());
+        if let Some(list) = list.take_if(|_| self.lacks_end_marker) {
+            body = at_first_pause(body, move |bytes| list.complete(bytes));
+        }
         let counter = ResponseCounter {
             demand,
-            client: self.client,
             began: clock::now(),
             is_watch: self.is_watch,
-            is_first_page: self.is_first_page,
-            is_compressed: headers.contains_key(CONTENT_ENCODING),
+            is_compressed,
             bytes: 0,
             bytes_min: self.bytes_min,
             uses: 0,
-            overlap: self.overlap,
+            list,
             _reader: self.reader,
         };
-        *response.body_mut() = std::mem::take(response.body_mut()).watched(counter);
+        *response.body_mut() = body.watched(counter);
     }
 }
 
@@ -193,28 +206,19 @@ fn may_know_fields(info: &RequestInfo) -> bool {
             .is_some_and(|terms| terms.iter().all(is_metadata))
 }
 
-/// Adds a response to the demand as it is sent.
-struct ResponseCounter {
+/// A list, or the initial events of a watch, while they are being sent.
+struct OpenList {
+    overlap: [Member; 2],
     demand: Arc<Demand>,
     client: ClientId,
-    began: Instant,
-    is_watch: bool,
     is_first_page: bool,
     is_compressed: bool,
-    bytes: u64,
-    bytes_min: u64,
-    /// What it has added so far.
-    uses: u64,
-    overlap: Option<[Member; 2]>,
-    _reader: Option<Reader>,
 }
 
-impl ResponseCounter {
-    fn end_list(&mut self, is_whole: bool) {
-        let Some([_, equal]) = self.overlap.take().filter(|_| is_whole) else {
-            return;
-        };
-        if !self.is_compressed && self.bytes < SMALL_LIST_BYTES {
+impl OpenList {
+    fn complete(self, bytes: u64) {
+        let [_, equal] = &self.overlap;
+        if !self.is_compressed && bytes < SMALL_LIST_BYTES {
             equal.found_small.cancel();
         } else if self.is_first_page {
             self.demand.note_large_list(&self.client, clock::now());
@@ -222,10 +226,32 @@ impl ResponseCounter {
     }
 }
 
+/// Adds a response to the demand as it is sent.
+struct ResponseCounter {
+    demand: Arc<Demand>,
+    began: Instant,
+    is_watch: bool,
+    is_compressed: bool,
+    bytes: u64,
+    bytes_min: u64,
+    /// What it has added so far.
+    uses: u64,
+    list: Option<OpenList>,
+    _reader: Option<Reader>,
+}
+
+impl ResponseCounter {
+    fn end_list(&mut self, is_whole: bool) {
+        if let Some(list) = self.list.take().filter(|_| is_whole) {
+            list.complete(self.bytes);
+        }
+    }
+}
+
 impl BodyObserver for ResponseCounter {
     fn inspect_data(&mut self, data: &[u8]) {
         self.bytes += data.len() as u64 * if self.is_compressed { GZIP_RATIO } else { 1 };
-        let is_listing = self.is_watch && self.overlap.is_some();
+        let is_listing = self.is_watch && self.list.is_some();
         if is_listing && memchr::memmem::find(data, INITIAL_EVENTS_END.as_bytes()).is_some() {
             self.end_list(true);
         }

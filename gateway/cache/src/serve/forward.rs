@@ -12,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::Attempt;
 use super::automatic::Meter;
+use super::initial_events::at_first_pause;
 use super::relay::Relay;
 use super::wait::count_until_sent;
 use crate::cache::Cache;
@@ -28,6 +29,8 @@ const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
 pub struct Forwarding {
     pub(super) miss: Miss,
     pub(super) permit: Option<OwnedSemaphorePermit>,
+    /// The permit is for a watch whose initial events end without a bookmark.
+    pub(super) lacks_end_marker: bool,
     pub(super) counted: Option<CountedRead>,
     /// The feed that would have saved this read.
     pub(super) missed: Option<Arc<Feed>>,
@@ -44,6 +47,7 @@ impl Forwarding {
         Forwarding {
             miss,
             permit: None,
+            lacks_end_marker: false,
             counted: None,
             missed: None,
             is_watch,
@@ -92,6 +96,9 @@ impl Forwarding {
             tokio::time::sleep(PERMIT_HELD_MAX).await;
             drop(permit);
         }));
+        if self.lacks_end_marker {
+            return response.map(|body| at_first_pause(body, move |_| drop(holder)));
+        }
         let permitted = Permitted {
             holder: Some(holder),
             is_watch: self.is_watch,

@@ -13,9 +13,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::attempt::{Attempt, Served};
+use super::initial_events::lacks_end_marker;
 use super::{Outcome, PAGE_ITEMS};
 use crate::cache::Cache;
 use crate::codec::Encoding;
+use crate::read::starts_with_all_objects;
 use crate::selector::is_narrow;
 use crate::status::Miss;
 
@@ -88,8 +90,8 @@ impl Cache {
         };
         let miss = forwarding.miss;
         if admission.has_fair_queue() {
-            if let Some(attempt) =
-                attempt.filter(|_| is_transient(miss) && info.list_shape().is_some())
+            let is_list = info.list_shape().is_some() || starts_with_all_objects(info);
+            if let Some(attempt) = attempt.filter(|_| is_transient(miss) && is_list)
                 && let Some((response, is_stale)) =
                     Box::pin(serve_while_queued(attempt, miss, admission)).await
             {
@@ -100,7 +102,7 @@ impl Cache {
         // A caller without rights must not occupy the queue.
         if !matches!(miss, Miss::Access | Miss::Small)
             && self.is_named(info.group(), info.resource())
-            && self.is_large_list(info)
+            && self.is_large_list(info, miss)
         {
             if self.forwarded_lists.load().available_permits() == 0 {
                 admission.note_queued();
@@ -110,17 +112,23 @@ impl Cache {
                 Queued::Served((response, is_stale)) => {
                     *outcome = Outcome::Served(response, is_stale)
                 }
-                Queued::Permitted(permit) => forwarding.permit = Some(permit),
+                Queued::Permitted(permit) => {
+                    forwarding.permit = Some(permit);
+                    forwarding.lacks_end_marker = lacks_end_marker(info);
+                }
                 Queued::TimedOut => *outcome = Outcome::Rejected(queue_timeout(context, info)),
             }
         }
     }
 
-    fn is_large_list(&self, info: &RequestInfo) -> bool {
+    fn is_large_list(&self, info: &RequestInfo, miss: Miss) -> bool {
         // An apiserver ignores the limit of a list at version 0.
         let is_page =
             info.resource_version() != "0" && info.limit().is_some_and(|it| it.get() <= PAGE_ITEMS);
-        let is_streaming = info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
+        // Without a marker, even an empty result keeps its permit for a pause. So such a watch waits
+        // only if the cache may yet serve it.
+        let is_streaming =
+            starts_with_all_objects(info) && (!lacks_end_marker(info) || is_transient(miss));
         let is_small = |encoding| {
             let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
             let contents = feed.and_then(|it| it.contents());

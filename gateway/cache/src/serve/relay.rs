@@ -24,6 +24,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
 use super::attempt::Attempt;
+use super::one_name;
 use super::reauthorize::ends_on_resumption;
 use super::watch::WatchBody;
 use crate::access::AccessRequest;
@@ -52,6 +53,10 @@ pub struct Relay {
     falls_back_to_json: bool,
     options: WatchOptions,
     is_streaming_list: bool,
+    /// It watches one name, and has neither a version nor bookmarks that would show its progress.
+    follows_one_name: bool,
+    /// For such a watch, a revision from before its request at which its object did not exist.
+    absent_at: Option<u64>,
     context: RequestContext,
     /// For a watch of Secrets by a known caller.
     access_request: Option<Arc<AccessRequest>>,
@@ -83,6 +88,11 @@ enum Seen {
     Whole(u64),
     /// More events follow if it is a transaction of several objects.
     Begun(u64),
+    /// The version in the last event for its one name. If only one object can have that name, the
+    /// client has had everything up to it, and no further initial event follows.
+    Object(u64),
+    /// It has had no event for its one name, which did not exist at this revision.
+    Absent(u64),
 }
 
 impl Progress {
@@ -147,6 +157,7 @@ impl Relay {
         };
         let key = attempt.feed_key();
         let may_reauthorize = is_caller_known && !attempt.is_revocable && key.is_core("secrets");
+        let follows_one_name = !info.name().is_empty() && !options.shows_progress();
         Some(Box::new(Relay {
             cache: Arc::downgrade(cache),
             key,
@@ -156,6 +167,8 @@ impl Relay {
             falls_back_to_json: read.falls_back_to_json,
             options,
             is_streaming_list: info.send_initial_events() == Some(true) && options.sends_bookmarks,
+            follows_one_name,
+            absent_at: follows_one_name.then(|| attempt.absent_at()).flatten(),
             context: attempt.context.clone(),
             access_request: may_reauthorize.then(|| Arc::clone(&attempt.access_request)),
         }))
@@ -175,14 +188,18 @@ impl Relay {
             return response;
         };
         self.key.encoding = encoding;
+        let absent = self.absent_at.map(Seen::Absent);
         let follower = Box::new(Follower {
             progress: self.options.after.map_or(Progress::Listing, Progress::At),
             framer: Framer::new(encoding, EVENT_BYTES_MAX),
             began: Instant::now(),
-            seen: self.options.after.map(Seen::Whole),
+            seen: self.options.after.map(Seen::Whole).or(absent),
             progressed: None,
             relay: self,
         });
+        if let Some(feed) = absent.and_then(|_| follower.feed()) {
+            one_name::note_silent_watch(&feed, clock::now());
+        }
         response.map(
             |source| match follower.seen.and_then(|seen| follower.take_over(seen)) {
                 Some(cached) => cached,
@@ -224,6 +241,9 @@ impl Follower {
             out.extend_from_slice(&frame);
             self.progress = next;
             self.seen = match (cut, next) {
+                (_, Progress::Listing | Progress::At(_)) if self.relay.follows_one_name => {
+                    read_revision(encoding, &frame).map(|(revision, _)| Seen::Object(revision))
+                }
                 (Some(Cut::After(revision)), _) => Some(Seen::Whole(revision)),
                 (Some(Cut::Before(_)), Progress::At(last)) => Some(Seen::Begun(last)),
                 (None, Progress::At(last)) => self.seen.map(|_| Seen::Begun(last)),
@@ -282,7 +302,7 @@ impl Follower {
         let [namespace, labels, fields] = &relay.selection;
         let selector = Selector::new(&contents.codec, namespace, labels, fields)?;
         let selector = Arc::new(selector.in_form(&contents.codec, relay.form)?);
-        let revision = continuation(&feed, &contents, seen)?;
+        let revision = continuation(&feed, &contents, &selector, seen, self.began)?;
         let (mut body, _) = WatchBody::open(
             (&feed, &contents),
             &selector,
@@ -299,10 +319,23 @@ impl Follower {
 }
 
 /// The revision above which the cache must send events. If it lacks some, it requests them.
-fn continuation(feed: &Feed, contents: &Contents, seen: Seen) -> Option<u64> {
+fn continuation(
+    feed: &Feed,
+    contents: &Contents,
+    selector: &Selector,
+    seen: Seen,
+    began: Instant,
+) -> Option<u64> {
     let (whole, last) = match seen {
         Seen::Whole(revision) => (revision, revision),
         Seen::Begun(revision) => (revision - 1, revision),
+        Seen::Object(version) => {
+            return one_name::after_version(contents, selector.single_key()?, version);
+        }
+        Seen::Absent(revision) => {
+            let key = selector.single_key()?;
+            return one_name::after_silence(feed, contents, key, revision, began.into_std());
+        }
     };
     match feed.history_above(contents, whole) {
         History::Complete => {

@@ -287,7 +287,7 @@ impl ApiServer {
         ))
     }
 
-    /// One without a version gets no initial events.
+    /// Of the watches without a version, only those without bookmarks get initial events.
     fn watch(&self, index: usize, info: RequestInfo) -> Response<Body> {
         let (state, now) = (self.state.borrow(), Instant::now());
         let start = info.resource_version().parse().unwrap_or(state.revision);
@@ -301,7 +301,10 @@ impl ApiServer {
         }
         let deadline = now + Duration::from_secs(info.timeout_seconds().unwrap_or(1800));
         let replayed_to = start.max(state.changed_at(info.resource()).unwrap_or(0));
+        let is_first = info.resource_version().is_empty() && !info.allow_watch_bookmarks();
+        let initial = is_first.then(|| state.initial_events(&info));
         let watch = OpenWatch {
+            initial: initial.filter(|events| !events.is_empty()),
             changes: self.state.subscribe(),
             info,
             index,
@@ -326,6 +329,7 @@ impl ApiServer {
 }
 
 struct OpenWatch {
+    initial: Option<String>,
     changes: watch::Receiver<State>,
     info: RequestInfo,
     index: usize,
@@ -340,6 +344,9 @@ struct OpenWatch {
 
 impl OpenWatch {
     async fn next(&mut self) -> Option<Vec<u8>> {
+        if let Some(events) = self.initial.take() {
+            return Some(events.into_bytes());
+        }
         loop {
             {
                 let (state, now) = (self.changes.borrow_and_update(), Instant::now());

@@ -9,7 +9,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 impl Gateway {
     /// In front of so many ConfigMaps of 10 kB.
-    fn automatic(objects: usize) -> (Self, ApiServer) {
+    pub(super) fn automatic(objects: usize) -> (Self, ApiServer) {
         let apiserver = ApiServer::new(1);
         for n in 0..objects {
             apiserver.write(&format!("{n:0>10000}"), Some("red"));
@@ -19,7 +19,7 @@ impl Gateway {
         (gateway, apiserver)
     }
 
-    fn reasons(&self) -> Vec<String> {
+    pub(super) fn reasons(&self) -> Vec<String> {
         let feeds = self.cache.status().into_iter();
         feeds.map(|feed| feed.reason).collect()
     }

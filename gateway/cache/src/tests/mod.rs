@@ -6,6 +6,7 @@ mod automatic;
 mod compression;
 mod contract;
 mod failover;
+mod first_watches;
 mod group;
 mod hold;
 mod model;

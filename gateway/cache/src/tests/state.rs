@@ -137,6 +137,15 @@ impl State {
         }
     }
 
+    /// The lines with which a watch without a version begins.
+    pub(super) fn initial_events(&self, info: &RequestInfo) -> String {
+        let items = self.items(info, self.revision);
+        let items = items.as_array().unwrap().iter();
+        items
+            .map(|item| event("ADDED", &item["metadata"]))
+            .collect()
+    }
+
     /// The revision of a resource's last event.
     pub(super) fn changed_at(&self, resource: &str) -> Option<u64> {
         match resource {

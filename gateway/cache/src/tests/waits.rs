@@ -22,7 +22,7 @@ impl Admission for FairQueue {
     }
 }
 
-async fn read_queued(gateway: &Gateway, query: &str, wait: Duration) -> Outcome {
+pub(super) async fn read_queued(gateway: &Gateway, query: &str, wait: Duration) -> Outcome {
     let (context, info, headers) = (gateway.context("ann"), request(query), HeaderMap::new());
     let queue = &mut FairQueue(wait);
     Box::pin(gateway.cache.read_under(&context, &info, &headers, queue)).await
