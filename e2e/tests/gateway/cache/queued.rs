@@ -19,6 +19,8 @@ use tokio::task::JoinSet;
 use super::cluster::{LIMIT, anonymous, write_policy};
 
 const LIST: &str = "/api/v1/configmaps?resourceVersion=0";
+const WATCH: &str = "/api/v1/configmaps?watch=1&resourceVersion=0\
+    &sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
 /// A list of the same kind, which the cache forwards.
 const BLOCKER: &str = "/api/v1/configmaps?resourceVersion=0&pretty=true";
 /// The limit of seats grows each second, so a short queue would drain.
@@ -141,12 +143,15 @@ async fn a_queued_list_is_served_from_the_cache_only_if_its_token_passes_the_rev
     let [valid, failing, revoked] = ["valid", "failing", "revoked"]
         .map(caller)
         .map(|caller| tokio::spawn(async move { caller.get(LIST).await }));
-    await_requests(&stack, blocked + 3).await;
+    let watcher = caller("valid");
+    let watching = tokio::spawn(async move { watcher.watch(WATCH).await });
+    await_requests(&stack, blocked + 4).await;
 
     phase.send_replace(Phase::ReviewsReleased);
     let reply = valid.await.unwrap();
     assert!(reply.status == 200 && reply.is_cached(), "{reply:?}");
     await_requests(&stack, blocked + 2).await;
+    assert!(watching.await.unwrap().is_cached());
     phase.send_replace(Phase::SeatsReleased);
     for list in [failing, revoked] {
         let reply = list.await.unwrap();
