@@ -8,6 +8,7 @@ mod breakers;
 mod cache;
 mod checks;
 mod command_line;
+mod controllers;
 mod deploy;
 mod dev;
 mod discovery;

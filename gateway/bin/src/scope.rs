@@ -1,6 +1,7 @@
 //! Which deletions are saved, and how much each caller's are worth.
 
 use serde::{Deserialize, Serialize};
+use sluice_core::controllers::is_controller_account;
 use sluice_core::identity::{UserInfo, service_account};
 use sluice_core::terms::{ResourceTerm, Terms, excluding};
 
@@ -27,15 +28,6 @@ pub(crate) const DERIVED: [Id<'static>; 5] = [
 
 const PODS: Id<'static> = ("", "pods");
 
-/// The controller manager's service accounts that delete, and do not end in `-controller`.
-const CONTROLLERS: [&str; 5] = [
-    "generic-garbage-collector",
-    "pod-garbage-collector",
-    "persistent-volume-binder",
-    "token-cleaner",
-    "legacy-service-account-token-cleaner",
-];
-
 /// Who deletes. A batch never takes the space of a higher class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -50,11 +42,7 @@ pub(crate) enum Class {
 impl Class {
     pub(crate) fn of(user: &str) -> Self {
         match service_account(user) {
-            Some(("kube-system", name))
-                if name.ends_with("-controller") || CONTROLLERS.contains(&name) =>
-            {
-                Class::Routine
-            }
+            Some(_) if is_controller_account(user) => Class::Routine,
             Some(_) => Class::Automation,
             None if user.starts_with("system:kube-") || user.starts_with("system:node:") => {
                 Class::Routine
@@ -225,6 +213,24 @@ mod tests {
         assert!(wants(&[], "jane", PODS));
         assert!(!wants(&[], "jane", ("", "events")));
         assert!(wants(&["events"], "jane", ("", "events")));
+    }
+
+    #[test]
+    fn an_add_on_in_kube_system_is_no_controller_of_kubernetes() {
+        for (user, class) in [
+            (
+                "system:serviceaccount:kube-system:job-controller",
+                Class::Routine,
+            ),
+            (
+                "system:serviceaccount:kube-system:kustomize-controller",
+                Class::Automation,
+            ),
+            ("system:kube-controller-manager", Class::Routine),
+            ("system:node:a", Class::Routine),
+        ] {
+            assert_eq!(Class::of(user), class, "{user}");
+        }
     }
 
     #[test]

@@ -11,6 +11,8 @@ pub mod buffer;
 pub mod causes;
 mod compat;
 pub mod context;
+#[doc(hidden)]
+pub mod controllers;
 pub mod cost;
 pub mod identity;
 pub mod json;

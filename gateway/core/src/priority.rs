@@ -1,6 +1,7 @@
 //! Which requests a cluster needs most, for overload protection, circuit breakers and memory
 //! load shedding.
 
+use crate::controllers::is_controller_account;
 use crate::identity::UserInfo;
 use crate::request::{RequestInfo, Verb};
 
@@ -78,9 +79,8 @@ pub fn is_heartbeat(info: &RequestInfo, user: &UserInfo) -> bool {
 ///
 /// The node lifecycle controller sees heartbeats only through its informers, so it marks every node
 /// NotReady if these cannot resume. The informers run as the controller manager even when each
-/// controller has its own account; `node-controller` reads a node again after a failed update. Other
-/// accounts that end in `-controller` are left out: anybody can name an add-on so, and a breaker must
-/// be able to stop its lists.
+/// controller has its own account; `node-controller` reads a node again after a failed update. The
+/// other controllers' accounts are left out, so that a breaker can stop their lists.
 #[must_use]
 pub fn is_node_monitoring(info: &RequestInfo, user: &UserInfo) -> bool {
     matches!(info.verb(), Verb::Get | Verb::List | Verb::Watch)
@@ -107,28 +107,12 @@ const COMPONENTS: [&str; 4] = [
 
 const NODE_CONTROLLER: &str = "system:serviceaccount:kube-system:node-controller";
 
-/// The controller manager's service accounts whose names do not end in `-controller`.
-const CONTROLLER_ACCOUNTS: [&str; 10] = [
-    "bootstrap-signer",
-    "generic-garbage-collector",
-    "horizontal-pod-autoscaler",
-    "kube-apiserver-serving-clustertrustbundle-publisher",
-    "legacy-service-account-token-cleaner",
-    "persistent-volume-binder",
-    "pod-garbage-collector",
-    "podcertificaterequestcleaner",
-    "root-ca-cert-publisher",
-    "token-cleaner",
-];
-
 /// Whether the user is a control-plane component or one of its per-controller service accounts.
-/// Not every account in `kube-system` is: the per-node agents that cause list storms live there.
+/// Not every account in `kube-system` is: add-ons live there, as do the per-node agents that cause
+/// list storms.
 #[must_use]
 pub fn is_control_plane(user: &UserInfo) -> bool {
-    match user.name.strip_prefix("system:serviceaccount:kube-system:") {
-        Some(account) => account.ends_with("-controller") || CONTROLLER_ACCOUNTS.contains(&account),
-        None => COMPONENTS.contains(&user.name.as_str()),
-    }
+    is_controller_account(&user.name) || COMPONENTS.contains(&user.name.as_str())
 }
 
 /// Whether the path is one of kube-apiserver's health endpoints, or below one.

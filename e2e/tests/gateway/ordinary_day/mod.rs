@@ -30,6 +30,8 @@ async fn an_ordinary_day_ends_as_without_the_gateway() {
     assert_eq!(cluster.metrics("sluice_etcd_size_bytes").await.len(), 1);
     let held = cluster.metrics("sluice_etcd_held_clients").await;
     assert!(held.iter().all(|series| series.ends_with(" 0")), "{held:?}");
+    let admin = cluster.admin_api().unwrap();
+    crate::controllers::assert_all_in_system_lane(&admin, &cluster.kubectl).await;
     without_gateway::the_label_still_protects(&mut cluster).await;
 }
 

@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use serde_json::from_value;
+use sluice_core::controllers::{ACCOUNTS, USER_PREFIX};
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::is_control_plane;
 use sluice_core::runtime::clock;
@@ -37,17 +38,12 @@ const NODE_AGENTS: [&str; 3] = [
     "system:serviceaccount:kube-system:kube-proxy",
 ];
 
-/// Other control-plane accounts are added once they are seen.
-const CONTROL_PLANE: [&str; 9] = [
+/// The control plane, apart from the controllers' own accounts.
+const COMPONENTS: [&str; 4] = [
     "system:apiserver",
     "system:cloud-controller-manager",
     "system:kube-controller-manager",
     "system:kube-scheduler",
-    "system:serviceaccount:kube-system:*-controller",
-    "system:serviceaccount:kube-system:generic-garbage-collector",
-    "system:serviceaccount:kube-system:horizontal-pod-autoscaler",
-    "system:serviceaccount:kube-system:persistent-volume-binder",
-    "system:serviceaccount:kube-system:pod-garbage-collector",
 ];
 
 /// A kind of request, as `Peaks` counts them.
@@ -216,18 +212,20 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
         unlogged,
         ..
     } = observed;
-    let is_control = |it: &&ClientSummary| {
-        is_control_plane(&UserInfo {
-            name: it.client.clone(),
+    let is_limited = |client: &&ClientSummary| {
+        let user = UserInfo {
+            name: client.client.clone(),
             ..UserInfo::default()
-        })
+        };
+        !is_control_plane(&user) && !unlogged.contains(pattern_of(&client.client))
     };
-    let (control_plane, mut clients): (Vec<_>, Vec<_>) = clients.iter().partition(is_control);
-    let mut unlimited = BTreeSet::from(CONTROL_PLANE);
+    let clients = Vec::from_iter(clients.iter().filter(is_limited));
+    // A controller that was idle so far must not be limited either.
+    let controllers = ACCOUNTS.iter().map(|name| format!("{USER_PREFIX}{name}"));
+    let controllers = Vec::from_iter(controllers);
+    let mut unlimited = BTreeSet::from(COMPONENTS);
+    unlimited.extend(controllers.iter().map(String::as_str));
     unlimited.extend(unlogged);
-    clients.retain(|client| !unlogged.contains(pattern_of(&client.client)));
-    let names = control_plane.iter().map(|it| it.client.as_str());
-    unlimited.extend(names.filter(|name| !name.ends_with("-controller") && is_literal(name)));
     let seconds = Peaks::SECONDS;
     let mut out = format!(
         "# Suggested from {source}.\n\
@@ -462,12 +460,9 @@ mod tests {
 
     use super::*;
 
-    /// The rule for the lists of a client that floods for `seconds`, an hour after the log begins.
-    fn rule_after_a_flood_of(seconds: u64) -> String {
-        let known = (0..3600).step_by(60).map(|second| ("known", second));
-        let flood = (3600..3600 + seconds).flat_map(|second| [("agent", second); 21]);
-        let flood = flood.chain([("agent", 3700); 5]);
-        let events = known.chain(flood).enumerate().map(|(id, (user, second))| {
+    /// The rules for a log of lists, each with its user and second.
+    fn suggested<'a>(lists: impl Iterator<Item = (&'a str, u64)>) -> String {
+        let events = lists.enumerate().map(|(id, (user, second))| {
             let time = timestamp(1_793_577_600 + second);
             let event = json!({
                 "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
@@ -481,10 +476,42 @@ mod tests {
         });
         let log = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&log, String::from_iter(events)).unwrap();
-        let yaml = document(&observe_log(&[log.path().into()]).unwrap(), "*", 3);
+        document(&observe_log(&[log.path().into()]).unwrap(), "*", 3)
+    }
+
+    /// The rule for the lists of a client that floods for `seconds`, an hour after the log begins.
+    fn rule_after_a_flood_of(seconds: u64) -> String {
+        let known = (0..3600).step_by(60).map(|second| ("known", second));
+        let flood = (3600..3600 + seconds).flat_map(|second| [("agent", second); 21]);
+        let flood = flood.chain([("agent", 3700); 5]);
+        let yaml = suggested(known.chain(flood));
         let mut paragraphs = yaml.split("\n\n");
         let rule = paragraphs.find(|text| text.contains("\"agent\""));
         rule.unwrap().to_owned()
+    }
+
+    #[test]
+    fn add_ons_in_kube_system_are_limited_and_controllers_are_not() {
+        let add_on = format!("{USER_PREFIX}kustomize-controller");
+        let controller = format!("{USER_PREFIX}job-controller");
+        let lists = (0..10).flat_map(|second| [(&*add_on, second), (&*controller, second)]);
+        let yaml = suggested(lists);
+        assert!(yaml.contains(&format!("- \"{add_on}\"")), "{yaml}");
+        assert!(!yaml.contains(&format!("- \"{controller}\"")), "{yaml}");
+        assert!(!yaml.contains("*-controller"), "{yaml}");
+        for account in ACCOUNTS {
+            let exclusion = format!("- \"-{USER_PREFIX}{account}\"");
+            assert_eq!(yaml.matches(&exclusion).count(), 3, "{account}");
+        }
+    }
+
+    #[test]
+    fn the_example_exempts_exactly_the_controllers() {
+        let example = include_str!("../../../../config/examples/front/rules/limits.yaml");
+        let entries = example
+            .lines()
+            .filter_map(|line| line.split_once(USER_PREFIX));
+        assert_eq!(Vec::from_iter(entries.map(|(_, name)| name)), ACCOUNTS);
     }
 
     #[test]
