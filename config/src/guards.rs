@@ -70,6 +70,66 @@ pub struct Guard {
     pub cel: Option<Cel>,
 }
 
+/// The type of a guard, with its settings. Matches on it have no wildcard, so that a new type does
+/// not compile until it is handled.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum GuardType<'a> {
+    CascadingDelete,
+    ExplicitReplicas(&'a ExplicitReplicas),
+    ScaleBeforeDelete,
+    ExplicitPodDeletion,
+    FenceBeforeDelete,
+    DeletionLimit(&'a DeletionLimit),
+    DisruptionBudget,
+    ChangeWindow(&'a ChangeWindow),
+    Cel(&'a Cel),
+}
+
+impl Guard {
+    /// The types that are set. A valid guard has exactly one.
+    #[doc(hidden)]
+    pub fn types(&self) -> impl Iterator<Item = GuardType<'_>> {
+        // The pattern names every field, so that a new one cannot be forgotten.
+        let Guard {
+            name: _,
+            mode: _,
+            matches: _,
+            cascading_delete,
+            explicit_replicas,
+            scale_before_delete,
+            explicit_pod_deletion,
+            fence_before_delete,
+            deletion_limit,
+            disruption_budget,
+            change_window,
+            cel,
+        } = self;
+        let types = [
+            cascading_delete
+                .as_ref()
+                .map(|_| GuardType::CascadingDelete),
+            explicit_replicas.as_ref().map(GuardType::ExplicitReplicas),
+            scale_before_delete
+                .as_ref()
+                .map(|_| GuardType::ScaleBeforeDelete),
+            explicit_pod_deletion
+                .as_ref()
+                .map(|_| GuardType::ExplicitPodDeletion),
+            fence_before_delete
+                .as_ref()
+                .map(|_| GuardType::FenceBeforeDelete),
+            deletion_limit.as_ref().map(GuardType::DeletionLimit),
+            disruption_budget
+                .as_ref()
+                .map(|_| GuardType::DisruptionBudget),
+            change_window.as_ref().map(GuardType::ChangeWindow),
+            cel.as_ref().map(GuardType::Cel),
+        ];
+        types.into_iter().flatten()
+    }
+}
+
 /// Which callers and objects a guard applies to. The lists are as in a rate rule's match.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]

@@ -87,6 +87,8 @@ pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discovery::{Discovery, Dns, Slice};
 pub use global::{ClientTls, GlobalLimits};
 pub use guard_webhook::GuardWebhook;
+#[doc(hidden)]
+pub use guards::GuardType;
 pub use guards::{
     Cel, ChangeWindow, DeletionLimit, ExplicitReplicas, Guard, GuardMatch, GuardedOperation,
     Guards, GuardsSpec, Label, NoSettings, TimeOfDay, Weekday, Window,

@@ -69,19 +69,8 @@ fn check(object: &Guards, report: &mut Report<'_>) {
 }
 
 fn check_type(guard: &Guard, report: &mut Report<'_>) {
-    let types = [
-        guard.cascading_delete.is_some(),
-        guard.explicit_replicas.is_some(),
-        guard.scale_before_delete.is_some(),
-        guard.explicit_pod_deletion.is_some(),
-        guard.fence_before_delete.is_some(),
-        guard.deletion_limit.is_some(),
-        guard.disruption_budget.is_some(),
-        guard.change_window.is_some(),
-        guard.cel.is_some(),
-    ];
     let name = &guard.name;
-    match types.into_iter().filter(|it| *it).count() {
+    match guard.types().count() {
         0 => {
             let help = "add one, such as `cascadingDelete: {}`, with the braces";
             report.error(name.at, format!("guard `{}` has no type", **name), help);

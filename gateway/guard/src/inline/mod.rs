@@ -101,7 +101,7 @@ pub fn operation<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> Option<Operat
         (Verb::Delete | Verb::DeleteCollection, "") | (Verb::Create, "eviction") => Action::Delete,
         (
             Verb::Update | Verb::Patch,
-            "" | "scale" | "status" | "finalize" | "resize" | "ephemeralcontainers",
+            "" | "scale" | "status" | "finalize" | "resize" | "ephemeralcontainers" | "dynamic",
         ) if !info.name().is_empty() => Action::Update,
         _ => return None,
     };

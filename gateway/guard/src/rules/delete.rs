@@ -167,7 +167,11 @@ impl Guards {
                 let claims = budget::claims(self, op, &protected, reader).await?;
                 case.claims.extend(claims.into_iter().map(|it| (guard, it)));
             }
-            _ => {
+            Rule::ScaleBeforeDelete
+            | Rule::ExplicitPodDeletion
+            | Rule::Cel(_)
+            | Rule::ExplicitReplicas(_)
+            | Rule::ChangeWindow(_) => {
                 let finding = protected.iter().find_map(|it| check(guard, deletion, it));
                 case.findings.extend(finding);
             }
@@ -291,6 +295,12 @@ fn check<'g>(guard: &'g Guard, deletion: Deletion<'_>, object: &Value) -> Option
             let problem = condition.check(op, deletion.options, object, None)?;
             Some(Finding::new(guard, problem))
         }
-        _ => None,
+        // These restrict only updates.
+        Rule::Cel(_) | Rule::ExplicitReplicas(_) | Rule::ChangeWindow(_) => None,
+        // These need more than the object, and `gather` checks them.
+        Rule::CascadingDelete
+        | Rule::FenceBeforeDelete { .. }
+        | Rule::DeletionLimit(_)
+        | Rule::DisruptionBudget => None,
     }
 }

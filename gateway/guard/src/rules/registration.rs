@@ -47,6 +47,10 @@ impl Groups {
             }
             if updates || guard.scope.protects != Protects::All {
                 self.add(&selector, "UPDATE", resources, "");
+                // Since Kubernetes 1.38, this subresource changes labels and containers too.
+                if guard.scope.has_resource(Resource::core("pods")) {
+                    self.add(&selector, "UPDATE", &terms(&["pods."]), "/dynamic");
+                }
             }
             if guard.scope.protects != Protects::All {
                 self.add(&selector, "UPDATE", resources, "/status");

@@ -92,7 +92,12 @@ impl Rule {
         match self {
             Rule::ExplicitReplicas(_) | Rule::ChangeWindow(_) => action == Action::Update,
             Rule::Cel(condition) => condition.actions.contains(&action),
-            _ => action == Action::Delete,
+            Rule::CascadingDelete
+            | Rule::ScaleBeforeDelete
+            | Rule::ExplicitPodDeletion
+            | Rule::FenceBeforeDelete { .. }
+            | Rule::DeletionLimit(_)
+            | Rule::DisruptionBudget => action == Action::Delete,
         }
     }
 }

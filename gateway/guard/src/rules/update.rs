@@ -78,7 +78,12 @@ fn check<'g>(
         Rule::ExplicitReplicas(rule) => return rule.check(guard, op, (old, new), stale),
         Rule::ChangeWindow(schedule) => schedule.check(old, new, now),
         Rule::Cel(condition) => condition.check(op, options, old, Some(new)),
-        _ => None,
+        Rule::CascadingDelete
+        | Rule::ScaleBeforeDelete
+        | Rule::ExplicitPodDeletion
+        | Rule::FenceBeforeDelete { .. }
+        | Rule::DeletionLimit(_)
+        | Rule::DisruptionBudget => None,
     };
     problem.map(|it| Finding::new(guard, it))
 }

@@ -1,6 +1,6 @@
 //! Converts `kind: Guards`.
 
-use sluice_config as config;
+use sluice_config::{self as config, GuardType};
 use sluice_guard::{
     Action, GuardPlan, LimitSpec, Protects, RulePlan, RuleSpec, ScopeSpec, WindowSpec,
 };
@@ -52,53 +52,42 @@ fn scope(guard: &config::Guard) -> ScopeSpec {
     }
 }
 
-/// Validation ensures that exactly one guard type is set.
 fn rule(guard: &config::Guard) -> RulePlan {
-    if let Some(replicas) = &guard.explicit_replicas {
-        RulePlan::ExplicitReplicas {
+    let only_type = guard.types().next();
+    match only_type.expect("validation rejects a guard without a type") {
+        GuardType::CascadingDelete => RulePlan::Basic(RuleSpec::CascadingDelete),
+        GuardType::ExplicitReplicas(replicas) => RulePlan::ExplicitReplicas {
             exempt_autoscalers: replicas.exempt_autoscalers,
             allow_increase: replicas.allow_increase,
-        }
-    } else if guard.fence_before_delete.is_some() {
-        RulePlan::FenceBeforeDelete
-    } else {
-        RulePlan::Basic(basic_rule(guard))
-    }
-}
-
-fn basic_rule(guard: &config::Guard) -> RuleSpec {
-    if let Some(limit) = &guard.deletion_limit {
-        RuleSpec::DeletionLimit(LimitSpec {
+        },
+        GuardType::ScaleBeforeDelete => RulePlan::Basic(RuleSpec::ScaleBeforeDelete),
+        GuardType::ExplicitPodDeletion => RulePlan::Basic(RuleSpec::ExplicitPodDeletion),
+        GuardType::FenceBeforeDelete => RulePlan::FenceBeforeDelete,
+        GuardType::DeletionLimit(limit) => RulePlan::Basic(RuleSpec::DeletionLimit(LimitSpec {
             max: limit.max.get().get(),
             per: limit.per.get(),
             keep_percent: limit.keep_percent.as_deref().copied(),
             peak_window: limit.peak_window.get(),
             count_cascades: limit.count_cascades,
-        })
-    } else if let Some(schedule) = &guard.change_window {
-        RuleSpec::ChangeWindow {
+        })),
+        GuardType::DisruptionBudget => RulePlan::Basic(RuleSpec::DisruptionBudget),
+        GuardType::ChangeWindow(schedule) => RulePlan::Basic(RuleSpec::ChangeWindow {
             fields: schedule.fields.iter().map(|it| it.value.clone()).collect(),
             time_zone: schedule.time_zone.value.clone(),
             windows: schedule.windows.iter().map(window).collect(),
-        }
-    } else if let Some(cel) = &guard.cel {
-        let action = |it: &config::GuardedOperation| match it {
-            config::GuardedOperation::Update => Action::Update,
-            config::GuardedOperation::Delete => Action::Delete,
-        };
-        RuleSpec::Cel {
+        }),
+        GuardType::Cel(cel) => RulePlan::Basic(RuleSpec::Cel {
             expression: cel.expression.value.clone(),
             message: cel.message.clone(),
             actions: cel.operations.iter().map(action).collect(),
-        }
-    } else if guard.scale_before_delete.is_some() {
-        RuleSpec::ScaleBeforeDelete
-    } else if guard.explicit_pod_deletion.is_some() {
-        RuleSpec::ExplicitPodDeletion
-    } else if guard.disruption_budget.is_some() {
-        RuleSpec::DisruptionBudget
-    } else {
-        RuleSpec::CascadingDelete
+        }),
+    }
+}
+
+fn action(operation: &config::GuardedOperation) -> Action {
+    match operation {
+        config::GuardedOperation::Update => Action::Update,
+        config::GuardedOperation::Delete => Action::Delete,
     }
 }
 

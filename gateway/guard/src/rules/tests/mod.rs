@@ -12,6 +12,7 @@ mod replicas;
 mod rules;
 mod search;
 mod shared;
+mod subresources;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
