@@ -231,7 +231,7 @@ const MODULES: [(&str, &str); 7] = [
     ),
     (
         "gateway/bin",
-        "error keys recent object scope reader target identity volumes disk status mass_deletion unconfirmed bin save maintain inline webhook admin",
+        "error keys recent object scope reader target identity volumes disk runs status mass_deletion unconfirmed bin save maintain inline webhook admin",
     ),
     (
         "gateway/ctl",

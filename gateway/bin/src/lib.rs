@@ -24,6 +24,7 @@ mod mass_deletion;
 mod object;
 mod reader;
 mod recent;
+mod runs;
 mod save;
 mod scope;
 pub mod status;

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sluice_kube::{Encoding, Request, Transport};
@@ -12,15 +14,17 @@ use sluice_objects::raw;
 use tokio::time::Instant;
 
 use crate::disk::format::Entry;
-use crate::object::{Head, Metadata, Resource};
-use crate::reader::{READ_TIMEOUT, Reader};
+use crate::object::{Head, JOBS, Metadata, Resource};
+use crate::reader::{List, READ_TIMEOUT, Reader, Selection};
 use crate::status::has_ended;
 
 /// Fewer deletions within the window are everyday work.
 const OBJECTS_MIN: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(10 * 60);
-/// CI and tests delete what they have just made.
-const AGE_MIN: Duration = Duration::from_secs(24 * 3600);
+/// CI and tests delete what they have just made, and scanners replace all their reports each day.
+const AGE_MIN: Duration = Duration::from_secs(3 * 24 * 3600);
+/// An apiserver dates an object in whole seconds, and by its own clock.
+const CLOCK_SLACK: Duration = Duration::from_secs(10);
 /// After the last deletion: long enough for somebody who is paged.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
 /// Between two counts of what remains. It is also the precision of the window.
@@ -54,6 +58,8 @@ pub(crate) struct Loss {
     objects: u64,
     user_and_kind: (String, String),
     resource: Resource,
+    /// The time since the Unix epoch at which they were saved.
+    saved_at: Duration,
 }
 
 impl Loss {
@@ -68,20 +74,58 @@ impl Loss {
             let kind = format!("{}.{}", entry.kind, entry.group);
             self.user_and_kind = (user.to_owned(), kind.trim_end_matches('.').to_owned());
             self.resource = Resource::new(&entry.group, &entry.version, &entry.resource);
+            self.saved_at = now;
             self.objects += 1;
         }
     }
 }
 
+/// Deletions of one batch in quick succession.
+struct Step {
+    recorded: Instant,
+    /// As in [`Loss`], for the first of them.
+    saved_at: Duration,
+    batch: String,
+    objects: u64,
+}
+
+struct Notice {
+    /// When the last step that was part of the mass deletion was recorded.
+    last_step: Instant,
+    remaining: u64,
+    /// With fewer objects than this, the deleted ones cannot all be back.
+    complete_at: u64,
+}
+
 #[derive(Default)]
 struct Tally {
     resource: Resource,
-    /// A time, a batch and its number of objects. Those before the window stay while it is noticed.
-    steps: Vec<(Instant, String, u64)>,
+    /// Those before the window stay while there is a notice.
+    steps: Vec<Step>,
     /// Whether what remains was counted after the last deletion.
     is_counted: bool,
-    /// The last step that was part of a mass deletion, and how many objects then remained.
-    noticed: Option<(Instant, u64)>,
+    notice: Option<Notice>,
+}
+
+impl Tally {
+    fn deleted(&self) -> u64 {
+        self.steps.iter().map(|step| step.objects).sum()
+    }
+
+    /// A Job that is made again has lost nothing. For any other kind, the data may be gone.
+    fn awaited_jobs(&self) -> Option<AwaitedJobs> {
+        let notice = self
+            .notice
+            .as_ref()
+            .filter(|_| self.resource.id() == JOBS)?;
+        let began = self.steps.iter().map(|step| step.saved_at).min()?;
+        Some(AwaitedJobs {
+            resource: self.resource.clone(),
+            deleted: self.deleted(),
+            since: began.saturating_sub(CLOCK_SLACK),
+            complete_at: notice.complete_at,
+        })
+    }
 }
 
 /// The recent deletions in one cluster, by user and kind.
@@ -95,25 +139,39 @@ impl Tallies {
         let has_room = all.len() < TALLIES_MAX || all.contains_key(&loss.user_and_kind);
         if loss.objects > 0 && has_room {
             let tally = all.entry(loss.user_and_kind).or_default();
-            (tally.resource, tally.is_counted) = (loss.resource, false);
+            tally.resource = loss.resource;
+            tally.is_counted = false;
             let is_full = tally.steps.len() >= STEPS_MAX;
             match tally.steps.last_mut() {
-                Some((at, last, objects)) if is_full || (*last == batch && at.elapsed() < STEP) => {
-                    *objects += loss.objects;
+                Some(last)
+                    if is_full || (last.batch == batch && last.recorded.elapsed() < STEP) =>
+                {
+                    last.objects += loss.objects;
                 }
-                _ => tally.steps.push((Instant::now(), batch, loss.objects)),
+                _ => tally.steps.push(Step {
+                    recorded: Instant::now(),
+                    saved_at: loss.saved_at,
+                    batch,
+                    objects: loss.objects,
+                }),
             }
         }
     }
 
     /// Forgets what is over, and counts what remains of each kind that has lost enough.
     pub(crate) async fn review(&self, cluster: &dyn Transport) {
+        self.forget_replaced_jobs(cluster).await;
         let mut due = Vec::new();
         self.0.lock().retain(|key, tally| {
-            tally.noticed.take_if(|it| it.0.elapsed() >= REPORTED_FOR);
-            (tally.steps).retain(|it| tally.noticed.is_some() || it.0.elapsed() < WINDOW);
-            let recent = tally.steps.iter().filter(|it| it.0.elapsed() < WINDOW);
-            let deleted: u64 = recent.map(|it| it.2).sum();
+            let is_recent = |step: &Step| step.recorded.elapsed() < WINDOW;
+            tally
+                .notice
+                .take_if(|notice| notice.last_step.elapsed() >= REPORTED_FOR);
+            if tally.notice.is_none() {
+                tally.steps.retain(is_recent);
+            }
+            let recent = tally.steps.iter().filter(|step| is_recent(step));
+            let deleted: u64 = recent.map(|step| step.objects).sum();
             if deleted >= OBJECTS_MIN && !std::mem::replace(&mut tally.is_counted, true) {
                 due.push((key.clone(), tally.resource.clone(), deleted));
             }
@@ -121,14 +179,41 @@ impl Tallies {
         });
         for (key, resource, deleted) in due {
             let counted = count(cluster, &resource).await;
-            let remaining = counted.map(|(live, unread)| live + unread);
-            let few = remaining.filter(|it| *it < deleted);
+            let few = counted.map(Count::at_most).filter(|it| *it < deleted);
             // The unread objects may include the deleted ones, which wait for their finalizers.
-            let at_least = counted.map(|(live, unread)| live + unread.saturating_sub(deleted));
+            let at_least = counted.map(|it| it.live + it.unread.saturating_sub(deleted));
             if let Some(tally) = self.0.lock().get_mut(&key) {
                 tally.is_counted &= few.is_some() || at_least.is_some_and(|it| it >= deleted);
-                let last = tally.steps.last().map(|it| it.0);
-                tally.noticed = last.zip(few).or(tally.noticed);
+                if let Some((remaining, last)) = few.zip(tally.steps.last()) {
+                    tally.notice = Some(Notice {
+                        last_step: last.recorded,
+                        remaining,
+                        complete_at: deleted,
+                    });
+                }
+            }
+        }
+    }
+
+    /// Ends each notice of Jobs once as many exist as before.
+    async fn forget_replaced_jobs(&self, cluster: &dyn Transport) {
+        let mut awaited = Vec::new();
+        for (key, tally) in self.0.lock().iter() {
+            awaited.extend(tally.awaited_jobs().map(|jobs| (key.clone(), jobs)));
+        }
+        for (key, jobs) in awaited {
+            let Some(census) = jobs.census(cluster).await else {
+                continue;
+            };
+            let mut all = self.0.lock();
+            let Some(tally) = all.get_mut(&key) else {
+                continue;
+            };
+            // More may have been deleted during the list, which may still show them.
+            if tally.deleted() == jobs.deleted && census.new >= jobs.deleted {
+                all.remove(&key);
+            } else if let Some(notice) = &mut tally.notice {
+                notice.complete_at = census.old + jobs.deleted;
             }
         }
     }
@@ -136,27 +221,101 @@ impl Tallies {
     pub(crate) fn noticed(&self, cluster: &str) -> Vec<MassDeletion> {
         let all = self.0.lock();
         let noticed = all.iter().filter_map(|((user, kind), tally)| {
-            tally.noticed.map(|(_, remaining)| MassDeletion {
+            tally.notice.as_ref().map(|notice| MassDeletion {
                 cluster: cluster.to_owned(),
                 user: user.clone(),
                 kind: kind.clone(),
-                deleted: tally.steps.iter().map(|it| it.2).sum(),
-                remaining,
-                batches: tally.steps.iter().map(|it| it.1.clone()).collect(),
+                deleted: tally.deleted(),
+                remaining: notice.remaining,
+                batches: tally.steps.iter().map(|step| step.batch.clone()).collect(),
             })
         });
         noticed.collect()
     }
 }
 
-/// The objects of one page that are not terminating, and the number after it; `None` if unknown.
-async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<(u64, u64)> {
-    let reader = Reader::new(cluster, Duration::ZERO, READ_TIMEOUT).metadata_only();
+/// Deleted Jobs that may come back.
+struct AwaitedJobs {
+    resource: Resource,
+    deleted: u64,
+    /// When the deletions began, as a time since the Unix epoch.
+    since: Duration,
+    complete_at: u64,
+}
+
+/// The Jobs that are not terminating, by whether they were created before the deletions began.
+#[derive(Default)]
+struct Census {
+    old: u64,
+    new: u64,
+}
+
+impl AwaitedJobs {
+    /// The notice's own count cannot tell how many there were, since some may have been back by then.
+    /// `None` if a read fails, or one page shows that there are too few for a whole list to matter.
+    async fn census(&self, cluster: &dyn Transport) -> Option<Census> {
+        if count(cluster, &self.resource).await?.at_most() < self.complete_at {
+            return None;
+        }
+        let mut list = List::new(self.resource.collection(""), &Selection::default());
+        let mut census = Census::default();
+        while let Some(page) = list.next(&metadata_reader(cluster)).await.ok()? {
+            for job in live(&page.objects) {
+                if job.is_created_before(self.since) {
+                    census.old += 1;
+                } else {
+                    census.new += 1;
+                }
+            }
+        }
+        Some(census)
+    }
+}
+
+/// What one page of a list shows.
+#[derive(Clone, Copy, Default)]
+struct Count {
+    /// Its objects that are not terminating.
+    live: u64,
+    /// The objects after it.
+    unread: u64,
+}
+
+impl Count {
+    fn at_most(self) -> u64 {
+        self.live + self.unread
+    }
+}
+
+/// `None` if the number is unknown.
+async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<Count> {
     let request = Request::get(resource.collection("")).param("limit", PAGE_ITEMS);
-    let response = reader.client().send(request).await.ok()?.success().ok()?;
+    let reader = metadata_reader(cluster);
+    let response = match reader.client().send(request).await.ok()?.success() {
+        // The CRD is gone too. The transport returns this only if all apiservers agree.
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
+            return Some(Count::default());
+        }
+        response => response.ok()?,
+    };
     let page = raw::list(Encoding::Json, &response.body).ok()?;
-    let heads = page.items.iter().map(|it| raw::typed::<Head>(it));
-    let live = heads.flatten().filter(|it| !it.metadata.is_terminating());
     let is_known = page.continue_token.is_empty() || page.remaining > 0;
-    is_known.then_some((live.count() as u64, page.remaining))
+    is_known.then(|| Count {
+        live: live(&page.items).count() as u64,
+        unread: page.remaining,
+    })
+}
+
+fn metadata_reader(cluster: &dyn Transport) -> Reader<'_> {
+    Reader::new(cluster, Duration::ZERO, READ_TIMEOUT).metadata_only()
+}
+
+/// The metadata of the objects that are not terminating.
+fn live(objects: &[Bytes]) -> impl Iterator<Item = Metadata> {
+    let heads = objects
+        .iter()
+        .filter_map(|json| raw::typed::<Head>(json).ok());
+    heads
+        .map(|head| head.metadata)
+        .filter(|object| !object.is_terminating())
 }

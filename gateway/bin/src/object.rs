@@ -38,6 +38,7 @@ pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
+pub(crate) const JOBS: (&str, &str) = ("batch", "jobs");
 pub(crate) const SERVICES: (&str, &str) = ("", "services");
 pub(crate) const ENDPOINTS: (&str, &str) = ("", "endpoints");
 
@@ -77,6 +78,9 @@ pub(crate) struct Owner {
 struct Labels {
     #[serde(rename = "endpoints.kubernetes.io/managed-by")]
     endpoints_manager: Option<String>,
+    /// The namespace of the HelmRelease for which Flux has installed the object.
+    #[serde(rename = "helm.toolkit.fluxcd.io/namespace")]
+    flux_namespace: Option<String>,
     /// These three are Helm's, on the record of a release.
     owner: Option<String>,
     name: Option<String>,
@@ -134,10 +138,20 @@ impl Metadata {
             || labels.is_some_and(|it| it.endpoints_manager.is_some())
     }
 
-    /// The namespace and name of the Helm release that installed this object.
-    pub(crate) fn installed_by(&self) -> Option<(&str, &str)> {
-        let it = self.annotations.as_ref()?;
-        Some((it.release_namespace.as_deref()?, it.release.as_deref()?))
+    /// Each namespace that may have the record of the Helm release that installed this object, with
+    /// the release's name. Flux keeps a record beside its HelmRelease, whatever the `targetNamespace`.
+    pub(crate) fn installed_by(&self) -> impl Iterator<Item = (&str, &str)> {
+        let annotations = self.annotations.as_ref();
+        let name = annotations.and_then(|it| it.release.as_deref());
+        let namespaces = [
+            annotations.and_then(|it| it.release_namespace.as_deref()),
+            self.labels
+                .as_ref()
+                .and_then(|it| it.flux_namespace.as_deref()),
+        ];
+        namespaces
+            .into_iter()
+            .filter_map(move |namespace| namespace.zip(name))
     }
 
     /// The name and status of the Helm release that this object records.

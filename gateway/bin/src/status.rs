@@ -4,6 +4,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use sluice_kube::fields::{items, text};
 
+use crate::runs::RunKind;
+
 /// Whether the condition of this type is true.
 #[must_use]
 pub fn has_condition(object: &Value, kind: &str) -> bool {
@@ -11,10 +13,19 @@ pub fn has_condition(object: &Value, kind: &str) -> bool {
     conditions.any(|it| text(it, "/type") == kind && text(it, "/status") == "True")
 }
 
-/// Whether a custom resource seems to be an order that has ended. The phases `Succeeded` and `Failed`
-/// are no evidence: an installed operator has the first, and a database can have the second.
+/// Whether a custom resource seems to be an order that has ended. For a known kind of run, only its
+/// final states count.
 #[must_use]
 pub fn looks_finished(object: &Value) -> bool {
+    match RunKind::of(object) {
+        Some(kind) => kind.is_final(object),
+        None => has_usual_end(object),
+    }
+}
+
+/// The phases `Succeeded` and `Failed` are no evidence: an installed operator has the first, and a
+/// database can have the second.
+fn has_usual_end(object: &Value) -> bool {
     let ends = [
         "complete",
         "completed",
@@ -47,7 +58,8 @@ pub fn looks_finished(object: &Value) -> bool {
 /// As [`looks_finished`], for any kind, and also on weaker evidence: no restore depends on it.
 pub(crate) fn has_ended(json: &RawValue) -> bool {
     let object = sluice_core::json::read(json.get().as_bytes()).unwrap_or_default();
-    looks_finished(&object)
-        || matches!(text(&object, "/status/phase"), "Succeeded" | "Failed")
-        || has_condition(&object, "Failed")
+    let has_result = matches!(text(&object, "/status/phase"), "Succeeded" | "Failed")
+        || has_condition(&object, "Failed");
+    // A DataVolume has succeeded once its disk is filled, and is ready from then on.
+    looks_finished(&object) || (has_result && !has_condition(&object, "Ready"))
 }

@@ -21,6 +21,7 @@ use crate::mass_deletion::Loss;
 use crate::object::{self, CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS, SERVICES};
 use crate::reader::{Items, Reader};
 use crate::recent::Key;
+use crate::runs::RunKind;
 use crate::scope::Class;
 use crate::volumes::{self, Claim, Retained};
 
@@ -145,6 +146,10 @@ impl<'a> Job<'a> {
             if role == Role::Instance {
                 state.owners.insert(object);
             } else if role == Role::Target {
+                // The search also finds the dependents of the targets that do not start it.
+                let is_first = state.targets.is_empty();
+                state.owners.are_expired_runs = (is_first || state.owners.are_expired_runs)
+                    && self.is_expired_run(resource, &entry.kind, json);
                 state.targets.insert(Key::of(&object.uid));
                 if search::applies(resource) && self.is_deliberate(object) {
                     state.owners.insert(object);
@@ -164,11 +169,18 @@ impl<'a> Job<'a> {
         }
     }
 
+    fn is_expired_run(&self, resource: &Resource, kind: &str, json: &[u8]) -> bool {
+        let is_final =
+            |kind: &RunKind| sluice_core::json::read(json).is_ok_and(|run| kind.is_final(&run));
+        self.deletion.class() == Class::Automation
+            && RunKind::find(&resource.group, kind).is_some_and(is_final)
+    }
+
     /// Whether it is no part of a mass deletion. One Helm release can hold all objects of a kind.
     fn is_expected(&self, target: &Metadata) -> bool {
         let (user, uninstalls) = (&self.deletion.user.name, &self.bin.live.uninstalls);
         let is_uninstalled = |release| uninstalls.lock().get(Key::of((user, release))).is_some();
-        self.deletion.class() == Class::Routine || target.installed_by().is_some_and(is_uninstalled)
+        self.deletion.class() == Class::Routine || target.installed_by().any(is_uninstalled)
     }
 
     /// Whether another deletion has this object already, and this request only carries it out.
@@ -270,21 +282,18 @@ impl<'a> Job<'a> {
             is_content: role != Role::Target,
         };
         let user = &self.deletion.user.name;
-        let release =
-            (object.installed_by().filter(|_| role == Role::Target)).map(|(namespace, name)| {
-                Subject::Release {
-                    user,
-                    namespace,
-                    name,
-                }
-            });
+        let releases = object.installed_by().filter(|_| role == Role::Target);
+        let releases = releases.map(|(namespace, name)| Subject::Release {
+            user,
+            namespace,
+            name,
+        });
         let subjects = [
             (!object.uid.is_empty()).then_some(Subject::Uid(&object.uid)),
             (resource.id() == NAMESPACES).then_some(Subject::Namespace(&object.name)),
-            release,
         ];
         let (mut links, now) = (self.bin.store.links.lock(), clock::wall());
-        for subject in subjects.into_iter().flatten() {
+        for subject in subjects.into_iter().flatten().chain(releases) {
             links.insert(subject, link.clone(), now);
         }
     }

@@ -65,6 +65,8 @@ fn revisions(owner: &Resource) -> Option<Resource> {
 pub(super) struct Owners {
     /// Set if they are the deletion's targets, and not the objects of CRDs.
     pub(super) target_kind: Option<String>,
+    /// Whether a service account deletes nothing but finished runs.
+    pub(super) are_expired_runs: bool,
     /// The empty one stands for cluster-scoped owners.
     namespaces: BTreeSet<String>,
 }
@@ -137,6 +139,9 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
     }
     if owners.is_cluster_scoped() {
         data.extend(CLUSTER_DATA.map(in_v1));
+    } else if owners.are_expired_runs {
+        // Each run may own a Secret and a ConfigMap, so every expiry would list those of all runs.
+        data = vec![in_v1(CLAIMS)];
     }
     let is_churn = owners.is_cluster_scoped() && job.deletion.class() != Class::Person;
     let churning_kind = owners.target_kind.as_ref().filter(|_| is_churn);

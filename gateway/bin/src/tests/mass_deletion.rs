@@ -20,12 +20,12 @@ fn created(hours_ago: u64) -> Value {
 }
 
 impl Rig {
-    /// Routes that are 25 hours old, unless `patch` says otherwise.
+    /// Routes that are just over three days old, unless `patch` says otherwise.
     fn with_routes(count: usize, patch: &Value) -> Rig {
         let rig = Rig::new();
         for number in 0..count {
             rig.create(ROUTE, &key(number).1, None, json!({}));
-            rig.patch(number, created(25));
+            rig.patch(number, created(73));
             rig.patch(number, patch.clone());
         }
         rig
@@ -112,7 +112,8 @@ async fn new_and_finished_objects_do_not_count() {
     let condition = |kind| json!([{"type": kind, "status": "True"}]);
     let record = |status: &str| json!({"metadata": {"labels": {"owner": "helm", "name": "web", "status": status}}});
     for (patch, is_noticed) in [
-        (created(23), false),
+        (created(25), false),
+        (created(71), false),
         (record("superseded"), false),
         (record("deployed"), true),
         (json!({"metadata": {"creationTimestamp": null}}), false),
@@ -134,6 +135,15 @@ async fn new_and_finished_objects_do_not_count() {
             json!({"status": {"operationState": {"finishedAt": "2026"}}}),
             true,
         ),
+        // A DataVolume whose disk is filled.
+        (
+            json!({"status": {"phase": "Succeeded", "conditions": condition("Ready")}}),
+            true,
+        ),
+        (
+            json!({"apiVersion": "ray.io/v1", "kind": "RayJob", "status": {"jobDeploymentStatus": "Complete"}}),
+            false,
+        ),
         (json!({"status": "running"}), true),
     ] {
         let rig = Rig::with_routes(20, &patch);
@@ -149,6 +159,104 @@ async fn the_controllers_of_kubernetes_do_not_count() {
     let collector = "system:serviceaccount:kube-system:generic-garbage-collector";
     rig.delete(collector, 0..20).await;
     assert_eq!(rig.saved_and_missing(), (20, 0));
+    assert_eq!(rig.counts().await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_add_on_in_kube_system_counts() {
+    let rig = Rig::with_routes(20, &json!({}));
+    let add_on = "system:serviceaccount:kube-system:aws-load-balancer-controller";
+    rig.delete(add_on, 0..20).await;
+    assert_eq!(rig.counts().await, [(20, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn none_remain_of_a_kind_whose_definition_is_gone() {
+    let rig = Rig::with_routes(25, &json!({}));
+    rig.delete(ARGO, 0..25).await;
+    rig.server.0.lock().serves_nothing = true;
+    assert_eq!(rig.counts().await, [(25, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flux_keeps_the_record_of_a_release_in_its_own_namespace() {
+    let annotations =
+        json!({"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    let labels = json!({"helm.toolkit.fluxcd.io/namespace": "flux-system"});
+    let patch = json!({"metadata": {"annotations": annotations, "labels": labels}});
+    for (records, is_noticed) in [("flux-system", false), ("shop", false), ("staging", true)] {
+        let rig = Rig::with_routes(20, &patch);
+        let key = Key::of((ARGO, (records, "web")));
+        rig.bin
+            .live
+            .uninstalls
+            .lock()
+            .insert(key, (), clock::wall());
+        rig.delete(ARGO, 0..20).await;
+        assert_eq!(
+            rig.counts().await.len(),
+            usize::from(is_noticed),
+            "{records}"
+        );
+    }
+}
+
+impl Rig {
+    fn create_aged(&self, kind: &str, numbers: Range<usize>, hours: u64) {
+        for name in numbers.map(|number| number.to_string()) {
+            self.create(kind, &name, None, json!({}));
+            self.change(kind, &name, created(hours));
+        }
+    }
+
+    async fn delete_numbered(&self, kind: &str, numbers: Range<usize>) {
+        for name in numbers.map(|number| number.to_string()) {
+            let outcome = self.save(ARGO, kind, &name).await;
+            let key = (target(kind, &name).resource.plural, name);
+            self.server.0.lock().objects.remove(&key);
+            outcome.keep().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_notice_of_jobs_ends_once_as_many_exist_as_before() {
+    for (kind, notices) in [("Job", 0), (ROUTE, 1)] {
+        let rig = Rig::new();
+        rig.create_aged(kind, 0..150, 100);
+        rig.delete_numbered(kind, 0..130).await;
+        // Some are back before the first count.
+        rig.create_aged(kind, 0..90, 0);
+        assert_eq!(rig.counts().await, [(130, 110)]);
+        rig.create_aged(kind, 90..129, 0);
+        assert_eq!(rig.counts().await, [(130, 110)]);
+        rig.create_aged(kind, 129..130, 0);
+        assert_eq!(rig.counts().await.len(), notices, "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_stay_away_are_listed_once_and_then_only_counted() {
+    let rig = Rig::new();
+    rig.create_aged("Job", 0..30, 100);
+    rig.delete_numbered("Job", 0..20).await;
+    assert_eq!(rig.counts().await, [(20, 10)]);
+    rig.create_aged("Job", 0..15, 0);
+    assert_eq!(rig.counts().await, [(20, 10)]);
+    rig.server.0.lock().lists.clear();
+    rig.maintain_for(STEP / 2).await;
+    assert_eq!(rig.server.0.lock().lists, ["jobs"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_came_back_do_not_count_towards_the_next_notice() {
+    let rig = Rig::new();
+    rig.create_aged("Job", 0..22, 100);
+    rig.delete_numbered("Job", 0..21).await;
+    assert_eq!(rig.counts().await, [(21, 1)]);
+    rig.create_aged("Job", 0..21, 0);
+    assert_eq!(rig.counts().await, []);
+    rig.delete_numbered("Job", 21..22).await;
     assert_eq!(rig.counts().await, []);
 }
 

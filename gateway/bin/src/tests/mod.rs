@@ -3,6 +3,7 @@
 mod expiry;
 mod guarded;
 mod mass_deletion;
+mod runs;
 mod search;
 
 use std::collections::BTreeMap;
@@ -32,12 +33,15 @@ const CLAIM: &str = "PersistentVolumeClaim";
 const VOLUME: &str = "PersistentVolume";
 
 /// The group, kind and namespace of each resource.
-const KINDS: [(&str, &str, &str); 10] = [
+const KINDS: [(&str, &str, &str); 13] = [
     ("", CLAIM, "shop"),
     ("", VOLUME, ""),
     ("", "Secret", "shop"),
     ("", "ServiceAccount", "shop"),
     ("apps", "StatefulSet", "shop"),
+    ("batch", "Job", "shop"),
+    ("argoproj.io", "Workflow", "shop"),
+    ("ray.io", "RayJob", ""),
     ("apps", "ControllerRevision", "shop"),
     ("example.com", "Machine", "shop"),
     ("example.com", "Disk", "shop"),
@@ -66,6 +70,8 @@ struct Cluster {
     gets: Vec<String>,
     forbids_gets: bool,
     is_down: bool,
+    /// Every request gets 404, as for a kind whose CRD is gone.
+    serves_nothing: bool,
 }
 
 impl Cluster {
@@ -75,7 +81,7 @@ impl Cluster {
         match path.split('/').skip(2).collect::<Vec<_>>()[..] {
             [] => {
                 let group = |name| json!({"name": name, "versions": [{"version": "v1"}]});
-                Some(json!({"groups": [group("apps"), group("example.com")]}))
+                Some(json!({"groups": [group("apps"), group("argoproj.io"), group("example.com")]}))
             }
             [group, _] => {
                 let rows = KINDS.iter().filter(|row| row.0 == group);
@@ -133,6 +139,7 @@ impl Transport for Server {
         let lists = cluster.lists.len();
         let (code, body) = match cluster.is_down {
             true => (503, Value::Null),
+            false if cluster.serves_nothing => (404, Value::Null),
             false if is_get && cluster.forbids_gets => (403, Value::Null),
             false => cluster
                 .respond(&request)
@@ -188,6 +195,11 @@ impl Rig {
         let object = json!({"kind": kind, "metadata": metadata, "spec": spec});
         let key = (target.resource.plural, target.name);
         self.server.0.lock().objects.insert(key, object);
+    }
+
+    fn change(&self, kind: &str, name: &str, patch: Value) {
+        let key = (target(kind, name).resource.plural, name.to_owned());
+        merge(self.server.0.lock().objects.get_mut(&key).unwrap(), patch);
     }
 
     async fn save(&self, user: &str, kind: &str, name: &str) -> SaveOutcome {

@@ -213,6 +213,12 @@ fn finished_runs_and_what_a_pod_owns_are_left_out() {
         Some(Skip::LooksFinished)
     );
     assert_eq!(run(json!({"completed": "2026"})), Some(Skip::LooksFinished));
+    let volcano = |phase: &str| {
+        let job = json!({"apiVersion": "batch.volcano.sh/v1", "kind": "Job", "status": {"state": {"phase": phase}}});
+        plan(&[line("batch.volcano.sh/Job/n/a", &[], job)], &[]).waves[0][0].skip
+    };
+    assert_eq!(volcano("Completed"), Some(Skip::LooksFinished));
+    assert_eq!(volcano("Aborted"), None);
     let snapshot = skip(
         "snapshot.storage.k8s.io/VolumeSnapshot/n/a",
         &[],
