@@ -65,8 +65,12 @@ fn render(section: &Section) -> String {
             mark = ' ';
         }
     }
+    let last = section.lines.iter().take(shown).next_back();
+    let ends_with_fix = last.is_some_and(|line| line.fix.is_some());
     match section.lines.len().saturating_sub(shown) {
         0 => format!("{}\n", rows.join("\n")),
+        // After a fix, the number would seem to be part of it.
+        more if ends_with_fix => format!("{}\n{:14}(and {more} more)\n", rows.join("\n"), ""),
         more => format!("{} (and {more} more)\n", rows.join("\n")),
     }
 }
@@ -186,6 +190,20 @@ async fn failed_checks(replica: &Replica) -> Result<Option<String>, Box<dyn Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_number_of_notes_that_are_left_out_is_no_part_of_a_fix() {
+        let note = |number| Line {
+            fix: Some(format!("restore {number}")),
+            ..Line::new(false, "deleted")
+        };
+        let printed = render(&Section {
+            name: SectionName::Deletions,
+            lines: (1..=9).map(note).collect(),
+        });
+        let end = "fix: restore 3\n              (and 6 more)\n";
+        assert!(printed.ends_with(end), "{printed}");
+    }
 
     #[test]
     fn a_long_section_is_shortened_but_shows_its_problem_in_full_as_plain_text() {
