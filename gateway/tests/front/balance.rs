@@ -341,7 +341,7 @@ async fn a_throttled_write_is_sent_once_and_the_next_one_elsewhere() {
     let rig = Rig::of(both.iter().map(Fake::url)).await;
     rig.probed().await;
     let mut client = rig.http2().await;
-    for path in ["/api/v1/namespaces/n/pods", &format!("{POD}/proxy/pay")] {
+    for path in ["/api/v1/nodes", &format!("{POD}/proxy/pay")] {
         let refused = client.send(crate::rig::post(path, "{}")).await.unwrap();
         assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
     }

@@ -17,6 +17,8 @@ use crate::rig::{Rig, alice, get, post, text, until};
 use crate::threshold::at_most;
 
 const PODS: &str = "/api/v1/namespaces/n/pods";
+/// Its creates are balanced, unlike those in a namespace.
+const NODES: &str = "/api/v1/nodes";
 
 /// An address where nobody listens.
 fn nowhere() -> String {
@@ -118,7 +120,7 @@ async fn refused_stream_is_sent_elsewhere_with_its_content() {
     let mut client = rig.http2().await;
     let body = "x".repeat(200_000);
     for _ in 0..6 {
-        let response = client.send(post(PODS, body.clone())).await.unwrap();
+        let response = client.send(post(NODES, body.clone())).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(text(response).await, body);
     }
@@ -244,7 +246,7 @@ async fn unsent_request_is_retried_on_another_endpoint() {
     gone.kill();
     let mut client = rig.http2().await;
     for n in 0..20 {
-        let response = client.send(post(PODS, "{}")).await.unwrap();
+        let response = client.send(post(NODES, "{}")).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK, "request {n}");
     }
     assert_eq!(stays.requests(), 20);
@@ -275,7 +277,7 @@ async fn sent_write_that_breaks_is_not_replayed_but_a_read_is() {
     // Ties alternate, so within four requests of a kind the breaker has had one first.
     let mut answers = Vec::new();
     while breaker.requests() == 0 {
-        let response = client.send(post(PODS, "{}")).await.unwrap();
+        let response = client.send(post(NODES, "{}")).await.unwrap();
         answers.push((
             response.status(),
             response.headers().contains_key("retry-after"),

@@ -17,6 +17,8 @@ use crate::fake::{Fake, Options, Script, answer, fine, script};
 use crate::rig::{Rig, alice, get, post, text, until};
 
 const PODS: &str = "/api/v1/namespaces/n/pods";
+/// Its creates are balanced, unlike those in a namespace.
+const NODES: &str = "/api/v1/nodes";
 
 /// What an endpoint is told to say.
 struct Says {
@@ -145,7 +147,7 @@ async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
             clock::since(began).as_secs() < 60,
             "writes were not diverted"
         );
-        for request in [post(PODS, "{}"), post(PODS, "{}"), get(PODS)] {
+        for request in [post(NODES, "{}"), post(NODES, "{}"), get(PODS)] {
             text(client.send(request).await.unwrap()).await;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

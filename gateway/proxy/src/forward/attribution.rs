@@ -19,14 +19,9 @@ pub(super) fn of_response(shape: &Shape, status: StatusCode) -> AttemptOutcome {
     }
 }
 
-/// Whether a response shows that its apiserver reaches etcd, or that it does not. A client can cause
-/// a 500 with a corrupt object, and a timeout with a list or a write.
-pub(super) fn of_storage(shape: &Shape, method: &Method, status: StatusCode) -> Option<bool> {
-    if status == StatusCode::GATEWAY_TIMEOUT && shape.is_point_read && !shape.sets_terms {
-        return Some(false);
-    }
-    let is_update = shape.is_own && matches!(*method, Method::PUT | Method::PATCH);
-    (is_update && status.is_success()).then_some(true)
+/// Whether a response shows that its apiserver reaches etcd. Reads may come from its cache.
+pub(super) fn proves_storage(shape: &Shape, method: &Method, status: StatusCode) -> bool {
+    shape.is_own && matches!(*method, Method::PUT | Method::PATCH) && status.is_success()
 }
 
 /// The outcome of an attempt without a response. A graceful shutdown is not a failure.
@@ -73,37 +68,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_failure_that_a_client_can_cause_counts_against_the_storage() {
+    fn only_an_update_of_a_built_in_object_proves_the_storage() {
         let map = "/api/v1/namespaces/n/configmaps/a";
+        let review = "/apis/authentication.k8s.io/v1/tokenreviews";
         for (method, path, status, expected) in [
-            (Method::GET, map, 504, Some(false)),
-            (Method::PUT, map, 200, Some(true)),
-            (Method::GET, map, 200, None),
-            (Method::GET, map, 500, None),
-            (Method::PUT, map, 504, None),
-            (Method::GET, &format!("{map}?timeout=1ns"), 504, None),
-            (Method::GET, &format!("{map}?resourceVersion=99"), 504, None),
-            (Method::GET, "/api/v1/configmaps", 504, None),
-            (
-                Method::GET,
-                "/apis/metrics.k8s.io/v1beta1/nodes/a",
-                504,
-                None,
-            ),
-            (
-                Method::POST,
-                "/apis/authentication.k8s.io/v1/tokenreviews",
-                201,
-                None,
-            ),
+            (Method::PUT, map, 200, true),
+            (Method::PATCH, map, 200, true),
+            (Method::PUT, map, 504, false),
+            (Method::GET, map, 200, false),
+            (Method::PUT, "/apis/example.com/v1/things/a", 200, false),
+            (Method::POST, review, 201, false),
         ] {
             let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new());
-            let (shape, status) = (Shape::of(&info.unwrap()), status.try_into().unwrap());
-            assert_eq!(
-                of_storage(&shape, &method, status),
-                expected,
-                "{method} {path}"
-            );
+            let shape = Shape::of(&info.unwrap());
+            let proves = proves_storage(&shape, &method, status.try_into().unwrap());
+            assert_eq!(proves, expected, "{method} {path}");
         }
     }
 }

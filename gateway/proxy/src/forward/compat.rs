@@ -25,6 +25,7 @@ pub async fn forward_shaped(
         is_bulk: shape.list_kind != 0,
         is_lease_update: false,
         may_be_compressed: false,
+        affinity: None,
         list: None,
     };
     let response = run(

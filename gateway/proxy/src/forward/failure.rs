@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use sluice_core::context::Names;
 use sluice_core::status::{Refusal, Stage};
 
-use crate::upstream::ConnectError;
+use crate::upstream::{ConnectError, SendFailure};
 
 /// Why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +47,18 @@ pub(super) enum Failure {
     /// A retry needs the request body, which is no longer buffered.
     #[error("the request body is no longer buffered")]
     BodyNotBuffered,
+}
+
+impl From<SendFailure> for Failure {
+    fn from(failure: SendFailure) -> Self {
+        match failure {
+            SendFailure::NeverSent => Failure::NeverSent,
+            SendFailure::Refused { .. } => Failure::Refused,
+            SendFailure::BodyFailed => Failure::BadBody,
+            SendFailure::TooManyHeaders => Failure::TooManyHeaders,
+            SendFailure::Broken(error) => Failure::Broken(error),
+        }
+    }
 }
 
 impl Failure {

@@ -32,8 +32,10 @@ mod inflate;
 mod local_target;
 mod log_end;
 mod min_watch_duration;
+mod pending;
 mod prefetch;
 mod redirect;
+mod replays;
 mod retry_500;
 mod shape;
 mod tunnel;
@@ -42,6 +44,9 @@ pub mod tunnel_frames;
 mod tunnel_idle;
 mod upgrade;
 mod watch_stream;
+
+#[cfg(test)]
+mod tests;
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -63,8 +68,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    AccessKind, AttemptOutcome, Cluster, ConnectError, IdentityMode, Lease, LoadClass,
-    PickCriteria, PoolKind, ReplayBuffer, SendBody, SendFailure, Ticket, Tried, View,
+    AccessKind, Affinity, AttemptOutcome, Cluster, ConnectError, IdentityMode, Lease, LoadClass,
+    PickCriteria, PoolKind, ReplayBuffer, SendBody, Ticket, Tried, View,
 };
 use attempts::AttemptRecorder;
 use body::{InFlight, Size};
@@ -72,7 +77,9 @@ use body_timeout::BodyTimeout;
 use denial::Denial;
 use failure::Failure;
 use min_watch_duration::MinWatchDuration;
+use pending::{End, Pending};
 use prefetch::UpstreamBody;
+use replays::Replays;
 use retry_500::Suspect;
 
 pub use crate::upstream::PreferredEndpoint;
@@ -91,9 +98,6 @@ const ATTEMPTS_MAX: u32 = 5;
 /// The same for anonymous requests. An apiserver sends GOAWAY after each one, which refuses the
 /// others on that connection. In a burst, about half of their attempts end that way.
 const ANONYMOUS_ATTEMPTS_MAX: u32 = 30;
-
-/// Retries of a request that may have been executed.
-const REPLAYS_MAX: u32 = 1;
 
 /// How often a waiting read checks whether its endpoint has turned unready. One that shuts down
 /// gracefully finishes most reads within this time, and they are not sent twice.
@@ -153,6 +157,7 @@ pub async fn forward_to(
         is_bulk: shape::is_bulk(info),
         is_lease_update: shape::is_lease_update(info),
         may_be_compressed: shape::is_compressible_watch(info),
+        affinity: Affinity::of(info, request.headers(), &ctx.user.name, ctx.client.ip()),
         list,
     };
     let kind = (shape, hints);
@@ -171,6 +176,7 @@ struct Hints {
     is_bulk: bool,
     is_lease_update: bool,
     may_be_compressed: bool,
+    affinity: Option<Affinity>,
     list: Option<Box<ListCost>>,
 }
 
@@ -224,6 +230,7 @@ async fn run(
     } else {
         criteria.preferred = preferred.as_ref().map(|it| &*it.0);
     }
+    criteria.affinity = hints.affinity;
     criteria.cost = hints.list.as_deref().map_or(1, weight);
     outgoing.list = hints.list;
     outgoing.is_lease_update = hints.is_lease_update;
@@ -277,7 +284,7 @@ struct Outgoing {
     replay: Option<ReplayBuffer>,
     tried: Tried,
     attempts: u32,
-    replays: u32,
+    replays: Replays,
     connect_failures: usize,
     suspect: Suspect,
     recorder: AttemptRecorder,
@@ -313,7 +320,7 @@ impl Outgoing {
             replay,
             tried: Tried::default(),
             attempts: 0,
-            replays: 0,
+            replays: Replays::default(),
             connect_failures: 0,
             suspect: Suspect::default(),
             recorder: AttemptRecorder::default(),
@@ -398,9 +405,10 @@ impl Outgoing {
                     self.recorder.record_failure(&ticket.endpoint.id, &failure);
                     failure.log(&ticket.endpoint.id, ctx.names());
                     // Only the connection is closing. Its endpoint is still better than an
-                    // unhealthy one, and a scrape stays with it.
+                    // unhealthy one, and a scrape stays with it. So does a bound request, once.
                     if matches!(failure, Failure::NeverSent | Failure::Refused)
                         && (criteria.is_scrape
+                            || (criteria.affinity.is_some() && self.attempts == 1)
                             || !view.has_other(criteria, self.tried, clock::now()))
                     {
                         self.tried = untried;
@@ -438,6 +446,15 @@ impl Outgoing {
             body,
         ));
         let began = clock::now();
+        let pending = Pending {
+            view,
+            endpoint,
+            lease: &lease,
+            affinity: criteria.affinity,
+            body: self.replay.as_ref(),
+            began,
+            end: End::Abandoned,
+        };
         let headers_timeout = view.spec.timeouts.head;
         // A watch that another server handles may delay its headers until the first event.
         let is_own_watch = self.shape.is_watch && self.shape.is_own;
@@ -457,32 +474,24 @@ impl Outgoing {
                     return Err(self.timed_out(headers_timeout, is_own_watch));
                 }
                 if endpoint.is_unready() && view.has_other(criteria, self.tried, clock::now()) {
-                    if self.attempts < ATTEMPTS_MAX && self.may_replay(cluster) {
+                    if self.attempts < ATTEMPTS_MAX && self.replays.take(cluster) {
                         return Err(Failure::Unready);
                     }
                     may_move = false;
                 }
             }
         };
-        match sent {
-            Ok(response) => {
-                self.recorder.record_headers();
-                let status = response.status();
-                if let Some(works) = attribution::of_storage(&self.shape, &self.method, status) {
-                    lease.record_storage(works);
-                }
-                if self.shape.is_point_read {
-                    let now = clock::now();
-                    endpoint.measure(now.saturating_duration_since(began), now);
-                }
-                Ok((self.open(response).await?, lease))
-            }
-            Err(SendFailure::NeverSent) => Err(Failure::NeverSent),
-            Err(SendFailure::Refused { .. }) => Err(Failure::Refused),
-            Err(SendFailure::BodyFailed) => Err(Failure::BadBody),
-            Err(SendFailure::TooManyHeaders) => Err(Failure::TooManyHeaders),
-            Err(SendFailure::Broken(error)) => Err(Failure::Broken(error)),
+        pending.finish(&sent);
+        let response = sent?;
+        self.recorder.record_headers();
+        if attribution::proves_storage(&self.shape, &self.method, response.status()) {
+            lease.record_storage(true);
         }
+        if self.shape.is_point_read {
+            let now = clock::now();
+            endpoint.measure(now.saturating_duration_since(began), now);
+        }
+        Ok((self.open(response).await?, lease))
     }
 
     fn timed_out(&self, after: Duration, is_own_watch: bool) -> Failure {
@@ -557,7 +566,7 @@ impl Outgoing {
             // The retry was paid for before the attempt was abandoned.
             Failure::Unready => true,
             Failure::Broken(_) | Failure::WatchNotStarted(_) => {
-                (self.is_safe() || self.is_lease_update) && self.may_replay(cluster)
+                (self.is_safe() || self.is_lease_update) && self.replays.take(cluster)
             }
             Failure::Timeout(_)
             | Failure::SlowBody(_)
@@ -565,19 +574,6 @@ impl Outgoing {
             | Failure::TooManyHeaders
             | Failure::BodyNotBuffered => false,
         }
-    }
-
-    fn may_replay(&mut self, cluster: &Cluster) -> bool {
-        if self.replays >= REPLAYS_MAX {
-            return false;
-        }
-        if !cluster.retry_budget.withdraw() {
-            let refused = &cluster.counters.retries_refused;
-            refused.fetch_add(1, Ordering::Relaxed);
-            return false;
-        }
-        self.replays += 1;
-        true
     }
 
     /// Records the response's outcome for its endpoint. Returns true to retry on another one.
@@ -648,8 +644,8 @@ impl Outgoing {
         let will_retry = self.replay.is_none()
             && view.has_other(criteria, self.tried, clock::now())
             && (is_endpoint_failure
-                || (self.replays == 0 && cluster.speculative_budget.withdraw()))
-            && self.may_replay(cluster);
+                || (self.replays.is_unused() && cluster.speculative_budget.withdraw()))
+            && self.replays.take(cluster);
         if will_retry {
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
         }

@@ -9,6 +9,8 @@ use http::Uri;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::balance::affinity::Affinity;
+use super::balance::avoided::Avoided;
 use super::balance::criteria::{PickCriteria, caller_hash};
 use super::balance::drain::Allowance;
 use super::balance::schedule::Schedule;
@@ -109,6 +111,7 @@ pub(crate) struct Endpoint {
     pub(super) probe_status: ProbeStatus,
     pub(super) schedule: Schedule,
     throttled: ThrottledCallers,
+    pub(super) avoided: Avoided,
     /// Its seed for sticky clients; the same in every gateway.
     pub(super) seed: u64,
     pub(crate) watches: WatchRegistry,
@@ -183,6 +186,7 @@ impl Endpoint {
             probe_status: ProbeStatus::default(),
             schedule: Schedule::new(now),
             throttled: ThrottledCallers::new(now),
+            avoided: Avoided::default(),
             seed: foldhash::quality::FixedState::default().hash_one(url),
             watches: WatchRegistry::default(),
             probe_now: Notify::new(),
@@ -242,6 +246,11 @@ impl Endpoint {
 
     pub(crate) fn record_throttled(&self, caller: &str, wait: Duration, now: Instant) {
         self.throttled.insert(caller_hash(caller), wait, now);
+    }
+
+    /// Sends the requests with this affinity to their next endpoint for a while.
+    pub(crate) fn avoid(&self, affinity: Affinity, now: Instant) {
+        self.avoided.record_failure(affinity, now);
     }
 
     /// Whether `caller` should avoid this endpoint for now.

@@ -56,6 +56,7 @@ pub use spec::{
 };
 pub use transport::AtEndpoint;
 
+pub(crate) use balance::affinity::Affinity;
 pub(crate) use balance::criteria::PickCriteria;
 pub(crate) use balance::pick::Tried;
 pub(crate) use balance::watch_registry::WatchHandle;

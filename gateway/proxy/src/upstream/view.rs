@@ -9,6 +9,7 @@ use http::HeaderValue;
 use rustls_pki_types::ServerName;
 use sluice_core::runtime::clock;
 
+use super::balance::affinity::Affinity;
 use super::balance::criteria::PickCriteria;
 use super::balance::group::Groups;
 use super::balance::pick::{self, Candidate, Tier, Tried};
@@ -48,6 +49,14 @@ struct Member {
     /// Of [`SHARE_FULL`], by its weight.
     share: u32,
     is_reserve: bool,
+}
+
+/// How good a choice an endpoint is for a request with an affinity; lower is better.
+#[derive(PartialEq, PartialOrd)]
+struct BoundRank {
+    tier: Tier,
+    last_failure: Option<Instant>,
+    distance: f64,
 }
 
 impl View {
@@ -176,7 +185,7 @@ impl View {
     ) -> bool {
         let tier = |at| self.tier(at, criteria, tried, now);
         let among = self.groups.candidates(criteria.subset, tier);
-        among.iter().any(|&at| tier(at) <= Tier::SecondChoice)
+        among.iter().any(|&at| tier(at) <= Tier::Avoided)
     }
 
     /// The endpoints that a request for `subset` is sent to now.
@@ -205,6 +214,7 @@ impl View {
         let before = *tried;
         let tier = |at| self.tier(at, criteria, before, now);
         let among = self.groups.candidates(criteria.subset, tier);
+        let bound = self.bound(among, criteria, tier, now);
         let home = criteria.client.and_then(|client| {
             let member = |at: usize| self.members.get(at);
             let seed = |at| member(at).map_or(0, |it| it.endpoint.seed);
@@ -213,7 +223,7 @@ impl View {
             let home = pick::choose_sticky(among, client, tier, seed, share, load)?;
             Some((home, share(home)))
         });
-        let (chosen, share) = match home {
+        let (chosen, share) = match bound.or(home) {
             Some(home) => home,
             None if criteria.is_scrape => (self.scrape_target(among, tier)?, SHARE_FULL),
             None => pick::choose(among, random, tier, |at| self.candidate(at, criteria, now))?,
@@ -226,6 +236,49 @@ impl View {
         }
         endpoint.schedule.take_turn(share, &self.newest);
         Some(Ticket::new(Arc::clone(endpoint), criteria))
+    }
+
+    /// The position and share of the endpoint for a request with an affinity: among the healthiest,
+    /// the one that its key hashes to. If all have failed it, they take turns.
+    fn bound(
+        &self,
+        among: &[usize],
+        criteria: &PickCriteria<'_>,
+        tier: impl Fn(usize) -> Tier,
+        now: Instant,
+    ) -> Option<(usize, u32)> {
+        let affinity = criteria.affinity?;
+        let ranked = among.iter().filter_map(|&at| {
+            let endpoint = &self.members.get(at)?.endpoint;
+            let share = self.candidate(at, criteria, now).share;
+            let rank = BoundRank {
+                tier: tier(at),
+                last_failure: endpoint.avoided.since(affinity, now),
+                distance: pick::distance(affinity.key, endpoint.seed, share),
+            };
+            Some((rank, at, share))
+        });
+        let best = ranked.reduce(|best, next| if next < best { next } else { best });
+        best.map(|(_, at, share)| (at, share))
+    }
+
+    /// The endpoint that [`View::pick`] would choose first, if the request has an affinity.
+    pub(super) fn bound_endpoint(
+        &self,
+        criteria: &PickCriteria<'_>,
+        now: Instant,
+    ) -> Option<Arc<str>> {
+        let tier = |at| self.tier(at, criteria, Tried::default(), now);
+        let among = self.groups.candidates(criteria.subset, tier);
+        let (chosen, _) = self.bound(among, criteria, tier, now)?;
+        Some(Arc::clone(&self.members.get(chosen)?.endpoint.id))
+    }
+
+    /// Records that `endpoint` has served a request with this affinity.
+    pub(crate) fn record_served(&self, affinity: Affinity, endpoint: &Endpoint, now: Instant) {
+        for other in self.endpoints().filter(|other| other.id != endpoint.id) {
+            other.avoided.record_served_elsewhere(affinity, now);
+        }
     }
 
     /// Among the healthiest endpoints, the one on this host. URLs break ties, so that neither a
@@ -273,6 +326,8 @@ impl View {
             return Tier::Tried;
         }
         let is_diverted = |it: Access| !endpoint.outcomes(it.class).outlier.is_available(now);
+        let is_movable = criteria.affinity.is_none();
+        let is_avoided = |affinity| endpoint.avoided.since(affinity, now).is_some();
         match endpoint.probe_status.get() {
             _ if endpoint.allowance.is_drained() => Tier::Drained,
             ProbeState::Unready if endpoint.probe_status.is_down() => Tier::Down,
@@ -283,12 +338,14 @@ impl View {
             {
                 Tier::Ejected
             }
-            _ if endpoint.is_throttling(criteria.caller, now) => Tier::Throttled,
+            _ if is_movable && endpoint.is_throttling(criteria.caller, now) => Tier::Throttled,
             _ if *is_reserve => Tier::Reserve,
             ProbeState::Unprobed => Tier::Unprobed,
+            _ if criteria.affinity.is_some_and(is_avoided) => Tier::Avoided,
             ProbeState::Ready | ProbeState::Unjudged => {
                 let schedule = &endpoint.schedule;
-                let is_full = criteria.preferred.is_some_and(|it| it != &*endpoint.id);
+                let is_full =
+                    is_movable && criteria.preferred.is_some_and(|it| it != &*endpoint.id);
                 if is_full || criteria.is_resumed && schedule.returned_within(RESUMES_AFTER, now) {
                     Tier::SecondChoice
                 } else {
@@ -327,6 +384,7 @@ impl View {
             for pool in endpoint.token_pools.all() {
                 pool.sweep(self.token_connector.generation);
             }
+            endpoint.avoided.sweep(clock::now());
             endpoint.self_reviews.sweep(self.token_connector.generation);
             endpoint.feeds.sweep(self.own_connector.generation);
             endpoint.own_reads.sweep(self.own_connector.generation);

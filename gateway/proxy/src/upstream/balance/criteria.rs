@@ -3,6 +3,7 @@
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
+use super::affinity::Affinity;
 use crate::upstream::endpoint::LoadClass;
 use crate::upstream::health::divert::Access;
 
@@ -28,6 +29,8 @@ pub(crate) struct PickCriteria<'a> {
     /// Requests with the same value go to one endpoint while that is healthy, so that a client's
     /// cached reads do not go back in time.
     pub(crate) client: Option<u64>,
+    /// Binds it to one endpoint, from which neither load, `caller` nor `preferred` moves it.
+    pub(crate) affinity: Option<Affinity>,
     /// The user name, for avoiding endpoints that have returned 429 to it.
     pub(crate) caller: Option<&'a str>,
     /// See [`PreferredEndpoint`].
@@ -49,6 +52,7 @@ impl PickCriteria<'_> {
             class,
             subset: None,
             client: None,
+            affinity: None,
             caller: None,
             preferred: None,
             cost: 1,

@@ -1,5 +1,7 @@
 //! Load balancing: which endpoint gets a request, and when open watches move to another one.
 
+pub(super) mod affinity;
+pub(super) mod avoided;
 pub(super) mod criteria;
 pub(super) mod drain;
 pub(super) mod group;

@@ -14,6 +14,8 @@ pub(in crate::upstream) enum Tier {
     Good,
     /// Healthy, but restarted too recently to resume a watch, or not the preferred endpoint.
     SecondChoice,
+    /// Healthy, but it has recently failed a request with the same affinity.
+    Avoided,
     /// Healthy, and used only if no other endpoint is.
     Reserve,
     /// Admitting, and not probed yet: it may turn out to be a gateway.
@@ -107,16 +109,18 @@ pub(in crate::upstream) fn choose_sticky(
     load: impl Fn(usize) -> u64,
 ) -> Option<usize> {
     let good = || among.iter().copied().filter(|&at| tier(at) == Tier::Good);
-    // Weighted rendezvous hashing (Schindelhauer and Schomaker, 2005): when an endpoint leaves,
-    // returns or grows, no client moves between the other endpoints.
-    let distance = |at: usize| {
-        let lot = u32::try_from(mix(number ^ seed(at)) >> 32).unwrap_or(0);
-        -(f64::from(lot) / f64::from(u32::MAX)).ln() / f64::from(share(at))
-    };
-    let distances = good().map(|at| (at, distance(at)));
+    let distances = good().map(|at| (at, distance(number, seed(at), share(at))));
     let (home, _) = distances.min_by(|a, b| a.1.total_cmp(&b.1))?;
     let least = good().map(&load).min()?;
     (load(home) <= least.saturating_mul(STICK_FACTOR) + STICK_MORE).then_some(home)
+}
+
+/// A key belongs to the endpoint with the least distance. This is weighted rendezvous hashing
+/// (Schindelhauer and Schomaker, 2005): when an endpoint leaves, returns or grows, no key moves
+/// between the other endpoints.
+pub(in crate::upstream) fn distance(key: u64, seed: u64, share: u32) -> f64 {
+    let lot = u32::try_from(mix(key ^ seed) >> 32).unwrap_or(0);
+    -(f64::from(lot) / f64::from(u32::MAX)).ln() / f64::from(share)
 }
 
 /// An endpoint keeps its sticky clients up to `least load * STICK_FACTOR + STICK_MORE`.

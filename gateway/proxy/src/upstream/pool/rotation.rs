@@ -3,7 +3,8 @@
 //! An endpoint may be a TCP balancer, which keeps only new connections away from a failed apiserver.
 //! A task on the connection's worker does the work, so requests read no clock. The old connection
 //! takes requests until the new one has passed a [`Proof`], and closes after the last of them. Where
-//! no proof is possible, it stays until it fails.
+//! no proof is possible, it stays until a request times out on it during a pause in which no update
+//! succeeds.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const JITTER_MILLIS: u64 = 15_000;
 /// The pause after a connect or its proof has failed, or was not admitted.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// The bits of what responses have shown about the storage of a connection's apiserver.
+/// The bits of what requests have shown about the storage of a connection's apiserver.
 pub(super) const STORAGE_WORKS: u8 = 1;
 pub(super) const STORAGE_FAILS: u8 = 2;
 
