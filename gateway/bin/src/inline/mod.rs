@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::WARNING;
+use http::header::{RETRY_AFTER, WARNING};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::Body;
@@ -234,6 +234,10 @@ impl<'a> Call<'a> {
     /// Keeps or discards what was saved, and warns the caller of what was not.
     pub async fn after(&self, pending: Pending, result: &mut Result<Response<Body>, Refusal>) {
         let status = result.as_ref().map_or_else(|it| it.code, Response::status);
+        // An apiserver that is still at work does not ask for a retry.
+        let has_ended = result.as_ref().is_ok_and(|response| {
+            status != StatusCode::GATEWAY_TIMEOUT || response.headers().contains_key(RETRY_AFTER)
+        });
         let failure = match pending.0 {
             Step::Nothing => return,
             Step::Uninstall { uid, record } => {
@@ -243,7 +247,10 @@ impl<'a> Call<'a> {
                 return;
             }
             Step::Unconfirmed => Some(SaveError::Unconfirmed),
-            Step::Saved(outcome) => self.settle(*outcome, status, result.is_ok()).await,
+            Step::Saved(outcome) => {
+                self.settle(*outcome, status, result.is_ok(), has_ended)
+                    .await
+            }
         };
         if let (Some(error), Ok(response), true) = (failure, result, status.is_success()) {
             (self.bin).record_failure(&self.user.name, self.info.path(), &error);
@@ -259,6 +266,7 @@ impl<'a> Call<'a> {
         outcome: SaveOutcome,
         status: StatusCode,
         has_response: bool,
+        has_ended: bool,
     ) -> Option<SaveError> {
         let is_collection = self.info.verb() == Verb::DeleteCollection;
         let unseen = (!outcome.has_seen_target && !is_collection).then_some(SaveError::Unseen);
@@ -267,7 +275,7 @@ impl<'a> Call<'a> {
             outcome.keep().await;
         } else if status.is_client_error() && !(is_collection && has_response) {
             outcome.discard().await;
-        } else if has_response && status != StatusCode::GATEWAY_TIMEOUT {
+        } else if has_ended {
             // A collection can fail halfway, and a server error can follow the write.
             outcome.verify_now(self.bin).await;
         }

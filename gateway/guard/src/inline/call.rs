@@ -16,7 +16,7 @@ use sluice_core::status::{Refusal, Stage};
 use super::body::{self, ANY_TYPE, JSON};
 use super::options::{NO_UID, UNSAFE};
 use super::query::Query;
-use super::{Access, Caller, Checked, Upstream, access};
+use super::{Access, Caller, Checked, Upstream, access, lag};
 use crate::live::{LiveReader, ReadQueue};
 use crate::rules::{Case, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
@@ -236,14 +236,18 @@ impl<'a> Call<'a> {
         if let Some(denial) = decision.denial {
             return Err(refusal(op, denial));
         }
-        let sent = self.send(variant).await;
+        let sent = match self.send(variant).await {
+            Ok(response) if op.is_collection() => Box::pin(lag::inspect(response)).await,
+            sent => sent,
+        };
         let status = sent.as_ref().map_or_else(|it| it.code, Response::status);
-        // After a server error the change may have happened, so it stays charged.
-        if status.is_client_error() && !self.is_overtaken(op, status, &decision.receipt).await {
+        // After any other server error the change may have happened, so it stays charged.
+        let is_rejected = status.is_client_error() || sent.as_ref().is_ok_and(lag::is_lagging);
+        if is_rejected && !self.is_overtaken(op, status, &decision.receipt).await {
             self.guards.release(&decision.receipt).await;
         }
         let mut response = sent?;
-        if !status.is_client_error() {
+        if !is_rejected {
             for warning in decision.observed.iter().filter_map(warning) {
                 response.headers_mut().append(WARNING, warning);
             }

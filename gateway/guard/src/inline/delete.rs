@@ -8,10 +8,10 @@ use sluice_core::json::Share;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::Refusal;
 
-use super::ATTEMPTS;
 use super::body::JSON;
 use super::call::{Call, Variant};
 use super::options::{NO_UID, Options, Pin};
+use super::{ATTEMPTS, lag};
 use crate::ClusterGuards;
 use crate::live::LiveReader;
 use crate::rules::{Decision, Deletion, List, Operation, ReadError, text, uid};
@@ -137,6 +137,18 @@ pub(super) fn pinned(
     (request, !op.is_collection())
 }
 
+/// A collection delete that an apiserver can list from etcd. A version of the client's own is left
+/// out too: at an old one, the selectors could match objects that were not checked.
+fn without_version(call: &Call<'_>) -> Variant {
+    let mut query = call.query.clone();
+    query.remove("resourceVersion");
+    query.remove("resourceVersionMatch");
+    Variant {
+        query: (query != call.query).then_some(query),
+        ..call.original()
+    }
+}
+
 /// Reads what the request would delete, and decides. `None` if nothing is left to check.
 async fn check(
     call: &mut Call<'_>,
@@ -182,6 +194,7 @@ pub(super) async fn run(
     let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
     op.is_dry_run = options.is_dry_run;
     let mut conflict: Option<(Pin, Response<Body>)> = None;
+    let mut has_lagged = false;
     for attempt in 1..=ATTEMPTS {
         let retry = (conflict.as_ref().map(|it| &it.0), attempt == ATTEMPTS);
         let checked = match check(call, &op, &options, retry).await {
@@ -198,11 +211,20 @@ pub(super) async fn run(
             Err(why) => return call.unverified(&op, &why.to_string()).await,
         };
         let pin = checked.pin;
-        let (request, is_pinned) = pinned(call, &op, &options, &pin);
+        let (request, is_pinned) = if has_lagged {
+            (without_version(call), false)
+        } else {
+            pinned(call, &op, &options, &pin)
+        };
         // The bin must not save an object that has changed during a slow decision.
         let is_current = !checked.is_concerned || (is_pinned && !pin.version.is_empty());
         call.read = checked.encoded.filter(|_| is_current && call.is_saved());
         let response = call.execute(&op, checked.decision, &request).await?;
+        // Without a query of the guards, the version that it lags behind is the client's own.
+        if lag::is_lagging(&response) && request.query.is_some() && !has_lagged {
+            has_lagged = true;
+            continue;
+        }
         if response.status() != StatusCode::CONFLICT || !is_pinned {
             return Ok(response);
         }

@@ -13,6 +13,7 @@ mod body;
 mod call;
 mod delete;
 mod estimate;
+mod lag;
 mod options;
 mod predict;
 mod query;

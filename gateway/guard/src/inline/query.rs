@@ -45,6 +45,10 @@ impl Query {
         self.0.insert(key.into(), value.into());
     }
 
+    pub(super) fn remove(&mut self, key: &str) {
+        self.0.remove(key.as_bytes());
+    }
+
     /// A query with only these parameters.
     pub(super) fn only(&self, keys: &[&str]) -> Self {
         let mut query = self.clone();
