@@ -12,7 +12,7 @@ export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway
 .PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-cluster test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
 
 help:
-	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z0-9-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # The commit for `sluice version`: empty without git, and never that of a surrounding repository.
 REVISION = $(shell git --git-dir=.git describe --always --dirty --abbrev=12 --exclude='*' 2>/dev/null)
