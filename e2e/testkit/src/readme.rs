@@ -296,4 +296,11 @@ async fn delete_and_restore(reader: &mut Reader, api_port: &str) {
     reader.output(&restore.replace("BATCH", id));
     let restored = reader.output(&format!("{get}/configmaps"));
     assert!(restored.contains(r#""name":"prices""#), "{restored}");
+
+    // The reader has no kubectl, so the denial's first command must be enough.
+    let steps = denial.split_once(", run: ").unwrap().1;
+    reader.output(steps.split_once(". To ").unwrap().0);
+    reader.output(protected);
+    let get = protected.replace("DELETE", "GET");
+    reader.until_shown(&get, "NotFound").await;
 }

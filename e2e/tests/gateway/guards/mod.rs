@@ -255,6 +255,10 @@ impl Rig {
             .next()
             .unwrap();
         self.ok(command.split(". To ").next().unwrap());
+        // Most cases run with the admission policy, which needs this second step.
+        if let Some((_, unlabel)) = command.split_once("then denies the deletion, run: ") {
+            self.ok(unlabel);
+        }
         self.ok(line);
     }
 

@@ -179,23 +179,12 @@ impl Guards {
         Ok(())
     }
 
-    /// Steps that work with and without the admission policy, which knows no overrides.
+    /// The override comes first, because it is enough wherever the admission policy is not applied.
+    /// That policy knows no overrides, so a second step removes the label.
     fn steps_to_delete(&self, op: &Operation<'_>, object: &Value) -> String {
-        let (mut commands, mut why) = (self.override_command(op), "");
-        if contents::holds_data(op.resource) && object.label(CRITICAL) == Some("true") {
-            let (action, name) = (Action::Update, object.name());
-            let allow = self.override_command(&Operation {
-                action,
-                name,
-                ..*op
-            });
-            let arguments = op.arguments(name);
-            commands += &format!(" && {allow} && kubectl label {arguments} {CRITICAL}-");
-            why = "The admission policy ignores overrides, so the commands also remove this object's label. ";
-        }
         let loss = match (op.resource.group, op.resource.plural) {
             ("", "namespaces") => {
-                "Everything in it will be deleted, including its claims and their disks. If the admission policy is applied, a labelled claim stays, and the namespace remains Terminating. "
+                "Everything in it will be deleted, including its claims and their disks. "
             }
             ("", "persistentvolumeclaims" | "persistentvolumes") => {
                 "Its disk will be erased, unless the reclaim policy is Retain. "
@@ -205,7 +194,21 @@ impl Guards {
             }
             _ => "",
         };
-        format!("{loss}{why}To allow it once, run: {commands}")
+        let allow_deletion = self.override_command(op);
+        let mut steps = format!("{loss}To allow it once, run: {allow_deletion}");
+        if contents::holds_data(op.resource) && object.label(CRITICAL) == Some("true") {
+            let name = object.name();
+            let allow_update = self.override_command(&Operation {
+                action: Action::Update,
+                name,
+                ..*op
+            });
+            let arguments = op.arguments(name);
+            steps += &format!(
+                ". To remove its label too, which is needed only if the apiserver then denies the deletion, run: {allow_update} && kubectl label {arguments} {CRITICAL}-"
+            );
+        }
+        steps
     }
 
     async fn cascading_delete(

@@ -64,16 +64,22 @@ fn a_match_selects_the_contents_and_not_their_container() {
 }
 
 #[test]
-fn a_denial_says_why_a_label_must_go_only_if_the_object_has_it() {
-    let (rig, shop) = (rig(|it| &mut it.namespaces, "shop"), object("", "shop"));
-    denied(
-        rig.delete(NAMESPACES, &shop),
-        "a labelled claim stays, and the namespace remains Terminating. To allow it once, run: ",
-    );
-    denied(
-        rig.delete(NAMESPACES, &critical(shop)),
-        "so the commands also remove this object's label. To allow it once, run: ",
-    );
+fn a_denial_names_the_override_first_and_the_label_only_if_the_object_has_it() {
+    let rig = rig(|it| &mut it.namespaces, "shop");
+    let commands = |namespace: &Value| {
+        let message = rig.delete(NAMESPACES, namespace).denial.unwrap().message;
+        assert!(!message.contains("admission policy"), "{message}");
+        let steps = message.split(", run: ").skip(1);
+        Vec::from_iter(steps.map(|step| step.split(". To ").next().unwrap().to_owned()))
+    };
+    let allow = |action: &str| {
+        let cluster = &rig.guards.cluster;
+        format!("sluice guard override {cluster} {action} namespaces shop --reason REASON")
+    };
+    let shop = object("", "shop");
+    assert_eq!(commands(&shop), [allow("delete")]);
+    let unlabel = allow("update") + " && kubectl label namespaces shop sluice.io/critical-";
+    assert_eq!(commands(&critical(shop)), [allow("delete"), unlabel]);
 }
 
 #[test]
