@@ -2,8 +2,8 @@
 //!
 //! With a limit from the configuration file, usage is the process's resident anonymous and shared
 //! memory. Otherwise both come from its cgroup (v1 or v2), whose limit the OOM killer enforces.
-//! Usage is then everything charged to the cgroup, including sockets and other processes, minus the
-//! reclaimable page cache. Among nested cgroups, the lowest limit applies.
+//! Usage is then everything charged to the cgroup, including sockets and other processes, minus what
+//! the kernel can reclaim. Among nested cgroups, the lowest limit applies.
 //!
 //! The files stay open, so that they can be read even when file descriptors run out.
 
@@ -37,7 +37,7 @@ enum Kind {
     Cgroup {
         used: File,
         stat: File,
-        reclaimable: [&'static str; 2],
+        reclaimable: &'static [&'static str],
     },
 }
 
@@ -45,20 +45,22 @@ enum Kind {
 struct CgroupFiles {
     limit: &'static str,
     used: &'static str,
-    /// The `memory.stat` entries for page cache, which the kernel reclaims before an OOM kill.
-    reclaimable: [&'static str; 2],
+    /// The `memory.stat` entries for what the kernel reclaims before an OOM kill.
+    reclaimable: &'static [&'static str],
 }
 
 const VERSION_1: CgroupFiles = CgroupFiles {
     limit: "memory.limit_in_bytes",
     used: "memory.usage_in_bytes",
-    reclaimable: ["total_inactive_file", "total_active_file"],
+    // This version does not tell reclaimable kernel memory from the rest, such as stacks.
+    reclaimable: &["total_inactive_file", "total_active_file"],
 };
 
 const VERSION_2: CgroupFiles = CgroupFiles {
     limit: "memory.max",
     used: "memory.current",
-    reclaimable: ["inactive_file", "active_file"],
+    // Every deleted file leaves a directory entry in the slab, which stays until the limit is reached.
+    reclaimable: &["inactive_file", "active_file", "slab_reclaimable"],
 };
 
 impl Source {

@@ -298,6 +298,19 @@ fn lowest_cgroup_limit_applies_and_page_cache_is_excluded() {
 }
 
 #[test]
+fn only_the_unreclaimable_part_of_the_kernels_slab_is_usage() {
+    let stat =
+        "anon 100\ninactive_file 50\nslab_reclaimable 700\nslab_unreclaimable 20\nslab 720\n";
+    let root = cgroup_tree(&[
+        ("memory.max", "1000\n"),
+        ("memory.current", "870\n"),
+        ("memory.stat", stat),
+    ]);
+    let mut source = Source::cgroup_of("0::/\n", root.path()).unwrap();
+    assert_eq!(source.read().unwrap(), 120);
+}
+
+#[test]
 fn cgroup_v1_is_read_and_its_unlimited_value_ignored() {
     let stat = "inactive_file 1\ntotal_inactive_file 100\ntotal_active_file 11\n";
     let root = cgroup_tree(&[
