@@ -12,7 +12,7 @@ use super::format::{Header, Summary};
 use super::search::Fingerprint;
 use crate::scope::Class;
 
-/// Each takes about 300 bytes of memory and an inode.
+/// Each takes an inode, and about 1 KiB of memory if it is a batch of its own.
 const FILES_MAX: u64 = 100_000;
 
 /// The names that the list shows for a batch.
