@@ -23,7 +23,7 @@ use crate::index::{Keyed, Version};
 use crate::options::StoreOptions;
 use crate::sorted::Sorted;
 use crate::state::{State, SweepMark};
-use crate::{Error, Revision};
+use crate::{Error, Revision, stats};
 
 /// The size of a checkpoint chunk: enough for one efficient write, with little memory.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -148,6 +148,15 @@ impl Loading {
     /// The revision loaded so far.
     pub(crate) fn revision(&self) -> Revision {
         self.state.revision
+    }
+
+    /// Estimates the memory that has been taken so far.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        // The state gets its index only at the end of the checkpoint.
+        let unindexed = self.sorted.as_ref().map_or(0, Sorted::key_count);
+        stats::memory_bytes(&self.state)
+            + unindexed * stats::KEY_OVERHEAD
+            + self.changes.memory_bytes()
     }
 
     pub(crate) fn take(&mut self, part: Recovered, place: Option<Location>) -> Result<(), Error> {

@@ -16,6 +16,7 @@ pub(crate) struct Sorted {
     keys: Builder<History>,
     /// The key whose versions are being read.
     open: Option<History>,
+    key_count: u64,
 }
 
 impl Sorted {
@@ -67,6 +68,11 @@ impl Sorted {
             .map_or(LeaseId::NONE, |stored_record| stored_record.lease());
         state.attach(lease, done.key());
         self.keys.push(done);
+        self.key_count += 1;
+    }
+
+    pub(crate) fn key_count(&self) -> u64 {
+        self.key_count
     }
 
     /// Installs the index in `state`, which must have no keys yet.

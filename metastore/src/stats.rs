@@ -9,7 +9,7 @@ use crate::state::State;
 pub use crate::engine::timings::Timings;
 
 /// What a key takes in the index and the change log; see `DESIGN.md`, section 6.
-const KEY_OVERHEAD: u64 = 50;
+pub(crate) const KEY_OVERHEAD: u64 = 50;
 /// What a version takes besides its value under a memory limit; see section 14.
 const CELL_OVERHEAD: u64 = 300;
 /// An allocator with four size classes per power of two adds about a tenth.

@@ -110,6 +110,8 @@ impl Store {
             has_corrupt_alarm: AtomicBool::new(false),
             refused_bytes: AtomicU64::new(0),
             lacks_room: AtomicBool::new(false),
+            opened_without_room: AtomicBool::new(false),
+            loading_bytes: Arc::default(),
             is_closing: AtomicBool::new(false),
             is_leading: AtomicBool::new(role.is_none()),
             replication,
@@ -352,7 +354,9 @@ impl Store {
     /// An estimate of the memory that the keys, values and history take.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        crate::stats::memory_bytes(&self.shared().view.load())
+        // In this order, a state that has just been loaded is not counted twice.
+        let shown = crate::stats::memory_bytes(&self.shared().view.load());
+        shown + self.shared().loading_bytes.load(Ordering::Acquire)
     }
 
     /// Whether the disk or the quota is full, or a put was rejected that still would not fit. This
@@ -368,6 +372,14 @@ impl Store {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.shared().is_disk_full()
+    }
+
+    /// Whether the disk has had no room for a checkpoint since the store opened. Puts are then
+    /// accepted until it is full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn opened_without_room(&self) -> bool {
+        self.shared().opened_without_room.load(Ordering::Relaxed)
     }
 
     /// The free bytes of the embedded engine's disk. Other engines have none.

@@ -249,6 +249,10 @@ pub trait Engine: Send + Sync + 'static {
         Timings::default()
     }
 
+    /// Announces [`Engine::close`], so that a running trim skips its optional work.
+    #[doc(hidden)]
+    fn prepare_to_close(&self) {}
+
     /// Finishes pending appends and releases the lock. Later appends report `Failed`, and a second
     /// call does nothing.
     fn close(&self);

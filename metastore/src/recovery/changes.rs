@@ -23,6 +23,10 @@ impl Changes {
         self.keys.extend_from_slice(key);
     }
 
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.keys.len() + size_of_val(self.list.as_slice())) as u64
+    }
+
     /// Drops the changes below `compact_revision`, and sorts the rest by revision.
     pub(super) fn trim_and_sort(&mut self, compact_revision: Revision) {
         self.list

@@ -228,6 +228,7 @@ impl Sequencer {
             }
             Message::Close(done) => {
                 self.shared.is_closing.store(true, Ordering::Relaxed);
+                self.shared.engine.prepare_to_close();
                 self.closing.get_or_insert_default().extend(done);
             }
         }

@@ -14,8 +14,9 @@ use crate::codec::{self, Entry};
 use crate::engine::{AppendOutcome, Batch, Epoch};
 use crate::inbox::request::{Answer, Decided, Reply, Request};
 use crate::lease::expiry::Expiry;
-use crate::recovery::{self, Loading};
+use crate::recovery;
 use crate::state::State;
+use crate::store::Loader;
 use crate::txn::evaluate::delete_key;
 use crate::{Error, Record, Revision};
 
@@ -24,7 +25,7 @@ pub(crate) enum Command {
     /// Apply the next batches of the log.
     Apply(Vec<Batch>),
     /// Replace the state with a newer one, which ends at this position.
-    Reload(Box<Loading>, u64),
+    Reload(Loader, u64),
     Lead(Epoch),
     /// Start no more batches, and reply when none is in flight.
     Resign,
@@ -76,7 +77,7 @@ impl Sequencer {
         {
             let result = match command {
                 Command::Apply(batches) => batches.into_iter().try_for_each(|it| self.apply(it)),
-                Command::Reload(loading, position) => self.reload(*loading, position),
+                Command::Reload(loader, position) => self.reload(loader, position),
                 Command::Lead(epoch) => {
                     self.epoch = epoch;
                     self.set_leading(true);
@@ -183,8 +184,8 @@ impl Sequencer {
     }
 
     /// Watchers continue across a reload, unless the changes they missed have been compacted.
-    fn reload(&mut self, loading: Loading, position: u64) -> Result<(), Error> {
-        let found = loading.finish();
+    fn reload(&mut self, loader: Loader, position: u64) -> Result<(), Error> {
+        let found = loader.loading.finish();
         let (log, compact_revision) = (&self.shared.log, found.state.compact_revision);
         log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
@@ -197,6 +198,8 @@ impl Sequencer {
         self.state.position = position;
         self.visible = self.state.revision;
         self.swept_for = compact_revision;
+        // The visible state counts from here on.
+        drop(loader.memory);
         self.show(self.state.clone());
         self.shared.newest.send_replace(self.visible);
         self.shared.log.notify_every_watcher();

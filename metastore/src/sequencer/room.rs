@@ -41,6 +41,9 @@ impl Sequencer {
             self.disk = self.shared.engine.disk_space();
         }
         let room = self.disk.map_or(Room::Unmeasured, |it| self.room_on(it));
+        let has_none = room == Room::Missing && self.spare_disk_bytes() == 0;
+        let opened_without_room = &self.shared.opened_without_room;
+        opened_without_room.store(has_none, Ordering::Relaxed);
         if std::mem::replace(&mut self.room, room) == room {
             return;
         }

@@ -41,6 +41,10 @@ pub(crate) struct Shared {
     pub(crate) refused_bytes: AtomicU64,
     /// More puts would take the room that a checkpoint needs on the disk.
     pub(crate) lacks_room: AtomicBool,
+    /// The disk has had no room for a checkpoint since the store opened, so puts are still accepted.
+    pub(crate) opened_without_room: AtomicBool,
+    /// The memory of the states that a replica is building and does not show yet.
+    pub(crate) loading_bytes: Arc<AtomicU64>,
     pub(crate) engine: Arc<dyn Engine>,
     /// Set in a replicated store.
     pub(crate) replication: Option<Arc<dyn Replication>>,

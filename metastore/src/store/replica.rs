@@ -2,7 +2,7 @@
 //! its requests to the leader.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
 use bytes::Bytes;
@@ -191,7 +191,13 @@ impl Replicator {
     /// Starts building a state from a checkpoint, for [`Replicator::reload`].
     #[must_use]
     pub fn loader(&self) -> Loader {
-        Loader(Box::new(Loading::of(&self.shared.options)))
+        Loader {
+            loading: Box::new(Loading::of(&self.shared.options)),
+            memory: LoadingMemory {
+                total: Arc::clone(&self.shared.loading_bytes),
+                own: 0,
+            },
+        }
     }
 
     /// Replaces the state with a newer one of the same log, whose last batch is at `position`.
@@ -199,7 +205,7 @@ impl Replicator {
     /// # Errors
     /// `Corrupt` when the state contradicts itself; the store then stops.
     pub async fn reload(&self, loader: Loader, position: u64) -> Result<(), Error> {
-        self.run(Command::Reload(loader.0, position)).await
+        self.run(Command::Reload(loader, position)).await
     }
 
     /// Makes the store the leader. It must have applied the whole log.
@@ -255,7 +261,10 @@ impl Replicator {
 }
 
 /// A state being built from the chunks of a checkpoint and the batches after it.
-pub struct Loader(Box<Loading>);
+pub struct Loader {
+    pub(crate) loading: Box<Loading>,
+    pub(crate) memory: LoadingMemory,
+}
 
 impl Loader {
     /// Adds the next chunk.
@@ -264,7 +273,7 @@ impl Loader {
     /// `Corrupt` when it cannot be parsed or is out of order.
     pub fn chunk(&mut self, chunk: Bytes) -> Result<(), Error> {
         progress::add(chunk.len());
-        self.0.take(Recovered::Chunk(chunk), None)
+        self.take(Recovered::Chunk(chunk))
     }
 
     /// Adds the next batch, after all chunks.
@@ -273,12 +282,41 @@ impl Loader {
     /// `Corrupt` when it cannot be parsed or does not follow.
     pub fn batch(&mut self, batch: Batch) -> Result<(), Error> {
         progress::add(batch.payload.len());
-        self.0.take(Recovered::Batch(batch), None)
+        self.take(Recovered::Batch(batch))
+    }
+
+    fn take(&mut self, part: Recovered) -> Result<(), Error> {
+        self.loading.take(part, None)?;
+        self.memory.set(self.loading.memory_bytes());
+        Ok(())
     }
 }
 
 impl std::fmt::Debug for Loader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Loader").field(&self.0.revision()).finish()
+        f.debug_tuple("Loader")
+            .field(&self.loading.revision())
+            .finish()
+    }
+}
+
+/// Adds a loader's memory to [`Store::memory_bytes`] until it is dropped.
+pub(crate) struct LoadingMemory {
+    total: Arc<AtomicU64>,
+    own: u64,
+}
+
+impl LoadingMemory {
+    fn set(&mut self, bytes: u64) {
+        // The addition wraps around too, so this also lowers the total in a single step.
+        let change = bytes.wrapping_sub(self.own);
+        self.total.fetch_add(change, Ordering::Release);
+        self.own = bytes;
+    }
+}
+
+impl Drop for LoadingMemory {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }

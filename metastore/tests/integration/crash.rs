@@ -591,6 +591,26 @@ fn a_power_loss_at_any_step_of_shrinking_loses_nothing() {
 }
 
 #[test]
+fn shrinking_ends_when_the_engine_is_about_to_close() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch) = with_old_checkpoint(&disk);
+    let files = Arc::new(outdate(&disk, &engine, epoch));
+    let observed = Arc::clone(&files);
+    let closing = Arc::clone(&engine);
+    disk.observe(Some(Arc::new(move |_: &FaultyDisk| {
+        if mebibytes(&observed) != [9, 9] {
+            closing.prepare_to_close();
+        }
+    })));
+    engine.trim().unwrap();
+    disk.observe(None);
+    assert_eq!(mebibytes(&files), [1, 9]);
+    for name in [FIRST_SEGMENT, OLD_CHECKPOINT] {
+        assert!(disk.open(name).is_err(), "{name}");
+    }
+}
+
+#[test]
 fn nothing_is_shrunk_unless_its_removal_is_durable() {
     let disk = FaultyDisk::new();
     let (engine, epoch) = with_old_checkpoint(&disk);

@@ -120,7 +120,7 @@ impl DirectoryImport {
         let writer = self.writer.take();
         let bytes = writer.map_or(Ok(0), |writer| writer.finish(&*self.files));
         let bytes = bytes.map_err(|source| self.write_error(source))?;
-        remove(&*self.files, UNFINISHED, false)?;
+        remove(&*self.files, UNFINISHED, || true)?;
         self.sync_names()?;
         self.is_finished = true;
         Ok(bytes)
@@ -135,9 +135,9 @@ impl DirectoryImport {
     fn clear(&self) -> Result<(), Error> {
         remove_checkpoints(&*self.files)?;
         self.sync_names()?;
-        remove(&*self.files, UNFINISHED, false)?;
+        remove(&*self.files, UNFINISHED, || true)?;
         self.sync_names()?;
-        remove(&*self.files, lock::NAME, false)
+        remove(&*self.files, lock::NAME, || true)
     }
 
     fn sync_names(&self) -> Result<(), Error> {
@@ -184,7 +184,7 @@ fn require_empty(files: &dyn Files, names: &[String]) -> Result<(), Error> {
 fn remove_checkpoints(files: &dyn Files) -> Result<(), Error> {
     for name in lock::list(files)? {
         if name == checkpoint::TEMPORARY || checkpoint::revision(&name).is_some() {
-            remove(files, &name, false)?;
+            remove(files, &name, || true)?;
         }
     }
     Ok(())

@@ -39,7 +39,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
 
@@ -116,6 +116,7 @@ struct Shared {
     catalog: Mutex<Catalog>,
     /// Why writing has stopped, if it has.
     stopped: Mutex<Option<String>>,
+    is_closing: AtomicBool,
     /// The last durable revision, or zero.
     durable: AtomicU64,
     log_bytes: AtomicU64,
@@ -197,6 +198,7 @@ impl Embedded {
             ownership: Mutex::default(),
             catalog: Mutex::default(),
             stopped: Mutex::default(),
+            is_closing: AtomicBool::new(false),
             durable: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
             syncs: SharedTimings::default(),
@@ -410,8 +412,13 @@ impl Engine for Embedded {
         })
     }
 
+    fn prepare_to_close(&self) {
+        self.shared.is_closing.store(true, Ordering::Relaxed);
+    }
+
     /// Marks the end of the log and releases the lock.
     fn close(&self) {
+        self.prepare_to_close();
         // Stop this first, because the next process uses the same names for its spares.
         self.shared.spares.stop();
         let (sender, closed) = sync_channel(1);
@@ -497,6 +504,12 @@ impl Catalog {
 }
 
 impl Shared {
+    /// Shrinking protects the log's syncs, of which a closing engine has hardly any left.
+    fn remove(&self, name: &str, is_referenced: bool) -> Result<(), Error> {
+        let may_shrink = || !is_referenced && !self.is_closing.load(Ordering::Relaxed);
+        remove(&*self.files, name, may_shrink)
+    }
+
     fn trim(&self) -> Result<(), Error> {
         let (covered, stale) = {
             let mut catalog = self.catalog.lock();
@@ -520,12 +533,12 @@ impl Shared {
                         .map_err(|source| io_error(files, "rename", &name, source))?;
                     spares.push(spare);
                 }
-                None => remove(files, &name, is_referenced)?,
+                None => self.remove(&name, is_referenced)?,
             }
         }
         for name in stale {
             let is_referenced = self.catalog.lock().release(&name);
-            remove(files, &name, is_referenced)?;
+            self.remove(&name, is_referenced)?;
         }
         files
             .sync_names()

@@ -214,3 +214,16 @@ async fn a_checkpoint_that_barely_fits_is_written() {
     until(&store, "a checkpoint is written", is_written).await;
     assert_eq!(store.stats().checkpoints_failed, 0);
 }
+
+#[tokio::test]
+async fn a_store_that_opens_with_no_room_for_a_checkpoint_says_so_until_it_has_some() {
+    let (disk, store) = with_data().await;
+    assert!(!store.opened_without_room());
+    let in_use = store.size().in_use;
+    store.close().await;
+    leave_free(&disk, in_use / 2);
+    let store = open(&disk);
+    until(&store, "it reports the disk", Store::opened_without_room).await;
+    disk.take_away("other");
+    until(&store, "it has room", |store| !store.opened_without_room()).await;
+}
