@@ -25,6 +25,7 @@ mod node;
 mod open;
 mod options;
 mod pace;
+mod progress;
 mod remove;
 #[cfg(test)]
 mod tests;
@@ -34,5 +35,7 @@ pub use error::ReplicaError;
 pub use import::import;
 pub use open::open;
 pub use options::{EngineKind, EngineOptions, ReplicaOptions};
+#[doc(hidden)]
+pub use progress::StartProgress;
 pub use remove::remove;
 pub use sluice_metastore_client::TlsFiles;

@@ -22,7 +22,7 @@ const RECLAIM_EVERY: Duration = Duration::from_secs(300);
 /// under 1 KiB each, one for this much quota keeps them below a sixteenth of it.
 const QUOTA_PER_HEARTBEAT: u64 = 16 << 10;
 const HEARTBEATS_KEPT_MAX: u64 = 1024;
-/// Measuring PostgreSQL's table visits every row.
+/// Measuring PostgreSQL's table visits every row, so only the leader does it.
 const TABLE_CHECK_EVERY: Duration = Duration::from_secs(300);
 
 /// When each URL's current heartbeat was first read. Its own time is from another host's clock.
@@ -35,14 +35,14 @@ pub(crate) async fn run(node: Arc<Node>) {
     let heartbeats_kept = (node.quota / QUOTA_PER_HEARTBEAT).clamp(1, HEARTBEATS_KEPT_MAX);
     let mut reclaimed_round = node.view.lock().heartbeats / heartbeats_kept;
     let mut first_read = FirstRead::new();
-    let (mut table_check, mut is_tuned) = (Instant::now(), false);
+    let mut table = TableUpkeep::new();
     loop {
         // The driver reports an engine that is unavailable.
         if let Err(error) = refresh(&node, &mut journal, &mut first_read).await {
             tracing::debug!(%error, "cannot refresh the member list");
-        } else if Instant::now() >= table_check {
-            table_check = Instant::now() + TABLE_CHECK_EVERY;
-            check_table(&node, &mut journal, &mut is_tuned).await;
+        } else {
+            table.tune(&mut journal).await;
+            table.measure(&node, &mut journal).await;
         }
         let is_leader = *node.route.borrow() == Route::Local;
         let round = node.view.lock().heartbeats / heartbeats_kept;
@@ -59,17 +59,49 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Tunes PostgreSQL's table until that has succeeded once, and measures it.
-async fn check_table(node: &Node, journal: &mut Journal, is_tuned: &mut bool) {
-    if !*is_tuned {
-        match journal.tune().await {
-            Ok(()) => *is_tuned = true,
-            Err(error) => tracing::warn!(%error, "cannot tune the engine's table; will try again"),
+/// When PostgreSQL's table is next tuned and measured.
+struct TableUpkeep {
+    /// `None` once it has succeeded.
+    tuning_due: Option<Instant>,
+    measurement_due: Instant,
+}
+
+impl TableUpkeep {
+    fn new() -> Self {
+        TableUpkeep {
+            tuning_due: Some(Instant::now()),
+            measurement_due: Instant::now(),
         }
     }
-    match journal.table_bytes().await {
-        Ok(bytes) => node.view.lock().table_bytes = bytes,
-        Err(error) => tracing::warn!(%error, "cannot measure the engine's table"),
+
+    async fn tune(&mut self, journal: &mut Journal) {
+        if self
+            .tuning_due
+            .take_if(|due| *due <= Instant::now())
+            .is_none()
+        {
+            return;
+        }
+        if let Err(error) = journal.tune().await {
+            tracing::warn!(%error, "cannot tune the engine's table; will try again");
+            self.tuning_due = Some(Instant::now() + TABLE_CHECK_EVERY);
+        }
+    }
+
+    async fn measure(&mut self, node: &Node, journal: &mut Journal) {
+        if *node.route.borrow() != Route::Local {
+            // A former leader's figure would never change again, and could keep an alert firing.
+            node.view.lock().table_bytes = None;
+            return;
+        }
+        if Instant::now() < self.measurement_due {
+            return;
+        }
+        self.measurement_due = Instant::now() + TABLE_CHECK_EVERY;
+        match journal.table_bytes().await {
+            Ok(bytes) => node.view.lock().table_bytes = bytes,
+            Err(error) => tracing::warn!(%error, "cannot measure the engine's table"),
+        }
     }
 }
 

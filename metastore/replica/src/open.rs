@@ -13,14 +13,14 @@ use crate::format::{Head, encode};
 use crate::journal::Journal;
 use crate::marker::{self, Marker};
 use crate::node::Node;
-use crate::{ReplicaError, ReplicaOptions, forward, head_check, history, members};
+use crate::{ReplicaError, ReplicaOptions, StartProgress, forward, head_check, history, members};
 
 /// The engine must hold two checkpoints and the log at once, with its own overhead.
 pub(crate) const ENGINE_QUOTA_SHARE: u64 = 3;
 /// A leader can then try two more endpoints before its lease ends.
 pub(crate) const TIMEOUTS_PER_LEASE: u32 = 3;
 /// A read waits for a pass over the log, so a replica starts to serve only after one this short.
-const PASS_MAX: Duration = Duration::from_secs(1);
+pub(crate) const PASS_MAX: Duration = Duration::from_secs(1);
 
 /// Joins the store in the engine, or creates it there, and returns once this replica is up to date.
 /// The replica runs on the current runtime until the store is closed.
@@ -46,7 +46,7 @@ pub(crate) async fn start(
     options.validate()?;
     let marker = marker::load(&options.data_dir)?;
     let mut journal = Journal::new(&options.engine, options.lease / TIMEOUTS_PER_LEASE);
-    let mut retries = Retries::new(options.start_timeout);
+    let mut retries = Retries::new(&options);
     let (head, engine_quota) = loop {
         match join(&mut journal, marker.as_ref(), &options).await {
             Ok(joined) => break joined,
@@ -64,6 +64,7 @@ pub(crate) async fn start(
     let (node, queues) = Node::new(options, &head, store.quota_bytes);
     node.save_marker().await?;
     let (store, replicator) = Store::open_replica(Arc::clone(&node) as _, store)?;
+    let _measuring = node.options.progress.measure(&store);
     let checking = Box::pin(head_check::run(Arc::clone(&node), replicator.clone()));
     let mut driver = Driver::new(Arc::clone(&node), queues, replicator.clone(), journal, head);
     let is_elected = catch_up(&mut driver, &node).await?;
@@ -77,14 +78,17 @@ pub(crate) async fn start(
 /// Loads the store, and then what was written meanwhile. Returns whether this replica was elected,
 /// which also ends the wait: without another leader, clients have nowhere else to go.
 async fn catch_up(driver: &mut Driver, node: &Node) -> Result<bool, ReplicaError> {
-    let timeout = node.options.start_timeout;
-    let (mut retries, mut is_start) = (Retries::new(timeout), true);
+    let mut retries = Retries::new(&node.options);
+    let mut is_start = true;
     loop {
         let started = Instant::now();
         match driver.step(is_start).await {
             Ok(false) if started.elapsed() >= PASS_MAX => {
-                tracing::info!(last_pass = ?started.elapsed(), "catching up with the log");
-                (retries, is_start) = (Retries::new(timeout), false);
+                let last_pass = started.elapsed();
+                tracing::info!(?last_pass, "catching up with the log");
+                node.options.progress.catching_up(last_pass);
+                retries = Retries::new(&node.options);
+                is_start = false;
             }
             Ok(is_elected) => return Ok(is_elected),
             // It serves reads, and shows the alarm.
@@ -139,14 +143,16 @@ struct Retries {
     timeout: Duration,
     deadline: Option<Instant>,
     backoff: Backoff,
+    progress: StartProgress,
 }
 
 impl Retries {
-    fn new(timeout: Duration) -> Self {
+    fn new(options: &ReplicaOptions) -> Self {
         Retries {
-            timeout,
+            timeout: options.start_timeout,
             deadline: None,
             backoff: Backoff::default(),
+            progress: options.start_progress(),
         }
     }
 
@@ -154,6 +160,7 @@ impl Retries {
         if !matches!(error, ReplicaError::Unavailable(_)) {
             return Err(error);
         }
+        self.progress.failed(&error);
         let deadline = *self.deadline.get_or_insert_with(|| {
             tracing::warn!(%error, timeout = ?self.timeout, "waiting for the engine");
             Instant::now() + self.timeout

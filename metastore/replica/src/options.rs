@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sluice_metastore_client::{Access, TlsFiles};
 
-use crate::{ReplicaError, journal, marker};
+use crate::{ReplicaError, StartProgress, journal, marker};
 
 const LEASE_MIN: Duration = Duration::from_millis(500);
 const LEASE_MAX: Duration = Duration::from_secs(60);
@@ -138,6 +138,7 @@ pub struct ReplicaOptions {
     pub start_timeout: Duration,
     /// Whether the start fails if the engine has no such store, instead of creating it.
     pub must_exist: bool,
+    pub(crate) progress: StartProgress,
 }
 
 impl ReplicaOptions {
@@ -155,7 +156,15 @@ impl ReplicaOptions {
             checkpoint_bytes: 256 << 20,
             start_timeout: Duration::from_secs(60),
             must_exist: false,
+            progress: StartProgress::default(),
         }
+    }
+
+    /// Shows how far [`crate::open`] has come with these options.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_progress(&self) -> StartProgress {
+        self.progress.clone()
     }
 
     /// Checks the settings and reads their files, without connecting or writing.

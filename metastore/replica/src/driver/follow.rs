@@ -211,6 +211,7 @@ impl Driver {
         if bytes > 0 {
             tracing::info!(bytes, log_bytes, "loading the checkpoint from the engine");
         }
+        self.node.options.progress.loading(bytes + log_bytes);
         let empty = Load::new(self.store.loader());
         let mut load = checkpoint::read(&mut self.journal, &checkpoint, empty).await?;
         // Compactions after the checkpoint must become visible together with it.

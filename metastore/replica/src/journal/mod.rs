@@ -34,6 +34,9 @@ use crate::{EngineKind, EngineOptions, ReplicaError};
 /// The key of the head. No range that is read contains it.
 pub(crate) const HEAD: &str = "head";
 
+/// The least timeout of requests that no client waits for.
+const BULK_TIMEOUT: Duration = Duration::from_secs(10);
+
 type JournalResult<T> = Result<T, ReplicaError>;
 
 /// A key and its value.
@@ -95,12 +98,15 @@ pub struct Journal {
     /// Separate, because fast reads say nothing about the time that a commit takes.
     reads: Timeout,
     writes: Timeout,
+    /// An inspection takes up to a dozen round trips, which the timeout of one read does not cover.
+    inspections: Timeout,
 }
 
 #[derive(Clone, Copy)]
 enum Kind {
     Read,
     Write,
+    Inspection,
 }
 
 impl std::fmt::Debug for Journal {
@@ -120,12 +126,13 @@ impl Journal {
             next: None,
             reads: Timeout::new(timeout),
             writes: Timeout::new(timeout),
+            inspections: Timeout::new(timeout.max(BULK_TIMEOUT)),
         }
     }
 
     /// A client for checkpoints and trimming, which may take long.
     pub(crate) fn bulk(options: &EngineOptions) -> Self {
-        Journal::new(options, Duration::from_secs(10))
+        Journal::new(options, BULK_TIMEOUT)
     }
 
     /// Reads the head, and the rows in `keys`.
@@ -203,7 +210,7 @@ impl Journal {
     /// # Errors
     /// As [`Journal::read`].
     pub async fn inspect(&mut self) -> JournalResult<Option<u64>> {
-        self.call(Kind::Read, |it| async move { it.inspect().await })
+        self.call(Kind::Inspection, |it| async move { it.inspect().await })
             .await
     }
 
@@ -244,6 +251,7 @@ impl Journal {
         let timeout = match kind {
             Kind::Read => &mut self.reads,
             Kind::Write => &mut self.writes,
+            Kind::Inspection => &mut self.inspections,
         };
         let (limit, started) = (timeout.get(), Instant::now());
         let error = match tokio::time::timeout(limit, call(connected.session)).await {

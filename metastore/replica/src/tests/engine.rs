@@ -15,6 +15,9 @@ use crate::format::Head;
 use crate::journal::{HEAD, Page, Row, Session};
 use crate::{EngineKind, EngineOptions, ReplicaError};
 
+/// As on PostgreSQL.
+const INSPECTION_ROUND_TRIPS: u32 = 6;
+
 /// The rows of one store.
 #[derive(Clone, Default)]
 pub(super) struct Engine(watch::Sender<BTreeMap<String, Bytes>>);
@@ -67,6 +70,7 @@ pub(super) struct Counts {
     pub(super) connections: u32,
     pub(super) reclaims: u32,
     pub(super) tunings: u32,
+    pub(super) table_scans: u32,
     pub(super) rows_per_put: Vec<usize>,
 }
 
@@ -176,7 +180,15 @@ impl Session for Endpoint {
     }
 
     async fn inspect(&self) -> Result<Option<u64>, ReplicaError> {
-        self.reach().await.map(|_| None)
+        if let Fault::SlowReads(time) = self.reach().await? {
+            sleep(time * INSPECTION_ROUND_TRIPS).await;
+        }
+        Ok(None)
+    }
+
+    async fn table_bytes(&self) -> Result<Option<(u64, u64)>, ReplicaError> {
+        self.counts.lock().table_scans += 1;
+        Ok(Some((2, 1)))
     }
 
     /// The first attempt fails.

@@ -42,3 +42,19 @@ async fn replicas_whose_clocks_stand_still_keep_each_other_listed() {
         assert_eq!((members(&leader), members(&follower)), (2, 2));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_current_leader_measures_the_table() {
+    let (leader, follower) = pair(&Engine::default()).await;
+    let scans = |replica: &Replica| replica.endpoint().counts.lock().table_scans;
+    let shows_size = |replica: &Replica| replica.node.view.lock().table_bytes.is_some();
+    sleep(10 * SECOND).await;
+    assert_eq!((scans(&leader), scans(&follower)), (1, 0));
+    assert!(shows_size(&leader) && !shows_size(&follower));
+
+    leader.node.leaving.cancel();
+    until(|| follower.leads()).await;
+    sleep(10 * SECOND).await;
+    assert_eq!((scans(&leader), scans(&follower)), (1, 1));
+    assert!(!shows_size(&leader) && shows_size(&follower));
+}

@@ -5,6 +5,8 @@ use sluice_metastore::store::Loader;
 
 use super::*;
 use crate::ReplicaError;
+use crate::format::Mark;
+use crate::journal::Journal;
 use crate::load::Load;
 
 type Starting = AbortOnDropHandle<Result<(Store, Arc<Node>, Replicator), ReplicaError>>;
@@ -16,8 +18,12 @@ fn start(engine: &Engine, fault: Fault, dir: &TempDir) -> (Starting, Arc<Endpoin
     let mut options = ReplicaOptions::new(engine, dir.path().into(), "http://127.0.0.1:2");
     // Slow reads must not time out.
     options.lease = 30 * SECOND;
+    (spawn_start(options), endpoint)
+}
+
+fn spawn_start(options: ReplicaOptions) -> Starting {
     let starting = Box::pin(crate::open::start(options, StoreOptions::default()));
-    (AbortOnDropHandle::new(tokio::spawn(starting)), endpoint)
+    AbortOnDropHandle::new(tokio::spawn(starting))
 }
 
 /// A leader that has been writing for 30 s, and a replica whose passes are all too slow to serve.
@@ -88,4 +94,80 @@ async fn a_load_fetches_one_page_ahead_and_reports_its_errors() {
     release.send(()).unwrap();
     let result = next.await.unwrap().finish().await;
     assert!(matches!(result, Err(ReplicaError::Fatal(_))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_is_200_ms_from_its_engine_starts_with_the_default_lease() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default().options(&[Fault::SlowReads(SECOND / 5)]);
+    let options = ReplicaOptions::new(engine, dir.path().into(), "http://127.0.0.1:2");
+    spawn_start(options).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_shows_each_stage_and_counts_its_memory_until_it_is_cancelled() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default();
+    let _leader = leader(&engine).await;
+    let link = engine.options(&[Fault::Refusing]);
+    let endpoint = Arc::clone(&link.fakes[0]);
+    let mut options = ReplicaOptions::new(link, dir.path().into(), "http://127.0.0.1:2");
+    options.lease = 30 * SECOND;
+    let progress = options.start_progress();
+    let shows = |text: &str| progress.to_string().contains(text);
+    let starting = spawn_start(options);
+    until(|| shows("waiting for its engine") && shows("refused")).await;
+
+    *endpoint.fault.lock() = Fault::SlowReads(SECOND);
+    until(|| shows("loading from its engine: 0.0 of 0.0 MiB")).await;
+    assert!(!shows("refused"), "{progress}");
+    until(|| shows("its last pass over the log took")).await;
+    assert!(progress.memory_bytes() > 0);
+
+    drop(starting);
+    until(|| progress.memory_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn data_counts_as_the_stores_memory_while_it_is_loaded_and_only_once_afterwards() {
+    const VALUE_BYTES: u64 = 100_000;
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let engine = Engine::default();
+    let (starting, _) = start(&engine, Fault::None, &dirs[0]);
+    let (source, ..) = starting.await.unwrap().unwrap();
+    let put = Put {
+        key: "key".into(),
+        value: Some("v".repeat(usize::try_from(VALUE_BYTES).unwrap()).into()),
+        lease: Some(LeaseId::NONE),
+        want_previous: false,
+    };
+    source.put(put).await.unwrap();
+    let mut journal = Journal::bulk(&engine.options(&[Fault::None]));
+    let end = engine.head().end;
+    let tail = crate::log::read(&mut journal, Mark::default(), end)
+        .await
+        .unwrap();
+    let batches = tail.batches(&mut journal, Mark::default()).await.unwrap();
+    let (batches, _) = batches.unwrap();
+
+    let options = ReplicaOptions::new(engine.options(&[Fault::None]), dirs[1].path().into(), "");
+    let (node, _queues) = Node::new(options, &engine.head(), u64::MAX);
+    let (store, replicator) = Store::open_replica(node, StoreOptions::default()).unwrap();
+    let load = || {
+        let mut loader = replicator.loader();
+        for batch in batches.clone() {
+            loader.batch(batch).unwrap();
+        }
+        loader
+    };
+    let copies = || store.memory_bytes() / VALUE_BYTES;
+    let abandoned = load();
+    assert_eq!(copies(), 1);
+    drop(abandoned);
+    assert_eq!(copies(), 0);
+    replicator.reload(load(), end.position).await.unwrap();
+    assert_eq!(copies(), 1);
+    // A replica that has fallen behind holds two states.
+    let _second = load();
+    assert_eq!(copies(), 2);
 }

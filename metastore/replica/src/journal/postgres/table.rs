@@ -20,8 +20,9 @@ const CREATE_UNCOMPRESSED: &str = r#"
         PRIMARY KEY (store, key));
     ALTER TABLE sluice_journal ALTER value SET STORAGE EXTERNAL"#;
 
-/// For the operator, because it takes an exclusive lock.
-const COMPRESS: &str = "SET lock_timeout = '1s'; ALTER TABLE sluice_journal ALTER value SET STORAGE EXTENDED, ALTER value SET COMPRESSION lz4";
+/// For the operator, because it takes an exclusive lock. It must wait longer than `deadlock_timeout`,
+/// a second by default, after which PostgreSQL cancels an autovacuum that is in its way.
+const COMPRESS: &str = "SET lock_timeout = '1500ms'; ALTER TABLE sluice_journal ALTER value SET STORAGE EXTENDED, ALTER value SET COMPRESSION lz4";
 
 /// With the default of 200, autovacuum frees dead rows more slowly than a busy store makes them.
 const COST_LIMIT: i32 = 2000;
