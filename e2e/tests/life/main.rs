@@ -13,6 +13,7 @@ mod failures;
 mod filler;
 mod handover;
 mod reloads;
+mod removed_clusters;
 mod restart;
 mod shutdown;
 mod sick_host;

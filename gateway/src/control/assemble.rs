@@ -196,6 +196,7 @@ impl Assembler {
             .collect();
         self.clusters.clear();
         self.authenticators.clear();
+        self.guard_stores.forget_removed(rules);
         let mut routes = Vec::new();
         for next in prepared {
             let name = next.plan.name;

@@ -1,6 +1,6 @@
 //! Compiles each cluster's guards, and keeps their state across reloads.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
@@ -12,7 +12,7 @@ use super::last_good::DISK;
 use super::lower::{lower_guard, lower_guards};
 use crate::live::admission::Policy;
 
-/// The state of each cluster that has had guards in this process.
+/// The state of each cluster that has had guards since it was last added to the rules.
 #[derive(Default)]
 pub(super) struct GuardStores(HashMap<String, Arc<Store>>);
 
@@ -45,6 +45,17 @@ impl GuardStores {
         self.0.insert(cluster.to_owned(), Arc::clone(&store));
         let guards = compile_guards(rules, cluster, store.ledger())?;
         Ok(Some((guards, store)))
+    }
+
+    /// Releases the state, the thread and the connection of each cluster that is not in `rules`. One
+    /// that has only lost its guards, or is unavailable, keeps its latches.
+    pub(super) fn forget_removed(&mut self, rules: &RuleSet) {
+        let unavailable = rules.unavailable.iter().map(|(cluster, _)| cluster);
+        let names = unavailable.map(|cluster| cluster.metadata.name.as_str());
+        let served = rules.clusters.iter();
+        let names = names.chain(served.map(|cluster| cluster.metadata.name.as_str()));
+        let names = HashSet::<&str>::from_iter(names);
+        self.0.retain(|name, _| names.contains(name.as_str()));
     }
 }
 
