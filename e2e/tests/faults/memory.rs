@@ -318,20 +318,26 @@ fn has_huge_pages(process: u32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_limit_turns_huge_pages_off_unless_the_operator_decides() {
+async fn only_a_metastore_with_a_large_limit_gets_huge_pages_unless_the_operator_decides() {
     let on_host = has_huge_pages(std::process::id());
     let mut front = Front::of(1).await;
-    for (limit, shell, expected) in [
-        ("2GiB", "unset MIMALLOC_ALLOW_THP", false),
-        ("3GiB", "unset MIMALLOC_ALLOW_THP", on_host),
-        ("2GiB", "export MIMALLOC_ALLOW_THP=1", on_host),
-        ("3GiB", "export MIMALLOC_ALLOW_THP=0", false),
+    let store = "metastore: { dataDir: data }\n";
+    for (limit, more, shell, expected) in [
+        ("3GiB", "", "unset MIMALLOC_ALLOW_THP", false),
+        ("2GiB", store, "unset MIMALLOC_ALLOW_THP", false),
+        ("3GiB", store, "unset MIMALLOC_ALLOW_THP", on_host),
+        ("2GiB", "", "export MIMALLOC_ALLOW_THP=1", on_host),
+        ("3GiB", store, "export MIMALLOC_ALLOW_THP=0", false),
     ] {
-        let text = format!("{}memoryLimit: {limit}\n", front.site.proxy_config());
+        let text = format!("{}memoryLimit: {limit}\n{more}", front.site.proxy_config());
         front.site.write("sluice.yaml", &text);
         front.gateway.start_after(shell);
         front.gateway.ready().await;
-        assert_eq!(allows_huge_pages(&mut front), expected, "{limit} {shell}");
+        assert_eq!(
+            allows_huge_pages(&mut front),
+            expected,
+            "{limit} {more} {shell}"
+        );
         front.gateway.kill();
     }
 }

@@ -211,7 +211,7 @@ impl Front {
     /// Like [`Front::ready`] with one upstream, set up for measuring memory.
     pub(crate) async fn for_memory_test() -> Front {
         let mut front = Front::of(1).await;
-        // The chart's default. Without a limit, a few huge pages would dominate the figures.
+        // A gateway in production has a limit, and samples its usage.
         let config = front.site.proxy_config() + "memoryLimit: 2GiB\n";
         front.site.write("sluice.yaml", &config);
         front.gateway.start();

@@ -1,10 +1,11 @@
-//! Turns transparent huge pages off under a small memory limit. They save some CPU, but each
-//! thread's heap takes several, which on a large host adds up to hundreds of MiB.
+//! Turns transparent huge pages off, unless a metastore has much memory. Each thread's heap takes
+//! several, which on a large host adds up to hundreds of MiB, and they save a gateway no
+//! measurable CPU.
 
 use sluice_config::GatewayConfig;
 use sluice_core::runtime::memory::Source;
 
-/// The smallest limit that `init` recommends. It leaves 512 MiB besides the cache.
+/// Up to this limit, a process with a metastore cannot spare that memory either.
 const SMALL_LIMIT_BYTES: u64 = 2 << 30;
 
 /// Call this before starting threads, because existing huge pages stay.
@@ -15,6 +16,7 @@ pub(super) fn configure(config: &GatewayConfig) {
     let own = config.memory_limit.as_ref().map(|size| size.value.bytes());
     let limit = own.or_else(|| Source::cgroup().map(|cgroup| cgroup.limit()));
     let is_small = limit.is_some_and(|bytes| bytes <= SMALL_LIMIT_BYTES);
+    let is_off = config.metastore.is_none() || is_small;
     // Also if it is false, because an upgrade inherits the setting. A failure costs only memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(is_small);
+    let _ = rustix::thread::disable_transparent_huge_pages(is_off);
 }
