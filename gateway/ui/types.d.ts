@@ -347,7 +347,7 @@ export interface Routes {
   endpoints: { items: Endpoint[] };
   flows: { items: Flow[] };
   guards: { items: Guard[]; overrides: Override[]; sharedErrors?: Record<string, string> };
-  metastore: { store: Store | null; replica?: string };
+  metastore: { store: Store | null; loading?: string; replica?: string };
   overload: { items: Overload[] };
   report: Report;
   status: Health;

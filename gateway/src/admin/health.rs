@@ -18,6 +18,9 @@ use super::access::Caller;
 
 const WITHHELD: &str = "reason withheld";
 
+pub(crate) const STORE_LOADING: &str =
+    "the metastore is waiting for its engine, or loading from it";
+
 /// Which probes a check is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
@@ -40,7 +43,10 @@ struct Check {
 
 /// The registered checks, in order. Bounded by the parts of the process.
 #[derive(Default)]
-pub struct HealthChecks(RwLock<Vec<Check>>);
+pub struct HealthChecks {
+    checks: RwLock<Vec<Check>>,
+    is_store_loading: RwLock<Option<Box<dyn Fn() -> bool + Send + Sync>>>,
+}
 
 impl HealthChecks {
     /// The optional check that only `/readyz?strict` lists, and requires.
@@ -59,7 +65,7 @@ impl HealthChecks {
         probe: Probe,
         run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        self.0.write().push(Check {
+        self.checks.write().push(Check {
             name,
             probe,
             is_required: true,
@@ -73,7 +79,7 @@ impl HealthChecks {
         name: &'static str,
         run: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        self.0.write().push(Check {
+        self.checks.write().push(Check {
             name,
             probe: Probe::Ready,
             is_required: false,
@@ -87,7 +93,7 @@ impl HealthChecks {
         &self,
         run: impl Fn(Option<&str>) -> Result<(), String> + Send + Sync + 'static,
     ) {
-        self.0.write().push(Check {
+        self.checks.write().push(Check {
             name: Self::STRICT,
             probe: Probe::Ready,
             is_required: false,
@@ -95,10 +101,20 @@ impl HealthChecks {
         });
     }
 
+    /// For as long as `is_loading` holds, the probes respond as [`while_starting`].
+    pub(crate) fn set_store_loading(&self, is_loading: impl Fn() -> bool + Send + Sync + 'static) {
+        *self.is_store_loading.write() = Some(Box::new(is_loading));
+    }
+
+    fn while_store_loads(&self, uri: &Uri) -> Option<Response> {
+        let is_loading = self.is_store_loading.read().as_ref()?();
+        is_loading.then(|| while_starting(uri))?
+    }
+
     /// The names of failing checks with their reasons, for logs.
     #[must_use]
     pub fn failures(&self) -> Vec<(&'static str, String)> {
-        let checks = self.0.read();
+        let checks = self.checks.read();
         let fail = |it: &Check| (it.run)(None).err().map(|reason| (it.name, reason));
         let required = checks.iter().filter(|check| check.is_required);
         required.filter_map(fail).collect()
@@ -141,6 +157,9 @@ pub(super) async fn all_checks(
     uri: Uri,
     caller: Option<Extension<Caller>>,
 ) -> Response {
+    if let Some(response) = handles.health.while_store_loads(&uri) {
+        return response;
+    }
     let health_path = HealthPath::of(&uri);
     all(&handles.health, health_path, uri.query(), caller.is_some())
 }
@@ -151,6 +170,9 @@ pub(super) async fn one_check(
     uri: Uri,
     caller: Option<Extension<Caller>>,
 ) -> Response {
+    if let Some(response) = handles.health.while_store_loads(&uri) {
+        return response;
+    }
     let health_path = HealthPath::of(&uri);
     one(
         &handles.health,
@@ -169,10 +191,9 @@ pub(super) fn while_starting(uri: &Uri) -> Option<Response> {
     match (segments.next()?, segments.next()) {
         ("livez", None) => Some(all(&health, HealthPath::Live, uri.query(), false)),
         ("livez", Some(name)) => Some(one(&health, HealthPath::Live, name, None, false)),
-        // Nothing is served yet, so neither an exclusion nor a single check can pass.
+        // The start is not over, so neither an exclusion nor a single check can pass.
         ("readyz", _) => {
-            let reason = "the metastore is waiting for its engine, or loading from it";
-            health.register("metastore", Probe::Ready, || Err(reason.to_owned()));
+            health.register("metastore", Probe::Ready, || Err(STORE_LOADING.to_owned()));
             Some(all(&health, HealthPath::Ready, None, true))
         }
         _ => None,
@@ -203,7 +224,7 @@ fn all(
     let wants_strict = has("strict") || cluster.is_some();
     let mut lines = String::from("[+]ping ok\n");
     let mut is_ok = true;
-    for check in health.0.read().iter() {
+    for check in health.checks.read().iter() {
         let is_strict = check.name == HealthChecks::STRICT;
         if !health_path.includes(check.probe) || (is_strict && !wants_strict) {
             continue;
@@ -243,7 +264,7 @@ fn one(
     if name == "ping" {
         return text(StatusCode::OK, "ok".to_owned());
     }
-    let checks = health.0.read();
+    let checks = health.checks.read();
     let found = checks
         .iter()
         .find(|it| it.name == name && health_path.includes(it.probe));

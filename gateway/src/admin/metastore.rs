@@ -1,5 +1,7 @@
 //! `GET /admin/v1/metastore`: the size, activity and replication state of this process's store.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::routing::get;
 use schemars::JsonSchema;
@@ -11,9 +13,19 @@ use super::answer::json;
 
 /// The metastore of this process.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Metastore {
-    /// Null if the process has no metastore.
+pub(crate) struct Metastore {
+    /// Null if the process has no metastore, or its replica is still loading.
     store: Option<StoreStatus>,
+    /// How far the replica has come, until it has caught up for the first time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loading: Option<String>,
+}
+
+impl Metastore {
+    pub(crate) fn new(store: Option<&Store>, loading: Option<String>) -> Self {
+        let store = store.map(status);
+        Metastore { store, loading }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -59,11 +71,8 @@ struct Member {
     url: String,
 }
 
-pub(crate) fn routes(store: Option<Store>) -> Router<AdminHandles> {
-    let handler = async move || {
-        let store = store.as_ref().map(status);
-        json(&Metastore { store })
-    };
+pub(crate) fn routes(read: Arc<dyn Fn() -> Metastore + Send + Sync>) -> Router<AdminHandles> {
+    let handler = async move || json(&read());
     Router::new().route("/admin/v1/metastore", get(handler))
 }
 

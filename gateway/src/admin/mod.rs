@@ -47,6 +47,7 @@ pub use access::{Access, Peer};
 pub(crate) use answer::read_bytes;
 pub(crate) use breakers::BreakerItem;
 pub use handles::{AdminChange, AuditSink, ConfigView, Control, Source};
+pub(crate) use health::STORE_LOADING;
 pub use health::{HealthChecks, Probe};
 pub(crate) use roles::Roles;
 pub use serve::serve;

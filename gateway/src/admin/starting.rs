@@ -1,6 +1,6 @@
 //! Serves the probes before the rest of the admin API exists.
 //!
-//! A metastore can take minutes to reach its engine and load. A restart would not help, so `/livez`
+//! An embedded metastore can take minutes to load. A restart would not help, so `/livez`
 //! must pass meanwhile. Other requests wait, as they do on every listener of a starting process.
 
 use std::sync::Arc;

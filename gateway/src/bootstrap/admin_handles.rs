@@ -8,7 +8,6 @@ use arc_swap::ArcSwap;
 use http::StatusCode;
 use serde_json::{Value, json};
 use sluice_core::runtime::clock;
-use sluice_metastore::store::Store;
 use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
@@ -18,7 +17,10 @@ use tokio_util::sync::CancellationToken;
 use super::breakers::Breakers;
 use super::components::Components;
 use super::gauges;
-use crate::admin::{Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe};
+use super::store_slot::StoreSlot;
+use crate::admin::{
+    Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe, STORE_LOADING,
+};
 use crate::control::{ControlHandle, Reloaded};
 use crate::snapshot::{Destination, RoutingSnapshot, Target};
 
@@ -81,23 +83,8 @@ pub(super) fn handles(
 /// shutdown has started.
 fn health(components: &Components) -> HealthChecks {
     let checks = HealthChecks::new();
-    if let Some(store) = components.store.clone().filter(Store::is_replicated) {
-        // Without its replica, the gateway still forwards requests and serves stale reads.
-        checks.register_optional("metastore-replica", move || {
-            let problem = store.replica_status().and_then(|it| it.unready_reason());
-            problem.map_or(Ok(()), Err)
-        });
-    }
-    if let Some(store) = components.store.clone() {
-        // A restart does not fix a stopped replica, and it may hold the only copy of lost writes.
-        let probe = if store.is_replicated() {
-            Probe::Ready
-        } else {
-            Probe::LiveAndReady
-        };
-        checks.register("metastore", probe, move || {
-            store.failure().map_or(Ok(()), Err)
-        });
+    if let Some(slot) = &components.store {
+        register_store_checks(&checks, slot);
     }
     let drain = components.drain.clone();
     checks.register("shutdown", Probe::Ready, move || {
@@ -138,6 +125,34 @@ fn health(components: &Components) -> HealthChecks {
     });
     checks.register("access", Probe::Ready, access);
     checks
+}
+
+fn register_store_checks(checks: &HealthChecks, slot: &StoreSlot) {
+    let loading = slot.clone();
+    // If it looked ready while it loads, a rolling restart would stop all replicas together.
+    checks.set_store_loading(move || loading.is_loading());
+    if slot.is_replicated() {
+        let slot = slot.clone();
+        // Without its replica, the gateway still forwards requests and serves stale reads.
+        checks.register_optional("metastore-replica", move || {
+            let store = slot.get().ok_or(STORE_LOADING)?;
+            let problem = store
+                .replica_status()
+                .and_then(|status| status.unready_reason());
+            problem.map_or(Ok(()), Err)
+        });
+    }
+    // A restart does not fix a stopped replica, and it may hold the only copy of lost writes.
+    let probe = if slot.is_replicated() {
+        Probe::Ready
+    } else {
+        Probe::LiveAndReady
+    };
+    let slot = slot.clone();
+    checks.register("metastore", probe, move || {
+        let store = slot.get().ok_or(STORE_LOADING)?;
+        store.failure().map_or(Ok(()), Err)
+    });
 }
 
 /// Fails unless a cluster has a ready apiserver, since another replica may reach one. That is the

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::gauges::{clusters, reading};
+use super::store_slot::StoreSlot;
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
@@ -25,49 +26,50 @@ use crate::snapshot::RoutingSnapshot;
 /// cache gets the current revision from an apiserver instead.
 const BATCHES_MAX: usize = 8;
 
-/// Gives the cache direct access to the store, or to this process's replica of it.
+/// Gives the cache direct access to the store, or to this process's replica of it. While that
+/// loads, it looks like a store that cannot catch up, so the cache forwards and keeps trying.
 pub(super) struct LocalStore {
-    store: Store,
+    slot: StoreSlot,
     runtime: Handle,
 }
 
 impl LocalStore {
     /// Call it on the store's runtime.
-    pub(super) fn new(store: Store) -> Self {
+    pub(super) fn new(slot: StoreSlot) -> Self {
         let runtime = Handle::current();
-        LocalStore { store, runtime }
+        LocalStore { slot, runtime }
     }
 
-    /// Whether others may be writing without this store learning of it. After an upgrade in place,
-    /// the old process has a closed store that can still be read.
-    fn is_cut_off(&self) -> bool {
-        let status = self.store.replica_status();
-        self.store.has_failed() || status.is_some_and(|status| status.isolated.is_some())
+    /// `None` if others may be writing without this store learning of it. After an upgrade in
+    /// place, the old process has a closed store that can still be read.
+    fn connected(&self) -> Option<&Store> {
+        let store = self.slot.get()?;
+        let status = store.replica_status();
+        let is_isolated = status.is_some_and(|status| status.isolated.is_some());
+        (!store.has_failed() && !is_isolated).then_some(store)
     }
 
     async fn write(&self, txn: Txn) -> Option<TxnResult> {
+        let store = self.slot.get()?;
         // The etcd listener refuses writes during this alarm, and this path bypasses it.
-        if self.store.has_corrupt_alarm() {
+        if store.has_corrupt_alarm() {
             return None;
         }
-        let Some(status) = self.store.replica_status() else {
-            return self.store.txn(txn).await.ok();
+        let Some(status) = store.replica_status() else {
+            return store.txn(txn).await.ok();
         };
         // The write would wait for a leader that an apiserver may be able to reach.
         if status.unready_reason().is_some() {
             return None;
         }
         // It may open the connection to the leader, which must outlive the client's runtime.
-        let store = self.store.clone();
+        let store = store.clone();
         let writing = self.runtime.spawn(async move { store.txn(txn).await });
         AbortOnDropHandle::new(writing).await.ok()?.ok()
     }
 
     async fn read(&self, keys: KeyRange) -> Option<Vec<StoredValue>> {
-        if self.is_cut_off() {
-            return None;
-        }
-        let found = self.store.read(&Range::of(keys)).await.ok()?;
+        let found = self.connected()?.read(&Range::of(keys)).await.ok()?;
         let value = |it: &Record| {
             StoredValue::new(it.key_bytes(), it.value_bytes(), it.mod_revision().get())
         };
@@ -77,32 +79,35 @@ impl LocalStore {
 
 impl Metastore for LocalStore {
     fn catch_up(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { !self.is_cut_off() && self.store.barrier().await.is_ok() })
+        Box::pin(async {
+            match self.connected() {
+                Some(store) => store.barrier().await.is_ok(),
+                None => false,
+            }
+        })
     }
 
     fn revision(&self) -> u64 {
-        self.store.revision().get()
+        self.slot.get().map_or(0, |store| store.revision().get())
     }
 
     fn mod_revision(&self, key: &str) -> Option<u64> {
         let mut query = Range::of(KeyRange::Key(key.to_owned().into()));
         query.projection = Projection::KeysOnly;
-        let found = self.store.range(&query).ok()?;
+        let found = self.slot.get()?.range(&query).ok()?;
         found.records.first().map(|it| it.mod_revision().get())
     }
 
     fn changes(&self, prefix: &str, after: u64) -> Option<PrefixChanges> {
         // A replica stops when its history is no longer the engine's.
-        if self.store.has_failed() {
-            return None;
-        }
-        let current = self.store.revision();
+        let store = self.slot.get().filter(|store| !store.has_failed())?;
+        let current = store.revision();
         let watch = Watch {
             range: KeyRange::prefix(prefix.as_bytes()),
             start: Some(Revision::new(after).next()),
             want_previous: false,
         };
-        let (mut watcher, mut newest) = (self.store.watch(watch).ok()?, None);
+        let (mut watcher, mut newest) = (store.watch(watch).ok()?, None);
         for _ in 0..BATCHES_MAX {
             let batch = watcher.poll_now().ok()?;
             let last = batch.and_then(|mut it| it.events.pop());
@@ -283,12 +288,29 @@ mod tests {
     async fn a_store_that_was_closed_for_an_upgrade_proves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(&StoreSpec::new(dir.path().join("data"), 8 << 20)).unwrap();
-        let local = LocalStore::new(store.clone());
+        let local = LocalStore::new(StoreSlot::filled(store.clone()));
         assert!(local.catch_up().await);
         assert!(local.changes("/registry/", 1).is_some());
         store.close().await;
         assert!(!local.catch_up().await);
         assert!(local.changes("/registry/", 1).is_none());
         assert!(local.list("/registry/").await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_store_proves_and_writes_nothing_until_it_has_loaded() {
+        let slot = StoreSlot::for_replica(sluice_replica::StartProgress::default());
+        let local = LocalStore::new(slot.clone());
+        assert!(!local.catch_up().await);
+        assert!(local.changes("/registry/", 1).is_none());
+        assert!(local.get("/registry/a").await.is_none());
+        assert!(local.swap("/registry/a", 0, Bytes::new()).await.is_none());
+        let dir = tempfile::tempdir().unwrap();
+        slot.fill(open(&StoreSpec::new(dir.path().join("data"), 8 << 20)).unwrap());
+        assert!(local.catch_up().await);
+        assert_eq!(
+            local.swap("/registry/a", 0, Bytes::new()).await,
+            Some(Some(2))
+        );
     }
 }

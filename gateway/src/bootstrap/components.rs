@@ -8,13 +8,13 @@ use axum::Router;
 use sluice_config::GatewayConfig;
 use sluice_core::runtime::drain::Drain;
 use sluice_core::runtime::memory::Memory;
-use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
 use sluice_observe::telemetry::Telemetry;
 use sluice_proxy::listener::ListenerCounters;
 use tokio_util::sync::CancellationToken;
 
 use super::process::Limits;
+use super::store_slot::StoreSlot;
 use super::{bin, cache, guards, monitoring, overload, store};
 use crate::admin::{self, AdminHandles};
 use crate::control::ControlHandle;
@@ -32,7 +32,7 @@ pub(super) struct Components {
     pub(super) limits: Limits,
     pub(super) recorder: Recorder,
     pub(super) memory: Arc<Memory>,
-    pub(super) store: Option<Store>,
+    pub(super) store: Option<StoreSlot>,
     pub(super) drain: Drain,
     pub(super) is_cut_off: Arc<AtomicBool>,
     pub(super) shutdown_requested: CancellationToken,
@@ -57,13 +57,19 @@ impl Components {
         let overloads = Arc::new(move || overload::status(&overloads.load()));
         let problems = Arc::new(move |names_objects| components.problems(names_objects));
         let (guards, bins) = (guards::clusters(&self.snapshot), bin::bins(&self.snapshot));
+        let slot = self.store.clone();
+        let metastore = Arc::new(move || {
+            let slot = slot.as_ref();
+            let loading = slot.and_then(StoreSlot::loading);
+            admin::metastore::Metastore::new(slot.and_then(StoreSlot::get), loading)
+        });
         admin::cache::routes(caches)
             .merge(admin::overload::routes(overloads))
             .merge(admin::problems::routes(problems))
             .merge(admin::explain::routes(snapshot()))
             .merge(admin::errors::routes(snapshot()))
             .merge(admin::rules::routes(snapshot()))
-            .merge(admin::metastore::routes(self.store.clone()))
+            .merge(admin::metastore::routes(metastore))
             .merge(admin::guards::routes(guards, handles))
             .merge(admin::bin::routes(bins, Arc::clone(&handles.audit)))
     }

@@ -10,6 +10,7 @@ use sluice_observe::telemetry::{Gauge, Reading};
 use sluice_proxy::upstream::{Cluster, ClusterCounters, EjectionState, EndpointView, ProbeState};
 
 use super::components::Components;
+use super::store_slot::StoreSlot;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
 
@@ -168,6 +169,7 @@ impl Components {
     fn store(&self, value: impl Fn(&Store) -> u64) -> Vec<Reading> {
         self.store
             .as_ref()
+            .and_then(StoreSlot::get)
             .map(|store| unlabelled(value(store)))
             .unwrap_or_default()
     }

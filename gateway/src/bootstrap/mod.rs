@@ -7,7 +7,8 @@
 //! ```
 //! Addresses are bound before any slow step, so that a port conflict is reported at once. The etcd
 //! listener does not wait for the clusters to become ready, because apiservers that use the
-//! metastore cannot become ready without it.
+//! metastore cannot become ready without it. A replica loads beside the later steps, and only
+//! readiness waits for it.
 
 mod activation;
 mod admin_handles;
@@ -42,6 +43,8 @@ mod shutdown;
 mod signals;
 mod sockets;
 mod store;
+mod store_service;
+mod store_slot;
 mod warm_up;
 
 use std::io::Write as _;
@@ -162,12 +165,15 @@ async fn run_until_shutdown(
         };
         // A restart must not refill rate limits or reset breakers.
         limits = Some(process.limits.clone());
-        notify("READY=1");
-        if let Some(greeting) = greeting.take() {
-            // The gateway serves whether or not anybody reads this.
-            let _ = writeln!(std::io::stdout(), "{greeting}");
-        }
-        match process.serve(&mut signals, &mut upgrades, spare).await? {
+        let announce_start = || {
+            notify("READY=1");
+            if let Some(greeting) = greeting.take() {
+                // The gateway serves whether or not anybody reads this.
+                let _ = writeln!(std::io::stdout(), "{greeting}");
+            }
+        };
+        let serving = process.serve(&mut signals, &mut upgrades, spare, announce_start);
+        match serving.await? {
             ServeOutcome::Ended(cut @ Ended::Cut(_)) => return Ok(cut),
             ServeOutcome::Ended(ended) => {
                 // Connections from before a restart may still be draining.

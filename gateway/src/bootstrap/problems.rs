@@ -20,6 +20,7 @@ use sluice_policy::authn::ClientCas;
 use sluice_proxy::upstream::Access;
 
 use super::components::Components;
+use super::store_slot::StoreSlot;
 use super::{bounds, gauges, preflight};
 use crate::admin::problems::{Problems, SharedStore};
 use crate::control;
@@ -61,7 +62,11 @@ impl Components {
             found.add(Section::Errors, text, fix);
         }
         deletions(&snapshot, names_objects, &mut found);
-        if let Some(store) = &self.store {
+        if let Some(text) = self.store.as_ref().and_then(StoreSlot::loading) {
+            let fix = "restart no other replica until it has caught up; if it gets no closer, check the engine and the network to it";
+            found.add(Section::Etcd, text, fix);
+        }
+        if let Some(store) = self.store.as_ref().and_then(StoreSlot::get) {
             metastore(store, &mut found);
         }
         found
@@ -349,6 +354,10 @@ fn metastore(store: &Store, found: &mut Problems) {
     if store.is_disk_full() {
         let text = "the metastore's disk is too full for more data and a checkpoint, so puts fail";
         let fix = "free up space on the disk of metastore.dataDir, or delete objects and compact";
+        found.add(Section::Etcd, text, fix);
+    } else if store.opened_without_room() {
+        let text = "the metastore's disk has no room for a checkpoint, so its log will fill it";
+        let fix = "free up space on the disk of metastore.dataDir";
         found.add(Section::Etcd, text, fix);
     }
     if let Some(error) = store.checkpoint_error() {

@@ -13,8 +13,7 @@ use sluice_config::{GatewayConfig, Loaded};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::drain::Drain;
 use sluice_core::runtime::memory::{self, Memory};
-use sluice_metastore::backup::schedule;
-use sluice_metastore::store::Store;
+use sluice_metastore::store::{PreloadedStore, Store};
 use sluice_observe::audit::Recorder;
 use sluice_observe::report::Collector;
 use sluice_observe::telemetry::{Telemetry, Traces};
@@ -34,8 +33,10 @@ use super::profiles::SavedProfiles;
 use super::report::{self, SavedReport};
 use super::shutdown::ShutdownTimeouts;
 use super::sockets::Sockets;
+use super::store_service::{StoreService, StoreUsers};
+use super::store_slot::StoreSlot;
 use super::warm_up::WarmUp;
-use super::{BootstrapError, admin_handles, bin, cache, etcd_access, guards, monitoring, overload};
+use super::{BootstrapError, admin_handles, bin, cache, guards, monitoring, overload};
 use crate::admin::{self, StartingListener};
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
@@ -52,6 +53,8 @@ const FIRST_PROBES_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the probe results are checked during that wait.
 pub(super) const FIRST_PROBES_POLL: Duration = Duration::from_millis(20);
 
+const UPGRADE_CLOSES_REPLICA: &str = "this upgrade closes the metastore's replica until the new process has loaded the whole store; wait for `sluice status --wait` before you upgrade the next host";
+
 /// The running components, and the handles that stop them.
 pub(super) struct Process {
     pub(super) drain: Drain,
@@ -60,9 +63,7 @@ pub(super) struct Process {
     pub(super) gateway: JoinHandle<()>,
     pub(super) admin: Option<JoinHandle<()>>,
     pub(super) stop_admin: CancellationToken,
-    pub(super) etcd: Option<JoinHandle<()>>,
-    pub(super) stop_etcd: CancellationToken,
-    pub(super) store: Option<Store>,
+    pub(super) store: Option<StoreService>,
     /// Whether the embedded API server is enabled, so that client requests use the store directly.
     pub(super) serves_api: bool,
     pub(super) recorder: Recorder,
@@ -101,7 +102,7 @@ impl Process {
         guards::create_state_dir(&config)?;
         let (memory, usage) = super::limit_memory(&config);
         let base = BaseComponents::start(&config, limits, memory, dev.is_some())?;
-        let (live, recorder) = (&base.limits.live, &base.recorder);
+        let live = &base.limits.live;
         let takes_over = takeover.is_some();
         let serves_api = config.api.is_some();
         // The embedded API server needs the store. Without it, the rules are applied first, so that
@@ -119,29 +120,23 @@ impl Process {
                 warm_up.insert(started).finished().await;
             }
             preloaded = super::preload_store(&config).await?;
+            if super::store::replica_options(&config).is_some() {
+                tracing::warn!("{UPGRADE_CLOSES_REPLICA}");
+            }
             if config.metastore.is_some() {
                 takeover.acquire_data_directory().await?;
             }
         }
         let start_admin = |socket| base.start_admin(socket, early_control.as_ref(), takes_over);
         let admin = listeners.admin.map(start_admin);
-        let store = super::open_store(&config, preloaded).await?;
-        base.watch_memory(usage, store.clone())?;
-        let stop_etcd = CancellationToken::new();
-        let etcd = match (&store, listeners.etcd) {
-            (Some(store), Some(listener)) => {
-                let log = etcd_access::AuditAccessLog(recorder.clone());
-                let listener = listener.with_access_log(Arc::new(log));
-                tracing::info!(address = %listener.local_addr(), "the etcd API is served");
-                let serving = listener.serve(store.clone(), stop_etcd.clone());
-                Some(tokio::spawn(serving))
-            }
-            _ => None,
-        };
+        let store = base.start_store(listeners.etcd, preloaded, takes_over);
+        let store = store.await?;
+        let slot = store.as_ref().map(|store| store.slot.clone());
+        base.watch_memory(usage, slot.clone())?;
         let control = match early_control {
             Some(control) => control,
             None => {
-                let api = start_api(store.as_ref()).await?;
+                let api = start_api(slot.as_ref().and_then(StoreSlot::get)).await?;
                 let stop = base.stop_background.child_token();
                 let sockets = dev.map(|dev| dev.api_sockets).unwrap_or_default();
                 apiservers::serve(&loaded, api.clone(), sockets, stop).await?;
@@ -171,8 +166,6 @@ impl Process {
             tokio::spawn(admin::serve(listener, tls, router, stop));
         }
         process.monitor_reachability(&snapshot);
-        process.etcd = etcd;
-        process.stop_etcd = stop_etcd;
         if let Some(path) = &config.upgrade_socket {
             match HandoverServer::listen(path.as_path(), for_successor.into_passed()) {
                 Err(error) if takes_over => {
@@ -249,24 +242,48 @@ impl<'a> BaseComponents<'a> {
         }
     }
 
-    /// Starts to sample memory usage. Before the store is open, its data would look like load.
+    /// Starts the store, if one is configured. A replica goes on loading afterwards, except in an
+    /// upgrade: the old process must be able to resume if that load fails.
+    async fn start_store(
+        &self,
+        listener: Option<sluice_metastore::etcd::Listener>,
+        preloaded: Option<PreloadedStore>,
+        takes_over: bool,
+    ) -> Result<Option<StoreService>, BootstrapError> {
+        let config = self.config;
+        let stop = self.stop_background.child_token();
+        let users = StoreUsers::new(config, listener, &self.recorder, stop);
+        let replica = super::store::replica_options(config).filter(|_| !takes_over);
+        if let Some((spec, replica)) = super::store_spec(config).zip(replica) {
+            return Ok(Some(StoreService::load_replica(spec, replica, users)));
+        }
+        let store = super::open_store(config, preloaded).await?;
+        Ok(store.map(|store| StoreService::of_open(store, users)))
+    }
+
+    /// Starts to sample memory usage. What an embedded engine is still reading would look like load.
     fn watch_memory(
         &self,
         usage: Option<memory::Source>,
-        store: Option<Store>,
+        store: Option<StoreSlot>,
     ) -> std::io::Result<()> {
         let Some(usage) = usage else { return Ok(()) };
         memory::watch_with_store(
             Arc::clone(&self.memory),
             usage,
-            move || store.as_ref().map_or(0, Store::memory_bytes),
+            move || store.as_ref().map_or(0, StoreSlot::memory_bytes),
             tokio::runtime::Handle::current(),
             self.stop_background.child_token(),
         )
     }
 
     /// Connects the rules to the memory limit and the store, and starts to reload them.
-    fn connect(&self, control: Control, store: Option<Store>, gateway: &Listener) -> Components {
+    fn connect(
+        &self,
+        control: Control,
+        store: Option<StoreSlot>,
+        gateway: &Listener,
+    ) -> Components {
         control.use_memory(Arc::clone(&self.memory));
         if let Some(store) = &store {
             control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
@@ -291,9 +308,6 @@ impl<'a> BaseComponents<'a> {
     fn spawn_background_tasks(&self, components: &Components, audit: Arc<dyn admin::AuditSink>) {
         let stop = || self.stop_background.child_token();
         let (snapshot, live) = (Arc::clone(&components.snapshot), &self.limits.live);
-        if let (Some(store), Some(schedule)) = (&components.store, super::snapshots(self.config)) {
-            tokio::spawn(schedule::run(store.clone(), schedule, stop()));
-        }
         tokio::spawn(sluice_guard::maintain(guards::clusters(&snapshot), stop()));
         tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop()));
         tokio::spawn(overload::run(snapshot, Arc::clone(live), audit, stop()));
@@ -307,7 +321,7 @@ impl<'a> BaseComponents<'a> {
     fn serve(
         self,
         control: Control,
-        store: Option<Store>,
+        store: Option<StoreService>,
         warm_up: WarmUp,
         gateway: Listener,
         admin: Option<StartingListener>,
@@ -315,7 +329,8 @@ impl<'a> BaseComponents<'a> {
         let (config, telemetry, stop) = (self.config, &self.telemetry, &self.stop_background);
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let gateway = gateway.paced_by(Arc::clone(&self.memory));
-        let components = Arc::new(self.connect(control, store.clone(), &gateway));
+        let slot = store.as_ref().map(|store| store.slot.clone());
+        let components = Arc::new(self.connect(control, slot, &gateway));
         let (snapshot, drain) = (&components.snapshot, components.drain.clone());
         let manual = Arc::clone(&self.limits.manual);
         let breakers = Breakers::start(&manual, snapshot, components.control.state(), stop);
@@ -359,8 +374,6 @@ impl<'a> BaseComponents<'a> {
             gateway,
             admin,
             stop_admin: self.stop_admin,
-            etcd: None,
-            stop_etcd: CancellationToken::new(),
             store,
             serves_api: config.api.is_some(),
             recorder: self.recorder,

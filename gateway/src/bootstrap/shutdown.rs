@@ -22,6 +22,7 @@ use super::handover::{HandoverRequest, HandoverServer, spawn_successor};
 use super::notify::{is_supervised, notify};
 use super::process::Process;
 use super::sockets::Sockets;
+use super::store_service::StoreService;
 use super::{BootstrapError, ShutdownSignals};
 
 /// How long shutdown waits for the audit writer. A healthy disk needs milliseconds.
@@ -68,6 +69,8 @@ enum ShutdownCause {
     /// A signal or the admin API.
     Requested,
     HandedOver,
+    /// The replica could not be loaded.
+    StoreFailed,
 }
 
 /// The durations of the shutdown phases.
@@ -83,19 +86,35 @@ pub(super) struct ShutdownTimeouts {
 
 impl Process {
     /// Serves until a shutdown request or a handover, and then shuts down. `spare` holds duplicates
-    /// of the listening sockets, for a restart.
+    /// of the listening sockets, for a restart. `announce_start` is called once the store has loaded.
     pub(super) async fn serve(
         mut self,
         signals: &mut ShutdownSignals,
         upgrades: &mut tokio::signal::unix::Signal,
         spare: Sockets,
+        mut announce_start: impl FnMut(),
     ) -> Result<ServeOutcome, BootstrapError> {
         let failed_successor = watch::Sender::new(None);
+        let mut is_started = !self
+            .store
+            .as_ref()
+            .is_some_and(StoreService::is_load_pending);
+        if is_started {
+            announce_start();
+        }
         let cause = loop {
             tokio::select! {
                 biased; // a shutdown takes priority over an upgrade
                 _ = signals.next() => break ShutdownCause::Requested,
                 () = self.shutdown_requested.cancelled() => break ShutdownCause::Requested,
+                loaded = store_loaded(&mut self.store) => {
+                    if let Err(error) = loaded {
+                        self.shut_down_unless_signalled(ShutdownCause::StoreFailed, spare, signals).await?;
+                        return Err(error);
+                    }
+                    is_started = true;
+                    announce_start();
+                }
                 request = next_request(&mut self.handover) => match request {
                     HandoverRequest::ReleaseStore(released) => {
                         self.release_store().await;
@@ -118,19 +137,30 @@ impl Process {
                         return Ok(ServeOutcome::Restart(spare, self.drain_in_background().await));
                     }
                 },
-                Some(()) = upgrades.recv() => self.start_upgrade(failed_successor.clone()),
+                // A supervisor cannot follow a successor before this process has reported its start.
+                Some(()) = upgrades.recv(), if is_started => self.start_upgrade(failed_successor.clone()),
             }
         };
         if cause == ShutdownCause::Requested {
             notify("STOPPING=1");
             self.allow_takeover();
         }
+        let ended = self.shut_down_unless_signalled(cause, spare, signals).await;
+        ended.map(ServeOutcome::Ended)
+    }
+
+    async fn shut_down_unless_signalled(
+        self,
+        cause: ShutdownCause,
+        spare: Sockets,
+        signals: &mut ShutdownSignals,
+    ) -> Result<Ended, BootstrapError> {
         let drain = self.drain.clone();
         let mut shutting_down = pin!(self.shut_down(cause, spare));
         let signal = tokio::select! {
             biased; // a second signal interrupts the graceful shutdown
             signal = signals.next() => signal,
-            done = &mut shutting_down => return done.map(|()| ServeOutcome::Ended(cause.ended())),
+            done = &mut shutting_down => return done.map(|()| cause.ended()),
         };
         tracing::warn!(
             alive = drain.alive(),
@@ -145,11 +175,15 @@ impl Process {
                 );
             }
         }
-        Ok(ServeOutcome::Ended(Ended::Cut(signal)))
+        Ok(Ended::Cut(signal))
     }
 
     /// Drains the connections and closes the components, each after those that use it.
-    async fn shut_down(self, cause: ShutdownCause, spare: Sockets) -> Result<(), BootstrapError> {
+    async fn shut_down(
+        mut self,
+        cause: ShutdownCause,
+        spare: Sockets,
+    ) -> Result<(), BootstrapError> {
         let mut budget = self.timeouts.drain;
         if cause == ShutdownCause::Requested {
             let withdrawn = crate::publish::withdraw(self.publisher);
@@ -162,6 +196,11 @@ impl Process {
                 budget = budget.min(SHORT_DRAIN);
                 tokio::spawn(close_streams_after(budget, self.drain.clone()));
             }
+        }
+        if cause == ShutdownCause::StoreFailed {
+            // It was never ready, so it has few clients, and its error must not wait for them.
+            budget = budget.min(SHORT_DRAIN);
+            self.timeouts.drain = budget;
         }
         tracing::info!(?budget, "draining");
         self.drain.start(budget);
@@ -179,9 +218,8 @@ impl Process {
         }
         self.stop_background.cancel();
         // The apiservers need the etcd listener until their last request has drained.
-        self.stop_etcd.cancel();
-        if let Some(etcd) = self.etcd {
-            etcd.await?;
+        if let Some(store) = &mut self.store {
+            store.stop_serving().await?;
         }
         self.stop_admin.cancel();
         if let Some(admin) = self.admin {
@@ -233,13 +271,12 @@ impl Process {
     async fn release_store(&mut self) {
         tracing::info!("handing the data directory over to the new process");
         self.stop_background.cancel();
-        self.stop_etcd.cancel();
-        let (etcd, drain) = (self.etcd.take(), self.drain.clone());
+        let drain = self.drain.clone();
         let serves_api = self.serves_api;
         let etcd = async {
-            if let Some(etcd) = etcd {
+            if let Some(store) = &mut self.store {
                 // The task logs its own errors.
-                let _ = etcd.await;
+                let _ = store.stop_serving().await;
             }
         };
         let gateway = async {
@@ -306,7 +343,7 @@ async fn close_traces(traces: Option<Traces>) {
 impl ShutdownCause {
     fn ended(self) -> Ended {
         match self {
-            ShutdownCause::Requested => Ended::Drained,
+            ShutdownCause::Requested | ShutdownCause::StoreFailed => Ended::Drained,
             ShutdownCause::HandedOver => Ended::HandedOver,
         }
     }
@@ -318,6 +355,16 @@ impl ShutdownCause {
 async fn next_request(handover: &mut Option<HandoverServer>) -> HandoverRequest {
     match handover {
         Some(handover) => handover.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits for the end of the store's load, or forever if none is running.
+///
+/// Cancel safe.
+async fn store_loaded(store: &mut Option<StoreService>) -> Result<(), BootstrapError> {
+    match store {
+        Some(store) => store.loaded().await,
         None => std::future::pending().await,
     }
 }

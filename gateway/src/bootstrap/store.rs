@@ -11,6 +11,7 @@ use sluice_metastore::compactor::{self, Retention};
 use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::etcd::{EtcdOptions, Listener};
+use sluice_metastore::replication::ReplicaStatus;
 use sluice_metastore::store::{PreloadedStore, Store, StoreOptions};
 use sluice_observe::telemetry::Telemetry;
 use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::etcd_access::ProcessAccessLog;
 use super::notify::{notify, report_loading};
 use super::shutdown::{self, Ended};
+use super::store_slot::StoreSlot;
 use super::{BootstrapError, ShutdownSignals, runtime};
 
 /// The minimum number of segments that must fit in the quota and on the disk. The active segment is
@@ -198,26 +200,35 @@ pub(super) async fn open_replica(
 }
 
 /// Exports the store's space, and a replica's metrics, on the admin listener.
-pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
-    let Some(store) = store else {
+pub(super) fn register_metrics(telemetry: &Telemetry, slot: Option<&StoreSlot>) {
+    let Some(slot) = slot else {
         return;
     };
-    let gauge = |name, read: fn(&Store) -> u64| {
-        let store = store.clone();
-        telemetry.observe_replica(name, move || Some(read(&store) as f64));
+    let gauge = |name, read: fn(&StoreSlot) -> Option<u64>| {
+        let slot = slot.clone();
+        telemetry.observe_replica(name, move || Some(read(&slot)? as f64));
     };
-    gauge("sluice_store_quota_bytes", Store::quota_bytes);
-    gauge("sluice_store_full", |store| u64::from(store.is_full()));
-    gauge("sluice_store_memory_bytes", Store::memory_bytes);
-    let failed = |store: &Store| store.stats().checkpoints_failed;
-    gauge("sluice_store_checkpoints_failed_total", failed);
-    let measured = store.clone();
-    let free = move || Some(measured.disk_free_bytes()? as f64);
-    telemetry.observe_replica("sluice_store_disk_free_bytes", free);
-    let metrics = store.replica_status().map(|status| status.all_metrics());
-    for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
-        let store = store.clone();
-        let read = move || store.replica_status()?.all_metrics().nth(index)?.1;
+    gauge("sluice_store_quota_bytes", |slot| {
+        slot.get().map(Store::quota_bytes)
+    });
+    gauge("sluice_store_full", |slot| {
+        Some(slot.get()?.is_full().into())
+    });
+    gauge("sluice_store_memory_bytes", |slot| {
+        Some(slot.memory_bytes())
+    });
+    gauge("sluice_store_checkpoints_failed_total", |slot| {
+        Some(slot.get()?.stats().checkpoints_failed)
+    });
+    gauge("sluice_store_disk_free_bytes", |slot| {
+        slot.get()?.disk_free_bytes()
+    });
+    if !slot.is_replicated() {
+        return;
+    }
+    for (index, (name, _)) in ReplicaStatus::default().all_metrics().enumerate() {
+        let slot = slot.clone();
+        let read = move || slot.get()?.replica_status()?.all_metrics().nth(index)?.1;
         telemetry.observe_replica(name, read);
     }
 }

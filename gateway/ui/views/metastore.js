@@ -17,8 +17,8 @@ export function Metastore() {
   const metastore = usePoll('metastore', { keepSamples: true });
   return html`
     <${Heading} title="Metastore" note=${`The etcd-compatible store in ${metastore.data?.replica ? `replica ${metastore.data.replica}` : 'this process'}.`} />
-    ${loaded(metastore, ({ store }) => store ? status(store, metastore) : html`<${Card} title="Store">
-      ${empty('Off. The configuration file has no metastore section.')}
+    ${loaded(metastore, ({ store, loading }) => store ? status(store, metastore) : html`<${Card} title="Store">
+      ${empty(loading ? `Not ready: ${loading}.` : 'Off. The configuration file has no metastore section.')}
     <//>`)}`;
 }
 

@@ -387,7 +387,7 @@ async fn separate_metastores_and_a_dead_engine_are_named() {
         engine.url()
     );
     let (_a, a) = replica(&mut site, "a", &store("a", "")).await;
-    let (_b, b) = replica(&mut site, "b", &store("b", &replicated)).await;
+    let (mut gateway_b, b) = replica(&mut site, "b", &store("b", &replicated)).await;
     let mut status = Status::of(&site);
     status.is_healthy().await;
     status.ports = vec![a, b];
@@ -397,6 +397,11 @@ async fn separate_metastores_and_a_dead_engine_are_named() {
     engine.process.take().unwrap().kill();
     status
         .names(&["! etcd:", "the metastore cannot use its engine"])
+        .await;
+    gateway_b.kill();
+    gateway_b.start();
+    status
+        .names(&["! etcd:", "waiting for its engine, before loading"])
         .await;
     engine.start(&[]).await;
     status.is_healthy().await;

@@ -19,6 +19,7 @@ mod etcd_traffic;
 mod faults;
 mod forwarding;
 mod grants;
+mod loading;
 mod operate;
 mod postgres;
 mod security;

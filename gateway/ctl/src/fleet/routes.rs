@@ -363,7 +363,12 @@ fn first(parts: &[Part<'_>]) -> Value {
 /// The dashboard shows one store, so a healthy one must not hide one that cannot accept writes.
 fn metastore(parts: &[Part<'_>]) -> Value {
     let is_unhealthy = |part: &&Part<'_>| {
-        let paths = ["/store/full", "/store/failure", "/store/replica/problem"];
+        let paths = [
+            "/loading",
+            "/store/full",
+            "/store/failure",
+            "/store/replica/problem",
+        ];
         let mut values = paths.into_iter().filter_map(|it| part.1.pointer(it));
         values.any(|it| it.is_string() || *it == true)
     };

@@ -2,6 +2,7 @@
 //! consistent reads have all acknowledged writes, and acknowledged renewals stay stored.
 
 mod kubelet;
+mod loading;
 mod traffic;
 
 use std::path::{Path, PathBuf};
