@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|churn|commands|rates|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
+# usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|churn|commands|rates|aging|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   run.sh storms crds                  two more parts, which run only if named; see storms/README.md and fleet/README.md
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
@@ -206,6 +206,7 @@ declare -A FLEET_PARTS=(
     [churn]="churn.py --rounds $ROUNDS ${CHURN:-}"
     [commands]="commands.py --rounds $ROUNDS"
     [rates]="rates.py --rounds $ROUNDS"
+    [aging]="aging.py ${AGING:-}"
     [kubemark]=hollow_nodes.py
     [crds]="crds.py --rounds $ROUNDS ${CRDS:-}"
     [storms]="../storms/run.py --rounds $ROUNDS ${STORMS:-}"
@@ -224,9 +225,9 @@ run_fleet_part() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers churn commands rates overload observe guards bin profiles writes gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers churn commands rates aging overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, storms, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, storms, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, aging, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do
     if [[ -v FLEET_PARTS[$part] ]]; then run_fleet_part "$part"; else "bench_$part"; fi

@@ -1,0 +1,3 @@
+module aging
+
+go 1.24
