@@ -32,7 +32,7 @@ spec:
     resources:
       requests: { cpu: 250m, memory: 512Mi }
       # Sluice sheds load before it reaches this. Set it to what `sluice init` printed.
-      limits: { memory: 2Gi }
+      limits: { memory: 2560Mi }
     startupProbe:
       httpGet: { scheme: HTTPS, host: 127.0.0.1, port: 9443, path: /livez }
       periodSeconds: 2

@@ -91,6 +91,7 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         .chain(
             preflight::warnings(process, rules)
                 .into_iter()
+                .chain(control::memory_warning(process, rules))
                 .map(|warning| format!("warning: {warning}\n")),
         )
         .collect();
@@ -191,6 +192,11 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
         let has_note = |text: &str| check(text).unwrap().contains("no memory limit");
         assert_eq!(has_note(valid), memory::Source::cgroup().is_none());
         assert!(!has_note(&format!("{valid}memoryLimit: 4Gi\n")));
+        let warns = |limit: &str| {
+            let report = check(&format!("{valid}memoryLimit: {limit}\n")).unwrap();
+            report.contains("warning: the memory limit")
+        };
+        assert!(warns("1023Mi") && !warns("1Gi"));
         assert!(!at("new").exists(), "a check writes nothing");
         for (old, new, key) in [
             ("./ca.crt", "token", "listener: "),

@@ -15,6 +15,10 @@ use super::lower::lower_cache;
 /// For the process itself, and the connections and watches of [`NODES_PER_RESERVE`] nodes.
 const RESERVE_BYTES: u64 = 512 << 20;
 
+/// For the tables that fill over weeks: tokens, reviews, names, profiles and the bin's index. They
+/// end at about 300 MiB, and shedding starts at three quarters of the limit.
+const TABLES_BYTES: u64 = 512 << 20;
+
 /// A node with three connections and 85 watches takes about 700 KiB, and shedding starts at three
 /// quarters of the limit.
 const NODES_PER_RESERVE: u64 = 500;
@@ -26,23 +30,30 @@ static CGROUP_LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| Some(Source::cgrou
 /// allocator can add an eighth to a full cache.
 pub(crate) fn replica_bytes(cache_bytes: u64, nodes: u64) -> u64 {
     let reserve = RESERVE_BYTES.saturating_mul(nodes.div_ceil(NODES_PER_RESERVE).max(1));
-    (cache_bytes / 2).saturating_mul(3).saturating_add(reserve)
+    let cache = (cache_bytes / 2).saturating_mul(3);
+    cache.saturating_add(reserve).saturating_add(TABLES_BYTES)
 }
 
-/// The inverse of [`replica_bytes`] for few nodes, except that a small process gives half.
+/// The inverse of [`replica_bytes`] for few nodes, except that a small process gives half. It leaves
+/// the tables out, because a smaller cache would move load to the apiservers of a site that works.
 fn room_within(process_bytes: u64) -> u64 {
     (process_bytes.saturating_sub(RESERVE_BYTES) / 3 * 2).max(process_bytes / 2)
 }
 
 /// What all caches together may take; `None` if the process has no limit.
 fn room(config: &GatewayConfig, cgroup_limit: Option<u64>) -> Option<u64> {
+    gateway_limit(config, cgroup_limit).map(room_within)
+}
+
+/// The process's limit, without what its metastore is known to take.
+fn gateway_limit(config: &GatewayConfig, cgroup_limit: Option<u64>) -> Option<u64> {
     let configured = config.memory_limit.as_ref().map(|limit| limit.bytes());
     let store = config.metastore.as_ref();
     let store_limit = store.and_then(|store| store.memory_limit);
     let store_bytes = store_limit.map_or(0, ByteSize::bytes);
     // Only a cgroup counts the store's data. That may be far below its limit, so half always remains.
     let beside_store = cgroup_limit.map(|limit| limit - store_bytes.min(limit / 2));
-    configured.or(beside_store).map(room_within)
+    configured.or(beside_store)
 }
 
 /// The sum of the policies' limits.
@@ -82,17 +93,38 @@ pub(super) fn claim(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> C
     }
 }
 
-/// A warning if the policies get less than they ask for.
-pub(super) fn warning(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
-    let (room, wanted) = (room(config, *CGROUP_LIMIT)?, wanted(rules));
-    (wanted > room).then(|| {
+/// A warning if the process has less memory than is advised for its caches.
+pub(crate) fn warning(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
+    shortage(gateway_limit(config, *CGROUP_LIMIT)?, wanted(rules))
+}
+
+fn shortage(limit: u64, wanted: u64) -> Option<String> {
+    let advised = replica_bytes(wanted, 0);
+    if limit >= advised {
+        return None;
+    }
+    let room = room_within(limit);
+    let problem = if wanted > room {
         format!(
-            "the watch cache gets {}Mi of its memoryLimit of {}Mi, to leave room for the rest of the process; give the process at least {}Mi besides any metastore, or lower memoryLimit in the CachePolicy",
+            "the watch cache gets {}Mi of its memoryLimit of {}Mi, to leave room for the rest of the process",
             room >> 20,
             wanted >> 20,
-            replica_bytes(wanted, 0).div_ceil(1 << 20),
         )
-    })
+    } else {
+        format!(
+            "the memory limit of {}Mi has no room for the tables that fill over weeks, so the gateway may then reject lists",
+            limit >> 20,
+        )
+    };
+    let alternative = if wanted > 0 {
+        ", or lower memoryLimit in the CachePolicy"
+    } else {
+        ""
+    };
+    Some(format!(
+        "{problem}; give the process at least {}Mi besides any metastore (MemoryMax=, the container's limit, or memoryLimit in the configuration file){alternative}",
+        advised.div_ceil(1 << 20),
+    ))
 }
 
 #[cfg(test)]
@@ -103,10 +135,29 @@ mod tests {
 
     #[test]
     fn a_replica_of_the_advised_size_keeps_its_whole_cache() {
-        assert_eq!(replica_bytes(GIB, 0), 2 * GIB);
-        assert_eq!(replica_bytes(7 * GIB, 5000), 31 * GIB / 2);
+        assert_eq!(replica_bytes(GIB, 0), 5 * GIB / 2);
+        assert_eq!(replica_bytes(7 * GIB, 5000), 16 * GIB);
         for cache in [GIB, 3 * GIB / 2, 40 * GIB] {
-            assert_eq!(room_within(replica_bytes(cache, 1)), cache);
+            assert_eq!(room_within(replica_bytes(cache, 1) - TABLES_BYTES), cache);
+            assert_eq!(shortage(replica_bytes(cache, 1), cache), None);
+        }
+    }
+
+    #[test]
+    fn a_limit_without_room_for_the_tables_keeps_its_cache_and_gets_a_warning() {
+        assert_eq!(room_within(2 * GIB), GIB);
+        for (limit, cache, problem, advice) in [
+            (
+                2 * GIB,
+                GIB,
+                "limit of 2048Mi has no room",
+                "at least 2560Mi",
+            ),
+            (GIB / 2, 0, "limit of 512Mi has no room", "at least 1024Mi"),
+            (GIB, GIB, "the watch cache gets 512Mi", "at least 2560Mi"),
+        ] {
+            let text = shortage(limit, cache).unwrap();
+            assert!(text.contains(problem) && text.contains(advice), "{text}");
         }
     }
 

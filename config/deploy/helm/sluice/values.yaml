@@ -3,12 +3,13 @@
 # sluice.io/gateway=on. It works on managed clusters.
 mode: controlPlane
 
+# 4: as 3, with a memory limit of 2560Mi instead of 2Gi.
 # 3: as 2, but Secrets are not cached, so the apiservers' audit log shows who reads them.
 # 2: the drain of `sluice init` (50 s) and, in mode inCluster, its automatic cache, Secrets included.
 # 1: a drain of 30 s, and a cache of pods, ConfigMaps, nodes and EndpointSlices.
 # If unset, an installation gets the newest, and an upgrade keeps what the release has. Set it if you
 # use `helm template` or Argo CD, for which every rendering is an installation.
-# defaultsVersion: 3
+# defaultsVersion: 4
 
 image:
   # No image is published. Load or push the one that `make dist` writes, and name it here.
@@ -139,11 +140,12 @@ stateVolume: {}
 #   stateClaim: { resources: { requests: { storage: 10Gi } } }
 stateClaim: {}
 
-# Sluice sheds load before it reaches the memory limit. 2Gi has room for a watch cache of 1Gi and
-# 500 nodes; `sluice init` and the chart's notes say what yours needs.
+# Sluice sheds load before it reaches the memory limit. `default` is 2560Mi, which has room for a
+# watch cache of 1Gi and 500 nodes, or 2Gi with a defaultsVersion below 4. `sluice init` and the
+# chart's notes say what yours needs.
 resources:
   requests: { cpu: 250m, memory: 512Mi }
-  limits: { memory: 2Gi }
+  limits: { memory: default }
 
 # Longer than shutdownDelay plus drainTimeout.
 terminationGracePeriodSeconds: 90

@@ -83,7 +83,7 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("service.clusterIP=None", "clusterIP"),
         ("stateClaim.storageClassName=a", "resources"),
         ("image.digest=latest", "digest"),
-        ("defaultsVersion=4", "defaultsVersion"),
+        ("defaultsVersion=5", "defaultsVersion"),
         (r"podLabels.app\.kubernetes\.io/name=a", "selects its pods"),
         ("mode=inCluster,certificateSecrets.server=a", "gatewayCA"),
         ("mode=inCluster,certificateSecrets.gateway=a", "its service"),
@@ -222,17 +222,37 @@ fn helm_says_how_much_memory_a_replica_needs() {
     let policy = "kind: CachePolicy\nspec: {resources: [pods], memoryLimit: 1.5GiB}";
     std::fs::write(dir.path().join("cache.yaml"), policy).unwrap();
     let warning = "the cache gets less";
-    let cases: [(&str, &[&str], &[&str]); 3] = [
-        ("--set=mode=inCluster", &["each replica 2048Mi"], &[warning]),
+    let no_room = "no room for the tables";
+    let cases: [(&str, &[&str], &[&str]); 6] = [
         (
-            "--set-file=rules.cache=cache.yaml",
-            &[warning, "resources.limits.memory=2816Mi"],
-            &[],
+            "--set=mode=inCluster",
+            &["each replica 2560Mi", r#"{"memory":"2560Mi"}"#],
+            &[warning, no_room],
+        ),
+        (
+            "--set=mode=inCluster,defaultsVersion=3",
+            &[r#"{"memory":"2Gi"}"#, no_room, "limits.memory=2560Mi"],
+            &[warning],
+        ),
+        (
+            "--set=mode=inCluster,resources.limits=null",
+            &[r#"resources: {"requests":"#],
+            &[warning, no_room],
         ),
         (
             "--set-file=rules.cache=cache.yaml --set=resources.limits.memory=3G",
-            &["each replica 2816Mi"],
+            &[no_room],
             &[warning],
+        ),
+        (
+            "--set-file=rules.cache=cache.yaml",
+            &[warning, "resources.limits.memory=3328Mi"],
+            &[],
+        ),
+        (
+            "--set-file=rules.cache=cache.yaml --set=resources.limits.memory=4G",
+            &["each replica 3328Mi"],
+            &[warning, no_room],
         ),
     ];
     assert_renderings(dir.path(), &cases);

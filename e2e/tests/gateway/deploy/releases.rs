@@ -186,7 +186,7 @@ fn an_upgrade_keeps_the_defaults(cluster: &Cluster) {
     assert!(old[0]["drainTimeout"].is_null() && old[1]["automatic"].is_null());
     upgrades_keep(&old);
 
-    cluster.helm("upgrade", "--reuse-values --set=defaultsVersion=3");
+    cluster.helm("upgrade", "--reuse-values --set=defaultsVersion=4");
     upgrades_keep(&new);
 }
 

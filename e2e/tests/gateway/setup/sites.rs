@@ -49,7 +49,7 @@ async fn init_fits_the_cluster_that_it_finds() {
     );
     contains(
         &printed,
-        &["each replica 2Gi", "about 1Mi", "node count of 2\n"],
+        &["each replica 2560Mi", "about 1Mi", "node count of 2\n"],
     );
     features_are_on(&plane);
     identities_are_exact(&plane, &first, &token).await;

@@ -120,12 +120,12 @@ mod tests {
     #[test]
     fn the_limit_and_the_replica_grow_with_the_cluster() {
         for (bytes, nodes, cache, replica) in [
-            (0, 0, "1Gi", "2Gi"),
-            (150_000_000, 500, "1Gi", "2Gi"),
-            (300_000_000, 1000, "1536Mi", "3328Mi"),
-            (1_500_000_000, 5000, "6Gi", "14Gi"),
-            (0, 5000, "1Gi", "6656Mi"),
-            (u64::MAX, 2000, "1024Gi", "1538Gi"),
+            (0, 0, "1Gi", "2560Mi"),
+            (150_000_000, 500, "1Gi", "2560Mi"),
+            (300_000_000, 1000, "1536Mi", "3840Mi"),
+            (1_500_000_000, 5000, "6Gi", "14848Mi"),
+            (0, 5000, "1Gi", "7Gi"),
+            (u64::MAX, 2000, "1024Gi", "1575424Mi"),
         ] {
             let size = ClusterSize {
                 bytes,

@@ -29,7 +29,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if .Values.defaultsVersion }}
 {{- .Values.defaultsVersion }}
 {{- else if .Release.IsInstall }}
-{{- 3 }}
+{{- 4 }}
 {{- else }}
 {{- lookup "v1" "ConfigMap" .Release.Namespace (print (include "sluice.name" .) "-config") | dig "metadata" "annotations" "sluice.io/defaults-version" 1 }}
 {{- end }}

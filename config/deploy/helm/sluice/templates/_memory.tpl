@@ -9,6 +9,16 @@
 {{- divf $bytes 1048576 | ceil | int64 }}
 {{- end }}
 
+{{/* The value `resources` as JSON, with the memory limit that `default` stands for. */}}
+{{- define "sluice.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- if eq (toString ($resources.limits).memory) "default" }}
+{{- $hasTables := ge (include "sluice.defaultsVersion" . | int) 4 }}
+{{- $_ := set $resources.limits "memory" (ternary "2560Mi" "2Gi" $hasTables) }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}
+
 {{/* What a replica needs, by the sums in gateway/src/control/cache_memory.rs. Empty without a cache. */}}
 {{- define "sluice.memoryNote" -}}
 {{- $cache := 0 }}
@@ -21,13 +31,17 @@
 {{- end }}
 {{- end }}
 {{- if $cache }}
-{{- $needed := add (div (mul $cache 3) 2) 512 }}
+{{- $needed := add (div (mul $cache 3) 2) 1024 }}
 
 The watch cache may take {{ $cache }}Mi, so give each replica {{ $needed }}Mi of memory for up to 500 nodes,
 and 512Mi more for each further 500. The check above shows whether your objects fit.
-{{- $limit := (.Values.config).memoryLimit | default ((.Values.resources).limits).memory }}
-{{- if and $limit (lt (include "sluice.mebibytes" $limit | int64) (min $needed (mul $cache 2))) }}
+{{- $limit := (.Values.config).memoryLimit | default ((include "sluice.resources" . | fromJson).limits).memory }}
+{{- if and $limit (lt (include "sluice.mebibytes" $limit | int64) $needed) }}
+{{- if lt (include "sluice.mebibytes" $limit | int64) (min (sub $needed 512) (mul $cache 2)) }}
 WARNING: with a limit of {{ $limit }} the cache gets less, and forwards what does not fit. Upgrade with at least:
+{{- else }}
+WARNING: a limit of {{ $limit }} has no room for the tables that fill over weeks, so lists may then be rejected. Upgrade with at least:
+{{- end }}
 
   --set resources.limits.memory={{ $needed }}Mi{{ if (.Values.config).memoryLimit }},config.memoryLimit={{ $needed }}Mi{{ end }}
 {{- end }}
