@@ -61,6 +61,17 @@ fn payload_of(request: &Request<Body>) -> Payload {
     payload
 }
 
+/// The endpoint that the forwarder will choose whatever its load, as for a namespace's creates.
+fn bound_endpoint(exchange: &Exchange) -> Option<Arc<str>> {
+    exchange.route.cluster()?.bound_endpoint(
+        &exchange.info,
+        exchange.request.headers(),
+        &exchange.caller.name().user.name,
+        exchange.client.ip(),
+        exchange.admission.subset(),
+    )
+}
+
 /// Calls the inner backend once the apiservers have capacity for the request.
 #[derive(Clone, Copy)]
 pub(super) struct Queued<B>(pub(super) B);
@@ -70,12 +81,14 @@ impl<B: Backend> Backend for Queued<B> {
         let (overload, mut permit) = (exchange.features.overload.as_ref(), None);
         if let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) {
             let arrived = clock::now();
-            let mut caller =
-                caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
-            caller.payload = payload_of(&exchange.request);
+            let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
             let admitted = if let Some(seats) = exchange.seats.take() {
                 *seats
             } else {
+                let bound_to = bound_endpoint(exchange);
+                let mut caller = caller;
+                caller.payload = payload_of(&exchange.request);
+                caller.bound_to = bound_to.as_deref();
                 let entry = overload.enter(&exchange.info, caller, arrived);
                 if let Some(would_queue) = entry.would_queue() {
                     (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
