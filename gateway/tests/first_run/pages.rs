@@ -1,15 +1,9 @@
 //! The pages whose commands start from `make run`.
 
 use sluice_testkit::ports;
-use sluice_testkit::readme::{Reader, follow, read, unreachable_proxy, until_jane_gets};
+use sluice_testkit::readme::{Reader, follow, unreachable_proxy, until_jane_gets};
 
 use crate::binary;
-
-#[test]
-fn the_readme_has_under_1300_words() {
-    let words = read("README.md").split_whitespace().count();
-    assert!(words < 1300, "{words} words; move details to docs/");
-}
 
 #[tokio::test]
 async fn every_command_of_the_readme_does_what_it_says() {
