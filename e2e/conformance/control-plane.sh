@@ -1,6 +1,6 @@
-# A control plane of one apiserver, and the gateway in front of it, for suites that are to find no
-# difference between the two. Sourced by their drivers; not a program. All is written below DIR; what
-# was started is in STARTED. ETCD APISERVER CONTROLLERS KUBECTL SLUICE are paths.
+# A control plane of APISERVERS apiservers, by default one, and the gateway in front of it, for suites
+# that are to find no difference between the two. Sourced by their drivers; not a program. All is
+# written below DIR; what was started is in STARTED. ETCD APISERVER CONTROLLERS KUBECTL SLUICE are paths.
 # INIT, RULES, REPLICATED and COMPONENTS are described in run.sh.
 # shellcheck shell=bash
 
@@ -81,7 +81,26 @@ front_proxy() {
     )
 }
 
-# control_plane CA PORT: etcd on PORT and PORT+1, the apiserver on PORT+2.
+# apiservers PORT COMMAND...: starts them on PORT+2, PORT+12 and so on, and sets ENDPOINTS to their
+# URLs. DIR/direct.json is the administrator's kubeconfig for the first.
+apiservers() {
+    local port=$1 index own name=apiserver flags=()
+    shift
+    ENDPOINTS=()
+    for ((index = 0; index < ${APISERVERS:-1}; index++)); do
+        own=$((port + 2 + 10 * index))
+        # The advertised address has to be none of the loopback, and nobody calls it.
+        start "$name" "https://127.0.0.1:$own/readyz" "$@" \
+            --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --secure-port=$own "${flags[@]}" || return 1
+        ENDPOINTS+=("https://127.0.0.1:$own")
+        name=apiserver-$((index + 1))
+        # The kubernetes Service has one port, which each apiserver would keep setting to its own.
+        flags=(--endpoint-reconciler-type=none)
+    done
+    kubeconfig "$DIR/direct.json" $((port + 2)) '{"token": "admin-token"}'
+}
+
+# control_plane CA PORT: etcd on PORT and PORT+1, the first apiserver on PORT+2.
 # CA names the authority of its clients, without .crt and .key; its administrator's kubeconfig is
 # DIR/direct.json. Further flags are in APISERVER_FLAGS.
 control_plane() {
@@ -98,16 +117,12 @@ control_plane() {
         --initial-cluster "default=http://127.0.0.1:$((port + 1))" || return 1
     STORAGE=http://127.0.0.1:$port
     [ -z "${REPLICATED:-}" ] || start_replicas "$port" || return 1
-    # The advertised address has to be none of the loopback, and nobody calls it.
-    start apiserver "https://127.0.0.1:$((port + 2))/readyz" \
-        env KUBE_CACHE_MUTATION_DETECTOR=true KUBE_PANIC_WATCH_DECODE_ERROR=true "$APISERVER" \
-        --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --secure-port=$((port + 2)) \
+    apiservers "$port" env KUBE_CACHE_MUTATION_DETECTOR=true KUBE_PANIC_WATCH_DECODE_ERROR=true "$APISERVER" \
         --etcd-servers="$STORAGE" --service-cluster-ip-range=10.0.0.0/24 \
         --service-account-key-file="$DIR/sa.key" --service-account-signing-key-file="$DIR/sa.key" \
         --service-account-lookup=true --service-account-issuer=https://kubernetes.default.svc \
         --cert-dir="$DIR/certs" --tls-cert-file="$DIR/apiserver.crt" --tls-private-key-file="$DIR/apiserver.key" \
-        --client-ca-file="$ca.crt" --token-auth-file="$DIR/tokens.csv" "${APISERVER_FLAGS[@]}" || return 1
-    kubeconfig "$DIR/direct.json" $((port + 2)) '{"token": "admin-token"}'
+        --client-ca-file="$ca.crt" --token-auth-file="$DIR/tokens.csv" "${APISERVER_FLAGS[@]}"
 }
 
 # controllers CA PORT: the controller manager on PORT+3. Further flags are in CONTROLLER_FLAGS.
@@ -153,7 +168,7 @@ metadata: { name: main }
 spec:
   default: true
   endpoints:
-  - url: https://127.0.0.1:$((port + 2))
+$(printf '  - url: %s\n' "${ENDPOINTS[@]}")
   tls: { caFile: ../serving-ca.crt }
   credentials: { clientCertFile: ../sluice-gateway.crt, clientKeyFile: ../sluice-gateway.key }
   identity: { mode: impersonate }
@@ -165,16 +180,24 @@ CONFIG
     start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/sluice.yaml"
 }
 
+# init_site SERVING_CA FLAG...: writes DIR/site for the ENDPOINTS, and grants its rights.
+init_site() {
+    local serving_ca=$1
+    shift
+    jq --arg ca "$serving_ca.crt" '.clusters[0].cluster |= {server, "certificate-authority": $ca}' \
+        "$DIR/direct.json" >"$DIR/init.json" || return 1
+    "$SLUICE" init --kubeconfig "$DIR/init.json" --out "$DIR/site" --name main \
+        --ca-cert "$serving_ca.crt" --ca-key "$serving_ca.key" "${ENDPOINTS[@]/#/--apiserver=}" "$@" \
+        >"$DIR/init.log" || return 1
+    administer apply -f "$DIR/site/rbac.yaml" >/dev/null
+}
+
 # gateway_of_init CA PORT: on PORT+4, with the configuration and rights that `sluice init` writes.
 gateway_of_init() {
     local ca=$1 port=$2
-    jq --arg ca "$DIR/serving-ca.crt" '.clusters[0].cluster |= {server, "certificate-authority": $ca}' \
-        "$DIR/direct.json" >"$DIR/init.json" || return 1
-    "$SLUICE" init --kubeconfig "$DIR/init.json" --out "$DIR/site" --name main \
-        --ca-cert "$DIR/serving-ca.crt" --ca-key "$DIR/serving-ca.key" --client-ca-cert "$ca.crt" --client-ca-key "$ca.key" \
-        --apiserver "https://127.0.0.1:$((port + 2))" --listen "127.0.0.1:$((port + 4))" \
-        --admin-listen "127.0.0.1:$((port + 7))" >"$DIR/init.log" || return 1
-    administer apply -f "$DIR/site/rbac.yaml" >/dev/null && ln -s site/state/audit.log "$DIR/audit.log" || return 1
+    init_site "$DIR/serving-ca" --client-ca-cert "$ca.crt" --client-ca-key "$ca.key" \
+        --listen "127.0.0.1:$((port + 4))" --admin-listen "127.0.0.1:$((port + 7))" || return 1
+    ln -s site/state/audit.log "$DIR/audit.log" || return 1
     if [ -n "${REPLICATED:-}" ]; then
         gateways_with_replicas "$port"
     else

@@ -10,6 +10,7 @@
 #         etcd-integration  etcd's tests of its Go client and of the gRPC API 3.7.3
 #         kubectl       Kubernetes' suite of kubectl 1.36.2 through the gateway
 #         e2e           Kubernetes' e2e tests 1.36.2 that need no kubelet, through the gateway
+#         operators     the tests of controller-runtime 0.24.1 and Kueue 0.17.0, through the gateway
 #         plane         whole control planes 1.36.2, 1.35.4, 1.37.2 and 1.38.0-rc.0, with kwok's nodes
 #         cluster       Kubernetes' conformance tests 1.36.2 with real pods on emulated nodes; only
 #                       if named. See cluster/README.md
@@ -24,6 +25,7 @@
 # COMPONENTS=gateway               their controller manager, scheduler and kwok use the gateway too
 # REPLICATED=1                     the store is three replicas on an etcd: alone in k8s-storage, and in e2e
 #                                  inside three gateways of INIT=1, with metastorePrefix and nodeLeases.local
+# APISERVERS=3                     behind the gateway, in e2e and operators
 # VERSIONS="0.36.2 0.37.2"         of k8s-storage
 #
 # Exit: 0 all that passes without us passed, or is excepted with a reason; 1 something did not; 2 a
@@ -41,10 +43,10 @@ if [ -n "${REPLICATED:-}" ]; then
     [ -z "${RULES:-}${WRITE_BASELINE:-}" ] || { say "REPLICATED excludes RULES and WRITE_BASELINE" && exit 2; }
     export INIT=1
 fi
-[ ${#suites[@]} -gt 0 ] || suites=(k8s-storage etcd-robustness etcd-common etcd-e2e etcd-integration kubectl e2e plane)
+[ ${#suites[@]} -gt 0 ] || suites=(k8s-storage etcd-robustness etcd-common etcd-e2e etcd-integration kubectl e2e operators plane)
 for suite in "${suites[@]}"; do
     case $suite in
-    k8s-storage | etcd-robustness | etcd-common | etcd-e2e | etcd-integration | kubectl | e2e | plane | cluster) ;;
+    k8s-storage | etcd-robustness | etcd-common | etcd-e2e | etcd-integration | kubectl | e2e | operators | plane | cluster) ;;
     *)
         say "unknown suite: $suite (see $0)"
         exit 2
@@ -98,9 +100,9 @@ else
 fi
 
 echo
-awk -F'\t' -v form='%-36s %7s %7s %8s %7s\n' '
+awk -F'\t' -v form='%-56s %7s %7s %8s %7s\n' '
     BEGIN { printf form, "suite", "passed", "failed", "skipped", "known" }
-    $2 == "SKIPPED" { printf "%-36s SKIPPED: %s\n", $1, $3; next }
+    $2 == "SKIPPED" { printf "%-56s SKIPPED: %s\n", $1, $3; next }
     { printf form, $1, $2, $3, $4, $5 }' "$SUMMARY"
 echo "logs: $OUT"
 exit $worst

@@ -9,7 +9,8 @@
 #
 # E2E GINKGO KUBECTL ETCD APISERVER CONTROLLERS SCHEDULER KWOK SLUICE   paths
 # FOCUS, SKIP          regular expressions over the tests' names, see suite.sh
-# PORT=25200           the first of eight free ports, or of 29 with REPLICATED
+# PORT=25200           the first of 29 free ports
+# APISERVERS=3         without the gateway, the tests use only the first
 # Exit: 0 all ran, whatever they did; 2 the stack cannot be had, or the tests came to no end.
 set -o nounset -o pipefail
 
@@ -18,6 +19,7 @@ HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$HERE/../control-plane.sh"
 
 WAY=$1 PORT=${PORT:-25200}
+APISERVERS=${APISERVERS:-3}
 mkdir -p "$2/stack" && OUT=$(cd "$2" && pwd) || exit 2
 DIR=$OUT/stack
 
