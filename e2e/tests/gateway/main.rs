@@ -2,6 +2,7 @@
 
 mod acceptance;
 mod admin;
+mod apiservers;
 mod behind;
 mod bin;
 mod breakers;

@@ -29,7 +29,7 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm"]
 async fn deletions_are_undone_with_one_command() {
-    let mut cluster = Cluster::start(true).await;
+    let mut cluster = Cluster::start_small().await;
     let (c, started) = (&cluster, Instant::now());
     let checks = Checks::default();
     commands::configure(c).await;

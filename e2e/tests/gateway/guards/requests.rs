@@ -71,6 +71,7 @@ async fn guards_check_every_form_of_request() {
         operators::secrets_are_checked_without_a_feed(&rig).await;
         costs::writes_cost_what_the_manual_says(&rig).await;
         costs::a_feed_that_is_held_back_admits_nothing(&rig).await;
+        costs::lagging::collections_are_deleted_despite_a_lagging_cache(&rig).await;
         restore::a_deleted_crd_comes_back_alone(&rig).await;
         admission::a_failed_review_stops_only_what_guards_would(&rig).await;
         a_failed_read_denies_until_overridden(&rig).await;

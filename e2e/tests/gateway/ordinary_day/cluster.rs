@@ -1,6 +1,7 @@
 //! A control plane with three nodes, whose clients all use a gateway that `sluice init` set up.
 //!
-//! Scenarios act through the gateway, and observe directly at the apiserver.
+//! Scenarios act through the gateway, and observe directly at the first apiserver. Without a
+//! gateway, all clients use that one, as if a TCP balancer had pinned them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +26,7 @@ use sluice_e2e::sluice::{Gateway, assert_no_panic, binary};
 use sluice_e2e::store::Store;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::objects::{self, PODS, has_condition};
+use super::objects::{self, LIMIT_RANGES, PODS, QUOTAS, has_condition};
 
 /// Only reached when something does not happen.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
@@ -70,6 +71,7 @@ pub(crate) struct Cluster {
     gateway: Option<Gateway>,
     is_observing: bool,
     apiserver: Apiserver,
+    other_apiservers: Vec<Apiserver>,
     _store: Store,
     parts: Parts,
     pki: ClusterPki,
@@ -78,29 +80,49 @@ pub(crate) struct Cluster {
     pub(crate) dir: tempfile::TempDir,
 }
 
+/// What stands between the clients and the apiservers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Front {
+    Nothing,
+    Gateway,
+    /// The site of `sluice init --observe`.
+    ObservingGateway,
+}
+
 impl Cluster {
-    pub(crate) async fn start(has_gateway: bool) -> Cluster {
-        Cluster::start_with(has_gateway, false).await
+    /// With a gateway and one apiserver.
+    pub(crate) async fn start_small() -> Cluster {
+        Cluster::start_with(Front::Gateway, 1).await
     }
 
-    /// With the site of `sluice init --observe`.
-    pub(super) async fn start_observing() -> Cluster {
-        Cluster::start_with(true, true).await
+    /// With three apiservers, and with a ResourceQuota and a LimitRange for the workloads.
+    pub(super) async fn start(front: Front) -> Cluster {
+        let cluster = Cluster::start_with(front, 3).await;
+        cluster.create(LIMIT_RANGES, &objects::limit_range()).await;
+        cluster.create(QUOTAS, &objects::quota()).await;
+        // Until then, an apiserver rejects what the quota counts.
+        let is_counted = |list: &Value| list["items"][0]["status"]["used"].is_object();
+        cluster.until("the quota's usage", QUOTAS, is_counted).await;
+        cluster
     }
 
-    async fn start_with(has_gateway: bool, is_observing: bool) -> Cluster {
+    async fn start_with(front: Front, apiservers: usize) -> Cluster {
+        let is_observing = front == Front::ObservingGateway;
         let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
         let pki = ClusterPki::new(dir.path(), &[("opaque", "otto", &[])]);
-        let (store, apiserver) = start_apiserver(&parts, dir.path(), &pki).await;
+        let (store, mut all) = start_apiservers(&parts, dir.path(), &pki, apiservers).await;
+        let endpoints = Vec::from_iter(all.iter().map(|apiserver| apiserver.port));
+        let apiserver = all.remove(0);
         let kit = kit(&parts, dir.path(), &pki);
         let direct = kit.kubectl(kit.direct(&apiserver));
         let binding =
             "create clusterrolebinding nodes --clusterrole=system:node --group=system:nodes";
         direct.ok(&binding.split(' ').collect::<Vec<_>>());
         let (mut server, mut gateway) = (kit.direct(&apiserver), None);
-        if has_gateway {
+        if front != Front::Nothing {
             server.port = ports::free();
-            gateway = Some(start_gateway(&kit, &direct, server.port, is_observing).await);
+            gateway =
+                Some(start_gateway(&kit, &direct, server.port, &endpoints, is_observing).await);
         }
         let controllers = start_controllers(&kit, server);
         let mut kubelets = Vec::new();
@@ -120,6 +142,7 @@ impl Cluster {
             gateway,
             is_observing,
             apiserver,
+            other_apiservers: all,
             _store: store,
             parts,
             pki,
@@ -203,6 +226,19 @@ impl Cluster {
         let admin = &self.gateway.as_ref().unwrap().admin;
         let metrics = Metrics::fetch(admin).await;
         metrics.lines(prefix, &[]).map(str::to_owned).collect()
+    }
+
+    /// How many apiservers have got requests for a resource with this verb.
+    pub(super) async fn apiservers_with(&self, verb: &str, resource: &str) -> usize {
+        let verb = format!("verb=\"{verb}\"");
+        let resource = format!("resource=\"{resource}\"");
+        let labels = [verb.as_str(), resource.as_str()];
+        let mut count = 0;
+        for apiserver in self.other_apiservers.iter().chain([&self.apiserver]) {
+            let requests = apiserver.counter("apiserver_request_total", &labels).await;
+            count += usize::from(requests > 0.0);
+        }
+        count
     }
 
     pub(super) fn kubelet(&self, node: &str) -> &Kubelet {
@@ -318,7 +354,12 @@ fn kit<'a>(parts: &'a Parts, dir: &'a Path, pki: &'a ClusterPki) -> ComponentFac
     }
 }
 
-async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store, Apiserver) {
+async fn start_apiservers(
+    parts: &Parts,
+    dir: &Path,
+    pki: &ClusterPki,
+    count: usize,
+) -> (Store, Vec<Apiserver>) {
     let mut store = Store::new(dir, None);
     store.start(&[]).await;
     let storage = Storage {
@@ -326,10 +367,17 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
         tls: None,
     };
     let flags = ["--default-unreachable-toleration-seconds=1".to_owned()];
-    let mut apiserver = Apiserver::new("apiserver", parts, dir, pki, &storage, &flags);
-    apiserver.start();
-    apiserver.ready().await;
-    (store, apiserver)
+    let mut apiservers = Vec::new();
+    for number in 0..count {
+        let name = format!("apiserver-{number}");
+        let mut apiserver = Apiserver::new(&name, parts, dir, pki, &storage, &flags);
+        apiserver.start();
+        apiservers.push(apiserver);
+    }
+    for apiserver in &mut apiservers {
+        apiserver.ready().await;
+    }
+    (store, apiservers)
 }
 
 /// Follows the steps that `init` prints.
@@ -337,6 +385,7 @@ async fn start_gateway(
     kit: &ComponentFactory<'_>,
     direct: &Kubectl,
     port: u16,
+    endpoints: &[u16],
     is_observing: bool,
 ) -> Gateway {
     let (site, admin_port) = (kit.dir.join("site"), ports::free());
@@ -350,6 +399,9 @@ async fn start_gateway(
         .arg(format!("--kubeconfig={}", direct.config.display()))
         .arg(format!("--listen=127.0.0.1:{port}"))
         .arg(format!("--admin-listen=127.0.0.1:{admin_port}"));
+    for endpoint in endpoints {
+        init.arg(format!("--apiserver=https://127.0.0.1:{endpoint}"));
+    }
     let mut budgets = BUDGET_GUARD.to_owned();
     if is_observing {
         init.arg("--observe");

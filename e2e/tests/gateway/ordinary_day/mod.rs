@@ -20,12 +20,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 
 use self::alarms::Alarms;
-use self::cluster::{Cluster, DYING};
+use self::cluster::{Cluster, DYING, Front};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm"]
 async fn an_ordinary_day_ends_as_without_the_gateway() {
-    let mut cluster = Cluster::start(true).await;
+    let mut cluster = Cluster::start(Front::Gateway).await;
     ordinary_day(&mut cluster).await;
     assert_eq!(cluster.metrics("sluice_etcd_size_bytes").await.len(), 1);
     let held = cluster.metrics("sluice_etcd_held_clients").await;
@@ -38,7 +38,7 @@ async fn an_ordinary_day_ends_as_without_the_gateway() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a second whole day; run by make test-long"]
 async fn sixteen_workers_serve_an_ordinary_day() {
-    let mut cluster = Cluster::start(true).await;
+    let mut cluster = Cluster::start(Front::Gateway).await;
     cluster.gateway().set_cores(64);
     cluster.restart_gateway().await;
     ordinary_day(&mut cluster).await;
@@ -48,13 +48,13 @@ async fn sixteen_workers_serve_an_ordinary_day() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the control run, which checks the expectations; run it after changing a scenario"]
 async fn control_run_without_the_gateway() {
-    ordinary_day(&mut Cluster::start(false).await).await;
+    ordinary_day(&mut Cluster::start(Front::Nothing).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a second whole day; run it with `make test-observe`"]
 async fn an_observing_gateway_responds_to_nothing_itself() {
-    let mut cluster = Cluster::start_observing().await;
+    let mut cluster = Cluster::start(Front::ObservingGateway).await;
     ordinary_day(&mut cluster).await;
 
     // A response with `x-sluice-origin` is either from the cache or a refusal.
@@ -102,6 +102,8 @@ async fn ordinary_day(cluster: &mut Cluster) {
     assert_eq!(cluster.nodes_that_turned_not_ready().await, [DYING]);
     assert_eq!(cluster.leaders().await, leaders);
     assert!(failed.is_empty(), "failed scenarios: {failed:?}");
+    let in_use = if cluster.admin_api().is_some() { 3 } else { 1 };
+    assert_eq!(cluster.apiservers_with("PATCH", "leases").await, in_use);
     if let Some(alarms) = alarms {
         alarms.assert_none(cluster.is_enforcing());
     }

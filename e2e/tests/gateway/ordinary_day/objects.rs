@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(super) const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+pub(super) const LIMIT_RANGES: &str = "/api/v1/namespaces/default/limitranges";
 pub(super) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 pub(super) const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 pub(super) const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
@@ -62,6 +64,17 @@ pub(super) fn autoscaler(app: &str, replicas: usize) -> Value {
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": app});
     let spec = json!({"scaleTargetRef": target, "minReplicas": replicas, "maxReplicas": replicas});
     json!({"metadata": {"name": app}, "spec": spec})
+}
+
+/// It has ample room, but admits a pod only with the request that [`limit_range`] gives it.
+pub(super) fn quota() -> Value {
+    let hard = json!({"pods": "1000", "requests.cpu": "100"});
+    json!({"metadata": {"name": "team"}, "spec": {"hard": hard}})
+}
+
+pub(super) fn limit_range() -> Value {
+    let limit = json!({"type": "Container", "defaultRequest": {"cpu": "1m"}});
+    json!({"metadata": {"name": "team"}, "spec": {"limits": [limit]}})
 }
 
 pub(super) fn has_condition(object: &Value, kind: &str) -> bool {

@@ -1,5 +1,6 @@
 //! What a write costs the apiserver, and that the shortcuts which keep it low admit nothing.
 
+pub(super) mod lagging;
 mod relay;
 
 use std::cell::Cell;

@@ -1,12 +1,14 @@
-//! Stands between a gateway and a real apiserver, to record requests and to hold watches back.
+//! Stands between a gateway and a real apiserver, to record requests, hold watches back and lag.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use serde_json::Value;
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::fake::{Fake, FakeResponse, Streamed};
 use sluice_e2e::pki::Leaf;
@@ -21,8 +23,15 @@ struct Shared {
     client: Client,
     connection: Http2,
     is_held: watch::Sender<bool>,
+    is_lagging: AtomicBool,
+    late_object: Mutex<Option<LateObject>>,
     /// Each request's path and body, and its method and status.
     log: Mutex<Vec<(String, String)>>,
+}
+
+struct LateObject {
+    collection: String,
+    object: Value,
 }
 
 impl Relay {
@@ -32,6 +41,8 @@ impl Relay {
             client: apiserver.clone(),
             connection: apiserver.http2().await.unwrap(),
             is_held: watch::Sender::new(false),
+            is_lagging: AtomicBool::new(false),
+            late_object: Mutex::default(),
             log: Mutex::default(),
         });
         let state = Arc::clone(&shared);
@@ -42,6 +53,16 @@ impl Relay {
 
     pub(super) fn hold_watches(&self, is_held: bool) {
         self.shared.is_held.send_replace(is_held);
+    }
+
+    /// Raises the version of each pinned collection delete to one that the apiserver has not reached.
+    pub(super) fn lag(&self) {
+        self.shared.is_lagging.store(true, Ordering::Relaxed);
+    }
+
+    /// Creates an object after the guards have checked the next such request.
+    pub(super) fn create_before_next_lag(&self, collection: String, object: Value) {
+        *self.shared.late_object.lock() = Some(LateObject { collection, object });
     }
 
     /// The requests since the last call that mention `name`, such as `DELETE 409`.
@@ -55,9 +76,20 @@ impl Relay {
 async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> FakeResponse {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap_or_default().to_bytes();
-    let target = head.uri.path_and_query().unwrap().as_str();
+    let mut target = head.uri.path_and_query().unwrap().to_string();
+    let is_pinned = head.method == "DELETE" && target.contains("resourceVersionMatch=Exact");
+    if is_pinned && shared.is_lagging.load(Ordering::Relaxed) {
+        target = target.replace("resourceVersion=", "resourceVersion=999");
+        let late = shared.late_object.lock().take();
+        if let Some(LateObject { collection, object }) = late {
+            let created = shared
+                .connection
+                .send("POST", &collection, object.to_string());
+            assert_eq!(created.await.unwrap().status, 201);
+        }
+    }
     let text = format!("{target} {}", String::from_utf8_lossy(&body));
-    let request = shared.client.request(head.method.as_str(), target);
+    let request = shared.client.request(head.method.as_str(), &target);
     let mut request = request.body(Full::new(body)).unwrap();
     *request.headers_mut() = head.headers.clone();
     let (response, mut content) = shared.connection.open(request).await.unwrap().into_parts();
