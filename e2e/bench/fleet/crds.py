@@ -36,7 +36,7 @@ class Installation:
     error: str | None
 
 
-def definition(number: int, kilobytes: int) -> str:
+def definition(number: str, kilobytes: int) -> str:
     """Like the CRDs of real operators, it consists mostly of described fields."""
     options = {f"option{field}": {"type": "string", "description": DESCRIPTION} for field in range(FIELDS_PER_SECTION)}
     section = {"type": "object", "properties": options}
@@ -52,8 +52,13 @@ def definition(number: int, kilobytes: int) -> str:
 def write_chart(chart: Path, args: argparse.Namespace) -> None:
     (chart / args.folder).mkdir(parents=True)
     (chart / "Chart.yaml").write_text("apiVersion: v2\nname: definitions\nversion: 1.0.0\n")
-    for number in range(args.crds):
-        (chart / args.folder / f"kind{number}.yaml").write_text(definition(number, args.kilobytes))
+    if args.folder == "crds":
+        for number in range(args.crds):
+            (chart / "crds" / f"kind{number}.yaml").write_text(definition(str(number), args.kilobytes))
+        return
+    # A release holds the templates and their output, and must fit into a Secret. So one template renders all.
+    loop = "{{- range $number := until " + str(args.crds) + " }}"
+    (chart / "templates" / "kinds.yaml").write_text("\n".join([loop, "---", definition("{{ $number }}", args.kilobytes), "{{- end }}"]))
 
 
 def count_rejections(plane: Plane, api: int, is_direct: bool) -> int:
@@ -72,8 +77,7 @@ def install(plane: Plane, way: str, number: int, helm: str, args: argparse.Names
         "subjects": [{"kind": "User", "name": "developer"}]})
     port = api if is_direct else plane.start_gateway([api])
     write_chart(plane.dir / "chart", args)
-    # A release of this size may not fit into a Secret.
-    environment = {**os.environ, "HELM_DRIVER": "memory", "HELM_NAMESPACE": "default",
+    environment = {**os.environ, "HELM_DRIVER": "secret", "HELM_NAMESPACE": "default",
                    "HELM_CACHE_HOME": str(plane.dir / "helm"), "KUBECACHEDIR": str(plane.dir / "kubectl")}
     command = [helm, "install", "definitions", "chart", f"--kubeconfig={plane.kubeconfig(port, 'developer')}"]
     rejected_before = count_rejections(plane, api, is_direct)
