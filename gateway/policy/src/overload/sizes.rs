@@ -80,7 +80,7 @@ impl ObjectQuery {
         hasher: &impl BuildHasher,
     ) -> Option<Self> {
         let verb = info.verb();
-        if info.is_watch() || verb == Verb::DeleteCollection {
+        if info.is_watch() || verb == Verb::DeleteCollection || is_write_of_definition(info) {
             return None;
         }
         let (resource, name) = if info.is_resource() {
@@ -127,6 +127,13 @@ impl ObjectQuery {
     pub(super) fn price(&self, seats: u64) -> u64 {
         seats.max(self.body_seats).min(self.seats_max)
     }
+}
+
+/// An apiserver rebuilds its OpenAPI documents after each batch of CRDs. Admitting a chart's CRDs a
+/// few at a time would make it do that again and again, which costs more than the writes do.
+fn is_write_of_definition(info: &RequestInfo) -> bool {
+    let resource = (info.group(), info.resource());
+    resource == ("apiextensions.k8s.io", "customresourcedefinitions") && !info.verb().is_read_only()
 }
 
 /// What stands for the resource of a path that has none: `/openapi/v3`, `/apis` or `/metrics`.

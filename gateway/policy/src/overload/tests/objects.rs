@@ -378,3 +378,15 @@ fn large_writes_that_wait_for_the_same_webhook_need_not_each_prove_it() {
     site.pass(5 * SECOND);
     assert!(running(&mut writes) >= 80, "{}", running(&mut writes));
 }
+
+#[test]
+fn the_crds_of_a_chart_are_written_together() {
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let site = Site::new();
+    let mut applies = site.burst(&Method::PATCH, definitions, 600_000);
+    assert_eq!(running(&mut applies), 200);
+    drop(applies);
+    let uri = format!("{definitions}/a");
+    site.get(&uri, object(600_000));
+    assert_eq!(site.price(Method::GET, &uri, 0), 25);
+}
