@@ -6,6 +6,7 @@
 //! so that is harmless.
 
 mod changes;
+pub(crate) mod memory;
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;

@@ -14,9 +14,9 @@ use crate::codec::{self, Entry};
 use crate::engine::{AppendOutcome, Batch, Epoch};
 use crate::inbox::request::{Answer, Decided, Reply, Request};
 use crate::lease::expiry::Expiry;
-use crate::recovery;
+use crate::recovery::memory::LoadingMemory;
+use crate::recovery::{self, Loading};
 use crate::state::State;
-use crate::store::Loader;
 use crate::txn::evaluate::delete_key;
 use crate::{Error, Record, Revision};
 
@@ -25,7 +25,11 @@ pub(crate) enum Command {
     /// Apply the next batches of the log.
     Apply(Vec<Batch>),
     /// Replace the state with a newer one, which ends at this position.
-    Reload(Loader, u64),
+    Reload {
+        loading: Box<Loading>,
+        memory: LoadingMemory,
+        position: u64,
+    },
     Lead(Epoch),
     /// Start no more batches, and reply when none is in flight.
     Resign,
@@ -77,7 +81,11 @@ impl Sequencer {
         {
             let result = match command {
                 Command::Apply(batches) => batches.into_iter().try_for_each(|it| self.apply(it)),
-                Command::Reload(loader, position) => self.reload(loader, position),
+                Command::Reload {
+                    loading,
+                    memory,
+                    position,
+                } => self.reload(*loading, memory, position),
                 Command::Lead(epoch) => {
                     self.epoch = epoch;
                     self.set_leading(true);
@@ -184,8 +192,13 @@ impl Sequencer {
     }
 
     /// Watchers continue across a reload, unless the changes they missed have been compacted.
-    fn reload(&mut self, loader: Loader, position: u64) -> Result<(), Error> {
-        let found = loader.loading.finish();
+    fn reload(
+        &mut self,
+        loading: Loading,
+        memory: LoadingMemory,
+        position: u64,
+    ) -> Result<(), Error> {
+        let found = loading.finish();
         let (log, compact_revision) = (&self.shared.log, found.state.compact_revision);
         log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
@@ -199,7 +212,7 @@ impl Sequencer {
         self.visible = self.state.revision;
         self.swept_for = compact_revision;
         // The visible state counts from here on.
-        drop(loader.memory);
+        drop(memory);
         self.show(self.state.clone());
         self.shared.newest.send_replace(self.visible);
         self.shared.log.notify_every_watcher();

@@ -2,7 +2,7 @@
 //! its requests to the leader.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, channel};
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use crate::inbox::request::{Reply, Request};
 use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
 use crate::recovery::Loading;
+use crate::recovery::memory::LoadingMemory;
 use crate::replication::{Forwarded, IS_FORWARDED, ReplicaStatus, Replication, SharedLog};
 use crate::sequencer::{Command, Role};
 use crate::shared::Shared;
@@ -193,10 +194,7 @@ impl Replicator {
     pub fn loader(&self) -> Loader {
         Loader {
             loading: Box::new(Loading::of(&self.shared.options)),
-            memory: LoadingMemory {
-                total: Arc::clone(&self.shared.loading_bytes),
-                own: 0,
-            },
+            memory: LoadingMemory::new(Arc::clone(&self.shared.loading_bytes)),
         }
     }
 
@@ -205,7 +203,12 @@ impl Replicator {
     /// # Errors
     /// `Corrupt` when the state contradicts itself; the store then stops.
     pub async fn reload(&self, loader: Loader, position: u64) -> Result<(), Error> {
-        self.run(Command::Reload(loader, position)).await
+        let reload = Command::Reload {
+            loading: loader.loading,
+            memory: loader.memory,
+            position,
+        };
+        self.run(reload).await
     }
 
     /// Makes the store the leader. It must have applied the whole log.
@@ -262,8 +265,8 @@ impl Replicator {
 
 /// A state being built from the chunks of a checkpoint and the batches after it.
 pub struct Loader {
-    pub(crate) loading: Box<Loading>,
-    pub(crate) memory: LoadingMemory,
+    loading: Box<Loading>,
+    memory: LoadingMemory,
 }
 
 impl Loader {
@@ -297,26 +300,5 @@ impl std::fmt::Debug for Loader {
         f.debug_tuple("Loader")
             .field(&self.loading.revision())
             .finish()
-    }
-}
-
-/// Adds a loader's memory to [`Store::memory_bytes`] until it is dropped.
-pub(crate) struct LoadingMemory {
-    total: Arc<AtomicU64>,
-    own: u64,
-}
-
-impl LoadingMemory {
-    fn set(&mut self, bytes: u64) {
-        // The addition wraps around too, so this also lowers the total in a single step.
-        let change = bytes.wrapping_sub(self.own);
-        self.total.fetch_add(change, Ordering::Release);
-        self.own = bytes;
-    }
-}
-
-impl Drop for LoadingMemory {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
