@@ -400,9 +400,10 @@ async fn a_rule_sends_its_requests_to_a_subset() {
         assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
     assert_eq!(fakes.each_ref().map(Fake::requests), [0, 0, 20]);
-    // Writes, because their latency does not affect an endpoint's share.
+    // Writes, because their latency does not affect an endpoint's share. Those in a namespace
+    // would all go to one endpoint.
     for _ in 0..30 {
-        let write = post("/api/v1/namespaces/n/pods", "{}");
+        let write = post("/api/v1/nodes", "{}");
         assert_eq!(client.send(write).await.unwrap().status(), StatusCode::OK);
     }
     let after = fakes.each_ref().map(Fake::requests);
