@@ -13,8 +13,12 @@ use sluice_e2e::sluice::Gateway;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Many, because the runtime keeps a few idle threads of its own.
+/// Many, because the gateway starts a few such threads for itself, each when it first needs one.
 const CLUSTERS: usize = 20;
+
+/// The only kind of thread that a cluster owns. The runtime keeps its own threads for blocking work
+/// after a burst, for as long as any such work recurs.
+const DISK_THREAD: &str = "sluice-disk";
 
 const POLICIES: [(&str, &str); 4] = [
     (
@@ -86,7 +90,7 @@ async fn removed_clusters_release_their_threads_and_connections() {
     gateway.start();
     gateway.live().await;
     let sockets_before = sockets(&mut gateway);
-    let threads_before = gateway.threads("");
+    let threads_before = gateway.threads(DISK_THREAD);
 
     let names = Vec::from_iter((0..CLUSTERS).map(|number| format!("cluster-{number}")));
     let stored = Arc::default();
@@ -96,7 +100,7 @@ async fn removed_clusters_release_their_threads_and_connections() {
     }
     reload(&gateway).await;
     eventually("the guards of every cluster to start", LIMIT, || async {
-        let threads = gateway.threads("");
+        let threads = gateway.threads(DISK_THREAD);
         let has_started = stored.lock().len() == CLUSTERS && threads >= threads_before + CLUSTERS;
         has_started
             .then_some(())
@@ -111,7 +115,7 @@ async fn removed_clusters_release_their_threads_and_connections() {
     reload(&gateway).await;
     eventually("the clusters to be released", LIMIT, || {
         let sockets = sockets(&mut gateway);
-        let threads = gateway.threads("");
+        let threads = gateway.threads(DISK_THREAD);
         let is_released = sockets <= sockets_before && threads < threads_before + CLUSTERS / 2;
         let seen = format!(
             "{sockets} sockets and {threads} threads, after {sockets_before} and {threads_before}"

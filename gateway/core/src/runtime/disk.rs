@@ -21,7 +21,10 @@ impl Default for DiskThread {
     fn default() -> Self {
         DiskThread(LazyLock::new(|| {
             let (sender, steps) = sync_channel::<Step>(STEPS_MAX);
-            std::thread::spawn(move || steps.iter().for_each(|step| step()));
+            let thread = std::thread::Builder::new().name("sluice-disk".to_owned());
+            thread
+                .spawn(move || steps.iter().for_each(|step| step()))
+                .expect("the process may start another thread");
             sender
         }))
     }
