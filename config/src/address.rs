@@ -31,7 +31,8 @@ impl ListenAddress {
     /// Whether the two cannot be bound at the same time.
     pub(crate) fn overlaps(self, other: Self) -> bool {
         let covers = |wide: Self, narrow: Self| {
-            let (wide_ip, narrow_ip) = (wide.address.ip(), narrow.address.ip());
+            let wide_ip = wide.address.ip();
+            let narrow_ip = narrow.address.ip();
             let has_family = wide.is_port_only || wide_ip.is_ipv6() || narrow_ip.is_ipv4();
             wide_ip == narrow_ip || (wide_ip.is_unspecified() && has_family)
         };
@@ -73,7 +74,8 @@ impl Parse for Network {
             .or_else(|_| text.parse::<IpNet>())
             .map_err(|_| ValueError::Network(text.to_owned()))?;
         if network != network.trunc() {
-            let (text, network) = (text.to_owned(), network.trunc());
+            let text = text.to_owned();
+            let network = network.trunc();
             return Err(ValueError::HostBits { text, network });
         }
         if network.prefix_len() == 0 {
@@ -97,7 +99,8 @@ impl SourceNetwork {
 
 impl Parse for SourceNetwork {
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let (v4, v6) = (IpNet::V4(Default::default()), IpNet::V6(Default::default()));
+        let v4 = IpNet::V4(Default::default());
+        let v6 = IpNet::V6(Default::default());
         Ok(SourceNetwork(match text {
             "*" => vec![v4, v6],
             "0.0.0.0/0" => vec![v4],

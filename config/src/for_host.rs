@@ -21,7 +21,8 @@ pub struct NamedPath {
 
 /// Loads the `sluice.yaml` and `rules` of a site.
 pub fn site(dir: &Path) -> Result<Loaded, Diagnostics> {
-    let (file, mut errors) = (dir.join("sluice.yaml"), Vec::new());
+    let file = dir.join("sluice.yaml");
+    let mut errors = Vec::new();
     let source = load::read(&file, &mut errors);
     let process = load::process_of(&file, source, errors, false)?;
     let rules = load::join(&process, rules(&dir.join("rules"))?)?;

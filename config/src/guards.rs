@@ -272,7 +272,8 @@ impl Parse for Label {
             Some((key, value))
                 if !key.is_empty() && is_made_of(key, "-_./") && is_made_of(value, "-_.") =>
             {
-                let (key, value) = (key.to_owned(), value.to_owned());
+                let key = key.to_owned();
+                let value = value.to_owned();
                 Ok(Label { key, value })
             }
             _ => Err(ValueError::Label(text.to_owned())),
@@ -321,7 +322,8 @@ impl Parse for TimeOfDay {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let read = || {
             let (hour, minute) = text.split_once(':').filter(|(_, it)| it.len() == 2)?;
-            let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
+            let hour = hour.parse::<u8>().ok()?;
+            let minute = minute.parse::<u8>().ok()?;
             let minutes = u16::from(hour) * 60 + u16::from(minute);
             (minute < 60 && minutes <= 24 * 60).then_some(TimeOfDay(minutes))
         };

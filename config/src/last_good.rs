@@ -125,7 +125,8 @@ pub fn load_last_good_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet,
         .files
         .into_iter()
         .map(|SavedFile { path, text }| Arc::new(Source { file: path, text }));
-    let (sources, upstream_dir) = (sources.collect(), process.upstream_dir());
+    let sources = sources.collect();
+    let upstream_dir = process.upstream_dir();
     let mut rules = rules_of(sources, files, Vec::new(), Clusters::Saved, upstream_dir)?;
     rules.fit(process);
     let mut errors = Vec::new();

@@ -327,7 +327,8 @@ fn read_directories(
     upstream_dir: Option<&Path>,
     clusters: Clusters,
 ) -> Result<RuleSet, Diagnostics> {
-    let (mut files, mut errors) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut errors = Vec::new();
     let dirs = upstream_dir.into_iter().chain(rules_dir);
     for dir in dirs.clone() {
         match rule_files(dir) {

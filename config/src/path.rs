@@ -46,14 +46,16 @@ impl FilePath {
 
     /// Joins a relative path to `base`.
     pub(crate) fn resolve(&mut self, base: &Path) {
-        let (mut base, mut rest) = (base, self.path.as_path());
+        let mut base = base;
+        let mut rest = self.path.as_path();
         // The OS cannot resolve `..` through a missing directory, so do it here. The directory of
         // the last known good rules may be gone.
         while let (Ok(above), Some(parent)) = (rest.strip_prefix(".."), base.parent())
             && base.file_name().is_some()
             && !base.exists()
         {
-            (base, rest) = (parent, above);
+            base = parent;
+            rest = above;
         }
         self.path = base.join(rest);
     }

@@ -53,7 +53,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     // jiff wants each unit once and the largest first, and no fraction of a day, but `30s1m` and
     // `1.5d` are valid too.
     let sum_of_terms = || {
-        let (mut total, mut rest) = (Duration::ZERO, text);
+        let mut total = Duration::ZERO;
+        let mut rest = text;
         loop {
             let (number, unit, after) = split_quantity(rest)?;
             let nanos = scale(number, parse(&format!("1{unit}"))?.as_nanos())?;
@@ -152,7 +153,8 @@ impl FromStr for PerSecond {
         // Reduce the fraction. 2 and 5 are the only prime factors of a million.
         for prime in [2, 5] {
             while count % prime == 0 && seconds % prime == 0 {
-                (count, seconds) = (count / prime, seconds / prime);
+                count = count / prime;
+                seconds = seconds / prime;
             }
         }
         Ok(PerSecond {

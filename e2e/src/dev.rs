@@ -88,7 +88,8 @@ impl Dev {
     /// When the banner does not appear in time.
     pub async fn start(&mut self) -> String {
         let process = Process::start("dev", &self.home, &mut self.command());
-        let (log, offset) = (process.log.clone(), self.log_offset);
+        let log = process.log.clone();
+        let offset = self.log_offset;
         self.process = Some(process);
         eventually("sluice's startup banner", START_TIMEOUT, || async {
             let text = output_since(&log, offset);

@@ -31,7 +31,8 @@ impl Etcd {
     /// # Panics
     /// When it does not accept connections within 30 s.
     pub async fn start_with(parts: &Parts, dir: &Path, flags: &[&str]) -> Etcd {
-        let (client, peer) = (ports::free(), ports::free());
+        let client = ports::free();
+        let peer = ports::free();
         let url = format!("http://127.0.0.1:{client}");
         let peer_url = format!("http://127.0.0.1:{peer}");
         let mut command = Command::new(parts.path("etcd"));

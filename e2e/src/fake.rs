@@ -172,7 +172,8 @@ async fn serve(
         return;
     };
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let (script, seen) = (Arc::clone(&script), Arc::clone(&seen));
+        let script = Arc::clone(&script);
+        let seen = Arc::clone(&seen);
         async move {
             if request.uri().path() == "/readyz" {
                 return Ok::<_, Infallible>(answer(200, "ok"));

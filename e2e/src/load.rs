@@ -82,7 +82,8 @@ impl Load {
     ) -> Self {
         let (stop, succeeded, retried) = <(Arc<AtomicBool>, Arc<AtomicUsize>, Arc<_>)>::default();
         let longest_micros = Arc::<AtomicU64>::default();
-        let (make, next) = (Arc::new(make), Arc::new(AtomicUsize::default()));
+        let make = Arc::new(make);
+        let next = Arc::new(AtomicUsize::default());
         let is_paced = Arc::<AtomicBool>::default();
         let mut tasks = JoinSet::new();
         for _ in 0..concurrency {

@@ -91,7 +91,8 @@ impl ControlPlane {
         };
         let apiservers: Vec<Apiserver> = (0..options.apiservers)
             .map(|n| {
-                let (name, flags) = (format!("apiserver-{n}"), &options.apiserver_flags);
+                let name = format!("apiserver-{n}");
+                let flags = &options.apiserver_flags;
                 Apiserver::new(&name, parts, dir, &pki, &storage, flags)
             })
             .collect();

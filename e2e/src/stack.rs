@@ -91,7 +91,9 @@ impl Stack {
         let serving = gateway_ca.issue("sluice", &[], &["kubernetes"]);
         let operator = gateway_ca.issue("operator", &["system:masters"], &[]);
         let etcd_client = gateway_ca.issue("etcd-client", &[], &[]);
-        let (front, admin, etcd) = (ports::free(), ports::free(), ports::free());
+        let front = ports::free();
+        let admin = ports::free();
+        let etcd = ports::free();
         let storage = match &options.store {
             Store::Etcd(url) => Storage {
                 url: url.clone(),
@@ -227,10 +229,8 @@ impl Files<'_> {
             self.serving.cert.display(),
             self.serving.key.display()
         );
-        let (gateway_ca, cluster_ca) = (
-            self.gateway_ca.ca.display(),
-            self.pki.authority.ca.display(),
-        );
+        let gateway_ca = self.gateway_ca.ca.display();
+        let cluster_ca = self.pki.authority.ca.display();
         let metastore = etcd.map_or_else(String::new, |port| {
             format!(
                 "metastore:\n  dataDir: {}\n  etcd:\n    address: 127.0.0.1:{port}\n    tls: {{ {tls}{gateway_ca} }}\n",

@@ -124,7 +124,8 @@ async fn accept(
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let (faults, frozen) = (faults.clone(), frozen.clone());
+        let faults = faults.clone();
+        let frozen = frozen.clone();
         connections.spawn(async move {
             // Outlives the select, so that a frozen connection keeps its sockets.
             let mut relaying = std::pin::pin!(relay(client, port, &faults));

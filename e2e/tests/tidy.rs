@@ -80,7 +80,8 @@ fn crates() -> Vec<(String, BTreeSet<String>)> {
 
 #[test]
 fn crates_import_in_one_direction_as_the_architecture_says() {
-    let (mut faults, mut below) = (Vec::new(), BTreeSet::new());
+    let mut faults = Vec::new();
+    let mut below = BTreeSet::new();
     let mut unlisted: BTreeSet<PathBuf> = files(&root(), "toml").into_iter().collect();
     unlisted.retain(|it| it.ends_with("Cargo.toml") && it.parent() != Some(&root()));
     for (folder, listed) in crates() {
@@ -384,7 +385,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
 fn links_lead_to_a_file_and_a_heading() {
     let example = anchors("# The `a.b` key\n```\n# code\n```\n## The a.b key");
     assert_eq!(Vec::from_iter(example), ["the-ab-key", "the-ab-key-1"]);
-    let (mut faults, mut checked) = (Vec::new(), 0);
+    let mut faults = Vec::new();
+    let mut checked = 0;
     for page in files(&root(), "md") {
         let text = fs::read_to_string(&page).unwrap();
         let links = prose(&text).flat_map(|line| line.split("](").skip(1));

@@ -42,7 +42,8 @@ async fn connection(server: Arc<ApiServer>, stream: TcpStream, peer: SocketAddr)
     let local = stream.local_addr().unwrap_or(peer);
     let connection = Arc::new(Connection::new(peer, local, clock::now()));
     let service = service_fn(move |request: Request<Incoming>| {
-        let (server, connection) = (Arc::clone(&server), Arc::clone(&connection));
+        let server = Arc::clone(&server);
+        let connection = Arc::clone(&connection);
         async move { Ok::<_, Infallible>(answer(&server, connection, request).await) }
     });
     let builder = Builder::new(TokioExecutor::new());

@@ -226,7 +226,9 @@ impl Fixture {
     async fn breaker(&self, args: &[&str]) -> Result<String, String> {
         let file = |name| self.pki.path(name).display().to_string();
         let server = format!("https://{}", self.address);
-        let (ca, cert, key) = (file("ca.crt"), file("oncall.crt"), file("oncall.key"));
+        let ca = file("ca.crt");
+        let cert = file("oncall.crt");
+        let key = file("oncall.key");
         let mut line = vec!["breaker"];
         line.extend(args);
         line.extend(["--server", &server, "--certificate-authority", &ca]);

@@ -36,7 +36,8 @@ fn main() -> ExitCode {
 }
 
 async fn run() -> Result<(), String> {
-    let (mut dir, mut address) = (None, None);
+    let mut dir = None;
+    let mut address = None;
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
         let value = args.next().ok_or_else(|| format!("{flag} needs a value"))?;

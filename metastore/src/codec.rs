@@ -225,7 +225,8 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
-        let (create, modified) = (Revision::new(7), Revision::new(300));
+        let create = Revision::new(7);
+        let modified = Revision::new(300);
         Record::new(b"/a", b"v", create, modified, 9, LeaseId(-3))
     }
 

@@ -60,7 +60,8 @@ fn run(shared: &Shared) {
 /// which is empty at the end of the index.
 fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) {
     let state = shared.view();
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let mut walk = state.index.iter_from(hand);
     for (key, history) in walk.by_ref().take(STEP_KEYS) {
         let cells = history.versions().filter_map(Version::stored_record);

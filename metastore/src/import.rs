@@ -280,7 +280,8 @@ impl Import {
     /// Checks that a record's revisions and version agree with each other and with the previous
     /// version.
     fn check_versions(&self, record: &Record) -> Result<(), Error> {
-        let (created, version) = (record.create_revision(), record.version());
+        let created = record.create_revision();
+        let version = record.version();
         let before = self.last.as_ref().filter(|last| last.key == record.key());
         let follows = match before.map(|last| last.record.as_ref()) {
             // Earlier versions may have been compacted.

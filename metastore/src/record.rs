@@ -293,7 +293,8 @@ mod tests {
     fn record_round_trips_with_the_predicted_size() {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             for (key, value) in [(1, 0), (127, 128), (200, 20_000)] {
-                let (key, value) = (vec![7; key], vec![9; value]);
+                let key = vec![7; key];
+                let value = vec![9; value];
                 let at = Revision::new(number);
                 let lease = LeaseId(number.cast_signed());
                 let record = Record::new(&key, &value, at, at, number, lease);

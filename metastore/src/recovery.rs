@@ -461,7 +461,8 @@ mod tests {
 
     #[test]
     fn the_history_of_one_key_is_split_into_chunks() {
-        let (mut state, value) = (State::new(), vec![1; CHUNK_BYTES / 3]);
+        let mut state = State::new();
+        let value = vec![1; CHUNK_BYTES / 3];
         for number in 2..32 {
             let at = Revision::new(number);
             state.revision = at;
@@ -489,10 +490,13 @@ mod tests {
             all.cloned().collect()
         };
         let keys: Vec<String> = (0..23).map(|number| format!("/k/{number}")).collect();
-        let (mut state, mut loading) = (State::new(), Loading::of(&StoreOptions::default()));
+        let mut state = State::new();
+        let mut loading = Loading::of(&StoreOptions::default());
         for number in 2..400_usize {
-            let (previous, at) = (state.revision, state.revision.next());
-            let (key, mut payload) = (keys[number * number % 23].as_bytes(), codec::payload(0));
+            let previous = state.revision;
+            let at = state.revision.next();
+            let key = keys[number * number % 23].as_bytes();
+            let mut payload = codec::payload(0);
             state.revision = at;
             if number % 3 == 0 && state.delete(key, at).is_some() {
                 encode_delete(&mut payload, key, at);

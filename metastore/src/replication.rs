@@ -178,7 +178,8 @@ impl ReplicaStatus {
         let is_engine_up = self.isolated.is_none() && self.engine_error.is_none();
         let can_forward = self.forwarding_error.is_none();
         let counts = &self.counts;
-        let (errors, slow) = (counts.engine_errors as f64, counts.slow_commits as f64);
+        let errors = counts.engine_errors as f64;
+        let slow = counts.slow_commits as f64;
         let appends: u64 = counts.appends.buckets().map(|(_, count)| count).sum();
         let seconds = counts.appends.total().as_secs_f64();
         let failures = counts.forward_failures as f64;

@@ -201,7 +201,8 @@ impl State {
         key: &[u8],
         make: impl FnOnce(Option<&StoredRecord>) -> Version,
     ) -> (Version, Option<StoredRecord>) {
-        let (mut pushed, mut previous) = (None, None);
+        let mut pushed = None;
+        let mut previous = None;
         self.index.upsert(key, |present| match present {
             Some(history) => {
                 previous = history.live().cloned();
@@ -330,7 +331,8 @@ impl State {
         {
             return;
         }
-        let (mut freed, mut is_empty) = (0, false);
+        let mut freed = 0;
+        let mut is_empty = false;
         self.index.upsert(key, |present| {
             if let Some(history) = present {
                 (freed, is_empty) = history.truncate(compact_revision);

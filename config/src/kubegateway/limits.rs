@@ -60,7 +60,8 @@ pub(super) fn translate(
     cluster: &Cluster,
     findings: &mut Findings<'_>,
 ) -> (Schemas, Vec<GlobalSchema>) {
-    let (mut schemas, mut globals) = (Schemas::default(), Vec::new());
+    let mut schemas = Schemas::default();
+    let mut globals = Vec::new();
     let flow = cluster.spec.flow_control.as_ref();
     let written = flow.and_then(|flow| flow.flow_control_schemas.as_ref());
     for schema in written.into_iter().flatten() {
@@ -124,7 +125,8 @@ fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<
     if !is_global && !has_global(schema) {
         return None;
     }
-    let (name, at) = (&*schema.name, schema.name.at);
+    let name = &*schema.name;
+    let at = schema.name.at;
     let bucket = schema.global_token_bucket.as_ref();
     let rate = bucket
         .filter(|_| is_global && schema.token_bucket.is_some())
@@ -150,7 +152,8 @@ fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<
 /// `None` for a bucket that cannot be used; the schema then keeps its local one.
 fn global_rate(bucket: &Located<Bucket>) -> Option<Rate> {
     let count = |number: i32| u32::try_from(number).ok().and_then(Count::new);
-    let (per_second, burst) = (count(bucket.qps)?, count(bucket.burst)?);
+    let per_second = count(bucket.qps)?;
+    let burst = count(bucket.burst)?;
     let mut rate = unkeyed_rate(per_second, burst.max(per_second), bucket.at);
     rate.global.value = true;
     Some(rate)

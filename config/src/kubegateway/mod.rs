@@ -97,7 +97,8 @@ fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
                 errors.push(error);
                 continue;
             };
-            let (cluster, rates) = (translation.cluster.clone(), translation.rates.clone());
+            let cluster = translation.cluster.clone();
+            let rates = translation.rates.clone();
             rules.clusters.push(Sourced::new(cluster, &source));
             rules.rates.push(Sourced::new(rates, &source));
             found.push(*translation);

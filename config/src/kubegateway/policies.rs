@@ -499,7 +499,8 @@ fn accounts(rule: &Located<Rule>, findings: &mut Findings<'_>) -> MatchList<Glob
     let list = list.filter(|list| !list.is_empty())?;
     let mut terms = Vec::new();
     for account in list.iter() {
-        let (namespace, name) = (&account.namespace, &account.name);
+        let namespace = &account.namespace;
+        let name = &account.name;
         if ![namespace, name].into_iter().all(|text| is_dns_name(text)) {
             let message = format!("service account `{namespace}/{name}` is invalid");
             findings.error(

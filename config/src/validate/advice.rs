@@ -18,10 +18,12 @@ const HEARTBEATS: [[&str; 3]; 2] = [
 
 pub(super) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
     // The heartbeats that reach no further rule, each with its cluster.
-    let (mut decided, mut found) = (Vec::new(), Vec::new());
+    let mut decided = Vec::new();
+    let mut found = Vec::new();
     for rates in all {
         let report = &mut Report::new(&rates.source, &mut found);
-        let (cluster, rules) = (rates.spec.cluster.as_str(), &rates.spec.rules);
+        let cluster = rates.spec.cluster.as_str();
+        let rules = &rates.spec.rules;
         for rule in rules.iter().filter(|rule| rule.mode != Mode::Off) {
             check_burst(rule, report);
             check_collections(rule, report);
@@ -52,7 +54,8 @@ fn check_burst(rule: &RateRule, report: &mut Report<'_>) {
 }
 
 fn check_collections(rule: &RateRule, report: &mut Report<'_>) {
-    let (matches, verbs) = (&rule.matches, &rule.matches.verbs);
+    let matches = &rule.matches;
+    let verbs = &rule.matches.verbs;
     let has =
         |excludes, wanted: &str| patterns(verbs, excludes).any(|verb| verb.as_str() == wanted);
     let bans_delete = rule.refuse.is_some() && has(false, "delete") && has_resources(matches);

@@ -14,7 +14,8 @@ use super::shadow::{List, RuleWithSource, covers};
 
 /// One warning for each such rule.
 pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
-    let (mut deciding, mut warnings) = (Vec::new(), Vec::new());
+    let mut deciding = Vec::new();
+    let mut warnings = Vec::new();
     for rates in all {
         for rule in rates.spec.rules.iter() {
             if rule.mode != Mode::Enforce || rule.is_continuing() {

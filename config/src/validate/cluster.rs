@@ -213,10 +213,8 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
 
 fn check_credentials(credentials: &Located<Credentials>, report: &mut Report<'_>) {
     let has_token = credentials.token_file.is_some();
-    let (has_cert, has_key) = (
-        credentials.client_cert_file.is_some(),
-        credentials.client_key_file.is_some(),
-    );
+    let has_cert = credentials.client_cert_file.is_some();
+    let has_key = credentials.client_key_file.is_some();
     let help = "give `clientCertFile` and `clientKeyFile`, or `tokenFile`";
     if has_cert != has_key {
         report.error(

@@ -9,7 +9,8 @@ pub(super) fn check(process: &GatewayConfig, rules: &RuleSet, report: &mut Repor
     let Some(service) = &process.kubernetes_service else {
         return;
     };
-    let (name, at) = (service.cluster.as_str(), service.cluster.at);
+    let name = service.cluster.as_str();
+    let at = service.cluster.at;
     let (address, address_at) = match &service.advertise_address {
         Some(address) => (address.get(), address.at),
         None => (process.listen.address.get(), at),

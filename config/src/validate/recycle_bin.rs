@@ -47,7 +47,8 @@ pub(super) fn check_state_dir(
 }
 
 fn check(bin: &RecycleBin, report: &mut Report<'_>) {
-    let (spec, matches) = (&bin.spec, &bin.spec.matches);
+    let spec = &bin.spec;
+    let matches = &bin.spec.matches;
     check_name(&bin.metadata.name, report);
     report.not_zero("keepFor", &spec.keep_for);
     check_wait("maxWait", &spec.max_wait, report);

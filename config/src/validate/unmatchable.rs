@@ -195,7 +195,8 @@ pub(crate) fn warnings(rules: &RuleSet) -> Vec<Diagnostic> {
         }
     }
     for bin in &rules.bins {
-        let (report, matches) = (&mut Report::new(&bin.source, &mut found), &bin.spec.matches);
+        let report = &mut Report::new(&bin.source, &mut found);
+        let matches = &bin.spec.matches;
         check_callers(&matches.users, &matches.groups, report);
     }
     found

@@ -88,7 +88,8 @@ fn merge(base: &mut Value, fragment: Value) {
 }
 
 fn load_fragment(fragment: &str, root: &Path) -> Result<(), String> {
-    let (path, mut merged) = (root.join("sluice.yaml"), Value::Null);
+    let path = root.join("sluice.yaml");
+    let mut merged = Value::Null;
     for part in [SITE, fragment] {
         install(part, &path, root);
         let text = fs::read_to_string(&path).unwrap();
@@ -103,7 +104,8 @@ fn load_fragment(fragment: &str, root: &Path) -> Result<(), String> {
 /// Loads one example, and returns how many of its documents are Sluice's.
 fn load(example: &str) -> Result<usize, String> {
     let dir = tempfile::tempdir().unwrap();
-    let (root, rules) = (dir.path(), dir.path().join("rules"));
+    let root = dir.path();
+    let rules = dir.path().join("rules");
     fs::create_dir(&rules).unwrap();
     let documents: Vec<&str> = example
         .split("\n---\n")
@@ -131,7 +133,8 @@ fn every_yaml_example_loads() {
         .unwrap()
         .map(|it| it.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|it| it == "md"));
-    let (mut loaded, mut errors) = (0, Vec::new());
+    let mut loaded = 0;
+    let mut errors = Vec::new();
     for page in pages.chain([root.join("README.md")]) {
         for (line, example) in examples(&fs::read_to_string(&page).unwrap()) {
             match load(&example) {

@@ -620,7 +620,8 @@ spec:
 
 #[test]
 fn a_global_bucket_is_a_global_rate_where_rates_can_be_shared() {
-    let (rules, home) = (folder(GLOBAL), tempfile::tempdir().unwrap());
+    let rules = folder(GLOBAL);
+    let home = tempfile::tempdir().unwrap();
     let file = home.path().join("sluice.yaml");
     let shared = "globalLimits: { replicas: 2, endpoints: [\"http://127.0.0.1:2379\"] }";
     for (more, expected, note) in [

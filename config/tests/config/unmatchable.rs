@@ -73,7 +73,8 @@ fn a_guard_for_an_impossible_namespace_is_reported() {
 
 #[test]
 fn a_caller_that_cannot_exist_is_reported() {
-    let (group, user) = ("is a group, not a user", "is a user, not a group");
+    let group = "is a group, not a user";
+    let user = "is a user, not a group";
     let account = "names no service account";
     for (key, term, problem) in [
         ("users", "system:masters", Some(group)),

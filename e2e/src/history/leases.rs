@@ -97,7 +97,8 @@ pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
             .max();
         let deadline = ttl_start.unwrap_or(0) + times.ttl + MAX_EXPIRY_DELAY;
         if deadline < history.ended {
-            let (renewed, ended) = (ms(times.renewed_latest), ms(history.ended));
+            let renewed = ms(times.renewed_latest);
+            let ended = ms(history.ended);
             let what = format!(
                 "lease {lease}, last renewed by {renewed} ms, still has {key} at {ended} ms"
             );
@@ -177,7 +178,8 @@ fn check_ends(
         };
         let is_revoked = times.revokes.iter().any(|began| *began < at);
         if !is_revoked && at < times.renewed_earliest + times.ttl {
-            let (at, due) = (ms(at), ms(times.renewed_earliest + times.ttl));
+            let at = ms(at);
+            let due = ms(times.renewed_earliest + times.ttl);
             let what = format!(
                 "revision {revision}, seen at {at} ms, expires lease {lease}, which is valid until {due} ms"
             );

@@ -54,7 +54,8 @@ impl Call {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (began, ended) = (ms(self.began), ms(self.ended));
+        let began = ms(self.began);
+        let ended = ms(self.ended);
         let Call {
             client,
             request,

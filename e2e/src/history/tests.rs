@@ -24,7 +24,8 @@ impl HistoryBuilder {
     }
 
     fn push(&mut self, request: Request, outcome: Outcome) -> usize {
-        let (began, ended) = (self.tick(), self.tick());
+        let began = self.tick();
+        let ended = self.tick();
         self.history.calls.push(Call {
             client: 1,
             began,
@@ -276,7 +277,9 @@ fn events_resolve_unknown_outcomes() {
     builder.get("u");
     let mut history = builder.finish();
     history.calls[happened].outcome = Outcome::Unknown("unavailable".into());
-    let (client, began, ended) = (2, 1, 2);
+    let client = 2;
+    let began = 1;
+    let ended = 2;
     history.calls.push(Call {
         client,
         began,
@@ -597,7 +600,8 @@ fn each_watch_violation_is_reported() {
         (Guarantee::WatchPrevKv, |log| log.prev_kv = false),
         (Guarantee::WatchCreate, |log| {
             let kv = &mut log.responses[4].events[0].kv;
-            (kv.create, kv.version) = (kv.modified, 1);
+            kv.create = kv.modified;
+            kv.version = 1;
         }),
     ];
     for (guarantee, change) in cases {

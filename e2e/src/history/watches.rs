@@ -146,7 +146,8 @@ impl<'a> WatchChecker<'a> {
             self.add(Guarantee::WatchReliable, &format!("{event} never happened"));
             return;
         };
-        let (kv, expected_kv) = (&event.kv, &expected.kv);
+        let kv = &event.kv;
+        let expected_kv = &expected.kv;
         let is_same = event.is_delete == expected.is_delete
             && kv.value == expected_kv.value
             && kv.lease == expected_kv.lease;
@@ -208,7 +209,8 @@ impl<'a> WatchChecker<'a> {
         let required = required
             .flat_map(|entry| &entry.events)
             .filter(|event| self.log.wants(event));
-        let (mut missing, mut swapped) = (Vec::new(), None);
+        let mut missing = Vec::new();
+        let mut swapped = None;
         for event in required {
             let is_match =
                 |one: &&&Event| one.kv.modified == event.kv.modified && one.kv.key == event.kv.key;

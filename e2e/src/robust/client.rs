@@ -155,7 +155,8 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
         Request::Grant { id, ttl } => {
             let request = pb::LeaseGrantRequest { ttl: *ttl, id: *id };
             let answer = leases().lease_grant(request).await?.into_inner();
-            let (id, ttl) = (answer.id, answer.ttl);
+            let id = answer.id;
+            let ttl = answer.ttl;
             wire::reply(answer.header, ResponseBody::Granted { id, ttl })
         }
         Request::Revoke { id } => {

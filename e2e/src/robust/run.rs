@@ -148,7 +148,8 @@ impl Run {
     }
 
     fn stream(&mut self, options: StreamOptions, specs: Vec<Spec>) {
-        let (target, end) = (self.target(), self.end.subscribe());
+        let target = self.target();
+        let end = self.end.subscribe();
         let stream = Stream::new(&self.tape, &target, &end, options, specs);
         self.watches.spawn(stream.run());
     }
@@ -167,16 +168,14 @@ impl Run {
         };
         let steady = StreamOptions::default();
         let pods = spec("/registry/pods/", "/registry/pods0", 1);
-        let (no_put, no_delete) = (
-            Spec {
-                no_put: true,
-                ..spec("k", "l", 0)
-            },
-            Spec {
-                no_delete: true,
-                ..spec("l", "m", 0)
-            },
-        );
+        let no_put = Spec {
+            no_put: true,
+            ..spec("k", "l", 0)
+        };
+        let no_delete = Spec {
+            no_delete: true,
+            ..spec("l", "m", 0)
+        };
         let fragmented = Spec {
             prev_kv: false,
             fragment: true,

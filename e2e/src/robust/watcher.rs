@@ -263,7 +263,8 @@ impl Stream {
 impl Watch {
     fn record(&mut self, response: crate::history::WatchResponse, tape: &HistoryLog) {
         let Some(log) = &mut self.log else { return };
-        let (floor, is_canceled) = (response.compact_revision, response.canceled);
+        let floor = response.compact_revision;
+        let is_canceled = response.canceled;
         if response.created && self.next == 0 {
             self.next = response.revision + 1;
         }

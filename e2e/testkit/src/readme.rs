@@ -142,7 +142,8 @@ pub fn unreachable_proxy() -> String {
 
 /// Leaves `.sluice` behind, and no process.
 pub async fn follow(binary: &Path, home: &Path) {
-    let (mut reader, makefile) = (Reader::new(binary, home, "README.md"), read("Makefile"));
+    let mut reader = Reader::new(binary, home, "README.md");
+    let makefile = read("Makefile");
 
     reader.exports = unreachable_proxy();
 

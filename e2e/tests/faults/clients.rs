@@ -27,7 +27,8 @@ async fn gateway_survives_running_out_of_descriptors() {
         .start_after(&format!("ulimit -n {DESCRIPTORS}"));
     front.gateway.ready().await;
     let limit = connection_limit(front.gateway.process().unwrap()).await;
-    let (user, mut watching) = (front.site.superuser_client(), Vec::new());
+    let user = front.site.superuser_client();
+    let mut watching = Vec::new();
     // No timeout closes a connection that has a watch.
     for _ in 0..limit {
         let connection = user.http2().await.unwrap();
@@ -102,7 +103,8 @@ async fn assert_idle(process: &Process) {
     })
     .await;
     if is_full() {
-        let (before, at) = (process.usage().cpu, Instant::now());
+        let before = process.usage().cpu;
+        let at = Instant::now();
         tokio::time::sleep(Duration::from_secs(2)).await;
         let share = (process.usage().cpu - before).div_duration_f64(at.elapsed());
         at_most("share of a core, idle without descriptors", share, 0.2);
@@ -118,7 +120,8 @@ async fn watches_leave_descriptors_for_others() {
     front.gateway.ready().await;
     let raised = front.metric("process_max_fds").await;
     assert_eq!(raised.to_string(), DESCRIPTORS.to_string());
-    let (user, mut watches) = (front.site.superuser_client(), Vec::new());
+    let user = front.site.superuser_client();
+    let mut watches = Vec::new();
     let refused = 'filling: loop {
         assert!(watches.len() < 5_000, "no watch was refused");
         let connection = user.http2().await.unwrap();
@@ -167,7 +170,8 @@ async fn watches_over_http1_leave_client_connections_for_others() {
         .gateway
         .start_after(&format!("ulimit -n {DESCRIPTORS}"));
     front.gateway.ready().await;
-    let (user, mut watches) = (front.site.superuser_client(), Vec::new());
+    let user = front.site.superuser_client();
+    let mut watches = Vec::new();
     let refused = loop {
         let connecting = tokio::time::timeout(TIMEOUT, user.http1()).await;
         let mut connection = connecting.expect("a connection is left").unwrap();
@@ -206,7 +210,8 @@ async fn handshake_flood_does_not_lock_out_clients() {
         200
     );
     let before = front.resident();
-    let (per_second, seconds) = (smoke_or_full(200, 5_000), smoke_or_full(5, 20));
+    let per_second = smoke_or_full(200, 5_000);
+    let seconds = smoke_or_full(5, 20);
     let started = Instant::now();
     let flood = tokio::spawn(flood(
         user.clone(),
@@ -216,9 +221,12 @@ async fn handshake_flood_does_not_lock_out_clients() {
     ));
     // Send on a fixed schedule, so that a stall counts against every request that was due in it.
     let mut ticks = tokio::time::interval(Duration::from_millis(20));
-    let (mut reads, mut newcomers) = (JoinSet::new(), JoinSet::new());
+    let mut reads = JoinSet::new();
+    let mut newcomers = JoinSet::new();
     while !flood.is_finished() {
-        let (due, established, user) = (ticks.tick().await, established.clone(), user.clone());
+        let due = ticks.tick().await;
+        let established = established.clone();
+        let user = user.clone();
         let is_good = move |response: Result<FullResponse, _>| {
             let is_in_time = !is_full() || due.elapsed() < Duration::from_secs(1);
             is_in_time && response.is_ok_and(|response| response.status == 200)

@@ -6,7 +6,8 @@ use crate::rig::{Front, QUICK, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_sends_its_clients_away_and_a_single_gateway_keeps_them() {
-    let (mut single, mut replica) = (Front::of(1).await, Front::ready(1).await);
+    let mut single = Front::of(1).await;
+    let mut replica = Front::ready(1).await;
     let config = single.site.proxy_config() + "singleGateway: true\n";
     single.site.write("sluice.yaml", &config);
     single.gateway.start();
@@ -16,7 +17,8 @@ async fn a_replica_sends_its_clients_away_and_a_single_gateway_keeps_them() {
         connection.send("GET", QUICK, "").await.unwrap();
         connection
     };
-    let (kept, moved) = (connect(&single).await, connect(&replica).await);
+    let kept = connect(&single).await;
+    let moved = connect(&replica).await;
 
     single.upstreams[0].stop().await;
     replica.upstreams[0].stop().await;

@@ -71,7 +71,8 @@ async fn relay(upstream: Fake, delay: Duration) -> u16 {
 
 async fn start(apiserver: &Arc<Apiserver>, handshake: Duration) -> (Site, Gateway) {
     apiserver.health.store(200, SeqCst);
-    let (site, apiserver) = (Site::create(), Arc::clone(apiserver));
+    let site = Site::create();
+    let apiserver = Arc::clone(apiserver);
     let leaf = site.own.issue("upstream", &[], &[]);
     let fake = Fake::start(0, &leaf, move |request| {
         Arc::clone(&apiserver).respond(request)

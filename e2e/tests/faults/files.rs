@@ -33,7 +33,8 @@ async fn invalid_rule_file_keeps_the_last_valid_configuration() {
     assert_eq!(reload(&front).await, 200);
     let load = Load::start(&front.site.superuser_client(), QUICK).paced();
     load.more(20).await;
-    let (mut refused, rounds) = (0, smoke_or_full(60, 1_000));
+    let mut refused = 0;
+    let rounds = smoke_or_full(60, 1_000);
     for round in 0..rounds {
         // Deterministic offsets, spread over the whole file.
         let at = (round * 7919 + 13) % rules.len();
@@ -68,7 +69,8 @@ async fn invalid_rule_file_keeps_the_last_valid_configuration() {
     }
     std::fs::remove_file(&path).unwrap();
     assert_eq!(reload(&front).await, 200);
-    let (before, written) = (generation(&front).await, Instant::now());
+    let before = generation(&front).await;
+    let written = Instant::now();
     std::fs::write(&path, rules).unwrap();
     eventually("the file watcher to reload", TIMEOUT, || async {
         (generation(&front).await > before)
@@ -120,7 +122,8 @@ async fn client_ca_rotation_rejects_only_untrusted_clients() {
             "the serving certificate is replaced"
         );
         let next_ca = std::fs::read(&next.ca).unwrap();
-        let (old, new) = (site.client(Some(&now.0)), site.client(Some(&leaf)));
+        let old = site.client(Some(&now.0));
+        let new = site.client(Some(&leaf));
         let established = old.http2().await.unwrap();
         let watch = Lines::open(&old, WATCH).await.unwrap();
         let load = Load::start(&old, QUICK).paced();

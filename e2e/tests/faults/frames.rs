@@ -118,7 +118,8 @@ async fn rapidly_reset_streams_rarely_reach_the_upstream() {
         ),
     ];
     for (name, next) in cases {
-        let (before, resident) = (upstream_requests(&front), front.resident());
+        let before = upstream_requests(&front);
+        let resident = front.resident();
         send_frames(&user, next).await;
         let reached = upstream_requests(&front) - before;
         let grown = front.resident().saturating_sub(resident) >> 20;

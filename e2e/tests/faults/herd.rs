@@ -35,7 +35,8 @@ enum Restart {
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_do_not_relist_after_a_gateway_restart() {
     let parts = Parts::require(&PARTS);
-    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(30, 5_000));
+    let home = tempfile::tempdir().unwrap();
+    let size = smoke_or_full(30, 5_000);
     let (_etcd, mut stack, herd) = start_with_informers(&parts, home.path(), 1, size).await;
     let before = lists(&stack).await;
     for restart in [Restart::Handover, Restart::Drain, Restart::Kill] {
@@ -49,7 +50,8 @@ async fn informers_do_not_relist_after_a_gateway_restart() {
             Restart::Kill => stack.kill_and_restart_gateway(),
         }
         wait_for_sync(&stack, &herd, &format!("{restart:?}").to_lowercase()).await;
-        let (took, lists) = (started.elapsed(), lists(&stack).await - before);
+        let took = started.elapsed();
+        let lists = lists(&stack).await - before;
         let peak = stack.gateway.process().unwrap().usage().resident_max >> 20;
         println!("{restart:?}: {size} synced after {took:?}, {lists} relists, peak {peak} MiB");
         assert_eq!(lists, 0.0, "{}", herd.log_tail(40));
@@ -64,7 +66,8 @@ async fn informers_do_not_relist_after_a_gateway_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
     let parts = Parts::require(&PARTS);
-    let (home, size) = (tempfile::tempdir().unwrap(), smoke_or_full(100, 1_000));
+    let home = tempfile::tempdir().unwrap();
+    let size = smoke_or_full(100, 1_000);
     let (_etcd, mut stack, herd) =
         start_with_informers(&parts, home.path(), smoke_or_full(2, 3), size).await;
     let last = stack.apiservers.len() - 1;

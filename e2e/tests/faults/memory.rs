@@ -257,7 +257,8 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
         check_service(&user).await.map(|it| worst.set(it))
     })
     .await;
-    let (took, worst) = (ended.elapsed(), worst.get());
+    let took = ended.elapsed();
+    let worst = worst.get();
     let peak = memory.bytes() >> 20;
     println!("peak {peak} of {limit_mib} MiB; recovered after {took:?}");
     println!("the worst of 100 reads: {baseline:?} before, {worst:?} after");

@@ -14,7 +14,8 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/le
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_renewed_during_a_burst_of_lists() {
-    let (max_in_flight, listers) = (smoke_or_full(4, 200), smoke_or_full(200, 2_000));
+    let max_in_flight = smoke_or_full(4, 200);
+    let listers = smoke_or_full(200, 2_000);
     let mut front = Front::of(1).await;
     let rules = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: {{ name: limits }}\n\
@@ -27,7 +28,8 @@ async fn leases_are_renewed_during_a_burst_of_lists() {
     front.gateway.start();
     front.gateway.ready().await;
     let user = front.site.superuser_client();
-    let (mut watches, mut connections) = (Vec::new(), Vec::new());
+    let mut watches = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..max_in_flight {
         watches.push(Lines::open(&user, WATCH).await.unwrap());
     }
@@ -44,12 +46,14 @@ async fn leases_are_renewed_during_a_burst_of_lists() {
         body: "{}".to_owned(),
     });
     renewals.more(10).await;
-    let (started, mut lists) = (Instant::now(), JoinSet::new());
+    let started = Instant::now();
+    let mut lists = JoinSet::new();
     for connection in connections {
         lists.spawn(async move { connection.send("GET", SLOW, "").await.unwrap() });
     }
     let responses = lists.join_all().await;
-    let (took, longest) = (started.elapsed(), renewals.longest());
+    let took = started.elapsed();
+    let longest = renewals.longest();
     renewals.end("renewals of leases").await;
     let (served, refused): (Vec<_>, Vec<_>) = responses.iter().partition(|it| it.status == 200);
     let waits: BTreeSet<_> = refused

@@ -96,7 +96,8 @@ async fn leases_are_renewed_while_lists_queue() {
 async fn nodes(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<Vec<Duration>> {
     let mut all = JoinSet::new();
     for node in 0..count {
-        let (connection, stop) = (user.http2().await.unwrap(), Arc::clone(stop));
+        let connection = user.http2().await.unwrap();
+        let stop = Arc::clone(stop);
         all.spawn(async move {
             let path =
                 format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n{node}");

@@ -126,10 +126,13 @@ spec:
 /// Replaces the upstream with one that holds all lists until the switch is set, and counts them.
 async fn hold_lists(front: &mut Front) -> (Fake, watch::Sender<bool>, Arc<AtomicUsize>) {
     front.upstreams[0].stop().await;
-    let ((release, released), arrived) = (watch::channel(false), Arc::<AtomicUsize>::default());
-    let (leaf, count) = (front.site.own.issue("held", &[], &[]), Arc::clone(&arrived));
+    let (release, released) = watch::channel(false);
+    let arrived = Arc::<AtomicUsize>::default();
+    let leaf = front.site.own.issue("held", &[], &[]);
+    let count = Arc::clone(&arrived);
     let fake = Fake::start(front.upstreams[0].port, &leaf, move |request| {
-        let (mut released, count) = (released.clone(), Arc::clone(&count));
+        let mut released = released.clone();
+        let count = Arc::clone(&count);
         async move {
             if request.uri().path() == CONFIGMAPS {
                 count.fetch_add(1, Ordering::SeqCst);

@@ -27,14 +27,18 @@ async fn reloads_do_not_slow_requests() {
     front.site.write("rules/main.yaml", &clusters[0]);
     front.gateway.start();
     front.gateway.ready().await;
-    let (site, admin) = (&front.site, front.gateway.admin.http2().await.unwrap());
+    let site = &front.site;
+    let admin = front.gateway.admin.http2().await.unwrap();
     let mut watch = Lines::open(&site.superuser_client(), WATCH).await.unwrap();
     let users = [
         site.superuser_client().http2().await.unwrap(),
         site.superuser_client().http2().await.unwrap(),
     ];
-    let (rounds, rate) = (smoke_or_full(4, 100), smoke_or_full(200, 10_000));
-    let (mut with_reload, mut without, mut loaded) = (Vec::new(), Vec::new(), Duration::ZERO);
+    let rounds = smoke_or_full(4, 100);
+    let rate = smoke_or_full(200, 10_000);
+    let mut with_reload = Vec::new();
+    let mut without = Vec::new();
+    let mut loaded = Duration::ZERO;
     for round in 1..=rounds {
         site.write("rules/main.yaml", &clusters[round % 2]);
         site.write("rules/limits.yaml", &rules(round));
@@ -75,10 +79,12 @@ async fn reloads_do_not_slow_requests() {
 async fn span(users: &[Http2], rate: usize) -> Vec<Duration> {
     let period = Duration::from_secs(1).div_f64(rate as f64);
     let count = usize::try_from(SPAN.as_micros() / period.as_micros()).unwrap();
-    let (mut ticks, mut requests) = (tokio::time::interval(period), JoinSet::new());
+    let mut ticks = tokio::time::interval(period);
+    let mut requests = JoinSet::new();
     for user in users.iter().cycle().take(count) {
         ticks.tick().await;
-        let (user, started) = (user.clone(), Instant::now());
+        let user = user.clone();
+        let started = Instant::now();
         requests.spawn(async move {
             assert_eq!(user.send("GET", QUICK, "").await.unwrap().status, 200);
             started.elapsed()

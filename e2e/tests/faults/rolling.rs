@@ -78,7 +78,8 @@ impl Creator {
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let connection = client.http2().await.unwrap();
-            let (mut created, mut unknown) = (0, Vec::new());
+            let mut created = 0;
+            let mut unknown = Vec::new();
             for number in 0.. {
                 if stopped.load(Ordering::Relaxed) {
                     break;

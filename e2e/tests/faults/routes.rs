@@ -127,7 +127,8 @@ async fn rotated_upstream_credentials_apply_without_closing_watches() {
 /// while it starts, so a rejection gives 503 instead of 401.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_positive_token_reviews_of_an_unready_apiserver_count() {
-    let (site, port) = (Site::create(), sluice_e2e::ports::free());
+    let site = Site::create();
+    let port = sluice_e2e::ports::free();
     site.write("sluice.yaml", &site.proxy_config());
     site.cluster("main", port, "own.crt", "  default: true\n");
     let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();

@@ -31,7 +31,8 @@ async fn measure_clients<T>(
     let user = front.site.superuser_client();
     // They take 1 GiB at most, or the gateway would shed the last ones.
     let counted = smoke_or_full(300, 2_000).min(usize::try_from((1 << 20) / kib_max).unwrap());
-    let (mut clients, mut resident) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut resident = Vec::new();
     // The first batch is a warm-up: it pages in code and fills the TLS session cache.
     for count in [smoke_or_full(100, 500), counted] {
         for _ in 0..count {
@@ -73,7 +74,8 @@ async fn unread_http2_responses_cost_bounded_memory() {
         body
     })
     .await;
-    let (mut body, mut received) = (unread.pop().unwrap(), WINDOW as usize);
+    let mut body = unread.pop().unwrap();
+    let mut received = WINDOW as usize;
     body.flow_control().release_capacity(received).unwrap();
     while let Some(data) = body.data().await {
         let bytes = data.unwrap().len();
@@ -196,7 +198,8 @@ async fn slow_chunked_bodies_cost_bounded_memory() {
 async fn an_idle_watch_holds_little_memory() {
     const WATCHES: u64 = 10;
     let (front, all) = measure_clients(24 * WATCHES, Some(RELEASE_DELAY), async |user| {
-        let (connection, mut watches) = (user.http2().await.unwrap(), Vec::new());
+        let connection = user.http2().await.unwrap();
+        let mut watches = Vec::new();
         for _ in 0..WATCHES {
             // A fast machine opens more watches between two samples than the gateway reserves for.
             let watch = eventually("a watch to be admitted", TIMEOUT, || async {
@@ -226,8 +229,10 @@ async fn unread_401_responses_cost_bounded_memory() {
     let leaf = front.site.own.issue_with("stranger", &[], &[], |it| {
         it.extended_key_usages = vec![purpose]
     });
-    let (unauthenticated, before) = (front.site.client(Some(&leaf)), front.resident());
-    let (path, mut unread) = (format!("{QUICK}?a={}", "a".repeat(40_000)), Vec::new());
+    let unauthenticated = front.site.client(Some(&leaf));
+    let before = front.resident();
+    let path = format!("{QUICK}?a={}", "a".repeat(40_000));
+    let mut unread = Vec::new();
     for _ in 0..5 {
         let (sender, driver) = h2::client::Builder::new()
             .initial_window_size(0)

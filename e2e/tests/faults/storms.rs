@@ -49,7 +49,8 @@ async fn try_list(client: &Client, last: &str) -> Option<ListSummary> {
         assert!([429, 503].contains(&status), "{status}");
         return None;
     }
-    let (mut begins, mut ends) = (Vec::new(), Vec::new());
+    let mut begins = Vec::new();
+    let mut ends = Vec::new();
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.ok()?.into_data() else {

@@ -98,7 +98,8 @@ impl Stalled {
 
     async fn add_http1(&mut self) {
         let mut stream = self.client.connect_tls("http/1.1").await.unwrap();
-        let (path, length) = (self.path, SENT.len() + 1);
+        let path = self.path;
+        let length = SENT.len() + 1;
         let head =
             format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -139,7 +140,8 @@ impl Stalled {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_uploads_stay_within_the_memory_limit_and_hold_up_no_heartbeat() {
     // Each round opens four connections.
-    let (limit_mib, rounds) = (scale(128, 512), scale(8, 250));
+    let limit_mib = scale(128, 512);
+    let rounds = scale(8, 250);
     let site = Site::create();
     let upstream = Fake::start(0, &site.own.issue("upstream", &[], &[]), apiserver).await;
     site.write(
@@ -158,7 +160,8 @@ async fn stalled_uploads_stay_within_the_memory_limit_and_hold_up_no_heartbeat()
     gateway.ready().await;
     let memory = PeakMemory::of(gateway.process().unwrap().id());
     let user = |name| site.client(Some(&site.users.issue(name, &[], &[])));
-    let (writer, neighbour) = (user("writer"), user("neighbour").http2().await.unwrap());
+    let writer = user("writer");
+    let neighbour = user("neighbour").http2().await.unwrap();
 
     let mut queued = Stalled::new(writer.clone(), QUEUED);
     let mut forwarded = Stalled::new(user("uploader"), CONFIGMAPS);

@@ -26,7 +26,9 @@ impl Writes {
     fn start(client: &Client) -> Writes {
         let stop = Arc::<AtomicBool>::default();
         let statuses = Arc::<Mutex<BTreeMap<u16, usize>>>::default();
-        let (client, stopped, counted) = (client.clone(), Arc::clone(&stop), Arc::clone(&statuses));
+        let client = client.clone();
+        let stopped = Arc::clone(&stop);
+        let counted = Arc::clone(&statuses);
         let task = tokio::spawn(async move {
             let connection = client.http2().await.unwrap();
             for number in 0.. {
@@ -120,17 +122,16 @@ async fn wait_for_ejection(front: &Front) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_failing_endpoint_is_ejected() {
     let front = Front::ready(3).await;
-    let (reads, writes) = (
-        Load::start(&front.site.superuser_client(), QUICK),
-        Writes::start(&front.site.superuser_client()),
-    );
+    let reads = Load::start(&front.site.superuser_client(), QUICK);
+    let writes = Writes::start(&front.site.superuser_client());
     reads.more(200).await;
     let state = &front.upstreams[0].state;
     state.failing.store(503, Ordering::Relaxed);
     benchmark("ejection", wait_for_ejection(&front).await, 1_000);
     reads.more(50).await;
     let requests = || state.reads.load(Ordering::Relaxed) + state.writes.lock().len();
-    let (before, started) = (requests(), Instant::now());
+    let before = requests();
+    let started = Instant::now();
     while started.elapsed().as_secs() < smoke_or_full(7, 40) as u64 {
         reads.more(50).await;
         assert!(
@@ -190,7 +191,8 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
     for upstream in &front.upstreams {
         upstream.state.failing.store(status, Ordering::Relaxed);
     }
-    let (before, mut requests) = (front.reads(), 0);
+    let before = front.reads();
+    let mut requests = 0;
     let client = front.site.superuser_client().http2().await.unwrap();
     let written = front.max_writes_per_path();
     for _ in 0..smoke_or_full(300, 20_000) {

@@ -55,7 +55,8 @@ async fn only_the_store_or_the_operator_lifts_the_cap_on_threads() {
         front.gateway.start_after(shell);
         front.gateway.ready().await;
         // The 16 workers, and a varying number for logs, audit and blocking calls.
-        let (threads, least) = (front.gateway.threads(""), main_threads + 16);
+        let threads = front.gateway.threads("");
+        let least = main_threads + 16;
         assert!(
             (least..least + 48).contains(&threads),
             "{shell} {more}: {threads}"

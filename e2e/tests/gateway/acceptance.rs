@@ -54,10 +54,8 @@ async fn objects_survive_a_gateway_killed_every_ten_seconds() {
     let kubectl = stack.kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin));
     let before = write_counts(&stack).await;
 
-    let (writes, events) = (
-        dir.path().join("writes.jsonl"),
-        dir.path().join("events.jsonl"),
-    );
+    let writes = dir.path().join("writes.jsonl");
+    let events = dir.path().join("events.jsonl");
     let mut command = Command::new(parts.path("loop"));
     command
         .arg("-kubeconfig")

@@ -91,7 +91,8 @@ impl Replica {
     }
 
     fn sluice(&self, line: &str) -> Output {
-        let (site, mut command) = (&self.site, Command::new(binary()));
+        let site = &self.site;
+        let mut command = Command::new(binary());
         command.args(line.split(' '));
         command.arg(format!("--server=https://127.0.0.1:{}", site.ports[1]));
         command.arg("--certificate-authority").arg(&site.own.ca);
@@ -146,7 +147,8 @@ async fn an_incident_on_two_replicas_trip_restart_ramp_reset() {
         "{STATE}globalLimits: {{ replicas: 2, endpoints: [{:?}], shareBreakers: true }}\n",
         store.url()
     );
-    let (a, mut b) = (Replica::start(&shared).await, Replica::start(&shared).await);
+    let a = Replica::start(&shared).await;
+    let mut b = Replica::start(&shared).await;
     assert_eq!(b.status("runner", PODS).await, 200);
 
     a.breaker("trip client runner --verb list --reason storm");
@@ -295,7 +297,8 @@ async fn a_change_that_would_match_nothing_or_everything_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_shows_the_reason_and_an_administrator_gets_in() {
-    let (parts, site) = (Parts::require(&["kubectl"]), Site::create());
+    let parts = Parts::require(&["kubectl"]);
+    let site = Site::create();
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
@@ -303,7 +306,8 @@ async fn kubectl_shows_the_reason_and_an_administrator_gets_in() {
     let route = "/admin/v1/breakers/trip";
     let tripped = gateway.admin.once("POST", route, trip.to_string()).await;
     assert_eq!(tripped.unwrap().status, 200);
-    let (dir, ca) = (site.dir.path(), &site.own.ca);
+    let dir = site.dir.path();
+    let ca = &site.own.ca;
     let kubectl = |name, leaf| {
         let who = Credential::Certificate(leaf);
         Kubectl::new(&parts, dir, name, site.ports[0], ca, &who)

@@ -44,7 +44,8 @@ impl Checks {
         name: impl Into<String>,
         check: F,
     ) -> impl Future<Output = Option<F::Output>> {
-        let (name, check) = (name.into(), Box::pin(check));
+        let name = name.into();
+        let check = Box::pin(check);
         async move {
             if !is_selected(&name) {
                 return None;

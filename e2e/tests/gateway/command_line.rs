@@ -179,9 +179,12 @@ async fn a_service_account_as_top_shortens_it_works_in_a_trip_and_a_rule() {
 
 #[tokio::test]
 async fn traffic_reaches_only_its_own_gateway_and_follows_its_restart() {
-    let (home, other_home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (mut dev, mut other) = (Dev::new(home.path()), Dev::new(other_home.path()));
-    let (dir, other_dir) = (dev.dir.clone(), other.dir.clone());
+    let home = tempfile::tempdir().unwrap();
+    let other_home = tempfile::tempdir().unwrap();
+    let mut dev = Dev::new(home.path());
+    let mut other = Dev::new(other_home.path());
+    let dir = dev.dir.clone();
+    let other_dir = other.dir.clone();
     let command = || {
         let mut command = Command::new(binary());
         command.args(["traffic", "--dir"]).arg(&dir);

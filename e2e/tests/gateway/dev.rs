@@ -870,7 +870,8 @@ async fn controller_clients_lose_nothing_across_kills() {
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
     dev.start().await;
-    let (writes, events) = (home.path().join("writes"), home.path().join("events"));
+    let writes = home.path().join("writes");
+    let events = home.path().join("events");
     let mut command = Command::new(parts.path("loop"));
     command
         .arg("-kubeconfig")
@@ -902,7 +903,8 @@ async fn controller_clients_lose_nothing_across_kills() {
         "the client gave up: {}",
         client.log_tail(5)
     );
-    let (writes, events) = (read_lines(&writes), read_lines(&events));
+    let writes = read_lines(&writes);
+    let events = read_lines(&events);
     let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
     let versions: Vec<u64> = events
         .iter()

@@ -484,7 +484,8 @@ async fn spread(stack: &Stack, requests: usize, at_once: usize) -> [f64; 2] {
     let path = format!("{CONFIGMAPS}/kube-root-ca.crt-none");
     let mut workers = tokio::task::JoinSet::new();
     for _ in 0..at_once {
-        let (connection, path) = (connection.clone(), path.clone());
+        let connection = connection.clone();
+        let path = path.clone();
         workers.spawn(async move {
             for _ in 0..requests / at_once {
                 let response = connection.send("GET", &path, "").await.unwrap();
@@ -558,7 +559,8 @@ async fn post_to_admin(stack: &Stack, route: &str, body: String) {
 
 /// The distinct statuses of 50 lists.
 async fn statuses(client: &Client) -> Vec<u16> {
-    let (connection, mut seen) = (client.http2().await.unwrap(), BTreeSet::new());
+    let connection = client.http2().await.unwrap();
+    let mut seen = BTreeSet::new();
     for _ in 0..50 {
         let response = connection.send("GET", CONFIGMAPS, "").await.unwrap();
         seen.insert(response.status.as_u16());

@@ -99,12 +99,14 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
         .await;
     assert_eq!(advised.unwrap().status, 200);
 
-    let (flooder, mut flood) = (client("flooder", &[]), JoinSet::new());
+    let flooder = client("flooder", &[]);
+    let mut flood = JoinSet::new();
     for _ in 0..40 {
         let connection = flooder.http2().await.unwrap();
         flood.spawn(async move {
             let list = format!("{CONFIG_MAPS}?resourceVersion=0");
-            let (mut served, mut shed) = (0, 0);
+            let mut served = 0;
+            let mut shed = 0;
             loop {
                 let response = connection.send("GET", &list, "").await.unwrap();
                 if response.status == 200 {
@@ -119,10 +121,8 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
             }
         });
     }
-    let (node, bystander) = (
-        node.http2().await.unwrap(),
-        client("bystander", &[]).http2().await.unwrap(),
-    );
+    let node = node.http2().await.unwrap();
+    let bystander = client("bystander", &[]).http2().await.unwrap();
     let mut outcomes = Vec::new();
     let probing = async {
         while !flood.is_empty() {

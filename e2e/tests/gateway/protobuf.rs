@@ -41,10 +41,8 @@ fn table_and_fixtures_are_those_of_kubernetes_own_types() {
         .arg(folder.path())
         .status();
     assert!(written.unwrap().success());
-    let (new, old) = (
-        files(folder.path()),
-        files(&gateway.join("fixtures/protobuf")),
-    );
+    let new = files(folder.path());
+    let old = files(&gateway.join("fixtures/protobuf"));
     assert!(new.keys().eq(old.keys()), "fixtures/protobuf: {REMEDY}");
     for (name, bytes) in new {
         assert!(

@@ -134,7 +134,8 @@ async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Off
     }
     let mut ticks = interval(Duration::from_secs(1) / per_second);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (started, mut offered) = (Instant::now(), Offered::default());
+    let started = Instant::now();
+    let mut offered = Offered::default();
     for connection in connections.iter().cycle() {
         ticks.tick().await;
         let response = connection.send("GET", "/api/v1/pods", "").await.unwrap();
@@ -221,7 +222,10 @@ async fn replicas_share_one_rate_and_survive_a_store_kill() {
     let serving = authority.issue("store", &[], &[]);
     let own = authority.issue("replica", &[], &[]);
     let mut store = Store::new(dir.path(), Some((authority.ca.clone(), serving)));
-    let (url, ca, cert, key) = (store.url(), &authority.ca, &own.cert, &own.key);
+    let url = store.url();
+    let ca = &authority.ca;
+    let cert = &own.cert;
+    let key = &own.key;
     let tls = format!("{{ caFile: {ca:?}, certFile: {cert:?}, keyFile: {key:?} }}");
     // The replicas become ready without the store.
     let all = three(&format!("endpoints: [{url:?}], tls: {tls}")).await;

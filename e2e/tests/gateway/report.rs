@@ -75,7 +75,8 @@ impl Seen {
         let response = response.await.unwrap();
         if response.status != 429 {
             assert_eq!(response.status, 200, "{path}");
-            let (served, bytes) = (usize::from(is_cached(&response)), response.body.len());
+            let served = usize::from(is_cached(&response));
+            let bytes = response.body.len();
             self.reads += 1;
             self.bytes += bytes;
             self.served += served;
@@ -124,7 +125,8 @@ impl Replicas {
         let dir = stack.dir.clone();
         let config = fs::read_to_string(dir.join("sluice.yaml")).unwrap();
         fs::write(dir.join("sluice.yaml"), format!("{config}stateDir: a\n")).unwrap();
-        let (front, admin) = (ports::free(), ports::free());
+        let front = ports::free();
+        let admin = ports::free();
         let port = stack.gateway.admin.address().rsplit(':').next().unwrap();
         let config = config
             .replace(&format!(":{}\n", stack.front), &format!(":{front}\n"))
@@ -252,7 +254,8 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
 }
 
 async fn send_traffic(it: &Replicas, seen: &mut Seen) {
-    let (jane, joe) = (it.user("jane"), it.user("joe"));
+    let jane = it.user("jane");
+    let joe = it.user("joe");
     let direct = &it.stack.apiservers[0].direct;
     for name in ["a", "b"] {
         let body = json!({"metadata": {"name": name}}).to_string();
@@ -290,7 +293,8 @@ async fn send_traffic(it: &Replicas, seen: &mut Seen) {
 }
 
 fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
-    let (offload, protection) = (&report["offload"], &report["protection"]);
+    let offload = &report["offload"];
+    let protection = &report["protection"];
     let roles = "clusterroles.rbac.authorization.k8s.io";
     assert_eq!(ranked(&offload["resources"]), [(roles, 8)]);
     assert_eq!(ranked(&offload["clients"]), [("jane", 8)]);

@@ -278,7 +278,8 @@ async fn sampled_request_is_traced_and_propagated_upstream() {
     let server = fixture.server_spans(1).await.remove(0);
     assert_eq!(hex(&server.trace_id), SAMPLED[3..35]);
     assert_eq!(hex(&server.parent_span_id), SAMPLED[36..52]);
-    let (trace, span) = (hex(&server.trace_id), hex(&server.span_id));
+    let trace = hex(&server.trace_id);
+    let span = hex(&server.span_id);
     assert_eq!(last_traceparent, format!("00-{trace}-{span}-01"));
     let seen = fixture.upstream.seen();
     assert!(!seen[0].headers.contains_key("tracestate"));

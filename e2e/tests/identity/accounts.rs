@@ -25,8 +25,10 @@ fn token(audience: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_review_replaces_keys_and_stays_cached_after_a_crl_reload() {
-    let (site, reviews) = (Site::create(), Arc::<AtomicUsize>::default());
-    let (leaf, counted) = (site.own.issue("upstream", &[], &[]), Arc::clone(&reviews));
+    let site = Site::create();
+    let reviews = Arc::<AtomicUsize>::default();
+    let leaf = site.own.issue("upstream", &[], &[]);
+    let counted = Arc::clone(&reviews);
     let upstream = Fake::start(0, &leaf, move |request: http::Request<_>| {
         let path = request.uri().path();
         counted.fetch_add(path.ends_with("tokenreviews").into(), Ordering::Relaxed);

@@ -190,7 +190,8 @@ async fn impersonation_is_authorized_as_by_the_apiserver() {
     wait_for_read_access(&stack.admin()).await;
     let agent = token_of_agent(&stack).await;
     grant_all(&stack).await;
-    let (mut differences, mut allowed) = (Vec::new(), Vec::new());
+    let mut differences = Vec::new();
+    let mut allowed = Vec::new();
     for token in TOKENS.iter().map(|it| it.0).chain([agent.as_str()]) {
         let direct = Client::new(stack.apiservers[0].port, &stack.pki.authority.ca, None);
         let [direct, through] = [direct, stack.client(None)].map(|it| it.with_token(token));

@@ -74,11 +74,9 @@ impl Issuer {
         let url = format!("https://127.0.0.1:{port}");
         let published = Arc::<Mutex<Vec<Value>>>::default();
         let key_fetches = Arc::<AtomicUsize>::default();
-        let (name, keys, count) = (
-            url.clone(),
-            Arc::clone(&published),
-            Arc::clone(&key_fetches),
-        );
+        let name = url.clone();
+        let keys = Arc::clone(&published);
+        let count = Arc::clone(&key_fetches);
         let script = move |request: http::Request<hyper::body::Incoming>| {
             let text = match request.uri().path() {
                 "/.well-known/openid-configuration" => {

@@ -32,7 +32,8 @@ async fn revoked_certificate_gets_401_on_its_open_connection() {
     assert_eq!(fixture.send(&member, &[]).await.0.status, 200);
     let elsewhere = tempfile::tempdir().unwrap();
     let same_name_ca = Authority::new(elsewhere.path(), "users");
-    let (none, revoked) = (site.users.revoke(&[]), site.users.revoke(&[7, 8]));
+    let none = site.users.revoke(&[]);
+    let revoked = site.users.revoke(&[7, 8]);
     // An invalid CRL is rejected, so the revocations of the first one stay active.
     for (list, error) in [
         (revoked.clone(), None),
@@ -91,7 +92,8 @@ async fn watch_closes_when_its_callers_role_is_removed() {
     stack.start().await;
     let user =
         |name, groups: &[&str]| stack.client(Some(&stack.pki.authority.issue(name, groups, &[])));
-    let (jane, kubelet) = (user("jane", &[]), user("system:node:n", &["system:nodes"]));
+    let jane = user("jane", &[]);
+    let kubelet = user("system:node:n", &["system:nodes"]);
     let mut kubelet_watch = Lines::open(&kubelet, WATCH).await.unwrap();
     let binding = json!({
         "metadata": {"name": "jane"},

@@ -111,7 +111,8 @@ async fn create(client: &Client, path: &str, object: Value) -> Value {
 }
 
 async fn grant(stack: &Stack, user: &str, rule: Value) {
-    let (direct, metadata) = (&stack.apiservers[0].direct, json!({"name": user}));
+    let direct = &stack.apiservers[0].direct;
+    let metadata = json!({"name": user});
     let role = json!({"metadata": metadata, "rules": [rule]});
     create(direct, &format!("{RBAC}/clusterroles"), role).await;
     let binding = json!({
@@ -159,7 +160,8 @@ async fn webhook_tokens_name_the_same_user(stack: &Stack) {
 }
 
 async fn a_name_may_contain_a_backslash(stack: &Stack) {
-    let (admin, roles) = (stack.admin(), format!("{RBAC}/clusterroles"));
+    let admin = stack.admin();
+    let roles = format!("{RBAC}/clusterroles");
     let created = create(&admin, &roles, json!({"metadata": {"name": "CORP\\name"}})).await;
     let path = format!("{roles}/CORP%5Cname");
     assert_eq!(admin.once("GET", &path, "").await.unwrap().json(), created);
@@ -182,7 +184,8 @@ async fn a_cluster_can_be_an_oidc_issuer(stack: &Stack) {
     let rules = fs::read_to_string(&file).unwrap();
     let with_oidc = format!("    oidc: {oidc}\n    tokenReview:");
     fs::write(&file, rules.replace("    tokenReview:", &with_oidc)).unwrap();
-    let (admin, accounts) = (stack.admin(), "/api/v1/namespaces/default/serviceaccounts");
+    let admin = stack.admin();
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
     create(&admin, accounts, json!({"metadata": {"name": "bot"}})).await;
     let request = json!({"spec": {"audiences": ["sluice"]}});
     let issued = create(&admin, &format!("{accounts}/bot/token"), request).await;

@@ -16,7 +16,8 @@ async fn version_one_certificates_are_validated_like_others() {
         "clients: { clientCAFile: ../users.crt, crlFile: ../users.crl }",
     )
     .await;
-    let (site, users) = (&fixture.site, &fixture.site.users);
+    let site = &fixture.site;
+    let users = &fixture.site.users;
     let good = users.issue_version_one("jane", |_| ());
     let (_, forwarded) = fixture.send(&site.client(Some(&good)), &[]).await;
     assert_eq!(

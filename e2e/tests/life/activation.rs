@@ -42,7 +42,8 @@ fn move_listeners(site: &Site) -> [u16; 2] {
     let path = site.path("sluice.yaml");
     let mut text = std::fs::read_to_string(&path).unwrap();
     for (port, other) in site.ports.into_iter().zip(others) {
-        let (address, other) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{other}"));
+        let address = format!("127.0.0.1:{port}");
+        let other = format!("127.0.0.1:{other}");
         text = text.replace(&address, &other);
     }
     site.write("sluice.yaml", &text);

@@ -90,10 +90,8 @@ async fn resuming_after_a_failed_handover_keeps_requests_and_limits() {
         status(&gateway.admin, "POST", "/admin/v1/reload").await,
         200
     );
-    let (user, seen) = (
-        fixture.site.superuser_client(),
-        fixture.upstream.seen().len(),
-    );
+    let user = fixture.site.superuser_client();
+    let seen = fixture.upstream.seen().len();
     let in_flight = tokio::spawn(async move { status(&user, "GET", SLOW).await });
     eventually("the request upstream", TIMEOUT, || async {
         (fixture.upstream.seen().len() > seen)

@@ -98,10 +98,8 @@ async fn reloads_fail_no_request_and_close_no_watch() {
     }
     let responses = load.end("reloads of everything").await;
     assert!(responses > reloads / 2, "{responses} responses");
-    let (named, own) = (
-        presented_certificate(&site.superuser_client(), "a.test").await,
-        presented_certificate(&site.superuser_client(), "b.test").await,
-    );
+    let named = presented_certificate(&site.superuser_client(), "a.test").await;
+    let own = presented_certificate(&site.superuser_client(), "b.test").await;
     assert!(
         named != first.0 && own != first.1,
         "the new certificates are presented"

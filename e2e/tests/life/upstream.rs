@@ -35,10 +35,12 @@ impl Fixture {
         site.write("sluice.yaml", &format!("{}{more}", site.proxy_config()));
         let slow = Arc::new(Semaphore::new(0));
         let watches = Arc::<Mutex<Vec<UnboundedSender<Bytes>>>>::default();
-        let (gate, open) = (Arc::clone(&slow), Arc::clone(&watches));
+        let gate = Arc::clone(&slow);
+        let open = Arc::clone(&watches);
         let serving = site.own.issue("upstream", &[], &[]);
         let upstream = Fake::start(0, &serving, move |request: http::Request<_>| {
-            let (gate, open) = (Arc::clone(&gate), Arc::clone(&open));
+            let gate = Arc::clone(&gate);
+            let open = Arc::clone(&open);
             let query = request.uri().query().unwrap_or_default().to_owned();
             let path = request.uri().path().to_owned();
             async move {

@@ -21,7 +21,8 @@ async fn only_a_replica_is_unready_while_its_saved_feeds_load() {
         std::fs::create_dir(site.path("state")).unwrap();
         site.write("state/cache-feeds.json", SAVED_FEEDS);
         let held = Arc::new(Semaphore::new(0));
-        let (serving, closed) = (site.own.issue("upstream", &[], &[]), Arc::clone(&held));
+        let serving = site.own.issue("upstream", &[], &[]);
+        let closed = Arc::clone(&held);
         let upstream = Fake::start(0, &serving, move |_| {
             let closed = Arc::clone(&closed);
             async move {

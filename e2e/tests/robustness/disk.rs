@@ -189,7 +189,8 @@ async fn crash_in_a_write(
         server.abort().await;
         crash.release();
         let mut newest = images.iter().map(newest_segment);
-        let (without, with) = (newest.next().unwrap(), newest.next().unwrap());
+        let without = newest.next().unwrap();
+        let with = newest.next().unwrap();
         let changed = without.1.iter().zip(&with.1).position(|(a, b)| a != b);
         if let Some(changed) = changed.filter(|_| without.0 == with.0) {
             return (run, images, changed);
@@ -217,7 +218,8 @@ async fn torn_write_is_recovered_atomically() {
             let open = |image: &FaultyDisk| {
                 visible_state(&open(Arc::new(image.clone()), StoreLimits::default()))
             };
-            let (without, with) = (open(&images[0]), open(&images[1]));
+            let without = open(&images[0]);
+            let with = open(&images[1]);
             let mut last = Vec::new();
             for (bytes, image) in images[2..].iter().enumerate() {
                 let body = image
@@ -281,7 +283,8 @@ async fn a_flipped_bit_is_never_served() {
 
             let mut names = images[1].names();
             names.retain(|name| name != "sluice.lock");
-            let (mut refused, mut same) = (0, 0);
+            let mut refused = 0;
+            let mut same = 0;
             for _ in 0..FLIPS {
                 let name = rng.pick(&names).unwrap();
                 let bytes = images[1].content(name).unwrap().len();

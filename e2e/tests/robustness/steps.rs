@@ -171,7 +171,8 @@ async fn kill_at_every_step_loses_nothing() {
 }
 
 fn output_text(output: &Output) -> String {
-    let (out, err) = (&output.stdout, &output.stderr);
+    let out = &output.stdout;
+    let err = &output.stderr;
     String::from_utf8_lossy(&[&out[..], &err[..]].concat()).into_owned()
 }
 

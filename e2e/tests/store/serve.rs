@@ -149,7 +149,8 @@ fn without_member(text: &str) -> String {
     let lines = text.split('\n').map(|line| {
         let mut columns: Vec<&str> = line.split(", ").collect();
         if let [id, "started", _, peer, ..] = columns.as_mut_slice() {
-            (*id, *peer) = ("ID", "PEER");
+            *id = "ID";
+            *peer = "PEER";
         }
         columns.join(", ")
     });
@@ -366,7 +367,8 @@ async fn etcdctl_prints_the_same_for_the_store_and_for_etcd() {
         lease: String::new(),
         lease_requested: Instant::now(),
     };
-    let (mut theirs, mut ours) = (to(etcd.url.clone()), to(store.url()));
+    let mut theirs = to(etcd.url.clone());
+    let mut ours = to(store.url());
     eventually("etcd to respond", LIMIT, || async {
         let output = theirs.command(&["endpoint", "health"]).output().unwrap();
         output
@@ -378,7 +380,8 @@ async fn etcdctl_prints_the_same_for_the_store_and_for_etcd() {
     .await;
     let mut differences = Vec::new();
     for (args, input) in SCRIPT {
-        let (expected, got) = (theirs.run(args, input), ours.run(args, input));
+        let expected = theirs.run(args, input);
+        let got = ours.run(args, input);
         if expected != got {
             differences.push(format!(
                 "{args:?} {input:?}\n  etcd:  {expected:?}\n  store: {got:?}"
@@ -401,7 +404,8 @@ async fn etcdctl_prints_the_same_for_the_store_and_for_etcd() {
 }
 
 fn assert_differs(theirs: &mut Etcdctl<'_>, ours: &mut Etcdctl<'_>, (args, why): (&[&str], &str)) {
-    let (expected, got) = (theirs.run(args, ""), ours.run(args, ""));
+    let expected = theirs.run(args, "");
+    let got = ours.run(args, "");
     println!("{args:?} differs ({why}):\n  etcd:  {expected:?}\n  store: {got:?}");
     assert_ne!(expected, got, "{args:?} no longer differs");
 }
@@ -415,7 +419,8 @@ fn status_has_the_same_fields(theirs: &Etcdctl<'_>, ours: &Etcdctl<'_>) {
         let all: Value = serde_json::from_slice(&output.stdout).unwrap();
         all[0]["Status"].clone()
     };
-    let (theirs, ours) = (status(theirs), status(ours));
+    let theirs = status(theirs);
+    let ours = status(ours);
     println!("etcd:  {theirs}\nstore: {ours}");
     let names =
         |value: &Value| -> Vec<String> { value.as_object().unwrap().keys().cloned().collect() };
@@ -716,7 +721,8 @@ async fn a_watch_has_no_gap_over_kills(store: &mut Store, direct: &Client) {
 
 /// Watches until the last value, resuming as needed. Returns the values and the session count.
 async fn watch(direct: Client, mut version: String) -> (Vec<String>, usize) {
-    let (mut seen, mut sessions) = (Vec::new(), 0);
+    let mut seen = Vec::new();
+    let mut sessions = 0;
     let last = (VALUES - 1).to_string();
     loop {
         let path = format!(

@@ -47,7 +47,8 @@ fn run(program: &Path, args: &[&str]) -> Output {
 
 fn ok(program: &Path, args: &[&str]) -> String {
     let output = run(program, args);
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success(), "{args:?}: {out}{err}");
     out
 }
@@ -59,7 +60,8 @@ fn snapshot(args: &[&str]) -> Output {
 /// Asserts success, and returns standard output.
 fn snapshot_ok(args: &[&str]) -> String {
     let output = snapshot(args);
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success(), "{args:?}: {out}{err}");
     out
 }
@@ -248,7 +250,8 @@ async fn sluice_snapshot_restores_into_etcd_and_sluice() {
     lease(&first.url, &ctl).await;
     let revision = ctl.revision();
 
-    let (theirs, ours) = (at("theirs.db"), at("ours.db"));
+    let theirs = at("theirs.db");
+    let ours = at("ours.db");
     ctl.run(&["snapshot", "save", path(&theirs)]);
     let output = snapshot_ok(&["save", "--endpoint", &first.url, path(&ours)]);
     assert_eq!(digest(&output), ctl.hashkv());
@@ -296,7 +299,8 @@ async fn etcd_snapshot_restores_into_sluice() {
     let compacted = ctl.fill();
     lease(&etcd.url, &ctl).await;
     let revision = ctl.revision();
-    let (file, ours) = (at("etcd.db"), at("ours.db"));
+    let file = at("etcd.db");
+    let ours = at("ours.db");
     ctl.run(&["snapshot", "save", path(&file)]);
     same_status(parts.path("etcdutl"), &file);
     // Sluice's `snapshot save` also works against etcd.
@@ -407,7 +411,8 @@ fn names(dir: &Path) -> Vec<String> {
 async fn an_etcd_compacts_the_last_leaf_of_our_snapshot() {
     let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
-    let (program, file) = (parts.path("etcdctl"), dir.path().join("ours.db"));
+    let program = parts.path("etcdctl");
+    let file = dir.path().join("ours.db");
     let server = serve(dir.path(), &dir.path().join("data"), &[]).await;
     let ours = Ctl {
         program,

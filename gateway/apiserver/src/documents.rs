@@ -283,7 +283,8 @@ mod tests {
     #[test]
     fn openapi_v2_is_served_in_the_preferred_encoding() {
         let (_registry, documents) = sample();
-        let (json, binary) = ("application/json", protobuf::MEDIA_TYPE);
+        let json = "application/json";
+        let binary = protobuf::MEDIA_TYPE;
         let v2 = |accept: &str| get(&documents, "/openapi/v2", &[(ACCEPT, accept)]);
         for (accept, expected) in [
             (

@@ -74,7 +74,8 @@ pub struct Filter {
 
 impl Filter {
     fn admits(&self, batch: &Batch) -> bool {
-        let (origin, first) = (&batch.header.origin, batch.header.unix_micros);
+        let origin = &batch.header.origin;
+        let first = batch.header.unix_micros;
         // The list shows whole seconds, and a time that is copied from it must match.
         (self.user.is_empty() || [&*origin.user, origin.caller()].contains(&&*self.user))
             && (self.since).is_none_or(|it| second(batch.last_micros) >= it.as_second())
@@ -157,7 +158,8 @@ pub fn count_since(bin: &Bin, second: u64) -> (u64, u64) {
 }
 
 fn item(id: String, cluster: &str, batch: &Batch) -> Item {
-    let (origin, summary) = (batch.header.origin.clone(), batch.summary());
+    let origin = batch.header.origin.clone();
+    let summary = batch.summary();
     Item {
         id,
         cluster: cluster.to_owned(),
@@ -248,7 +250,8 @@ fn export(
     send: impl Fn(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
     let (header, mut lines) = Lines::open(&bin.store.path(name))?;
-    let (time, mut chunk) = (time(header.unix_micros), Vec::new());
+    let time = time(header.unix_micros);
+    let mut chunk = Vec::new();
     while let Some(mut entry) = lines.entry()? {
         // The first version is the one from before the deletion began.
         if !entry.uid.is_empty() && !seen.insert(Key::of(&entry.uid)) {

@@ -38,7 +38,8 @@ impl Keys {
 
     /// The nonce, ciphertext and tag in base64, bound to `uid`. `None` without a key.
     pub(crate) fn seal(&self, uid: &str, object: &[u8]) -> Option<String> {
-        let (key, mut data) = (self.0.first()?, object.to_vec());
+        let key = self.0.first()?;
+        let mut data = object.to_vec();
         let nonce = key.seal_in_place_append_tag(Aad::from(uid), &mut data);
         let nonce = nonce.ok()?;
         Some(STANDARD.encode([nonce.as_ref().as_slice(), &data].concat()))
@@ -49,7 +50,8 @@ impl Keys {
         let bytes = STANDARD.decode(sealed).ok()?;
         let (nonce, data) = bytes.split_first_chunk::<NONCE_LEN>()?;
         self.0.iter().find_map(|key| {
-            let (nonce, mut data) = (Nonce::from(nonce), data.to_vec());
+            let nonce = Nonce::from(nonce);
+            let mut data = data.to_vec();
             let plain = key.open_in_place(nonce, Aad::from(uid), &mut data);
             plain.ok().map(|it| it.to_vec())
         })
@@ -62,7 +64,8 @@ mod tests {
 
     #[test]
     fn an_earlier_key_opens_only_what_it_sealed_for_that_uid() {
-        let (old, new) = (STANDARD.encode([1; 32]), STANDARD.encode([2; 32]));
+        let old = STANDARD.encode([1; 32]);
+        let new = STANDARD.encode([2; 32]);
         let keys = |text: &str| Keys::parse(text.as_bytes()).unwrap();
         let sealed = keys(&old).seal("a", b"secret").unwrap();
         let both = keys(&format!("\u{feff}{new}\r\n\r\n {old}\r\n"));

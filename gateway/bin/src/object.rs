@@ -133,7 +133,8 @@ impl Metadata {
 
     /// Endpoints have a label instead of an owner.
     pub(crate) fn has_controller(&self) -> bool {
-        let (mut owners, labels) = (self.owner_references.iter().flatten(), self.labels.as_ref());
+        let mut owners = self.owner_references.iter().flatten();
+        let labels = self.labels.as_ref();
         owners.any(|it| it.controller == Some(true))
             || labels.is_some_and(|it| it.endpoints_manager.is_some())
     }

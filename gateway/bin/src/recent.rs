@@ -52,7 +52,8 @@ impl<V> Recent<V> {
 
     pub(crate) fn expire(&mut self, now: Duration) {
         if self.new.len() >= self.capacity || now.abs_diff(self.rotated) >= self.lifetime {
-            (self.old, self.rotated) = (std::mem::take(&mut self.new), now);
+            self.old = std::mem::take(&mut self.new);
+            self.rotated = now;
         }
     }
 }

@@ -52,7 +52,8 @@ impl UnconfirmedDeletion {
     /// Lists it now, and leaves one last check.
     pub(crate) fn list(&mut self) {
         if let Some(saved) = self.unlisted.take() {
-            (self.listed, self.due) = (Some(saved.keep(clock::wall())), self.settled);
+            self.listed = Some(saved.keep(clock::wall()));
+            self.due = self.settled;
         }
     }
 
@@ -105,7 +106,8 @@ pub(crate) async fn all_remain(
         let object = reader.get(target.path()).await;
         return object.is_ok_and(|it| it.iter().any(|it| remains(&it)));
     }
-    let (mut list, mut count) = (List::new(target.path(), &target.selection), 0);
+    let mut list = List::new(target.path(), &target.selection);
+    let mut count = 0;
     while let Ok(Some(items)) = list.next(&reader.metadata_only()).await {
         count += items.objects.iter().filter(remains).count();
     }

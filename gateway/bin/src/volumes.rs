@@ -130,7 +130,8 @@ struct VolumeStatus {
 impl Volume {
     /// The policy that it would have without the bin.
     fn own_policy(&self) -> &str {
-        let (metadata, current) = (&self.metadata, &self.spec.persistent_volume_reclaim_policy);
+        let metadata = &self.metadata;
+        let current = &self.spec.persistent_volume_reclaim_policy;
         match &metadata.annotations.policy {
             Some(policy) if current == RETAIN && metadata.labels.batch.is_some() => policy,
             _ => current,
@@ -266,7 +267,8 @@ pub(crate) async fn expire(
     };
     let reader = Reader::new(cluster, Duration::ZERO, EXPIRY_TIMEOUT);
     let mut list = List::new(resource().collection(""), &selection);
-    let (mut has_any, mut failure) = (false, None);
+    let mut has_any = false;
+    let mut failure = None;
     while let Some(items) = list.next(&reader).await? {
         for json in items.objects {
             let Ok(volume) = raw::typed::<Volume>(&json) else {

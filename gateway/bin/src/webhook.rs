@@ -97,7 +97,8 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
         groups: request.user_info.groups.clone().unwrap_or_default(),
         ..UserInfo::default()
     };
-    let (scope, id) = (&bin.settings.scope, request.resource.id());
+    let scope = &bin.settings.scope;
+    let id = request.resource.id();
     if object.name.is_empty() || !scope.wants(&user, id, &object.namespace, &object.name) {
         return None;
     }

@@ -29,8 +29,11 @@ impl<'a> Clause<'a> {
             (_, sub) if sub.contains('/') => return None,
             (top, sub) => (trim(top), trim(sub)),
         };
-        let (mut quality, mut is_plain) = (1.0, true);
-        let (mut group, mut version, mut kind) = (None, None, None);
+        let mut quality = 1.0;
+        let mut is_plain = true;
+        let mut group = None;
+        let mut version = None;
+        let mut kind = None;
         for (key, value) in parts.map(|part| part.split_once('=').unwrap_or((part, ""))) {
             match (trim(key), value) {
                 ("q", _) if value.bytes().all(|it| it.is_ascii_digit() || it == b'.') => {
@@ -67,7 +70,8 @@ impl<'a> Clause<'a> {
     }
 
     fn overtakes(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.media_type, other.media_type);
+        let ours = self.media_type;
+        let theirs = other.media_type;
         self.quality > other.quality
             || (ours.0 != "*" && theirs.0 == "*")
             || (ours.1 != "*" && theirs.1 == "*")

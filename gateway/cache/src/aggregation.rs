@@ -118,7 +118,8 @@ impl Aggregation {
     }
 
     fn spawn(self: &Arc<Self>, shared: &Arc<Shared>) {
-        let (this, task) = (Arc::clone(self), Arc::clone(shared));
+        let this = Arc::clone(self);
+        let task = Arc::clone(shared);
         shared.runtime.spawn(async move {
             let settling = async {
                 sleep(FIRST_LIST_WAIT).await;
@@ -179,7 +180,8 @@ impl Aggregation {
         let transport = shared.cluster.at(endpoint);
         let client = Client::new(&*transport, LIMITS);
         let all = Collection::new(ApiService::RESOURCE.collection(""), Encoding::Json);
-        let (page, mut origins) = (client.list(&all).await?, Origins::default());
+        let page = client.list(&all).await?;
+        let mut origins = Origins::default();
         for item in &page.list.items {
             origins.update(item, true)?;
         }
@@ -213,7 +215,9 @@ mod tests {
         let all = |it: &Origins| {
             ["", "apps", "example.com", "metrics.k8s.io"].map(|group| it.get(group, "v1"))
         };
-        let (yes, no, unknown) = (Origin::Local, Origin::Aggregated, Origin::Unknown);
+        let yes = Origin::Local;
+        let no = Origin::Aggregated;
+        let unknown = Origin::Unknown;
         assert_eq!(all(&origins), [yes, yes, unknown, unknown]);
         origins.update(local, true).unwrap();
         origins.update(replaced, true).unwrap();

@@ -95,7 +95,9 @@ impl Budget {
     }
 
     pub(crate) fn has_free(&self, bytes: u64) -> bool {
-        let (pages, retained, compressed) = (&self.pages, &self.retained, &self.compressed);
+        let pages = &self.pages;
+        let retained = &self.retained;
+        let compressed = &self.compressed;
         let all = [
             &self.objects,
             &self.loading,

@@ -147,7 +147,8 @@ impl Cache {
         cluster: Arc<dyn Upstream>,
         metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
     ) -> Arc<Self> {
-        let (settings, stop) = (Settings::default(), CancellationToken::new());
+        let settings = Settings::default();
+        let stop = CancellationToken::new();
         let budget = Arc::new(Budget::default());
         budget.set_limit(settings.memory_limit);
         let cache = Arc::new_cyclic(|cache| Cache {
@@ -198,7 +199,8 @@ impl Cache {
     /// Takes new settings. Feeds of resources that stay keep their contents and watches.
     pub fn apply(&self, mut settings: Settings) {
         if settings.mode == Mode::Observe {
-            (settings.stale_for, settings.renews_node_leases) = (None, false);
+            settings.stale_for = None;
+            settings.renews_node_leases = false;
         }
         let old = self.resources.load();
         let counted = settings.resources.iter().map(|resource| {
@@ -271,7 +273,8 @@ impl Cache {
     /// The reads of each resource that the policy names or that has an automatic feed, by result.
     #[must_use]
     pub fn request_counts(&self) -> Vec<RequestCount> {
-        let (named, automatic) = (self.resources.load(), self.automatic_resources.load());
+        let named = self.resources.load();
+        let automatic = self.automatic_resources.load();
         named
             .iter()
             .chain(automatic.iter())
@@ -281,7 +284,8 @@ impl Cache {
 
     /// The counters of a resource, if the policy names it or it has an automatic feed.
     pub(crate) fn counts(&self, group: &str, resource: &str) -> Option<Arc<ReadCounts>> {
-        let (named, automatic) = (self.resources.load(), self.automatic_resources.load());
+        let named = self.resources.load();
+        let automatic = self.automatic_resources.load();
         let found = named
             .iter()
             .chain(automatic.iter())
@@ -345,7 +349,8 @@ impl Cache {
         }
         let feed = self.find_or_spawn(key, AUTOMATIC_FEEDS_MAX)?;
         note_reason(&feed.usage);
-        let (group, plural) = (&feed.key.group, &feed.key.resource);
+        let group = &feed.key.group;
+        let plural = &feed.key.resource;
         if self.counts(group, plural).is_none() {
             let mut counted = Vec::clone(&self.automatic_resources.load());
             counted.push((
@@ -381,12 +386,14 @@ impl Cache {
 
     fn remove_unused_feeds(&self) {
         let _changing = self.changing_feeds.lock();
-        let (mut feeds, now) = (Vec::clone(&self.feeds.load()), clock::now());
+        let mut feeds = Vec::clone(&self.feeds.load());
+        let now = clock::now();
         let settings = self.shared.settings.load();
         let is_automatic = |key: &FeedKey| settings.is_automatic_for(&key.group, &key.resource);
         feeds.retain(|feed| {
             feed.usage.update_uses(now);
-            let (key, link) = (&feed.key, feed.link.borrow().clone());
+            let key = &feed.key;
+            let link = feed.link.borrow().clone();
             let origin = self.aggregation.origin(&key.group, &key.version);
             let watched = feed.contents().filter(|it| it.sizes().watchers > 0);
             let is_read = feed.is_serving(now)

@@ -62,7 +62,8 @@ impl Demand {
     pub(crate) fn note_size(&self, bytes: u64, now: Instant) -> u64 {
         let (size, seen_at) = &mut *self.size.lock();
         if bytes >= *size || now > *seen_at + SIZE_KNOWN_FOR {
-            (*size, *seen_at) = (bytes, now);
+            *size = bytes;
+            *seen_at = now;
         }
         *size
     }
@@ -102,7 +103,8 @@ impl Demands {
     /// `None` if too many others are being read.
     pub(crate) fn get_or_add(&self, key: &FeedKey) -> Option<Arc<Demand>> {
         self.get(key).or_else(|| {
-            let (mut all, now) = (self.0.write(), clock::now());
+            let mut all = self.0.write();
+            let now = clock::now();
             let new = Arc::new(Demand {
                 usage: Usage::new(now),
                 readers: AtomicU64::new(0),

@@ -71,7 +71,8 @@ fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Op
     loaded.sort_by(|(a, ..), (b, ..)| {
         (a.reason.cmp(&b.reason)).then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
     });
-    let (mut lowest, mut chosen) = (loaded.into_iter(), Vec::new());
+    let mut lowest = loaded.into_iter();
+    let mut chosen = Vec::new();
     while excess > 0 {
         let (_, bytes, feed) = lowest.next()?;
         excess = excess.saturating_sub(bytes);
@@ -124,7 +125,8 @@ impl Shared {
 
 impl Cache {
     fn giving_way(&self, feed: &Feed, to_load: Option<u64>) -> Option<Vec<Arc<Feed>>> {
-        let (feeds, now) = (self.feeds.load(), clock::now());
+        let feeds = self.feeds.load();
+        let now = clock::now();
         let others = feeds
             .iter()
             .filter(|it| it.key != feed.key && it.contents().is_some());
@@ -132,7 +134,8 @@ impl Cache {
         let freed: u64 = leaving.iter().map(|feed| feed.bytes()).sum();
         let loaded =
             (staying.into_iter()).map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
-        let (rank, loaded): (_, Vec<_>) = (Rank::of(feed, now), loaded.collect());
+        let rank = Rank::of(feed, now);
+        let loaded: Vec<_> = loaded.collect();
         let budget = &self.shared.budget;
         let excess_with = |to_load| budget.object_excess(to_load).saturating_sub(freed);
         let excess = excess_with(to_load);
@@ -147,7 +150,8 @@ impl Cache {
 
     /// The lowest feeds, without which the objects fit in `bytes_max`.
     pub(crate) fn feeds_beyond(&self, bytes_max: u64) -> Vec<Arc<Feed>> {
-        let (feeds, now) = (self.feeds.load(), clock::now());
+        let feeds = self.feeds.load();
+        let now = clock::now();
         let loaded = feeds.iter().filter(|it| it.contents().is_some());
         let loaded = loaded.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
         let loaded: Vec<_> = loaded.collect();
@@ -162,7 +166,8 @@ impl Cache {
         running
             .max_by_key(|it| it.bytes())
             .map_or_else(String::new, |feed| {
-                let (key, mib) = (&feed.key, feed.bytes().div_ceil(1 << 20));
+                let key = &feed.key;
+                let mib = feed.bytes().div_ceil(1 << 20);
                 format!("{} ({}, about {mib} MiB)", key.name(), key.encoding.name())
             })
     }
@@ -178,11 +183,9 @@ mod tests {
 
     #[test]
     fn the_least_use_per_byte_gives_way_whichever_feed_grows() {
-        let (pods, secrets, idle) = (
-            loaded(500.0, 6, "pods"),
-            loaded(2000.0, 85, "secrets"),
-            loaded(0.0, 1, "idle"),
-        );
+        let pods = loaded(500.0, 6, "pods");
+        let secrets = loaded(2000.0, 85, "secrets");
+        let idle = loaded(0.0, 1, "idle");
         assert_eq!(choose(pods.0, vec![secrets, idle], 1), Some(vec!["idle"]));
         assert_eq!(
             choose(pods.0, vec![secrets, idle], 2),

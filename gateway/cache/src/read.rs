@@ -151,7 +151,9 @@ fn has_plain_path(info: &RequestInfo, namespace: &str) -> bool {
     } else {
         ""
     };
-    let (group, version, resource) = (info.group(), info.version(), info.resource());
+    let group = info.group();
+    let version = info.version();
+    let resource = info.resource();
     let expected = [root, group, version, scope, namespace, resource, name];
     let expected = expected.into_iter().filter(|it| !it.is_empty());
     info.path().split('/').skip(1).eq(expected)

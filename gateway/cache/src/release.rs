@@ -154,7 +154,8 @@ async fn slowest_latency(cluster: &dyn Upstream) -> Duration {
 }
 
 async fn latency(cluster: &dyn Upstream, endpoint: &str) -> Duration {
-    let (transport, began) = (cluster.at(endpoint), clock::now());
+    let transport = cluster.at(endpoint);
+    let began = clock::now();
     let client = Client::new(&*transport, Limits::SMALL);
     match client.headers(Request::get(Path::fixed("/version"))).await {
         Ok(parts) if parts.status != 429 && !parts.status.is_server_error() => clock::since(began),

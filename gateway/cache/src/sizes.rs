@@ -47,7 +47,8 @@ pub async fn estimate_feeds(
     settings: &Settings,
     in_use: &[FeedName],
 ) -> Result<Vec<FeedStatus>, Error> {
-    let (client, wanted) = (Client::new(transport, PAGE), &settings.resources);
+    let client = Client::new(transport, PAGE);
+    let wanted = &settings.resources;
     let groups = client.groups().await?.into_iter();
     let groups = groups
         .filter(|group| {
@@ -83,8 +84,11 @@ pub async fn estimate_feeds(
 
 /// Stores the first objects as a feed would, to include their overhead and their index.
 async fn sample(client: Client<'_>, key: &FeedKey) -> Result<FeedStatus, SourceError> {
-    let (mut pages, mut limit) = (Pages::new(key.collection("")), PAGE_ITEMS);
-    let (mut bytes, mut remaining, mut store) = (0, 0, Store::new(&Arc::default()));
+    let mut pages = Pages::new(key.collection(""));
+    let mut limit = PAGE_ITEMS;
+    let mut bytes = 0;
+    let mut remaining = 0;
+    let mut store = Store::new(&Arc::default());
     while bytes < SAMPLE_BYTES {
         let Some(page) = Box::pin(pages.next_fitting(|_| client, &mut limit)).await? else {
             break;

@@ -75,7 +75,8 @@ struct Rotation {
 
 impl Rotation {
     fn next(&mut self, shared: &Shared) -> Option<Subject> {
-        let (settings, leases) = (shared.settings.load(), Subject::leases());
+        let settings = shared.settings.load();
+        let leases = Subject::leases();
         let is_granted = settings.may_list_all
             || settings.is_automatic
             || settings.names(&leases.key.group, &leases.key.resource);
@@ -188,7 +189,8 @@ fn revision_of(item: &[u8]) -> Option<u64> {
 }
 
 pub(crate) async fn find_stuck_apiservers(shared: &Shared) {
-    let (mut rotation, mut last) = (Rotation::default(), None::<Round>);
+    let mut rotation = Rotation::default();
+    let mut last = None::<Round>;
     loop {
         let _ = timeout(ROUND_EVERY, forget_unusable(shared)).await;
         if let Some(last) = &mut last {

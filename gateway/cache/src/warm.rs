@@ -86,7 +86,8 @@ impl Cache {
     /// Returns when the roles and the running feeds have loaded or cannot, or no apiserver is up.
     /// The caller must limit the time.
     pub async fn loaded(&self) {
-        let (feeds, began) = (self.feeds.load_full(), clock::now());
+        let feeds = self.feeds.load_full();
+        let began = clock::now();
         let is_stuck = |feed: &Feed| {
             !is_built_in(&feed.key.group)
                 && feed.known_bytes() == 0

@@ -159,7 +159,8 @@ impl Credentials {
         let (chain_text, key_text);
         let mut identity = None;
         if let Some((chain, key)) = &self.identity {
-            (chain_text, key_text) = (chain.read()?, key.read()?);
+            chain_text = chain.read()?;
+            key_text = key.read()?;
             identity = Some((chain.pem(&chain_text), key.pem(&key_text)));
             sources.extend([chain, key]);
         }
@@ -301,7 +302,8 @@ impl AdminClient {
     }
 
     fn refused(&self, response: &Response<Bytes>) -> AdminClientError {
-        let (mut code, status) = (response.status(), parse(response.body()));
+        let mut code = response.status();
+        let status = parse(response.body());
         let text = |field: &str| status.get(field).and_then(Value::as_str).map(str::to_owned);
         let reason = text("reason").map_or_else(|| code.to_string(), |it| printable(&it));
         let message = text("message").unwrap_or_else(|| status.to_string());

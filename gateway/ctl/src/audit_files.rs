@@ -36,7 +36,8 @@ pub fn read(
     visit: &mut dyn FnMut(&Entry<'_>),
 ) -> Result<LogSummary, AuditError> {
     let files = LogFiles::open(paths)?;
-    let (progress, size) = (Progress::default(), files.size());
+    let progress = Progress::default();
+    let size = files.size();
     if size.is_none_or(|it| it > QUIET_BYTES_MAX) {
         progress.begin("reading", "MiB", size.map(|it| it >> 20));
     }

@@ -150,7 +150,8 @@ impl ConnectionArgs {
                     "set --server (SLUICE_ADMIN) or --service (SLUICE_SERVICE), not both",
                 ));
             }
-            let (context, pod) = (self.kube_context.clone(), self.pod.clone());
+            let context = self.kube_context.clone();
+            let pod = self.pod.clone();
             let client = self.open_first(self.kubeconfig_context()?)?;
             let service = Service::new(name, context, pod, client);
             return Ok(Fleet::of_service(service));
@@ -189,10 +190,12 @@ impl ConnectionArgs {
         let has_context = context.is_some();
         let mut context = context.unwrap_or_default();
         if self.token_file.is_some() {
-            (context.certificate, context.key) = (None, None);
+            context.certificate = None;
+            context.key = None;
         }
         if self.client_certificate.is_some() || self.token_file.is_some() {
-            (context.token, context.unsupported_login) = (None, None);
+            context.token = None;
+            context.unsupported_login = None;
         }
         if let Some(error) = context.unsupported_login {
             return Err(error);

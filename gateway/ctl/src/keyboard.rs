@@ -28,8 +28,10 @@ impl Drop for RestoreOnDrop {
 /// Returns when `q` is pressed, or a signal asks the process to end.
 pub(crate) async fn wait_for_quit() -> io::Result<()> {
     let listen = |kind: Signal| signal(SignalKind::from_raw(kind.as_raw()));
-    let (mut interrupt, mut terminate) = (listen(Signal::INT)?, listen(Signal::TERM)?);
-    let (mut quit, mut hang_up) = (listen(Signal::QUIT)?, listen(Signal::HUP)?);
+    let mut interrupt = listen(Signal::INT)?;
+    let mut terminate = listen(Signal::TERM)?;
+    let mut quit = listen(Signal::QUIT)?;
+    let mut hang_up = listen(Signal::HUP)?;
     let mut suspend = listen(Signal::TSTP)?;
     let report_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

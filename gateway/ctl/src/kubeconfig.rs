@@ -238,7 +238,8 @@ impl Files {
             return Ok(context);
         }
         let (file, user) = self.require("user", |it| &it.users, &names.user)?;
-        let (path, data) = (&user.client_certificate, &user.client_certificate_data);
+        let path = &user.client_certificate;
+        let data = &user.client_certificate_data;
         context.certificate = source((file, "client-certificate"), path, data)?;
         context.key = source(
             (file, "client-key"),

@@ -208,7 +208,8 @@ fn row(row: &RowDetail) -> [String; 12] {
             .filter(|(_, count)| count * 2 >= it.total)
             .map(|(name, _)| name)
     });
-    let ([_, _, p99], [size, ..]) = (row.latency_seconds, row.response_bytes);
+    let [_, _, p99] = row.latency_seconds;
+    let [size, ..] = row.response_bytes;
     [
         row.verb.clone(),
         resource,

@@ -44,12 +44,15 @@ pub async fn run(args: ReloadArgs) -> Result<(), Box<dyn Error>> {
     let fleet = args.connection.open_all()?;
     let replicas = fleet.replicas().await;
     let results = join_all(replicas.iter().map(|replica| reload(replica))).await;
-    let (mut text, mut items, mut errors) = (String::new(), Vec::new(), Vec::new());
+    let mut text = String::new();
+    let mut items = Vec::new();
+    let mut errors = Vec::new();
     for (replica, result) in replicas.iter().zip(&results) {
         let name = printable(&replica.name);
         match result {
             Ok(active) => {
-                let (generation, digest) = (active.generation, printable(&active.rules_digest));
+                let generation = active.generation;
+                let digest = printable(&active.rules_digest);
                 text +=
                     &format!("{name}: generation {generation} is active, with rules {digest}\n");
                 items.push(json!({ "name": name, "config": active }));

@@ -114,14 +114,15 @@ async fn screen(
         Box::pin(breaker_lines(admin)),
         Box::pin(etcd_lines(admin))
     );
-    let (clients, traffic) = (clients?, traffic?);
+    let clients = clients?;
+    let traffic = traffic?;
     let mut missing = fleet::missing(&clients);
     if missing.is_empty() {
         missing = fleet::missing(&traffic);
     }
     let replicas = fleet::coverage(&clients).map(|it| format!("replicas: {it}   "));
-    let (clients, mut traffic): (ClientList, Traffic) =
-        (from_value(clients)?, from_value(traffic)?);
+    let clients: ClientList = from_value(clients)?;
+    let mut traffic: Traffic = from_value(traffic)?;
     if replicas.is_some() {
         // Only the list can tell which clients use several replicas.
         traffic.clients = clients.total;

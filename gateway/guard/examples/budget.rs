@@ -88,7 +88,8 @@ fn main() {
         revision: 0,
     };
     guards.tend(&feed, Duration::ZERO);
-    let (user, mut times) = (UserInfo::default(), Vec::new());
+    let user = UserInfo::default();
+    let mut times = Vec::new();
     for number in 0..BUDGETS {
         let pods = [pod(number)];
         let op = Operation {

@@ -208,7 +208,8 @@ pub async fn grant(
             expires_ms: millis(now + lifetime),
             ..grant.clone()
         };
-        let (ledger, now) = (guards.table.ledger(), guards.now());
+        let ledger = guards.table.ledger();
+        let now = guards.now();
         let granted = match guards.sharing() {
             None => ledger.add_override(expiring(now), now),
             Some(_) if body.local => ledger.add_local_override(expiring(now)),

@@ -158,7 +158,8 @@ impl ClusterGuards {
         if op.is_dry_run {
             return;
         }
-        let (user, action) = (op.user.name.as_str(), op.action.as_str());
+        let user = op.user.name.as_str();
+        let action = op.action.as_str();
         for guard in &decision.overridden {
             tracing::warn!(user, action, path = op.path(), %guard, "a guard override was used");
         }
@@ -198,7 +199,8 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
 /// Runs beside the other maintenance, which a slow list must not delay.
 async fn recount(clusters: &Clusters) {
     loop {
-        let (began, mut pause) = (clock::now(), MAINTAIN_EVERY);
+        let began = clock::now();
+        let mut pause = MAINTAIN_EVERY;
         for guards in clusters().into_values() {
             let share = Share::default();
             let reader = guards.reader(None, &share);

@@ -34,7 +34,8 @@ impl Pages {
     /// Lists the collection at `path`. The selectors may be empty.
     #[must_use]
     pub fn new(path: &str, labels: &str, fields: &str) -> Self {
-        let (labels, fields) = (escape(labels), escape(fields));
+        let labels = escape(labels);
+        let fields = escape(fields);
         Pages {
             prefix: format!("{path}?labelSelector={labels}&fieldSelector={fields}"),
             limit: PAGE,
@@ -65,7 +66,9 @@ impl Pages {
         let Some(token) = self.token.take() else {
             return Ok(None);
         };
-        let (prefix, limit, token) = (&self.prefix, self.limit, escape(&token));
+        let prefix = &self.prefix;
+        let limit = self.limit;
+        let token = escape(&token);
         let path = format!("{prefix}&limit={limit}&continue={token}");
         let Some(mut list) = state.read(&path).await? else {
             return Ok(None);

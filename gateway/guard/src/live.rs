@@ -204,7 +204,8 @@ impl<'a> Read<'a> {
         request: Request<Bytes>,
         options: SendOptions,
     ) -> Result<Response<Body>, Error> {
-        let (cluster, uri) = (self.reader.cluster, request.uri().clone());
+        let cluster = self.reader.cluster;
+        let uri = request.uri().clone();
         let read = async move { Transport::request(cluster, request, options).await };
         let Some(queue) = self.reader.queue else {
             return read.await;

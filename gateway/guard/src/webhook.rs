@@ -91,7 +91,9 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
     let Some(op) = operation(request, &user).filter(|it| guards.table.watches(it)) else {
         return Decision::default();
     };
-    let (table, reader, now) = (&guards.table, guards.reader(None, share), guards.now());
+    let table = &guards.table;
+    let reader = guards.reader(None, share);
+    let now = guards.now();
     let field = |name: &str| request.get(name).unwrap_or(&Value::Null);
     let old = match op.subresource {
         // A Scale and an Eviction do not carry the labels of their object.

@@ -58,6 +58,7 @@ async fn review<W: Webhook>(
         let message = "the body is not an AdmissionReview of at most 8 MiB";
         return (StatusCode::BAD_REQUEST, message).into_response();
     };
-    let (version, kind) = ("admission.k8s.io/v1", "AdmissionReview");
+    let version = "admission.k8s.io/v1";
+    let kind = "AdmissionReview";
     Json(json!({"apiVersion": version, "kind": kind, "response": response})).into_response()
 }

@@ -41,7 +41,8 @@ impl Collection {
 
     /// Only their metadata, as JSON. A server that cannot do that sends whole objects.
     pub fn metadata(mut self) -> Self {
-        (self.request, self.encoding) = (self.request.accept(METADATA_LIST), Encoding::Json);
+        self.request = self.request.accept(METADATA_LIST);
+        self.encoding = Encoding::Json;
         self
     }
 
@@ -83,7 +84,8 @@ impl Client<'_> {
 
     async fn page(self, request: Request, encoding: Encoding) -> Result<Page, Error> {
         let response = self.send(request).await?.success()?;
-        let (body, bytes) = (response.body.clone(), response.body.len());
+        let body = response.body.clone();
+        let bytes = response.body.len();
         let list = if bytes <= INLINE_BYTES_MAX {
             raw::list(encoding, &body)?
         } else {

@@ -106,7 +106,8 @@ impl Client<'_> {
     /// # Errors
     /// As [`Client::allows`].
     pub async fn allows_self(self, action: &Attributes<'_>) -> Result<bool, Error> {
-        let (kind, (member, action)) = ("SelfSubjectAccessReview", action.member());
+        let kind = "SelfSubjectAccessReview";
+        let (member, action) = action.member();
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "spec": {member: action}});
         let request = Request::review(Path::fixed(SELF_ACCESS_REVIEWS), &review);
         Ok(self.decision(request, kind).await? == Verdict::Allowed)

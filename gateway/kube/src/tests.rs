@@ -135,7 +135,8 @@ async fn a_watch_yields_events_until_its_error() {
 fn protobuf_events_are_found_across_any_cut() {
     let stream = Bytes::from_static(b"\0\0\0\x03abc\0\0\0\0\0\0\0\x05de\ngh");
     for cut in 0..=stream.len() {
-        let (mut framer, mut events) = (Framer::new(Encoding::Protobuf, 9), Vec::new());
+        let mut framer = Framer::new(Encoding::Protobuf, 9);
+        let mut events = Vec::new();
         for chunk in [stream.slice(..cut), stream.slice(cut..)] {
             framer.push(chunk);
             events.extend(std::iter::from_fn(|| framer.pop().unwrap()));
@@ -157,7 +158,8 @@ async fn only_a_plain_yes_allows() {
         (201, r#"{"status":{"allowed":false}}"#),
         (201, "{}"),
     ]);
-    let (user, action) = (UserInfo::anonymous(), Attributes::default());
+    let user = UserInfo::anonymous();
+    let action = Attributes::default();
     for expected in [Some(true), Some(false), Some(false), None] {
         assert_eq!(
             script.client(99).allows(&user, &action).await.ok(),

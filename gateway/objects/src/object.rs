@@ -62,7 +62,8 @@ pub fn depth_of(object: &Map<String, Value>) -> usize {
 #[doc(hidden)]
 #[must_use]
 pub fn opening(kind: &ResourceKind) -> Vec<u8> {
-    let (name, version) = (&kind.kind, kind.api_version());
+    let name = &kind.kind;
+    let version = kind.api_version();
     format!("{{\"kind\":\"{name}\",\"apiVersion\":\"{version}\",\"metadata\":{{").into_bytes()
 }
 

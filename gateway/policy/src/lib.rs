@@ -18,6 +18,7 @@ pub use compat::{cost, flow, guard};
 
 #[cfg(test)]
 fn test_request(method: http::Method, uri: &str) -> sluice_core::request::RequestInfo {
-    let (uri, headers) = (uri.parse().unwrap(), http::HeaderMap::new());
+    let uri = uri.parse().unwrap();
+    let headers = http::HeaderMap::new();
     sluice_core::request::RequestInfo::parse(&method, &uri, &headers).unwrap()
 }

@@ -119,7 +119,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_time_counts_from_the_end_of_the_last_stream() {
         for seconds in [0, 10, 1000] {
-            let (socket, start) = (Arc::new(Backpressure::default()), Instant::now());
+            let socket = Arc::new(Backpressure::default());
+            let start = Instant::now();
             let stream = SpaceWaiter::new(Arc::clone(&socket));
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(seconds)).await;

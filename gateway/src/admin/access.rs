@@ -123,7 +123,8 @@ async fn identify(access: &Access, head: &Parts) -> Result<Caller, Refusal> {
     let roles = head.extensions.get::<Arc<Roles>>().map(Arc::as_ref);
     let mut caller = authenticate(roles, head).await?;
     caller.is_operator = access.admits(&caller.user);
-    let (user, path) = (&caller.user, head.uri.path());
+    let user = &caller.user;
+    let path = head.uri.path();
     let is_reader = roles.is_some_and(|roles| roles.read_only.admits(user));
     if caller.is_operator || is_reader && (is_open(path) || is_read_only(&head.method, path)) {
         return Ok(caller);

@@ -101,7 +101,8 @@ pub(super) async fn no_such_path(request: Request) -> Response {
 }
 
 pub(super) async fn no_such_method(request: Request) -> Response {
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     let message = format!("{path} does not support {method}");
     let code = StatusCode::METHOD_NOT_ALLOWED;
     refusal(refuse(code, "MethodNotAllowed", message), request.headers())

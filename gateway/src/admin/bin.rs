@@ -51,9 +51,12 @@ fn filter(uri: &Uri, caller: &Caller) -> Result<admin::Filter, Refusal> {
         return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));
     }
     let mut filter = admin::Filter::default();
-    (filter.since, filter.until) = (time("since", &query.since)?, time("until", &query.until)?);
-    (filter.namespace, filter.name) = (query.namespace, query.name);
-    (filter.kind, filter.user) = (query.kind, query.user);
+    filter.since = time("since", &query.since)?;
+    filter.until = time("until", &query.until)?;
+    filter.namespace = query.namespace;
+    filter.name = query.name;
+    filter.kind = query.kind;
+    filter.user = query.user;
     Ok(filter)
 }
 

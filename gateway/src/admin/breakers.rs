@@ -143,7 +143,8 @@ impl FromRequestParts<AdminHandles> for Context {
 
 pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
     let endpoints = handles.endpoint_breakers.list();
-    let (breakers, now) = (handles.live.breakers(), clock::now());
+    let breakers = handles.live.breakers();
+    let now = clock::now();
     let others = breakers.list(now).into_iter().map(|it| {
         let terms = breakers.terms(it.scope, &it.name, now);
         (BreakerRow::from(it), terms)
@@ -236,13 +237,15 @@ fn unmatchable(kind: PatternKind, terms: &[String]) -> impl Iterator<Item = Stri
 impl Context {
     async fn trip(&self, body: TripBody) -> Result<Response, Refusal> {
         let by = &self.caller.user.name;
-        let (terms, lasting) = (body.terms(by)?, body.lasting()?);
+        let terms = body.terms(by)?;
+        let lasting = body.lasting()?;
         // An error, because this trip would replace one that works.
         let control = &self.handles.control;
         if let Some(problem) = control.unmatchable_term(&body.verbs, &body.resources) {
             return Err(bad_request(problem));
         }
-        let (scope, name) = (body.scope, &body.name);
+        let scope = body.scope;
+        let name = &body.name;
         let clusters = control.clusters();
         let before = self.manual.terms(scope, name);
         let changed = if scope == Target::Endpoint {
@@ -253,7 +256,8 @@ impl Context {
         } else {
             self.open(scope, name, Action::trip(lasting), &terms)
         };
-        let (hint, mut warnings) = (self.hint(scope, name, &terms.filter), Vec::new());
+        let hint = self.hint(scope, name, &terms.filter);
+        let mut warnings = Vec::new();
         if let Some(before) = before.filter(|it| it.filter != terms.filter) {
             warnings.push(match describe(&before.filter, false).as_str() {
                 "" => "this replaces a trip without filters; other requests pass again".to_owned(),
@@ -287,11 +291,13 @@ impl Context {
     }
 
     async fn reset(&self, body: ResetBody) -> Result<Response, Refusal> {
-        let (scope, name) = (body.scope, &body.name);
+        let scope = body.scope;
+        let name = &body.name;
         let changed = if scope == Target::Endpoint {
             self.handles.endpoint_breakers.reset(name)
         } else {
-            let (by, filter) = (&self.caller.user.name, BreakerFilter::default());
+            let by = &self.caller.user.name;
+            let filter = BreakerFilter::default();
             let terms = BreakerTerms::new("", by, Heartbeats::Spare, filter);
             let reset = self.manual.change(scope, name, Action::Reset, &terms);
             reset.map_err(BreakerError::from)
@@ -325,7 +331,9 @@ impl Context {
         let from = Percent::new(body.from)
             .ok_or_else(|| bad_request("from: must be a percentage from 0 to 100"))?;
         let over = duration("over", &body.over)?;
-        let (scope, name, by) = (body.scope, &body.name, &self.caller.user.name);
+        let scope = body.scope;
+        let name = &body.name;
+        let by = &self.caller.user.name;
         let mut hint = None;
         let changed = if scope == Target::Endpoint {
             let endpoints = &self.handles.endpoint_breakers;
@@ -405,7 +413,8 @@ impl Context {
             .audit
             .record_with_code(&change, code_of(&changed));
         changed?;
-        let (by, reason) = (&*change.who.name, &*change.reason);
+        let by = &*change.who.name;
+        let reason = &*change.reason;
         tracing::info!(change = message.trim_end(), by, reason, "breaker updated");
         let kept = match self.is_kept {
             true => self.manual.keep().await,

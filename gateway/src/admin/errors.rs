@@ -29,7 +29,8 @@ pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHan
 }
 
 fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
-    let (mut errors, mut unverified) = (Vec::new(), 0);
+    let mut errors = Vec::new();
+    let mut unverified = 0;
     for route in snapshot.routes() {
         if let Target::Upstream(cluster) = &route.target {
             unverified += cluster.recent_errors().unverified();

@@ -111,8 +111,11 @@ struct Input {
 
 impl Input {
     fn parse(uri: &Uri) -> Result<Self, Refusal> {
-        let (mut cluster, mut user_agent, mut user) = (None, None, UserInfo::default());
-        let (mut method, mut path) = ("GET".to_owned(), String::new());
+        let mut cluster = None;
+        let mut user_agent = None;
+        let mut user = UserInfo::default();
+        let mut method = "GET".to_owned();
+        let mut path = String::new();
         let mut source = None;
         for (key, value) in query::pairs(uri)? {
             match key.as_str() {
@@ -292,7 +295,9 @@ fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static st
     let longest = delays.max_by(|left, right| left.0.total_cmp(&right.0));
     let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
     let by_breaker = |it: &ExplainedBreaker| {
-        let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
+        let scope = &it.scope;
+        let name = &it.name;
+        let percent = it.admitting_percent;
         format!("the breaker of {scope} {name} admits {percent}% of requests")
     };
     match (breaker, rule.map(|it| (it.outcome, &it.rule))) {

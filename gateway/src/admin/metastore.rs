@@ -77,7 +77,8 @@ pub(crate) fn routes(read: Arc<dyn Fn() -> Metastore + Send + Sync>) -> Router<A
 }
 
 fn status(store: &Store) -> StoreStatus {
-    let (stats, size) = (store.stats(), store.size());
+    let stats = store.stats();
+    let size = store.size();
     StoreStatus {
         failure: store.failure(),
         full: store.is_full(),

@@ -92,7 +92,8 @@ mod tests {
         let mut served = BTreeSet::new();
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin");
         routes_in(&sources, &mut served);
-        let (mut described, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        let mut described = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for (path, item) in DOCUMENT["paths"].as_object().unwrap() {
             for (method, operation) in item.as_object().unwrap() {
                 assert!(operation["summary"].is_string(), "{method} {path}");

@@ -51,7 +51,8 @@ async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
 
 /// As `status` and `report` print it.
 pub(crate) fn large_resource_text(resource: &LargeResource) -> String {
-    let (name, objects) = (&resource.name, HumanCount(resource.objects));
+    let name = &resource.name;
+    let objects = HumanCount(resource.objects);
     let bytes = resource.bytes.map(|it| format!(", {}", BinaryBytes(it)));
     let creator = resource.creator.as_ref();
     let creator = creator.map(|client| format!(", main creator {client}"));

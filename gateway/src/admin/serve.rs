@@ -57,7 +57,8 @@ pub async fn serve(
                     break;
                 };
                 let acceptor = TlsAcceptor::from(tls());
-                let (router, watcher) = (router.clone(), graceful.watcher());
+                let router = router.clone();
+                let watcher = graceful.watcher();
                 let serving = serve_connection(stream, address, router, slot, acceptor, watcher);
                 tokio::spawn(serving);
             }

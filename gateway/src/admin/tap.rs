@@ -132,7 +132,8 @@ struct Filter {
 
 impl Filter {
     fn parse(uri: &Uri) -> Result<Self, Refusal> {
-        let (mut filter, mut matches) = (Filter::default(), MatchSpec::default());
+        let mut filter = Filter::default();
+        let mut matches = MatchSpec::default();
         for (key, value) in query::pairs(uri)? {
             match key.as_str() {
                 "user" => matches.users.push(value),
@@ -162,7 +163,8 @@ impl Filter {
     fn matches(&self, event: &Event) -> bool {
         let nobody = UserInfo::default();
         let user = event.user.as_deref().unwrap_or(&nobody);
-        let (info, cluster) = (event.info.as_ref(), event.facts.cluster.as_deref());
+        let info = event.info.as_ref();
+        let cluster = event.facts.cluster.as_deref();
         let is_cluster = |name: &String| Some(name.as_str()) == cluster;
         // The duration of a watch says nothing about the server.
         let is_timed = !info.is_some_and(|it| it.is_long_running());

@@ -431,10 +431,8 @@ mod tests {
             is_probed,
             is_usable,
         };
-        let (up, down) = (
-            cluster_health("up", true, true),
-            cluster_health("down", true, false),
-        );
+        let up = cluster_health("up", true, true);
+        let down = cluster_health("down", true, false);
         assert_eq!(can_serve(false, &[up, down]), Ok(()));
         let down = || cluster_health("down", true, false);
         let message = can_serve(false, &[down()]).unwrap_err().to_string();

@@ -38,7 +38,8 @@ pub(super) async fn serve(
     };
     let live = LiveState::new(clock::now(), 0);
     let control = open_control(&without_rules(loaded), &live, api, false).await?;
-    let (recorder, telemetry) = (audit::spawn(Vec::new())?, Telemetry::new()?);
+    let recorder = audit::spawn(Vec::new())?;
+    let telemetry = Telemetry::new()?;
     let handler = Gateway::new(control.snapshot(), recorder, telemetry.requests()).handler();
     telemetry.close();
     for address in addresses {
@@ -56,7 +57,8 @@ pub(super) async fn serve(
 
 /// The configuration of a gateway that routes every request to the embedded API server.
 fn without_rules(loaded: &Loaded) -> Loaded {
-    let (mut process, rules) = (loaded.process.clone(), RuleSet::default());
+    let mut process = loaded.process.clone();
+    let rules = RuleSet::default();
     process.value.rules_dir = None;
     process.value.last_good_file = None;
     if let Some(api) = &mut process.value.api {

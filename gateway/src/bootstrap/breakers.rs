@@ -52,7 +52,8 @@ pub(super) async fn start_sharing(
         return;
     };
     let first_sync = manual.first_sync();
-    let (manual, stores) = (Arc::clone(manual), replicas.breaker_stores());
+    let manual = Arc::clone(manual);
+    let stores = replicas.breaker_stores();
     let task = Box::pin(async move { manual.share_through(&stores).await });
     tokio::spawn(stop.clone().run_until_cancelled_owned(task));
     first_sync.await;
@@ -93,7 +94,8 @@ impl Breakers {
         let targets = Box::new(ActiveTargets(Arc::clone(snapshot)));
         let endpoints = Arc::new(Endpoints::new(Arc::clone(manual), targets));
         endpoints.reconcile();
-        let (reconciled, mut reloads) = (Arc::clone(&endpoints), config.subscribe());
+        let reconciled = Arc::clone(&endpoints);
+        let mut reloads = config.subscribe();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             // Reconcile periodically and after each reload. The channel closes only at shutdown.
             while !matches!(

@@ -107,7 +107,8 @@ impl Metastore for LocalStore {
             start: Some(Revision::new(after).next()),
             want_previous: false,
         };
-        let (mut watcher, mut newest) = (store.watch(watch).ok()?, None);
+        let mut watcher = store.watch(watch).ok()?;
+        let mut newest = None;
         for _ in 0..BATCHES_MAX {
             let batch = watcher.poll_now().ok()?;
             let last = batch.and_then(|mut it| it.events.pop());

@@ -52,11 +52,14 @@ impl Components {
 
     pub(super) fn admin_routes(self: &Arc<Self>, handles: &AdminHandles) -> Router<AdminHandles> {
         let snapshot = || Arc::clone(&self.snapshot);
-        let (caches, overloads, components) = (snapshot(), snapshot(), Arc::clone(self));
+        let caches = snapshot();
+        let overloads = snapshot();
+        let components = Arc::clone(self);
         let caches = Arc::new(move || cache::admin_status(&caches.load()));
         let overloads = Arc::new(move || overload::status(&overloads.load()));
         let problems = Arc::new(move |names_objects| components.problems(names_objects));
-        let (guards, bins) = (guards::clusters(&self.snapshot), bin::bins(&self.snapshot));
+        let guards = guards::clusters(&self.snapshot);
+        let bins = bin::bins(&self.snapshot);
         let slot = self.store.clone();
         let metastore = Arc::new(move || {
             let slot = slot.as_ref();

@@ -57,7 +57,8 @@ impl Shares {
             false => sockets,
         };
         // An upgraded connection no longer counts as a client, so a tunnel pays for both its sockets.
-        let (pooled_connections, tunnels) = (proxied / 16, proxied / 16);
+        let pooled_connections = proxied / 16;
+        let tunnels = proxied / 16;
         Shares {
             clients: (proxied - pooled_connections - 2 * tunnels).max(1),
             pooled_connections: pooled_connections.max(1),

@@ -202,7 +202,8 @@ fn make_certificates(pki: &Path, is_upstream: bool) -> Result<(), DevError> {
         path: pki.to_owned(),
         reason: e.to_string(),
     };
-    let (ca_cert, ca_key) = (pki.join("ca.crt"), pki.join("ca.key"));
+    let ca_cert = pki.join("ca.crt");
+    let ca_key = pki.join("ca.key");
     if !ca_cert.exists() || !ca_key.exists() {
         let key = KeyPair::generate().map_err(pki_error)?;
         let cert = ca_params().self_signed(&key).map_err(pki_error)?;
@@ -221,10 +222,8 @@ fn make_certificates(pki: &Path, is_upstream: bool) -> Result<(), DevError> {
     ];
     leaves.extend(is_upstream.then_some(("gateway", "sluice-gateway", "system:masters", ecdsa)));
     for (name, common_name, group, algorithm) in leaves {
-        let (cert_path, key_path) = (
-            pki.join(format!("{name}.crt")),
-            pki.join(format!("{name}.key")),
-        );
+        let cert_path = pki.join(format!("{name}.crt"));
+        let key_path = pki.join(format!("{name}.key"));
         // Removed first, so that a crash cannot leave the old certificate with the new key. If the
         // directory is read-only, the old files stay in use.
         if is_outdated(&cert_path) && fs::remove_file(&cert_path).is_ok() {
@@ -396,7 +395,8 @@ pub fn greeting(files: &DevFiles, options: &DevOptions) -> String {
 pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &str) -> String {
     let rules = files.config.with_file_name("rules");
     let rules = rules.display();
-    let (kubeconfig, argument) = (files.kubeconfig.display(), shell_word(&files.kubeconfig));
+    let kubeconfig = files.kubeconfig.display();
+    let argument = shell_word(&files.kubeconfig);
     // As it was started, because `make run` leaves the binary outside PATH.
     let program = std::env::args_os().next().unwrap_or("sluice".into());
     let mut traffic = format!("{} traffic", shell_word(program.as_ref()));

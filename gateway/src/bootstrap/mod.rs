@@ -150,12 +150,14 @@ async fn run_until_shutdown(
     let mut sockets = Sockets::bind(&loaded.process, inherited, activated)?;
     tokio::spawn(memory::reclaim_periodically());
     let mut greeting = greeting;
-    let (mut current, mut limits) = (loaded.clone(), None);
+    let mut current = loaded.clone();
+    let mut limits = None;
     let mut draining_tasks = Vec::new();
     loop {
         // `Process::start` consumes the sockets, so keep duplicates for a restart.
         let spare = sockets.try_clone()?;
-        let (takeover, dev) = (takeover.take(), dev.take());
+        let takeover = takeover.take();
+        let dev = dev.take();
         // Boxed because the future is large.
         let starting = Box::pin(Process::start(current, sockets, takeover, limits, dev));
         let process = tokio::select! {
@@ -355,7 +357,8 @@ fn limit_memory(config: &GatewayConfig) -> (Arc<Memory>, Option<memory::Source>)
     let Some(source) = source else {
         return (Memory::unlimited(), None);
     };
-    let (limit_mib, scope) = (source.limit() >> 20, source.name());
+    let limit_mib = source.limit() >> 20;
+    let scope = source.name();
     tracing::info!(limit_mib, "memory limit applies to the {scope}");
     sluice_proxy::upstream::limit_windows(source.limit());
     (Memory::of(source.limit()), Some(source))

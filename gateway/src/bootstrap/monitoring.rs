@@ -26,7 +26,8 @@ pub(super) fn roles(config: &GatewayConfig, snapshot: &Snapshot) -> Extension<Ar
             allowed_users: admin.read_only_users.clone(),
         };
         if let Some(review) = &admin.token_review {
-            let (cluster, snapshot) = (review.cluster.value.clone(), Arc::clone(snapshot));
+            let cluster = review.cluster.value.clone();
+            let snapshot = Arc::clone(snapshot);
             roles.tokens = Some(Arc::new(move || {
                 let snapshot = snapshot.load();
                 let route = snapshot.routes().find(|route| *route.name == *cluster);

@@ -66,7 +66,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_start_gets_more_time_only_while_the_load_advances() {
-        let (start, sent) = (tokio::time::Instant::now(), RefCell::new(Vec::new()));
+        let start = tokio::time::Instant::now();
+        let sent = RefCell::new(Vec::new());
         let seconds = || start.elapsed().as_secs();
         let notify = |state: &str| {
             assert_eq!(state, "EXTEND_TIMEOUT_USEC=90000000");

@@ -37,7 +37,8 @@ pub(super) async fn run(
         .await
         .is_some()
     {
-        let (snapshot, now) = (snapshot.load_full(), clock::now());
+        let snapshot = snapshot.load_full();
+        let now = clock::now();
         for (index, (cluster, overload)) in snapshot.overloads().enumerate() {
             overload.tick(|subset| cluster.serving_endpoints(subset), now);
             if overload.start_etcd_reading(now) {

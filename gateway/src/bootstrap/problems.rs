@@ -41,7 +41,8 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 impl Components {
     /// Blocking.
     pub(super) fn problems(&self, names_objects: bool) -> Problems {
-        let (snapshot, mut found) = (self.snapshot.load(), Problems::default());
+        let snapshot = self.snapshot.load();
+        let mut found = Problems::default();
         found.single_gateway = self.config.single_gateway;
         found.cut_off = self.is_cut_off.load(Ordering::Relaxed);
         self.next_start(&snapshot, names_objects, &mut found);
@@ -128,7 +129,8 @@ impl Components {
                 .stores
                 .push(by_name("globalLimits", "none".to_owned()));
         };
-        let (address, is_in_sync) = (replicas.address(), self.limits.manual.is_in_sync());
+        let address = replicas.address();
+        let is_in_sync = self.limits.manual.is_in_sync();
         let shares = is_in_sync.is_some().to_string();
         found
             .stores
@@ -298,7 +300,9 @@ fn expiry(file: &Certificate, found: &mut Problems) {
     let now = clock::wall().as_secs();
     if let Some(end) = end.filter(|end| *end < now + notice) {
         let verb = if end < now { "expired" } else { "expires" };
-        let (key, path, end) = (file.key, file.pem.location().display(), timestamp(end));
+        let key = file.key;
+        let path = file.pem.location().display();
+        let end = timestamp(end);
         let text = format!("{key}: the {what} in {path} {verb} at {end}");
         found.add(Section::Access, text, fix);
     }

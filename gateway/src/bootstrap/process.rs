@@ -112,7 +112,8 @@ impl Process {
         } else {
             Some(open_control(&loaded, live, None, takes_over).await?)
         };
-        let (mut preloaded, mut warm_up) = (None, None);
+        let mut preloaded = None;
+        let mut warm_up = None;
         if let Some(takeover) = &mut takeover {
             if let Some(control) = &early_control {
                 wait_for_clusters(control).await?;
@@ -146,7 +147,8 @@ impl Process {
             }
         };
         let warm_up = warm_up.unwrap_or_else(|| WarmUp::start(&config, control.snapshot()));
-        let (manual, stop) = (&base.limits.manual, &base.stop_background);
+        let manual = &base.limits.manual;
+        let stop = &base.stop_background;
         breakers::start_sharing(manual, base.limits.replicas.as_ref(), stop).await;
         if let Some(takeover) = takeover {
             takeover.ready().await?;
@@ -154,14 +156,16 @@ impl Process {
             let _ = manual.save().await;
         }
         // After a takeover nothing below may fail, because the old process has stopped accepting.
-        let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
+        let snapshot = control.snapshot();
+        let webhook_tls = control.webhook_tls();
         let serves_pods = control.serves_pods();
         let statuses = control.check_statuses();
         let mut process = base.serve(control, store, warm_up, listeners.gateway, admin);
         let bound = for_successor.gateway_address();
         process.publish(&config, bound, &snapshot, serves_pods, statuses);
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
-            let (tls, router) = (Arc::new(move || tls.current()), guards::webhooks(&snapshot));
+            let tls = Arc::new(move || tls.current());
+            let router = guards::webhooks(&snapshot);
             let stop = process.stop_admin.clone();
             tokio::spawn(admin::serve(listener, tls, router, stop));
         }
@@ -209,7 +213,8 @@ impl<'a> BaseComponents<'a> {
         is_dev: bool,
     ) -> Result<Self, BootstrapError> {
         let profiles = SavedProfiles::open(config, is_dev);
-        let (tap, collector) = (admin::tap::Tap::default(), report::collector());
+        let tap = admin::tap::Tap::default();
+        let collector = report::collector();
         Ok(BaseComponents {
             config,
             recorder: super::audit::start(config, &profiles.profiles, &tap, &collector)?,
@@ -307,7 +312,8 @@ impl<'a> BaseComponents<'a> {
 
     fn spawn_background_tasks(&self, components: &Components, audit: Arc<dyn admin::AuditSink>) {
         let stop = || self.stop_background.child_token();
-        let (snapshot, live) = (Arc::clone(&components.snapshot), &self.limits.live);
+        let snapshot = Arc::clone(&components.snapshot);
+        let live = &self.limits.live;
         tokio::spawn(sluice_guard::maintain(guards::clusters(&snapshot), stop()));
         tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop()));
         tokio::spawn(overload::run(snapshot, Arc::clone(live), audit, stop()));
@@ -326,12 +332,16 @@ impl<'a> BaseComponents<'a> {
         gateway: Listener,
         admin: Option<StartingListener>,
     ) -> Process {
-        let (config, telemetry, stop) = (self.config, &self.telemetry, &self.stop_background);
-        let (tls, admin_tls) = (control.tls(), control.admin_tls());
+        let config = self.config;
+        let telemetry = &self.telemetry;
+        let stop = &self.stop_background;
+        let tls = control.tls();
+        let admin_tls = control.admin_tls();
         let gateway = gateway.paced_by(Arc::clone(&self.memory));
         let slot = store.as_ref().map(|store| store.slot.clone());
         let components = Arc::new(self.connect(control, slot, &gateway));
-        let (snapshot, drain) = (&components.snapshot, components.drain.clone());
+        let snapshot = &components.snapshot;
+        let drain = components.drain.clone();
         let manual = Arc::clone(&self.limits.manual);
         let breakers = Breakers::start(&manual, snapshot, components.control.state(), stop);
         breakers.register_metrics(telemetry);
@@ -399,7 +409,8 @@ pub(super) async fn open_control(
     api: Option<Target>,
     takes_over: bool,
 ) -> Result<Control, BootstrapError> {
-    let (loaded, live) = (loaded.clone(), Arc::clone(live));
+    let loaded = loaded.clone();
+    let live = Arc::clone(live);
     let handle = tokio::runtime::Handle::current();
     let opened = tokio::task::spawn_blocking(move || {
         // New clusters spawn their health probes on the runtime.
@@ -437,7 +448,8 @@ async fn wait_for_clusters(control: &Control) -> Result<(), HandoverError> {
             return Ok(());
         };
         if clock::now() >= deadline {
-            let (after, why) = (FIRST_PROBES_TIMEOUT, error.to_string());
+            let after = FIRST_PROBES_TIMEOUT;
+            let why = error.to_string();
             return Err(HandoverError::NotReady { after, why });
         }
         tokio::time::sleep(FIRST_PROBES_POLL).await;

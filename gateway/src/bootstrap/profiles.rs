@@ -174,7 +174,8 @@ mod tests {
         let loaded = sluice_config::load(&files.unwrap().config).unwrap();
         for is_dev in [true, false] {
             let profiles = SavedProfiles::open(&loaded.process, is_dev).profiles;
-            let (mut sink, mut list) = (profiles.sink(), list_by_jane());
+            let mut sink = profiles.sink();
+            let mut list = list_by_jane();
             for _ in 0..15 * 60 * 25 {
                 list.received += Duration::from_millis(40);
                 sink.event(&list);

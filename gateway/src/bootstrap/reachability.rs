@@ -44,7 +44,8 @@ impl Process {
         if self.serves_api {
             return;
         }
-        let (is_cut_off, is_replica) = (Arc::clone(&self.is_cut_off), !self.timeouts.is_single);
+        let is_cut_off = Arc::clone(&self.is_cut_off);
+        let is_replica = !self.timeouts.is_single;
         if is_replica {
             let reported = Arc::clone(&is_cut_off);
             self.health.register("reachability", Probe::Ready, move || {
@@ -54,7 +55,8 @@ impl Process {
                 }
             });
         }
-        let (snapshot, drain) = (Arc::clone(snapshot), self.drain.clone());
+        let snapshot = Arc::clone(snapshot);
+        let drain = self.drain.clone();
         let move_clients = move || {
             if is_replica {
                 tracing::warn!(
@@ -141,14 +143,16 @@ async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_cli
 }
 
 async fn move_until_response(apiservers: &impl Apiservers, move_clients: &impl Fn()) {
-    let (mut wait, mut next_wait) = (FIRST_MOVE_AFTER, REPEAT_MIN);
+    let mut wait = FIRST_MOVE_AFTER;
+    let mut next_wait = REPEAT_MIN;
     loop {
         tokio::select! {
             true = apiservers.ping(wait) => return,
             () = sleep(wait) => {}
         }
         move_clients();
-        (wait, next_wait) = (next_wait, (next_wait * 3).min(REPEAT_MAX));
+        wait = next_wait;
+        next_wait = (next_wait * 3).min(REPEAT_MAX);
     }
 }
 
@@ -193,7 +197,8 @@ mod tests {
         let start = Instant::now();
         let end = start + Duration::from_secs(seconds);
         let outage = Outage { end, ping_seconds };
-        let (is_cut_off, moves) = (AtomicBool::new(false), RefCell::new(Vec::new()));
+        let is_cut_off = AtomicBool::new(false);
+        let moves = RefCell::new(Vec::new());
         let record = || moves.borrow_mut().push(start.elapsed().as_secs());
         let mut running = std::pin::pin!(monitor(&outage, &is_cut_off, record));
         let _ = tokio::time::timeout_at(end, &mut running).await;

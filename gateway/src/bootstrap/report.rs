@@ -53,7 +53,8 @@ impl SavedReport {
         }
         let directory = config.state_dir.as_ref();
         let directory = directory.map(|it| it.as_path().join(DIRECTORY));
-        let (active, recorder) = (Arc::clone(snapshot), recorder.clone());
+        let active = Arc::clone(snapshot);
+        let recorder = recorder.clone();
         let read = move || (readings(&active.load(), &recorder), clock::wall());
         let archive = Arc::new(Archive::new(collector, directory, read));
         let saved = SavedReport(Some(Arc::clone(&archive)));

@@ -28,7 +28,8 @@ impl Process {
         let Some(service) = &config.kubernetes_service else {
             return;
         };
-        let (name, snapshot) = (service.cluster.value.clone(), Arc::clone(snapshot));
+        let name = service.cluster.value.clone();
+        let snapshot = Arc::clone(snapshot);
         let cluster = name.clone();
         let health = Arc::clone(&self.health);
         let replica = Replica {

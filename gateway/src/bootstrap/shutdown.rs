@@ -127,7 +127,8 @@ impl Process {
                         // Otherwise systemd would stop the service when this process exits.
                         if let Some(pid) = successor {
                             notify(&format!("MAINPID={pid}"));
-                            let (failed, drain) = (failed_successor.subscribe(), self.drain.clone());
+                            let failed = failed_successor.subscribe();
+                            let drain = self.drain.clone();
                             tokio::spawn(exit_if_successor_fails(pid, failed, drain));
                         }
                         let _ = stopped.send(());
@@ -243,11 +244,9 @@ impl Process {
     /// Lets a new process take over during the shutdown. If it needs the store, it has to wait
     /// until this process exits.
     fn allow_takeover(&mut self) {
-        let (drain, budget, admin) = (
-            self.drain.clone(),
-            self.timeouts.drain,
-            self.stop_admin.clone(),
-        );
+        let drain = self.drain.clone();
+        let budget = self.timeouts.drain;
+        let admin = self.stop_admin.clone();
         if let Some(handover) = &mut self.handover {
             handover.handle_in_background(move || {
                 drain.hand_over(budget);

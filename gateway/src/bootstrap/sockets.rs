@@ -92,7 +92,8 @@ impl Sockets {
         let mut optional = |role, address: Option<ListenAddress>| {
             address.map(|address| take(role, address)).transpose()
         };
-        let (admin, webhook) = (config.admin.as_ref(), config.guard_webhook.as_ref());
+        let admin = config.admin.as_ref();
+        let webhook = config.guard_webhook.as_ref();
         Ok(Sockets {
             gateway,
             admin: optional(Role::Admin, admin.map(|admin| admin.address))?,

@@ -109,7 +109,8 @@ async fn save_changes(snapshot: Snapshot, file: PathBuf, mut saved: FeedsByClust
             continue;
         }
         saved.clone_from(&clusters);
-        let (path, version) = (file.clone(), VERSION);
+        let path = file.clone();
+        let version = VERSION;
         let write = move || {
             let bytes = serde_json::to_vec(&Saved { version, clusters })?;
             sluice_core::atomic_file::write(&path, &bytes)

@@ -95,10 +95,12 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
                 .map(|warning| format!("warning: {warning}\n")),
         )
         .collect();
-    let (mut live, mut errors) = (String::new(), 0);
+    let mut live = String::new();
+    let mut errors = 0;
     if args.live {
         let report = block_on(control::live::check(process, rules))?;
-        (live, errors) = (report.to_string(), report.errors());
+        live = report.to_string();
+        errors = report.errors();
     }
     if errors > 0 {
         let report = notes + &live;

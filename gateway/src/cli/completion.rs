@@ -12,7 +12,8 @@ pub(super) struct CompletionArgs {
 
 pub(super) fn run(args: &CompletionArgs) -> ExitCode {
     // The generator panics if a write fails.
-    let (mut command, mut script) = (super::Cli::command(), Vec::new());
+    let mut command = super::Cli::command();
+    let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "sluice", &mut script);
     super::succeed(&String::from_utf8_lossy(&script))
 }

@@ -62,7 +62,9 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
 
 fn render(explained: &Explanation) -> String {
     let breakers = explained.breakers.iter().map(|it| {
-        let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
+        let scope = &it.scope;
+        let name = &it.name;
+        let percent = it.admitting_percent;
         format!(
             "{scope} {name}: {}, admits {percent}% ({})",
             it.phase, it.reason
@@ -148,7 +150,9 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
             .map(|it| format!("  {} of {} owed ({})", it.owed, it.burst, it.limit)),
     );
     lines.extend(rule.concurrency.iter().map(|it| {
-        let (used, max, waiting) = (it.used, it.max, it.waiting);
+        let used = it.used;
+        let max = it.max;
+        let waiting = it.waiting;
         format!(
             "  {used} of {max} permits in use, {waiting} queued ({})",
             it.limit

@@ -115,7 +115,8 @@ pub(super) async fn run(args: GuardArgs) -> Result<(), Box<dyn Error>> {
             return Ok(print(&text.unwrap_or_default())?);
         }
     };
-    let (client, body) = (args.connection.open_all()?, json!(args.command));
+    let client = args.connection.open_all()?;
+    let body = json!(args.command);
     let response = client.post(&format!("{GUARDS}/{verb}"), &body).await?;
     fleet::print_change(&response, args.output, &mut Stdout)?;
     Ok(fleet::ensure_complete(&response)?)
@@ -228,7 +229,8 @@ fn guard_cells(guard: &GuardStatus, latched_on: Option<String>) -> [String; 7] {
             latch.reason
         )
     });
-    let (denied, would_deny) = (guard.denied.to_string(), guard.would_deny.to_string());
+    let denied = guard.denied.to_string();
+    let would_deny = guard.would_deny.to_string();
     [
         &guard.cluster,
         &guard.name,
@@ -252,10 +254,8 @@ fn override_cells(row: &OverrideRow) -> [String; 7] {
     if !grant.namespace.is_empty() {
         what = format!("{what} -n {}", grant.namespace);
     }
-    let (user, used) = (
-        grant.user.as_deref().unwrap_or("any"),
-        if row.used { "yes" } else { "no" },
-    );
+    let user = grant.user.as_deref().unwrap_or("any");
+    let used = if row.used { "yes" } else { "no" };
     [
         row.cluster.as_str(),
         &what,

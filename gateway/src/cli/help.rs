@@ -31,7 +31,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 pub(super) fn grouped(command: clap::Command) -> clap::Command {
     let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for (task, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{task}:{header:#}");
@@ -62,7 +63,8 @@ mod tests {
 
     /// Help text as one line of Markdown that also fits a table's cell.
     fn markdown(text: &str) -> String {
-        let (mut line, mut is_code) = (String::new(), false);
+        let mut line = String::new();
+        let mut is_code = false;
         for character in Vec::from_iter(text.split_whitespace()).join(" ").chars() {
             is_code ^= character == '`';
             if character == '|' || (!is_code && "*<".contains(character)) {
@@ -115,7 +117,8 @@ mod tests {
     /// The section of a command and its subcommands. The `connection` rows become one link.
     fn section(command: &Command, depth: usize, connection: &[String]) -> String {
         let about = command.get_long_about().or(command.get_about()).unwrap();
-        let (marks, name) = ("#".repeat(depth), command.get_bin_name().unwrap());
+        let marks = "#".repeat(depth);
+        let name = command.get_bin_name().unwrap();
         let mut text = format!("\n{marks} {name}\n\n{}\n", markdown(&sentence(about)));
         if !command.is_subcommand_required_set() {
             let usage = command.clone().render_usage();

@@ -73,7 +73,8 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
 }
 
 async fn live(admin: &Fleet, client: &ClientDetail, limit: usize) -> String {
-    let (text, it) = (render::client(client, limit), &client.summary);
+    let text = render::client(client, limit);
+    let it = &client.summary;
     if it.rate_per_second == 0.0 {
         return text;
     }
@@ -115,7 +116,8 @@ enum ReportError {
 }
 
 fn report(args: &ProfileArgs) -> Result<String, ReportError> {
-    let (profiles, mut sources) = (for_log(1), SourceCounts::default());
+    let profiles = for_log(1);
+    let mut sources = SourceCounts::default();
     let mut estimate = LogEstimate::default();
     let log = audit_files::read(&args.audit, &mut |entry| {
         let sample = if args.impersonated {
@@ -147,7 +149,8 @@ fn report(args: &ProfileArgs) -> Result<String, ReportError> {
         let text = structured(args.output, &report);
         return Ok(text.unwrap_or_else(|| render::client(&client, args.limit()) + &sources));
     }
-    let (clients, traffic) = (profiles.clients(end, args.limit()), profiles.traffic(end));
+    let clients = profiles.clients(end, args.limit());
+    let traffic = profiles.traffic(end);
     let offload = estimate.finish(end);
     let report = json!({
         "log": log,

@@ -91,7 +91,9 @@ fn run_dev(
     dashboard_port: u16,
     apiservers: u8,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    let (api, etcd, admin) = (options.api_port, options.etcd_port, options.admin_port);
+    let api = options.api_port;
+    let etcd = options.etcd_port;
+    let admin = options.admin_port;
     let api_sockets = dev::bind_apiservers(apiservers, &[api, etcd, admin, dashboard_port])?;
     let addresses: Result<Vec<_>, _> = api_sockets.iter().map(|it| it.local_addr()).collect();
     // The files, and with them the directory, are held until the end.
@@ -126,7 +128,8 @@ struct PortError {
 
 impl PortError {
     fn new(options: &DevOptions, dashboard_port: u16, port: u16, source: io::Error) -> Self {
-        let (mut flag, mut arguments) = ("--api-port", Vec::new());
+        let mut flag = "--api-port";
+        let mut arguments = Vec::new();
         for (name, mut value, default) in [
             ("--api-port", options.api_port, API_PORT),
             ("--etcd-port", options.etcd_port, ETCD_PORT),

@@ -49,7 +49,8 @@ pub(super) struct StatusArgs {
 fn render(section: &Section) -> String {
     let problems = section.lines.iter().filter(|line| line.needs_attention);
     let shown = problems.count().clamp(LINES_MAX, PROBLEMS_MAX);
-    let (mut title, mut rows) = (printable(&format!("{}:", section.name)), Vec::new());
+    let mut title = printable(&format!("{}:", section.name));
+    let mut rows = Vec::new();
     let mut lines = section.lines.iter().take(shown).peekable();
     while let Some(line) = lines.next() {
         let (mut mark, mut text) = match line.needs_attention {

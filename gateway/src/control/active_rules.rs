@@ -9,7 +9,8 @@ use sluice_config::RuleSet;
 use crate::snapshot::ActiveRules;
 
 pub(crate) fn of(rules: &RuleSet) -> ActiveRules {
-    let (texts, mut hasher) = (rules.texts(), Sha256::new());
+    let texts = rules.texts();
+    let mut hasher = Sha256::new();
     for text in texts.raw() {
         hasher.update((text.len() as u64).to_be_bytes());
         hasher.update(text);

@@ -155,8 +155,10 @@ impl Assembler {
         tls: &TlsSource,
     ) -> Result<RoutingSnapshot, AssembleError> {
         let flows = lower_rates(rules).map_err(|error| AssembleError::Rate(error.to_string()))?;
-        let (mut overloads, mut bins) = (Vec::new(), Vec::new());
-        let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
+        let mut overloads = Vec::new();
+        let mut bins = Vec::new();
+        let mut prepared = Vec::new();
+        let mut tables = HashMap::new();
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(config));
             let flows = FlowTable::new(&flows, &plan.name, &self.live)?;
@@ -218,7 +220,8 @@ impl Assembler {
             .filter_map(|(name, settings)| Some((name.clone(), self.bin(config, &name, settings)?)))
             .collect();
         let guards = tables.into_iter().filter_map(|(name, (table, store))| {
-            let (cluster, cache) = (self.cluster(&name)?, Arc::clone(self.caches.get(&name)?));
+            let cluster = self.cluster(&name)?;
+            let cache = Arc::clone(self.caches.get(&name)?);
             Some((name, ClusterGuards::new(table, store, cluster, cache)))
         });
         let mut snapshot = RoutingSnapshot::new(generation, routes).with_unavailable(unavailable);
@@ -254,10 +257,8 @@ impl Assembler {
             existing.apply(settings);
             return Arc::clone(existing);
         }
-        let (costs, now) = (
-            Arc::clone(self.live.costs()),
-            sluice_core::runtime::clock::now(),
-        );
+        let costs = Arc::clone(self.live.costs());
+        let now = sluice_core::runtime::clock::now();
         Arc::new(Overload::new(cluster, settings, costs, now))
     }
 
@@ -614,7 +615,8 @@ fn check_identity(
     TlsSource::new(&alone).map(drop).map_err(|mut error| {
         if let TlsError::Unreadable { reason, .. } | TlsError::Unusable { reason, .. } = &mut error
         {
-            let (cert, key) = (cert.location().display(), key.location().display());
+            let cert = cert.location().display();
+            let key = key.location().display();
             *reason = format!("{reason} (certFile {cert}, keyFile {key})");
         }
         error

@@ -85,7 +85,8 @@ fn limits(claims: &[Claim]) -> Vec<u64> {
             .map(|claim| u128::from(of(*claim)))
             .sum::<u128>()
     };
-    let (spare, lack) = (sum(Claim::spare), sum(Claim::lack));
+    let spare = sum(Claim::spare);
+    let lack = sum(Claim::lack);
     let limit = |claim: &Claim| {
         let borrowed = spare.min(lack) * u128::from(claim.lack()) / lack.max(1);
         let lent = (spare.min(lack) * u128::from(claim.spare())).div_ceil(spare.max(1));

@@ -51,7 +51,8 @@ fn warning(certificate: &CertificateFile, wall: Duration) -> Option<String> {
     };
     let chain = parse(&file.read().ok()?);
     let (_, leaf) = parse_x509_certificate(chain.first()?).ok()?;
-    let (path, not_after) = (file.location().display(), leaf.validity().not_after);
+    let path = file.location().display();
+    let not_after = leaf.validity().not_after;
     let seconds = u64::try_from(not_after.timestamp()).unwrap_or(0);
     (Duration::from_secs(seconds) < wall).then(|| {
         format!("{key}: the certificate in {path} has expired at {not_after}; {peers} reject it until it is renewed")

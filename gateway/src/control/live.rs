@@ -92,7 +92,8 @@ impl CaProber {
         if let Some(index) = previous.iter().position(is_current) {
             return previous.swap_remove(index);
         }
-        let (cas, status) = (Arc::clone(cas), Arc::<Status>::default());
+        let cas = Arc::clone(cas);
+        let status = Arc::<Status>::default();
         let probing = live::client_cas::monitor(
             Arc::clone(cluster),
             Arc::clone(&cas),
@@ -151,7 +152,8 @@ impl Checks {
             if let Some(index) = previous.iter().position(is_current) {
                 return Some(previous.swap_remove(index));
             }
-            let (needs, status) = (Arc::new(needs), status.unwrap_or_default());
+            let needs = Arc::new(needs);
+            let status = status.unwrap_or_default();
             let monitoring = live::monitor(
                 Arc::clone(&cluster),
                 Arc::clone(&authenticator),

@@ -572,7 +572,8 @@ async fn run_reloads(
             );
             return;
         };
-        (control, watcher) = (returned, returned_watcher);
+        control = returned;
+        watcher = returned_watcher;
         if let Some(reply) = reply.take() {
             // The caller may have stopped waiting.
             let _: Result<(), Reloaded> = oneshot::Sender::send(reply, outcome);

@@ -74,7 +74,8 @@ async fn warnings(
     client: Client<'_>,
 ) -> Result<Vec<String>, Error> {
     let apis = api_versions(&client.groups().await?, |_| true);
-    let (mut served, mut unreadable) = (Vec::new(), Vec::new());
+    let mut served = Vec::new();
+    let mut unreadable = Vec::new();
     for [group, version] in apis {
         if !missing
             .iter()

@@ -478,10 +478,8 @@ async fn replacing_all_endpoints_starts_a_new_cache_with_the_same_feeds() {
     let dir = config_dir();
     let policy = "---\napiVersion: sluice.io/v1alpha1\nkind: CachePolicy\nmetadata: { name: a }\n\
                   spec: { cluster: a, resources: [pods, nodes] }\n";
-    let (file, rules) = (
-        dir.path().join("rules/a.yaml"),
-        with_credentials("a") + policy,
-    );
+    let file = dir.path().join("rules/a.yaml");
+    let rules = with_credentials("a") + policy;
     fs::write(dir.path().join("token"), "t").unwrap();
     fs::write(&file, &rules).unwrap();
     let mut control = open(&dir, NO_POLLING);
@@ -703,7 +701,8 @@ async fn a_lost_or_damaged_file_stops_only_its_cluster_until_it_is_back() {
         };
         let published = control.snapshot();
         let served = |name, host| Some(published.load().route(name, host).ok()?.name.to_string());
-        let (prod, staging) = (Some("prod.example.com"), Some("staging.example.com"));
+        let prod = Some("prod.example.com");
+        let staging = Some("staging.example.com");
         assert_eq!(served(None, None).unwrap(), "prod");
         for (name, host) in [
             (staging, None),

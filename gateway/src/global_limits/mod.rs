@@ -108,7 +108,8 @@ impl Replicas {
 
     async fn connect(&self, address: &Address) -> Result<Channel, SessionError> {
         // Read each time: certificates are renewed.
-        let (files, addresses) = (self.tls.clone(), self.addresses.clone());
+        let files = self.tls.clone();
+        let addresses = self.addresses.clone();
         let tls = tokio::task::spawn_blocking(move || files.client(&addresses)).await??;
         Ok(sluice_metastore_client::connect(address, tls).await?)
     }

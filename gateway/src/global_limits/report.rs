@@ -48,7 +48,8 @@ impl Report {
         let at = Moment::from_nanos(bytes.try_get_u64().ok()?);
         let mut spent = Vec::new();
         while !bytes.is_empty() {
-            let (rule, fields) = (bytes.try_get_u64().ok()?, bytes.try_get_u128().ok()?);
+            let rule = bytes.try_get_u64().ok()?;
+            let fields = bytes.try_get_u128().ok()?;
             let interval = Duration::from_nanos(bytes.try_get_u64().ok()?);
             let burst = NonZeroU32::new(bytes.try_get_u32().ok()?)?;
             spent.push(Usage {

@@ -63,7 +63,8 @@ pub(super) async fn check(api: &Api, wanted: &Policy, subject: &str) -> Option<F
     );
     Some(match lists {
         Ok((policies, bindings)) => {
-            let (policies, bindings) = (items(&policies, "/items"), items(&bindings, "/items"));
+            let policies = items(&policies, "/items");
+            let bindings = items(&bindings, "/items");
             let problem = compare(policies, bindings, wanted.denies)?.to_string();
             let fix = format!(
                 "{} | kubectl apply -f -    # or the chart's admissionPolicy=true",
@@ -96,7 +97,8 @@ fn current() -> Value {
 
 /// A binding's `matchResources` is the operator's, and is not compared.
 fn compare(policies: &[Value], bindings: &[Value], denies: bool) -> Option<Mismatch> {
-    let (current, mut actions) = (current(), Vec::new());
+    let current = current();
+    let mut actions = Vec::new();
     for policy in policies {
         let binds =
             |binding: &&Value| text(binding, "/spec/policyName") == text(policy, "/metadata/name");
@@ -126,7 +128,8 @@ mod tests {
             let parse = |document: &str| [serde_saphyr::from_str::<Value>(document).unwrap()];
             compare(&parse(policy), &parse(binding), denies)
         };
-        let (denying, warning) = (manifest(true), manifest(false));
+        let denying = manifest(true);
+        let warning = manifest(false);
         assert_eq!(found(&denying, true), None);
         assert_eq!(found(&warning, false), None);
         assert_eq!(found(&warning, true), Some(Mismatch::OnlyWarns));

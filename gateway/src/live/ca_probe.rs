@@ -83,8 +83,10 @@ impl Probe {
     /// One probe for each level of configured CAs above the certificate, with just enough of a chain
     /// to reach it. A client can send any CA as an intermediate, so each level may be its anchor.
     pub(super) fn for_each_level(self, authority: &ClientAuthority, wall: Duration) -> Vec<Probe> {
-        let (mut levels, mut nearer) = (Vec::new(), Vec::new());
-        let (mut chain, mut from_file) = (Vec::new(), self.chain.iter());
+        let mut levels = Vec::new();
+        let mut nearer = Vec::new();
+        let mut chain = Vec::new();
+        let mut from_file = self.chain.iter();
         loop {
             let mut issuers = authority.issuers_of(&chain, wall + CLOCK_SKEW);
             issuers.retain(|root| !nearer.contains(root));
@@ -233,10 +235,8 @@ mod tests {
     fn a_ca_is_retired_only_if_no_apiserver_has_accepted_it_lately() {
         let empty = FileOrInline::inline("probe".into(), [].into());
         let mut probe = Probe::read_all(&empty, &empty).remove(0);
-        let (endpoints, start) = (
-            ["a", "b"].map(Arc::from),
-            sluice_core::runtime::clock::now(),
-        );
+        let endpoints = ["a", "b"].map(Arc::from);
+        let start = sluice_core::runtime::clock::now();
         for (second, endpoint, response, expected) in [
             (0, "a", Rejected, Unknown),
             (0, "b", Accepted, Accepted),

@@ -100,7 +100,8 @@ pub(super) async fn check(api: &Api, needs: &Needs, subject: &str, report: &mut 
         return;
     };
     let held = feeds.iter().map(|feed| feed.held_bytes);
-    let (largest, total) = (&first.resource, held.fold(0, u64::saturating_add));
+    let largest = &first.resource;
+    let total = held.fold(0, u64::saturating_add);
     let summary = format!(
         "the cached resources take about {}, of {} that memoryLimit leaves for objects; the largest is {largest}, with {} of {}",
         BinaryBytes(total),

@@ -110,7 +110,8 @@ pub(crate) fn distrust(
 ) -> Option<rustls::Error> {
     let chain = parse(&certificate.read().ok()?);
     let (leaf, intermediates) = chain.split_first()?;
-    let (file, text) = (authorities.location(), &authorities.read().ok()?);
+    let file = authorities.location();
+    let text = &authorities.read().ok()?;
     // Go trusts a certificate that is itself among the CAs.
     if parse(text).contains(leaf) {
         return None;
@@ -134,10 +135,8 @@ pub(crate) fn check_trust(
 ) -> Option<Finding> {
     let authorities = declared.or(of_apiservers)?;
     let error = distrust(certificate, authorities, wall)?;
-    let (file, ca) = (
-        certificate.location().display(),
-        authorities.location().display(),
-    );
+    let file = certificate.location().display();
+    let ca = authorities.location().display();
     Some(Finding {
         is_error: declared.is_some(),
         subject: format!("cluster {cluster}"),
@@ -167,8 +166,10 @@ fn check(file: &CertificateFile, now: i64) -> Vec<Finding> {
         return Vec::new();
     };
     let name = format!("the certificate in {}", file.file.location().display());
-    let (key, validity) = (&file.key, certificate.validity());
-    let (from, until) = (validity.not_before, validity.not_after);
+    let key = &file.key;
+    let validity = certificate.validity();
+    let from = validity.not_before;
+    let until = validity.not_after;
     let notice = NOTICE_SECONDS.min((until.timestamp() - from.timestamp()) / 10);
     let renew = "renew it; a running gateway picks up the new file";
     let mut findings = Vec::new();
@@ -219,14 +220,10 @@ mod tests {
     #[test]
     fn dates_and_usages_are_reported() {
         let now = date_time_ymd(2030, 12, 20).unix_timestamp();
-        let (old, good) = (
-            client_certificate(2020, 2021),
-            client_certificate(2030, 2040),
-        );
-        let (early, ending) = (
-            client_certificate(2035, 2040),
-            client_certificate(2030, 2031),
-        );
+        let old = client_certificate(2020, 2021);
+        let good = client_certificate(2030, 2040);
+        let early = client_certificate(2035, 2040);
+        let ending = client_certificate(2030, 2031);
         let both = format!("{old}{good}");
         for (pem, usage, expected) in [
             (&good, Usage::Client, None),

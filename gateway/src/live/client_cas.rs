@@ -132,7 +132,8 @@ impl<'a> Prober<'a> {
                     continue;
                 }
                 self.busy.insert(pairing.clone(), sent);
-                let (certificate, key) = (probe.certificate.clone(), probe.key.clone());
+                let certificate = probe.certificate.clone();
+                let key = probe.key.clone();
                 let unconfirmed = (open.is_none() && !probe.is_direct())
                     .then(|| (probe.roots.clone(), probe.nearer.clone()));
                 self.attempts.push(Box::pin(async move {
@@ -234,7 +235,8 @@ impl<'a> Prober<'a> {
 
     fn findings(&self, retired: &[Root]) -> Vec<Finding> {
         let subject = format!("cluster {}: spec.clients", self.cluster.name());
-        let (file, mut findings) = (self.file.location().display(), Vec::new());
+        let file = self.file.location().display();
+        let mut findings = Vec::new();
         for probe in self.unusable_probes() {
             if probe.has_expired(clock::wall()) {
                 let problem = format!(
@@ -245,7 +247,8 @@ impl<'a> Prober<'a> {
                 findings.push(Finding::error(&subject, problem, fix));
                 continue;
             }
-            let (probe, key) = (probe.certificate.location(), probe.key.location());
+            let key = probe.key.location();
+            let probe = probe.certificate.location();
             let problem = format!(
                 "the probe {} is not used: it is no valid client certificate from a CA in {file} with the key {}",
                 probe.display(),
@@ -307,7 +310,8 @@ pub(crate) async fn monitor(
     status: Arc<Status>,
 ) {
     let mut prober = Prober::new(&cluster, cas.configured(), &files);
-    let (mut logged, mut started) = (Logged::default(), clock::now());
+    let mut logged = Logged::default();
+    let mut started = clock::now();
     prober.start_round(started, false);
     loop {
         cas.update(prober.retired(&cas.retired()), prober.proofs(&cas.proofs()));

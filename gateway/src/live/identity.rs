@@ -109,7 +109,8 @@ pub(super) async fn check(
         "" => expected_user(spec).unwrap_or_else(|| "its token's user".to_owned()),
         name => name.to_owned(),
     };
-    let (mut access, mut findings) = (Access::Accepted, Vec::new());
+    let mut access = Access::Accepted;
+    let mut findings = Vec::new();
     match spec.identity {
         IdentityMode::FrontProxy if user != FRONT_PROXY_USER => {
             let problem = format!("it ignores the identity headers: every client would be {user}");

@@ -102,7 +102,9 @@ impl Finding {
     }
 
     pub(crate) fn log(&self) {
-        let (subject, problem, fix) = (&self.subject, &self.problem, self.fix.as_str());
+        let subject = &self.subject;
+        let problem = &self.problem;
+        let fix = self.fix.as_str();
         match self.is_error {
             true => tracing::error!(fix, "{subject}: {problem}"),
             false => tracing::warn!(fix, "{subject}: {problem}"),
@@ -177,7 +179,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         until_probed(cluster).await;
     }
     let subject = subject(needs);
-    let (mut report, mut responding) = (Report::default(), Vec::new());
+    let mut report = Report::default();
+    let mut responding = Vec::new();
     report.findings = certificates::check_all(&needs.certificates, clock::wall());
     for endpoint in cluster.endpoints() {
         match unusable(cluster, &endpoint) {
@@ -186,7 +189,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         }
     }
     if cluster.endpoints().is_empty() {
-        let (problem, fix) = ("no endpoint was found", "check spec.discovery");
+        let problem = "no endpoint was found";
+        let fix = "check spec.discovery";
         let finding = Finding::error(&subject, problem, fix);
         report.findings.push(finding);
     }

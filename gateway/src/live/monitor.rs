@@ -78,7 +78,8 @@ pub(crate) async fn monitor(
         of_published_cas: Logged::default(),
         cas_checked: clock::now(),
     };
-    let (mut due, mut known) = (clock::now(), Vec::new());
+    let mut due = clock::now();
+    let mut known = Vec::new();
     loop {
         let changed = cluster.endpoints_changed();
         let states = cluster.endpoints().into_iter();
@@ -134,7 +135,8 @@ impl Monitor {
     }
 
     async fn round(&mut self) {
-        let (cluster, needs) = (&self.cluster, &self.needs);
+        let cluster = &self.cluster;
+        let needs = &self.needs;
         let of_files = certificates::check_all(&needs.certificates, clock::wall());
         self.of_certificates.update(of_files);
         let checkable = cluster.checkable_endpoints();
@@ -167,7 +169,8 @@ impl Monitor {
             let access = visit.access.clone().or_else(|| before.clone());
             let access = access.unwrap_or(Access::Accepted);
             if before.is_some_and(|it| it != access) {
-                (self.settings_due, self.settings_retry) = (clock::now(), REJECTED_EVERY);
+                self.settings_due = clock::now();
+                self.settings_retry = REJECTED_EVERY;
             }
             self.access
                 .insert(Arc::clone(&visit.endpoint), access.clone());
@@ -183,7 +186,8 @@ impl Monitor {
             return;
         };
         if self.check_token_reviews(api).await {
-            (self.settings_due, self.settings_retry) = (clock::now(), REJECTED_EVERY);
+            self.settings_due = clock::now();
+            self.settings_retry = REJECTED_EVERY;
         }
         if clock::now() >= self.settings_due {
             let (findings, serves_pods) = settings(api, user, needs).await;
@@ -213,7 +217,8 @@ pub(crate) fn readiness(
 ) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
     let was_accepted = AtomicBool::new(false);
     move || {
-        let (snapshot, mut reasons) = (snapshot.load(), Vec::new());
+        let snapshot = snapshot.load();
+        let mut reasons = Vec::new();
         for route in snapshot.routes() {
             let access = match &route.target {
                 Target::Api(_) => Some(Access::Accepted),

@@ -66,7 +66,8 @@ impl Search<'_> {
     async fn examine_all(&mut self, group: &str, plural: &str) -> Result<(), Error> {
         let path = Resource::new(group, "v1", plural).collection("");
         let labelled = Collection::new(path, Encoding::Json).labels("sluice.io/critical=true");
-        let (mut pages, mut result) = (Pages::new(labelled.metadata()), Ok(()));
+        let mut pages = Pages::new(labelled.metadata());
+        let mut result = Ok(());
         while let Some(page) = pages.next(self.client, PAGE_ITEMS).await? {
             for json in &page.list.items {
                 let object = sluice_core::json::read(json).map_err(Malformed::from)?;
@@ -104,7 +105,8 @@ impl Search<'_> {
             }
         }
         if let Some(owner) = owners.first() {
-            let (kind, owner) = (text(owner, "/kind"), text(owner, "/name"));
+            let kind = text(owner, "/kind");
+            let owner = text(owner, "/name");
             let mut problem =
                 format!("{name} still names its deleted owner {kind}/{owner}, {LOSS}");
             let mut fix = format!(
@@ -143,7 +145,8 @@ impl Search<'_> {
 
     /// An owner whose kind is not served counts too: its dependents go once its CRD is back.
     async fn is_owner_deleted(&mut self, owner: &Value, namespace: &str) -> Result<bool, Error> {
-        let (uid, api_version) = (text(owner, "/uid"), text(owner, "/apiVersion"));
+        let uid = text(owner, "/uid");
+        let api_version = text(owner, "/apiVersion");
         if let Some(known) = self.owners.get(uid) {
             return Ok(*known);
         }

@@ -20,7 +20,8 @@ type Root = CertificateDer<'static>;
 pub(super) async fn check(api: &Api, needs: &Needs) -> Option<Vec<Finding>> {
     let read = |file: &FileOrInline| parse(&file.read().unwrap_or_default());
     let finding = |root: &Root, file: &FileOrInline, effect: &str| {
-        let (name, file) = (describe(root), file.location().display());
+        let name = describe(root);
+        let file = file.location().display();
         let problem = format!("the cluster publishes the CA {name}, which {file} lacks; {effect}");
         let fix =
             "add it with `sluice init --renew`; see \"Rotate the cluster's CA\" in the manual";
@@ -57,7 +58,8 @@ pub(super) async fn check_parents(api: &Api, needs: &Needs) -> Option<Vec<Findin
     let published = client_cas(api).await?;
     let is_excess = |ca: &&Root| is_parent(ca, &published) && !has_copy(&published, ca);
     let findings = known.iter().filter(is_excess).map(|ca| {
-        let (name, file) = (describe(ca), file.location().display());
+        let name = describe(ca);
+        let file = file.location().display();
         let problem =
             format!("{file} has the CA {name}, but the apiservers trust only one below it");
         let fix = "remove it from that file, because its other CAs can issue administrators";

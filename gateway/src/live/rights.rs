@@ -310,7 +310,8 @@ impl Role {
             name => json!({"apiGroups": [it.group], "resources": [it.resource],
                 "resourceNames": [name], "verbs": it.verbs}),
         });
-        let (version, rules) = (format!("{RBAC}/v1"), rules.collect::<Value>());
+        let version = format!("{RBAC}/v1");
+        let rules = rules.collect::<Value>();
         let name = match has_own_rules(self) {
             true => with_digest(self.name, &rules.to_string()),
             false => self.name.to_owned(),

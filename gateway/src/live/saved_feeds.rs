@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn version_1_is_read_whole() {
-        let (version, clusters) = (1, read_text(VERSION_1).unwrap());
+        let version = 1;
+        let clusters = read_text(VERSION_1).unwrap();
         let written = serde_json::to_string(&Saved { version, clusters });
         assert_eq!(written.unwrap(), VERSION_1);
     }

@@ -81,7 +81,8 @@ fn save<B: Backend>(
             exchange.trace.switch_span(None);
             return inner.call(exchange).await;
         }
-        let (info, reads) = (exchange.info.clone(), Reads::of(exchange));
+        let info = exchange.info.clone();
+        let reads = Reads::of(exchange);
         let user = Arc::clone(&exchange.caller.name().user);
         let mut call = Call::new(&bin, &info, &user).sent_by(
             exchange.trace.user_agent().unwrap_or_default(),

@@ -48,7 +48,8 @@ async fn read(
     exchange.trace.switch_span(Some(span::CACHE));
     let context = exchange.context();
     // Copies, because confirming the caller needs the whole exchange.
-    let (info, headers) = (exchange.info.clone(), exchange.request.headers().clone());
+    let info = exchange.info.clone();
+    let headers = exchange.request.headers().clone();
     let mut admission = ReadAdmission {
         exchange: &mut exchange,
         queued_since: None,
@@ -169,7 +170,8 @@ impl Drop for ReadAdmission<'_> {
 /// What a cache in observe mode would do with the read.
 fn observe(exchange: &Exchange) -> Option<Box<Observation>> {
     let cache = exchange.features.observing_cache.as_ref()?;
-    let (info, headers) = (&exchange.info, exchange.request.headers());
+    let info = &exchange.info;
+    let headers = exchange.request.headers();
     let overload = exchange.features.overload.as_deref();
     let is_short_of_capacity = || overload.is_some_and(Overload::is_short_of_capacity);
     let observation = cache.observe(&exchange.context(), info, headers, is_short_of_capacity);

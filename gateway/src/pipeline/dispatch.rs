@@ -43,7 +43,8 @@ impl Backend for Dispatch {
             let extensions = request.extensions_mut();
             extensions.insert(AuthenticateUpstream::default());
         }
-        let (info, subset) = (&exchange.info, exchange.admission.subset());
+        let info = &exchange.info;
+        let subset = exchange.admission.subset();
         exchange.trace.record_forwarding(exchange.is_probe);
         let served = &mut exchange.trace.served;
         let mut result = forward_to(cluster, &context, info, subset, request, served).await;

@@ -162,7 +162,8 @@ impl Reply {
             make_watch_back_off(&mut refusal);
         }
         trace.record_refusal(&refusal);
-        let (id, audit_id) = (trace.id(), self.audit_id(trace.id()));
+        let id = trace.id();
+        let audit_id = self.audit_id(trace.id());
         // Other errors name their rule, or repeat an apiserver message that clients match on.
         if is_failure || matches!(refusal.stage, Stage::Route | Stage::Forward) {
             let endpoint = trace.served.as_ref().map(|it| &*it.endpoint);
@@ -173,7 +174,8 @@ impl Reply {
             refusal.message = format!("{} (request id {id}{endpoint})", refusal.message);
         }
         if is_failure && may_warn() {
-            let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
+            let stage = refusal.stage.as_str();
+            let code = refusal.code.as_u16();
             let trace_id = trace.names().trace_id();
             tracing::warn!(request = %id, trace_id, stage, code, "refused: {:.2048}", refusal.message);
         }
@@ -191,7 +193,8 @@ impl Reply {
 fn make_watch_back_off(refusal: &mut Refusal) {
     let needs_upstream = matches!(refusal.stage, Stage::Authn | Stage::Route | Stage::Forward);
     if needs_upstream && matches!(refusal.code.as_u16(), 503 | 504) {
-        (refusal.code, refusal.reason) = (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests");
+        refusal.code = StatusCode::TOO_MANY_REQUESTS;
+        refusal.reason = "TooManyRequests";
         refusal.retry_after = None;
     }
 }

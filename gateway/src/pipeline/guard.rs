@@ -25,7 +25,8 @@ impl<B: Backend> Backend for Guarded<B> {
         self,
         exchange: &mut Exchange,
     ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
-        let (info, user) = (&exchange.info, presumed_user(exchange));
+        let info = &exchange.info;
+        let user = presumed_user(exchange);
         let guards = exchange.features.guards.as_ref();
         match guards
             .filter(|it| inline::needs_check(it, info, user))
@@ -53,11 +54,10 @@ fn check<B: Backend>(
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
         exchange.trace.switch_span(Some(span::GUARDS));
-        let (info, user) = (exchange.info.clone(), presumed_user(exchange).clone());
-        let (request, reads) = (
-            std::mem::take(&mut exchange.request),
-            QueuedReads::of(exchange),
-        );
+        let info = exchange.info.clone();
+        let user = presumed_user(exchange).clone();
+        let request = std::mem::take(&mut exchange.request);
+        let reads = QueuedReads::of(exchange);
         let queue = reads.as_ref().map(|it| it as &dyn ReadQueue);
         let mut upstream = Inner { exchange, inner };
         inline::check_and_send(&guards, &info, &user, request, &mut upstream, queue).await
@@ -85,7 +85,8 @@ impl<B: Backend> Upstream for Inner<'_, B> {
     }
 
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
-        (self.exchange.request, self.exchange.is_probe) = (request, false);
+        self.exchange.request = request;
+        self.exchange.is_probe = false;
         Box::pin(async move {
             self.exchange.trace.switch_span(None);
             let result = self.inner.call(self.exchange).await;
@@ -98,7 +99,8 @@ impl<B: Backend> Upstream for Inner<'_, B> {
         &mut self,
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
-        (self.exchange.request, self.exchange.is_probe) = (request, true);
+        self.exchange.request = request;
+        self.exchange.is_probe = true;
         Box::pin(self.inner.call(self.exchange))
     }
 

@@ -67,7 +67,8 @@ async fn read_metadata(exchange: &mut Exchange) -> Option<Response<Body>> {
             .insert(AuthenticateUpstream::default());
     }
     let info = RequestInfo::parse(request.method(), request.uri(), request.headers()).ok()?;
-    let (context, subset) = (exchange.context(), exchange.admission.subset());
+    let context = exchange.context();
+    let subset = exchange.admission.subset();
     forward_to(cluster, &context, &info, subset, request, &mut None)
         .await
         .ok()

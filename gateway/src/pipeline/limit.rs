@@ -36,7 +36,8 @@ pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
     if !exchange.trace.has_waited() && exchange.request.method().is_safe() {
         return Ok(());
     }
-    let (published, route) = (&exchange.features.published, &exchange.route);
+    let published = &exchange.features.published;
+    let route = &exchange.route;
     if published.load().generation == exchange.features.generation && !route.flows.has_breakers() {
         return Ok(());
     }
@@ -48,10 +49,12 @@ pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
 impl Limit {
     /// Rejects the request if the audit log or the memory cannot take it.
     fn shed(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let (info, caller) = (&exchange.info, exchange.caller.name());
+        let info = &exchange.info;
+        let caller = exchange.caller.name();
         // Consecutive ids differ, which spreads the Retry-After of clients that come together.
         let jitter = exchange.trace.id().0;
-        let (user, impersonator) = (&caller.user, caller.impersonator.as_deref());
+        let user = &caller.user;
+        let impersonator = caller.impersonator.as_deref();
         self.recorder.admit_request(info, user, impersonator)?;
         exchange.trace.reservation = self.memory.enter_as(info, user, impersonator, jitter)?;
         Ok(())
@@ -83,7 +86,8 @@ impl RequestStage for Limit {
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,
             Entry::Waiting(waiting) => {
-                let (began, upload) = (clock::now(), exchange.features.upload.clone());
+                let began = clock::now();
+                let upload = exchange.features.upload.clone();
                 // Boxed, so that the future of every other request stays small.
                 let turn = Box::pin(self.wait(waiting, exchange));
                 let admitted = unless_rejected(upload.as_deref(), turn).await;

@@ -136,7 +136,8 @@ impl Gateway {
                 return Either::Left(ready(Ok(refusal.into_response(request.headers()))));
             };
             let mut arrival = self.begin(request, connection);
-            let (gateway, stack) = (Arc::clone(&self), stack.clone());
+            let gateway = Arc::clone(&self);
+            let stack = stack.clone();
             Either::Right(async move {
                 let exchange = match gateway.resolve(&mut arrival).await {
                     Ok((info, route, features, caller)) => {
@@ -172,7 +173,8 @@ impl Gateway {
     /// The rest of the request path, outermost layer first.
     fn stack(&self) -> impl ExchangeService + use<> {
         let streams = OpenStreams::new(Arc::clone(&self.snapshot), self.reauthentication_interval);
-        let (recorder, memory) = (self.recorder.clone(), Arc::clone(&self.memory));
+        let recorder = self.recorder.clone();
+        let memory = Arc::clone(&self.memory);
         let upstream = backend::service(Renewing(Guarded(Saving(Queued(Dispatch)))));
         ServiceBuilder::new()
             .map_response(compress_watch)

@@ -109,7 +109,8 @@ impl OpenStreams {
     }
 
     fn start_group(self: &Arc<Self>, first: &Stream, route: &Route) -> Group {
-        let (key, connection) = (GroupKey::of(first), Arc::clone(&first.connection));
+        let key = GroupKey::of(first);
+        let connection = Arc::clone(&first.connection);
         let supervising = Arc::clone(self).supervise(key, connection, route.flows.closing_trips());
         Group {
             members: HashMap::new(),
@@ -171,7 +172,8 @@ impl OpenStreams {
     }
 
     fn recheck_after(&self, delay: Duration, stream: &Arc<Stream>) -> AbortOnDropHandle<()> {
-        let (stream, snapshot) = (Arc::clone(stream), Arc::clone(&self.snapshot));
+        let stream = Arc::clone(stream);
+        let snapshot = Arc::clone(&self.snapshot);
         let interval = self.interval;
         AbortOnDropHandle::new(tokio::spawn(async move {
             pause(delay).await;
@@ -207,10 +209,8 @@ mod tests {
 
     /// Its authenticator accepts nobody.
     fn snapshot(reauthenticates: bool) -> Arc<RoutingSnapshot> {
-        let (spec, live) = (
-            FlowSpec { rules: Vec::new() },
-            LiveState::new(clock::now(), 1),
-        );
+        let spec = FlowSpec { rules: Vec::new() };
+        let live = LiveState::new(clock::now(), 1);
         let cluster = ClusterSpec::new("prod", ["http://127.0.0.1:1".to_owned()]);
         let authenticator = Authenticator::new(AuthenticatorOptions {
             anonymous: false,

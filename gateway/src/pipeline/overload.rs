@@ -78,7 +78,8 @@ pub(super) struct Queued<B>(pub(super) B);
 
 impl<B: Backend> Backend for Queued<B> {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
-        let (overload, mut permit) = (exchange.features.overload.as_ref(), None);
+        let overload = exchange.features.overload.as_ref();
+        let mut permit = None;
         if let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) {
             let arrived = clock::now();
             let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);

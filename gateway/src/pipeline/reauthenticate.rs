@@ -19,7 +19,8 @@ impl RequestStage for Reauthenticate {
         if !info.is_long_running() && !info.is_upgrade() {
             return Ok(());
         }
-        let (route, verdict) = (&exchange.route, exchange.caller.name());
+        let route = &exchange.route;
+        let verdict = exchange.caller.name();
         // The check compares with what the authenticator returns, and that does not apply the
         // embedded API server's impersonation.
         let user = match (&route.target, &verdict.impersonator) {

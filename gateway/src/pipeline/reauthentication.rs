@@ -79,7 +79,8 @@ impl Stream {
     }
 
     fn revoke(&self) {
-        let (request, trace_id) = (self.names.id, self.names.trace_id());
+        let request = self.names.id;
+        let trace_id = self.names.trace_id();
         let user = &self.user().name;
         tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
         self.cancellation.revoke();
@@ -108,12 +109,14 @@ impl Stream {
         let user = self.user();
         let mut watch = ClientRequest::new(&self.info, &user);
         if let Some(both) = &self.impersonation {
-            (watch.user, watch.impersonator) = (&*both.user, both.impersonator.as_deref());
+            watch.user = &*both.user;
+            watch.impersonator = both.impersonator.as_deref();
         }
         let agent = self.headers.get(http::header::USER_AGENT);
         watch.user_agent = agent.and_then(|agent| agent.to_str().ok());
         watch.source = Some(self.source);
-        let (flows, now) = (&route.flows, clock::now());
+        let flows = &route.flows;
+        let now = clock::now();
         // The trip may be for an unknown caller. When it resumes the watch, it has to wait for its review.
         flows.closes_watch(&watch, now)
             || (is_unknown && flows.could_refuse(watch.source, &self.info, watch.user_agent, now))

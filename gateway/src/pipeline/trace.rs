@@ -202,7 +202,8 @@ impl Trace {
 
     /// The extension in which the forwarder records its attempts, if the request is traced.
     pub(super) fn attempts(&mut self, method: &Method) -> Option<Attempts> {
-        let (spans, attempts) = (self.spans.as_mut()?, Attempts::default());
+        let spans = self.spans.as_mut()?;
+        let attempts = Attempts::default();
         // Those of a guard's dry run, of which this request is no retry.
         spans.record_attempts();
         spans.attempts_recorded = 0;

@@ -32,7 +32,8 @@ pub(super) async fn follow(
     replica: Arc<Replica>,
     mut published: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
-    let (mut connector, mut warnings) = (Connector::default(), Warnings::default());
+    let mut connector = Connector::default();
+    let mut warnings = Warnings::default();
     while published.changed().await.is_ok() {
         if let Err(error) = step(&replica, &mut connector, &published).await {
             warnings.log(format!(

@@ -266,7 +266,8 @@ impl Task {
                 return Ok(());
             }
         }
-        (self.joined, self.is_listed) = (None, false);
+        self.joined = None;
+        self.is_listed = false;
         Ok(())
     }
 }

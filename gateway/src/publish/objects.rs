@@ -109,14 +109,16 @@ pub(super) async fn heartbeat(
     let id = format!("ip-{}-{}", replica.ip(), replica.port()).replace(':', "-");
     let metadata = match value {
         Some(value) => {
-            let (key, value) = (format!("{HEARTBEAT}{id}"), format!("{replica} {value}"));
+            let key = format!("{HEARTBEAT}{id}");
+            let value = format!("{replica} {value}");
             json!({"name": LEASE, "annotations": {key: value}})
         }
         None => json!({"name": LEASE}),
     };
     let lease =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
-    let (path, manager) = (Path::fixed(LEASES).join(LEASE), format!("sluice-{id}"));
+    let path = Path::fixed(LEASES).join(LEASE);
+    let manager = format!("sluice-{id}");
     let request = Request::apply(path, &manager, &lease);
     let lease = api.client().send(request).await?.json()?;
     let annotations = lease.pointer("/metadata/annotations");

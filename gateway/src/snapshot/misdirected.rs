@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn only_a_large_and_recent_share_is_frequent() {
-        let (seen, now) = (Misdirected::default(), sluice_core::runtime::clock::now());
+        let seen = Misdirected::default();
+        let now = sluice_core::runtime::clock::now();
         for (routed_per_421, expected) in [(9, false), (0, true), (4, false), (2, true)] {
             for _ in 0..1000 {
                 seen.count(now);

@@ -299,10 +299,8 @@ fn refusing(is_refusing: &Arc<AtomicBool>) -> Script {
 /// passed on, and so is a 429 that is the answer itself.
 #[tokio::test]
 async fn caller_that_one_endpoint_throttles_is_served_by_others() {
-    let (first, second) = (
-        Arc::new(AtomicBool::new(true)),
-        Arc::<AtomicBool>::default(),
-    );
+    let first = Arc::new(AtomicBool::new(true));
+    let second = Arc::<AtomicBool>::default();
     let throttling = Fake::start(Options::default(), refusing(&first)).await;
     let other = Fake::start(Options::default(), refusing(&second)).await;
     let rig = Rig::of([throttling.url(), other.url()]).await;

@@ -114,7 +114,8 @@ async fn failed_writes_do_not_keep_a_failing_endpoint_in() {
 #[tokio::test]
 async fn a_storm_of_failures_is_no_storm_of_probes() {
     let probes = Arc::<AtomicUsize>::default();
-    let (counted, began) = (Arc::clone(&probes), clock::now());
+    let counted = Arc::clone(&probes);
+    let began = clock::now();
     let (rig, fake) = before(Arc::new(move |exchange| {
         let is_probe = exchange.request.uri().path() == "/readyz";
         counted.fetch_add(usize::from(is_probe), Ordering::Relaxed);

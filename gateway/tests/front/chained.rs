@@ -75,7 +75,8 @@ async fn compare((program, flag): (&str, &str), settings: &str) {
     let (fake, stamps) = origin().await;
     let rig = Rig::of([fake.url()]).await;
     let home = tempfile::tempdir().unwrap();
-    let (file, socket) = (home.path().join("settings"), home.path().join("socket"));
+    let file = home.path().join("settings");
+    let socket = home.path().join("socket");
     let settings = settings.replace("GATEWAY", &rig.address.to_string());
     std::fs::write(
         &file,

@@ -143,7 +143,8 @@ impl Told {
         if self.refused.contains(&verb) {
             return (403, "no".to_owned(), None);
         }
-        let (object, version) = (self.object(), self.version);
+        let object = self.object();
+        let version = self.version;
         match verb {
             Verb::Get => (200, object, None),
             Verb::List => {

@@ -35,9 +35,11 @@ async fn streams_beyond_the_limit_get_further_connections() {
     }
     let there = Arc::new(AtomicUsize::new(0));
     let may_answer = Arc::new(tokio::sync::Semaphore::new(0));
-    let (counted, gate) = (Arc::clone(&there), Arc::clone(&may_answer));
+    let counted = Arc::clone(&there);
+    let gate = Arc::clone(&may_answer);
     let waiting = script(move |exchange| {
-        let (counted, gate) = (Arc::clone(&counted), Arc::clone(&gate));
+        let counted = Arc::clone(&counted);
+        let gate = Arc::clone(&gate);
         async move {
             counted.fetch_add(1, Ordering::Relaxed);
             gate.acquire().await.unwrap().forget();
@@ -176,9 +178,11 @@ fn refuser_like() -> crate::fake::Script {
 async fn goaways_are_noticed_by_nobody() {
     let done = Arc::new(Mutex::new(Vec::<String>::new()));
     let counts = Arc::new(Mutex::new(std::collections::HashMap::<usize, usize>::new()));
-    let (kept, counted) = (Arc::clone(&done), Arc::clone(&counts));
+    let kept = Arc::clone(&done);
+    let counted = Arc::clone(&counts);
     let leaving = script(move |mut exchange| {
-        let (kept, counted) = (Arc::clone(&kept), Arc::clone(&counted));
+        let kept = Arc::clone(&kept);
+        let counted = Arc::clone(&counted);
         async move {
             let served = {
                 let mut counted = counted.lock();
@@ -475,8 +479,9 @@ async fn killed_endpoint_costs_no_read() {
     let total = Arc::new(AtomicUsize::new(0));
     let client = rig.http2().await;
     let workers = (0..32).map(|_| {
-        let (mut client, is_over, total) =
-            (client.clone(), Arc::clone(&is_over), Arc::clone(&total));
+        let mut client = client.clone();
+        let is_over = Arc::clone(&is_over);
+        let total = Arc::clone(&total);
         tokio::spawn(async move {
             let mut failed = Vec::new();
             while !is_over.load(Ordering::Relaxed) {
@@ -569,7 +574,8 @@ async fn reload_keeps_what_it_can_and_answers_say_who_served() {
     for _ in 0..10 {
         client.get(PODS).await;
     }
-    let (before, after) = (first.requests(), second.requests());
+    let before = first.requests();
+    let after = second.requests();
     assert!(
         before + after == 11 && (5..=6).contains(&after),
         "no flood to make up: {before}, {after}"

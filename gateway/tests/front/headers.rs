@@ -436,7 +436,8 @@ async fn an_upstream_that_does_not_know_the_gateway_is_503_and_not_401() {
     });
     let fake = Fake::start(Options::default(), denying).await;
     let dir = tempfile::tempdir().unwrap();
-    let (pods, pod) = ("/api/v1/pods", "/api/v1/namespaces/n/pods/p");
+    let pods = "/api/v1/pods";
+    let pod = "/api/v1/namespaces/n/pods/p";
     let rows = [
         (IdentityMode::Impersonate, get(pods), 503),
         (IdentityMode::FrontProxy, get(pods), 503),

@@ -82,7 +82,8 @@ async fn status(client: &mut Client, bearer: Option<&'static str>) -> StatusCode
 
 #[tokio::test]
 async fn an_untrusted_certificate_is_401_and_a_token_beside_it_counts() {
-    let (clients, stranger) = (Authority::new(), Authority::new());
+    let clients = Authority::new();
+    let stranger = Authority::new();
     let (_fake, whole) = front(fine(), &clients).await;
     let stream = whole.rig.tls_by(showing(&whole, &stranger)).await;
     let mut client = Client::over(stream).await;
@@ -99,7 +100,8 @@ async fn an_untrusted_certificate_is_401_and_a_token_beside_it_counts() {
 
 #[tokio::test]
 async fn a_resumed_session_is_verified_again_and_ends_with_its_authorities() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let (_fake, whole) = front(fine(), &old).await;
     let jane = showing(&whole, &old);
     let ask = async || {
@@ -127,7 +129,8 @@ async fn a_resumed_session_is_verified_again_and_ends_with_its_authorities() {
 
 #[tokio::test]
 async fn an_authority_changes_while_streams_run() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let go_on = Arc::new(Notify::new());
     let going_on = Arc::clone(&go_on);
     let streaming = script(move |mut exchange| {
@@ -233,7 +236,8 @@ async fn next(watch: &mut hyper::body::Incoming) -> Option<Bytes> {
 
 #[tokio::test]
 async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
-    let (go_on, reviewer) = (Arc::new(Semaphore::new(0)), Arc::new(Changing::default()));
+    let go_on = Arc::new(Semaphore::new(0));
+    let reviewer = Arc::new(Changing::default());
     let fake = Fake::start(Options::default(), on_demand(&go_on)).await;
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
     let tokens = TokenReviewsOptions {
@@ -262,7 +266,8 @@ async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
 
 #[tokio::test]
 async fn a_stream_ends_with_the_authority_of_its_callers_certificate() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let go_on = Arc::new(Semaphore::new(0));
     let fake = Fake::start(Options::default(), on_demand(&go_on)).await;
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();

@@ -213,7 +213,8 @@ async fn policies_with_the_same_schema_share_one_limit() {
          { flowControlSchemaName: s, rules: [{ verbs: ['*'], apiGroups: [''], resources: [services] }] }",
     )
     .await;
-    let (alice, bob) = (user("alice", &[]), user("bob", &[]));
+    let alice = user("alice", &[]);
+    let bob = user("bob", &[]);
     let now = clock::now();
     assert!(rules.decides_at(PODS, &alice, now).is_ok());
     assert!(rules.decides_at(DEPLOYMENTS, &bob, now).is_ok());
@@ -250,7 +251,9 @@ async fn request_sees_one_consistent_version_during_reloads() {
     let judged = Arc::new(AtomicUsize::new(0));
     let mut readers = Vec::new();
     for _ in 0..2 {
-        let (rules, done, judged) = (Arc::clone(&rules), Arc::clone(&done), Arc::clone(&judged));
+        let rules = Arc::clone(&rules);
+        let done = Arc::clone(&done);
+        let judged = Arc::clone(&judged);
         readers.push(tokio::task::spawn_blocking(move || {
             let alice = user("alice", &[]);
             let mut last = 0;

@@ -104,7 +104,8 @@ impl Whole {
         let seen = Seen::default();
         let recorder = audit::spawn(vec![Box::new(seen.clone())]).unwrap();
         let telemetry = Telemetry::new().unwrap();
-        let (kept, metrics) = (recorder.clone(), telemetry.requests());
+        let kept = recorder.clone();
+        let metrics = telemetry.requests();
         let gateway = match rejudge_every {
             None => Gateway::new(Arc::clone(&published), kept, metrics),
             Some(every) => {
@@ -119,7 +120,8 @@ impl Whole {
         let listener = Listener::bind_with("127.0.0.1:0".parse().unwrap(), bounds)
             .await
             .unwrap();
-        let (address, counters) = (listener.address(), listener.counters());
+        let address = listener.address();
+        let counters = listener.counters();
         let tls = TlsSource::new(&authority.tls_spec()).unwrap();
         let drain = Drain::new();
         tokio::spawn(listener.serve(Arc::clone(&tls), gateway.handler(), drain.clone()));
@@ -240,7 +242,8 @@ async fn a_tunnel_keeps_its_place_under_a_limit_until_it_ends() {
     assert_eq!(third.status(), StatusCode::SWITCHING_PROTOCOLS);
     let events = whole.events(4).await;
     let told: Vec<_> = events.iter().map(|e| (e.code, e.stage)).collect();
-    let (begun, over) = (EventStage::Started, EventStage::Complete);
+    let begun = EventStage::Started;
+    let over = EventStage::Complete;
     assert_eq!(told, [(101, begun), (429, over), (101, over), (101, begun)]);
     assert_eq!(events[0].id, events[2].id, "one session");
     assert_eq!((events[2].taken, events[2].sent), (1, 1), "bytes each way");

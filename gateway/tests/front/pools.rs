@@ -61,7 +61,9 @@ async fn feeds_that_fill_their_pool_leave_streams_for_probes() {
         return;
     }
     let (fake, rig) = with_endless_watches().await;
-    let (url, options, mut feeds) = (fake.url(), CallOptions::default(), Vec::new());
+    let url = fake.url();
+    let options = CallOptions::default();
+    let mut feeds = Vec::new();
     let open = || {
         rig.cluster
             .open_at(&url, WATCH, "application/json", options.timeout)

@@ -99,10 +99,13 @@ async fn unready_endpoint_gets_no_new_requests() {
 
 #[tokio::test]
 async fn a_read_that_waits_at_an_unready_endpoint_is_retried_and_a_write_is_not() {
-    let (probes, release) = (Arc::new(AtomicU16::new(200)), CancellationToken::new());
-    let (code, released) = (Arc::clone(&probes), release.clone());
+    let probes = Arc::new(AtomicU16::new(200));
+    let release = CancellationToken::new();
+    let code = Arc::clone(&probes);
+    let released = release.clone();
     let stuck: Script = Arc::new(move |exchange| {
-        let (code, released) = (code.load(Ordering::SeqCst), released.clone());
+        let code = code.load(Ordering::SeqCst);
+        let released = released.clone();
         Box::pin(async move {
             if exchange.request.uri().path() == "/readyz" {
                 return answer(exchange, StatusCode::from_u16(code).unwrap(), "{}").await;
@@ -141,7 +144,8 @@ async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
     spec.ejection.base_time = Duration::from_secs(3600);
     let rig = Rig::with(spec, alice()).await;
     rig.probed().await;
-    let (mut client, began) = (rig.http2().await, clock::now());
+    let mut client = rig.http2().await;
+    let began = clock::now();
     while rig.cluster.endpoint_use()[0].writes == EjectionState::Admitting {
         assert!(
             clock::since(began).as_secs() < 60,
@@ -253,11 +257,10 @@ async fn replays_end_with_their_budget() {
 
 #[tokio::test]
 async fn a_restart_between_two_probes_is_noticed() {
-    let (restarted, old) = (
-        Arc::new(AtomicU16::new(200)),
-        Arc::new(parking_lot::Mutex::new(Vec::new())),
-    );
-    let (status, connections) = (Arc::clone(&restarted), Arc::clone(&old));
+    let restarted = Arc::new(AtomicU16::new(200));
+    let old = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let status = Arc::clone(&restarted);
+    let connections = Arc::clone(&old);
     let script: Script = Arc::new(move |exchange| {
         connections.lock().push(exchange.connection.cut.clone());
         let code = match exchange.request.uri().path() {

@@ -124,7 +124,8 @@ impl Rig {
         let authority = Authority::new();
         let address = "127.0.0.1:0".parse().unwrap();
         let listener = Listener::bind(address).await.unwrap();
-        let (address, counters) = (listener.address(), listener.counters());
+        let address = listener.address();
+        let counters = listener.counters();
         let tls = TlsSource::new(&authority.tls_spec()).unwrap();
         let drain = Drain::new();
         let handler = handler(Arc::clone(&cluster), Arc::new(user));
@@ -187,7 +188,8 @@ pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
 
 fn handler(cluster: Arc<Cluster>, user: Arc<UserInfo>) -> Handler {
     BoxCloneSyncService::new(tower::service_fn(move |request: Request<Body>| {
-        let (cluster, user) = (Arc::clone(&cluster), Arc::clone(&user));
+        let cluster = Arc::clone(&cluster);
+        let user = Arc::clone(&user);
         async move { Ok::<_, Infallible>(handle(&cluster, user, request).await) }
     }))
 }

@@ -179,7 +179,8 @@ fn streaming(go_on: &Arc<Notify>) -> Handler {
             let told = format!("leaf={leaf} bearer={bearer}\n");
             let is_watch = request.uri().query().is_some();
             let frames = futures_util::stream::unfold(0, move |at| {
-                let (told, go_on) = (told.clone(), Arc::clone(&go_on));
+                let told = told.clone();
+                let go_on = Arc::clone(&go_on);
                 async move {
                     match at {
                         0 => {}

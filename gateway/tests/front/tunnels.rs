@@ -370,7 +370,8 @@ async fn data_keeps_a_tunnel_open_and_pings_do_not() {
 async fn a_client_that_reads_nothing_does_not_keep_its_tunnel() {
     let (_fake, rig, mut tunnel) = echoing("SPDY/3.1", None).await;
     // Until its own echo has filled every buffer on the way.
-    let (bytes, stuck) = (vec![1; 1 << 16], Duration::from_millis(500));
+    let bytes = vec![1; 1 << 16];
+    let stuck = Duration::from_millis(500);
     while let Ok(written) = tokio::time::timeout(stuck, tunnel.write_all(&bytes)).await {
         written.unwrap();
     }
@@ -415,7 +416,8 @@ async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
 async fn a_tunnel_outlives_a_pause_of_either_end() {
     let (_fake, _rig, tunnel) = echoing("SPDY/3.1", None).await;
     let (mut read, mut write) = tokio::io::split(tunnel);
-    let (sent, mut echoed) = (vec![1; 64 << 20], Vec::new());
+    let sent = vec![1; 64 << 20];
+    let mut echoed = Vec::new();
     let writing = async {
         write.write_all(&sent).await?;
         write.shutdown().await
@@ -437,7 +439,8 @@ async fn moving_clients_closes_connections_and_spares_tunnels() {
     text(idle.send_request(request).await.unwrap()).await;
     rig.drain.move_clients();
     until(|| idle.is_closed()).await;
-    let (frame, mut echo) = ([0x82, 2, 1, b'a'], [0; 4]);
+    let frame = [0x82, 2, 1, b'a'];
+    let mut echo = [0; 4];
     tunnel.write_all(&frame).await.unwrap();
     tunnel.read_exact(&mut echo).await.unwrap();
     assert_eq!(echo, frame);

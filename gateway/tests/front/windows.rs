@@ -63,7 +63,8 @@ impl IdleWatches {
         });
         let fake = Fake::start(Options::default(), list).await;
         let rig = Rig::of([fake.url()]).await;
-        let (mut client, mut streams) = (rig.http2().await, Vec::new());
+        let mut client = rig.http2().await;
+        let mut streams = Vec::new();
         for _ in 0..count {
             let mut response = client.get(STREAMING).await;
             response.frame().await.unwrap().unwrap();

@@ -88,7 +88,9 @@ impl Access {
 
 fn address(url: &str) -> Option<Address> {
     let uri: http::Uri = url.parse().ok()?;
-    let (scheme, host, port) = (uri.scheme_str()?, uri.host()?, uri.port_u16()?);
+    let scheme = uri.scheme_str()?;
+    let host = uri.host()?;
+    let port = uri.port_u16()?;
     let is_valid = matches!(scheme, "http" | "https")
         && matches!(uri.path(), "" | "/")
         && uri.query().is_none();

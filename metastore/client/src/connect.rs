@@ -45,9 +45,11 @@ pub async fn connect(
         .initial_stream_window_size(16 << 20)
         .initial_connection_window_size(32 << 20);
     let tls = tls.filter(|_| address.is_tls);
-    let (host, port) = (address.host.clone(), address.port);
+    let host = address.host.clone();
+    let port = address.port;
     let connector = tower::service_fn(move |_uri: http::Uri| {
-        let (host, tls) = (host.clone(), tls.clone());
+        let host = host.clone();
+        let tls = tls.clone();
         async move { dial(&host, port, tls).await }
     });
     let connected = endpoint.connect_with_connector(connector).await;

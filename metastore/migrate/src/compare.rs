@@ -73,7 +73,8 @@ impl<'a> Compare<'a> {
     /// Reads both sides to the end, and returns the leases of keys that the target lacks. Such a
     /// key is a difference only if its lease still exists in the target.
     pub(super) async fn run(&mut self, left: Walk, right: Walk) -> Result<Vec<i64>, MigrateError> {
-        let (mut sources, mut targets) = (left, right);
+        let mut sources = left;
+        let mut targets = right;
         while let Some([source, target]) = next_pair(&mut sources, &mut targets).await? {
             self.compare_key(source.as_ref(), target.as_ref());
         }
@@ -176,7 +177,8 @@ fn difference(source: Option<&Item>, target: Option<&Item>, strict: Strict) -> O
         (None, _) => return Some("the source does not have it".to_owned()),
     };
     if source.value != target.value {
-        let (was, is) = (source.value.len(), target.value.len());
+        let was = source.value.len();
+        let is = target.value.len();
         return Some(format!(
             "its values are not the same ({was} and {is} bytes)"
         ));

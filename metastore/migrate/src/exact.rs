@@ -261,7 +261,8 @@ impl Filling<'_> {
         let newest = changes_at(&self.source, revision).await?;
         let leases = lease::all(&self.source).await?;
         let pages = self.work.pages()?;
-        let (dir, report) = (self.job.dir.clone(), Arc::clone(&self.report));
+        let dir = self.job.dir.clone();
+        let report = Arc::clone(&self.report);
         let making = move || import(&dir, revision, pages, &newest, &leases, &*report);
         let made = tokio::task::spawn_blocking(making).await;
         made.map_err(|e| MigrateError::Unfit(format!("the import was interrupted: {e}")))??;
@@ -369,7 +370,8 @@ fn import(
         }
     }
     let mut hung_on = HashSet::new();
-    let (mut keys, mut bytes) = (0, 0);
+    let mut keys = 0;
+    let mut bytes = 0;
     while let Some(page) = pages.next_page()? {
         for item in &page {
             while let Some(first) = deleted.first_entry()

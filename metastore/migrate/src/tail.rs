@@ -120,10 +120,8 @@ impl<'a> Tail<'a> {
 
     /// Checks how far the target lags behind the source.
     async fn look(&mut self, until: &Until) -> Result<(), MigrateError> {
-        let (source, here) = (
-            self.source.status().await?.revision,
-            self.follower.revision().to_wire(),
-        );
+        let source = self.source.status().await?.revision;
+        let here = self.follower.revision().to_wire();
         if source < here {
             return Err(MigrateError::Unfit(format!(
                 "the source went back to revision {source}, but {here} was already copied from \

@@ -106,10 +106,8 @@ impl Work {
 
     /// Saves the state durably.
     pub(super) fn note(&self, state: &State) -> Result<(), MigrateError> {
-        let (path, new) = (
-            self.folder.join("state.json"),
-            self.folder.join("state.tmp"),
-        );
+        let path = self.folder.join("state.json");
+        let new = self.folder.join("state.tmp");
         // Serializing plain fields cannot fail.
         let text = serde_json::to_vec_pretty(state).unwrap_or_default();
         let written = File::create(&new).and_then(|mut file| {

@@ -136,7 +136,8 @@ pub(crate) async fn write(
         ..Checkpoint::default()
     };
     let abandoned = || ReplicaError::Fatal("the checkpoint was abandoned".to_owned());
-    let (mut rows, mut rows_max) = (Vec::<Row>::new(), 1);
+    let mut rows = Vec::<Row>::new();
+    let mut rows_max = 1;
     while let Some(chunk) = chunks.recv().await.ok_or_else(abandoned)? {
         let mut values = log::split(&chunk);
         while let Some(data) = values.next() {
@@ -171,7 +172,9 @@ pub(crate) async fn read(
     checkpoint: &Checkpoint,
     mut load: Load,
 ) -> Result<Load, ReplicaError> {
-    let (mut next, mut digest, mut chunk) = (0, 0, BytesMut::new());
+    let mut next = 0;
+    let mut digest = 0;
+    let mut chunk = BytesMut::new();
     while next < checkpoint.pieces {
         let end = checkpoint.pieces.min(next + PAGE);
         let keys = piece_key(&checkpoint.id, next)..piece_key(&checkpoint.id, end);

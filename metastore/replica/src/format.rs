@@ -167,7 +167,8 @@ impl Head {
 
     /// The head has no checksum, so its fields are checked against each other.
     fn validate(&self) -> Result<(), ReplicaError> {
-        let (end, checkpoint) = (self.end, self.checkpoint.as_ref());
+        let end = self.end;
+        let checkpoint = self.checkpoint.as_ref();
         let (at, size) = checkpoint.map(|it| (it.at, it.bytes)).unwrap_or_default();
         let counters = [self.version, self.epoch, end.position, end.bytes, size];
         if counters.iter().any(|it| *it > COUNTER_MAX) {

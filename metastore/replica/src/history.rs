@@ -125,7 +125,9 @@ mod tests {
                 epoch_id: seen_id,
             };
             let mut head = Head::first();
-            (head.epoch, head.epoch_id, head.end.position) = (epoch, epoch_id, 50);
+            head.epoch = epoch;
+            head.epoch_id = epoch_id;
+            head.end.position = 50;
             let next = next.map(|(previous_epoch_id, position)| Election {
                 previous_epoch_id,
                 position,

@@ -43,7 +43,8 @@ pub async fn import(engine: &EngineOptions, restored: &Path) -> Result<(), Repli
     let mut head = Head::first();
     // Replicas start at position 0, and load the checkpoint because entry 1 does not exist.
     head.end = Mark::default().after(&[]);
-    let (id, dir) = (checkpoint::new_id(&head), restored.to_owned());
+    let id = checkpoint::new_id(&head);
+    let dir = restored.to_owned();
     let (sender, chunks) = mpsc::channel(2);
     let reading = tokio::task::spawn_blocking(move || read_chunks(dir, &sender));
     let no_pause = |_: Duration, _: u64| Duration::ZERO;

@@ -88,7 +88,8 @@ impl Tail {
         journal: &mut Journal,
         from: Mark,
     ) -> Result<Option<(Vec<Batch>, Mark)>, ReplicaError> {
-        let (mut batches, mut mark) = (Vec::new(), from);
+        let mut batches = Vec::new();
+        let mut mark = from;
         for (key, value) in &self.entries {
             let entry: Entry = decode(key, value.clone())?;
             // An entry and its head are written together, and read from one snapshot.

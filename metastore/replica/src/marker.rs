@@ -77,7 +77,8 @@ impl Marker {
     }
 
     fn text(&self) -> String {
-        let (id, position) = (&self.store_id, self.position);
+        let id = &self.store_id;
+        let position = self.position;
         match self.proof {
             None => format!("{FORMAT_1} {id} {position}\n"),
             Some(it) => format!(

@@ -47,7 +47,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         let is_leader = *node.route.borrow() == Route::Local;
         let round = node.view.lock().heartbeats / heartbeats_kept;
         if is_leader && (round != reclaimed_round || reclaimed.elapsed() >= RECLAIM_EVERY) {
-            (reclaimed, reclaimed_round) = (Instant::now(), round);
+            reclaimed = Instant::now();
+            reclaimed_round = round;
             if let Err(error) = journal.reclaim().await {
                 tracing::warn!(%error, "cannot compact the engine");
             }
@@ -117,7 +118,8 @@ async fn refresh(
         seen: now.map_or(0, |since| since.as_secs()),
     };
     let mut members = vec![(own.name.clone(), own.url.clone())];
-    let (mut is_current, mut listed) = (false, FirstRead::new());
+    let mut is_current = false;
+    let mut listed = FirstRead::new();
     for (key, value) in journal.read(Some(member_keys())).await?.rows {
         let member: Member = decode(&key, value)?;
         let heartbeat = (member.url.clone(), member.seen);

@@ -221,7 +221,8 @@ mod tests {
         let options = |kind, endpoints: &str, url: &str| {
             ReplicaOptions::new(EngineOptions::new(kind, endpoints), dir.path().into(), url)
         };
-        let (etcd, url) = ("http://127.0.0.1:1", "http://127.0.0.1:2");
+        let etcd = "http://127.0.0.1:1";
+        let url = "http://127.0.0.1:2";
         options(Etcd, etcd, url).validate().unwrap();
         options(Postgres, "postgres://u@a:1,b:2/db", url)
             .validate()

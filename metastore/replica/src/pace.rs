@@ -48,7 +48,8 @@ mod tests {
     /// Uploads 1,000 pieces of 1,000 bytes at 1 ms each, while `rate` bytes per millisecond are
     /// appended. Returns the milliseconds of all pauses, and the bytes appended.
     fn upload(free: u64, rate: u64) -> (u64, u64) {
-        let (pace, mut paused) = (Pace::new(free), 0);
+        let pace = Pace::new(free);
+        let mut paused = 0;
         for piece in 1..=1000 {
             let left = free.saturating_sub((piece + paused) * rate);
             let pause = pace.pause(Duration::from_millis(1), piece * 1000, left);

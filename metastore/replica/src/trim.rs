@@ -101,7 +101,9 @@ impl<'a, P: Fn(Duration, u64) -> Duration> Trim<'a, P> {
     /// The position of the oldest entry, or `limit` if there is none before that, and the log's size
     /// up to it. An earlier trim may have stopped anywhere, but it went in order, so bisection works.
     async fn first_entry(&mut self, limit: u64) -> Result<(u64, u64), ReplicaError> {
-        let (mut low, mut high, mut bytes) = (1, limit, 0);
+        let mut low = 1;
+        let mut high = limit;
+        let mut bytes = 0;
         while low < high {
             let middle = u64::midpoint(low, high);
             let mut page = self.journal.read(Some(only(entry_key(middle)))).await?;

@@ -132,7 +132,8 @@ pub(super) fn lease_key(id: LeaseId) -> Bytes {
 /// Decodes a lease's row into its ID and its TTL in seconds.
 pub(super) fn read_lease(key: &[u8], value: &[u8]) -> Option<(LeaseId, u64)> {
     let id = i64::from_be_bytes(key.try_into().ok()?);
-    let (mut stored_id, mut ttl) = (0, 0);
+    let mut stored_id = 0;
+    let mut ttl = 0;
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
         match reader.byte()? {

@@ -81,7 +81,8 @@ impl Contents {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<(), Error> {
         let all = self.summary().versions;
-        let (mut done, mut reported) = (0, 0);
+        let mut done = 0;
+        let mut reported = 0;
         for rows in self.by_key() {
             let rows_of_key: Vec<&Row> =
                 rows.iter().filter_map(|row| self.rows.get(*row)).collect();

@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn compacted_state_has_no_orders() {
-        let (state, log) = (State::new(), Log::new(1 << 20));
+        let state = State::new();
+        let log = Log::new(1 << 20);
         assert!(Orders::of(&state, &log).is_some());
         log.drop_below(state.revision.next());
         assert!(Orders::of(&state, &log).is_none());

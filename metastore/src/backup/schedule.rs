@@ -49,8 +49,9 @@ pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
         }
-        let (task_store, task_schedule, task_stop) =
-            (store.clone(), schedule.clone(), stop.clone());
+        let task_store = store.clone();
+        let task_schedule = schedule.clone();
+        let task_stop = stop.clone();
         let taken =
             tokio::task::spawn_blocking(move || take(&task_store, &task_schedule, &task_stop));
         let taken = taken.await.unwrap_or_else(|lost| {

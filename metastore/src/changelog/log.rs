@@ -49,7 +49,8 @@ const _: () = assert!(std::mem::size_of::<Stored>() <= 40);
 
 impl Stored {
     pub(crate) fn new(event: ChangeEvent) -> Self {
-        let (revision, family) = (event.change.revision(), Family::of(event.change.key()));
+        let revision = event.change.revision();
+        let family = Family::of(event.change.key());
         let content = match event.change {
             Change::Put(record) => ChangeContent::Put(record, event.previous),
             Change::Delete { .. } => ChangeContent::Delete(Box::new(event)),
@@ -91,7 +92,8 @@ enum Changes {
 impl Chunk {
     /// Builds a chunk from changes in revision order. Returns `None` if there are none.
     pub(crate) fn new(changes: Vec<Stored>) -> Option<Self> {
-        let (first, last) = (changes.first()?.revision, changes.last()?.revision);
+        let first = changes.first()?.revision;
+        let last = changes.last()?.revision;
         Some(Chunk {
             first,
             last,
@@ -512,7 +514,8 @@ mod tests {
 
     #[test]
     fn up_to_date_watcher_survives_compaction() {
-        let (log, at) = (Log::new(0), Revision::new);
+        let log = Log::new(0);
+        let at = Revision::new;
         log.push(chunk(2, "/registry/pods/x"));
         (3..2_000).for_each(|revision| log.push(chunk(revision, "/registry/leases/x")));
         log.mark_compacted(at(1), at(1_500));

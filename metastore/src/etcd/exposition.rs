@@ -84,7 +84,8 @@ impl Page {
 
     /// Adds a histogram of durations in seconds.
     pub(crate) fn histogram(&mut self, name: &str, timings: &Timings) {
-        let (mut count, mut buckets) = (0, Vec::new());
+        let mut count = 0;
+        let mut buckets = Vec::new();
         for (bound, in_bucket) in timings.buckets() {
             count += in_bucket;
             // The encoder adds the `+Inf` bucket.

@@ -224,7 +224,8 @@ fn after_handover(store: &Store, shutdown: CancellationToken) -> CancellationTok
         return shutdown.child_token();
     }
     let stopping = CancellationToken::new();
-    let (store, drain) = (store.clone(), stopping.clone());
+    let store = store.clone();
+    let drain = stopping.clone();
     tokio::spawn(async move {
         shutdown.cancelled().await;
         store.hand_over().await;

@@ -42,7 +42,8 @@ impl Maintenance for MaintenanceService {
         let mut problems: Vec<String> = self.0.unready_reason().into_iter().collect();
         let (leader, term) = self.0.leader();
         for alarm in alarms::list(&self.0) {
-            let (id, name) = (alarm.member_id, alarms::name(&alarm));
+            let id = alarm.member_id;
+            let name = alarms::name(&alarm);
             problems.push(format!("memberID:{id}  alarm:{name}"));
         }
         if self.0.store.is_disk_full() {

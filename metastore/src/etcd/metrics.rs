@@ -112,7 +112,8 @@ fn failed(shared: &Shared) -> u64 {
 }
 
 fn store(page: &mut Page, shared: &Shared) {
-    let (size, stats) = (shared.store.size(), shared.store.stats());
+    let size = shared.store.size();
+    let stats = shared.store.stats();
     let counters = &shared.counters;
     page.gauge("etcd_mvcc_db_total_size_in_bytes", size.on_disk);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", size.in_use);

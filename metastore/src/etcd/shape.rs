@@ -38,7 +38,9 @@ const PUT_LEASE: u8 = 0x18;
 /// Decodes a `TxnRequest`, if it has one of these shapes.
 pub(crate) fn txn(message: &Bytes) -> Option<Txn> {
     let mut fields = Fields::of(message);
-    let (mut condition, mut success, mut failure) = (None, None, None);
+    let mut condition = None;
+    let mut success = None;
+    let mut failure = None;
     while let Some(tag) = fields.tag() {
         match tag {
             COMPARE => once(&mut condition, compare(&fields.bytes()?)?)?,
@@ -57,7 +59,9 @@ pub(crate) fn txn(message: &Bytes) -> Option<Txn> {
 fn compare(message: &Bytes) -> Option<Compare> {
     let mut fields = Fields::of(message);
     // A missing target field means a version compare.
-    let (mut kind, mut key, mut against) = (None, None, None);
+    let mut kind = None;
+    let mut key = None;
+    let mut against = None;
     while let Some(tag) = fields.tag() {
         match tag {
             TARGET => once(&mut kind, fields.number()?)?,
@@ -103,7 +107,9 @@ fn write(message: &Bytes) -> Option<Op> {
 
 fn put(message: &Bytes) -> Option<Op> {
     let mut fields = Fields::of(message);
-    let (mut key, mut value, mut lease) = (None, None, None);
+    let mut key = None;
+    let mut value = None;
+    let mut lease = None;
     while let Some(tag) = fields.tag() {
         match tag {
             KEY => once(&mut key, fields.bytes()?)?,

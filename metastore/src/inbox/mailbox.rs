@@ -224,12 +224,11 @@ mod tests {
     #[test]
     fn inline_delivery_falls_back_to_waking_the_reader() {
         for can in [true, false] {
-            let (wakes, fake) = (
-                Arc::new(WakeCounter::default()),
-                Arc::new(FakeDelivery(0.into(), can)),
-            );
+            let wakes = Arc::new(WakeCounter::default());
+            let fake = Arc::new(FakeDelivery(0.into(), can));
             let waker = Waker::from(Arc::clone(&wakes));
-            let (one, two) = (Arc::new(Mailbox::default()), Arc::new(Mailbox::default()));
+            let one = Arc::new(Mailbox::default());
+            let two = Arc::new(Mailbox::default());
             for mailbox in [&one, &two] {
                 mailbox.take(&Context::from_waker(&waker), &mut Vec::new());
                 let inline_delivery: Arc<dyn InlineDelivery> = Arc::clone(&fake) as _;

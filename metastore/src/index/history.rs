@@ -274,7 +274,8 @@ mod tests {
     #[test]
     fn only_creations_and_deletions_move_the_stamp() {
         let update = |at| {
-            let (created, at) = (Revision::new(2), Revision::new(at));
+            let created = Revision::new(2);
+            let at = Revision::new(at);
             let record = Record::new(b"k", b"v", created, at, 2, LeaseId::NONE);
             Version::Put(StoredRecord::Whole(record))
         };

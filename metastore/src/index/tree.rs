@@ -451,7 +451,8 @@ impl<V: Weigh + Keyed> Leaf<V> {
     fn insert(&mut self, at: usize, value: V) {
         let other = self.entries.first();
         let has_head = other.is_some_and(|other| {
-            let (key, other) = (value.key(), other.key());
+            let key = value.key();
+            let other = other.key();
             self.heads.insert(at, key, other, LEAF_MAX)
         });
         // Allocate exactly a full leaf.

@@ -84,7 +84,8 @@ fn gather(
         }
         return Ok(answer);
     }
-    let (start, end) = (query.range.start(), query.range.end());
+    let start = query.range.start();
+    let end = query.range.end();
     answer.count = state.index.count(start, end, at.get());
     if query.projection == Projection::CountOnly || answer.count == 0 {
         return Ok(answer);

@@ -142,7 +142,8 @@ impl Sequencer {
     }
 
     fn has_log_grown(&self) -> bool {
-        let (log, spare) = (self.bytes_since_checkpoint, self.spare_disk_bytes());
+        let log = self.bytes_since_checkpoint;
+        let spare = self.spare_disk_bytes();
         let checkpoint = self.shared.engine.size().saturating_sub(log);
         let threshold = |bytes| self.shared.options.checkpoint_threshold(bytes, spare);
         // A store that has shrunk since its last checkpoint need not wait as long.

@@ -180,7 +180,8 @@ impl Sequencer {
     }
 
     fn turn(&mut self, messages: &mut Vec<Message>) {
-        let (timeout, wanted) = (self.timeout(), self.requests_wanted());
+        let timeout = self.timeout();
+        let wanted = self.requests_wanted();
         self.shared.inbox.take(timeout, wanted, messages);
         for message in messages.drain(..) {
             self.receive(message);

@@ -57,7 +57,9 @@ mod tests {
 
     /// The share of one second, from `start` on, that is spent in steps of 100 us.
     fn share(pace: &mut Pace, start: Instant, is_pressing: bool) -> f64 {
-        let (turn, mut now, mut worked) = (Duration::from_micros(100), start, Duration::ZERO);
+        let turn = Duration::from_micros(100);
+        let mut now = start;
+        let mut worked = Duration::ZERO;
         while now < start + Duration::from_secs(1) {
             now += pace.pause_left(now);
             pace.rest(now, now + turn, is_pressing);

@@ -199,7 +199,8 @@ impl Sequencer {
         position: u64,
     ) -> Result<(), Error> {
         let found = loading.finish();
-        let (log, compact_revision) = (&self.shared.log, found.state.compact_revision);
+        let log = &self.shared.log;
+        let compact_revision = found.state.compact_revision;
         log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
         if compact_revision > self.visible.next() {

@@ -331,10 +331,12 @@ impl Run<'_> {
             return compares(compare, stored_record, &mut self.cold, &mut self.held);
         }
         self.depends_on = self.state.revision;
-        let (start, end) = (compare.range.start(), compare.range.end());
+        let start = compare.range.start();
+        let end = compare.range.end();
         let walk = self.state.index.range(start, end, self.revision.get());
         let mut live = walk.filter_map(|(_, history)| history.live()).peekable();
-        let (cold, held) = (&mut self.cold, &mut self.held);
+        let cold = &mut self.cold;
+        let held = &mut self.held;
         if live.peek().is_none() {
             // Over no keys at all, etcd compares once with an absent key.
             return compares(compare, None, cold, held);

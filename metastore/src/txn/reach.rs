@@ -54,7 +54,8 @@ impl Reach {
             Op::Delete(delete) => deleted(state, &delete.range),
             Op::Range(_) | Op::Txn(_) => 0,
         };
-        let (bytes, limit) = (self.written.max(revoke_bytes), self.limit);
+        let bytes = self.written.max(revoke_bytes);
+        let limit = self.limit;
         if bytes > limit {
             return Err(Error::TooLarge { bytes, limit });
         }
@@ -83,9 +84,11 @@ mod tests {
 
     #[test]
     fn indirect_writes_count_against_the_limit() {
-        let (mut state, at) = (State::new(), Revision::FIRST);
+        let mut state = State::new();
+        let at = Revision::FIRST;
         for number in 0..100 {
-            let (key, lease) = ([number; 84], LeaseId(if number < 90 { -1 } else { -2 }));
+            let key = [number; 84];
+            let lease = LeaseId(if number < 90 { -1 } else { -2 });
             state.put(&key, |_| Record::new(&key, &[0; 5_000], at, at, 1, lease));
         }
         let put = |value, lease| {

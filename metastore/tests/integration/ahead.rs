@@ -152,7 +152,8 @@ fn random_step(rng: &mut fastrand::Rng, writer: &mut Writer) -> bool {
 
 #[test]
 fn what_is_read_ahead_and_the_rest_are_the_whole() {
-    let (mut gone_on, mut anew) = (0, 0);
+    let mut gone_on = 0;
+    let mut anew = 0;
     for seed in 0..SEEDS {
         let mut rng = fastrand::Rng::with_seed(seed);
         let disk = FaultyDisk::new();
@@ -302,7 +303,8 @@ fn another_checkpoint_of_the_same_revision_is_read_anew() {
     let reader = open(&disk, 0);
     let mut heard = Heard::default();
     assert!(heard.ahead(&reader));
-    let (at, mut less) = (Revision::new(writer.last), std::iter::once(payload(1)));
+    let at = Revision::new(writer.last);
+    let mut less = std::iter::once(payload(1));
     writer
         .engine
         .checkpoint(writer.epoch, at, &mut less)
@@ -316,7 +318,8 @@ fn another_checkpoint_of_the_same_revision_is_read_anew() {
 /// The next holder would take the half-made file for its own, and have zeros written over its log.
 #[test]
 fn the_lock_is_kept_while_a_spare_is_being_made() {
-    let (disk, gate) = (FaultyDisk::new(), Gate::new());
+    let disk = FaultyDisk::new();
+    let gate = Gate::new();
     disk.hold(On::Sync, "spare.tmp", &gate);
     let writer = Writer::over(&disk, 1);
     gate.wait_reached();

@@ -184,7 +184,8 @@ fn a_tail_torn_at_any_byte_is_cut() {
     let (engine, epoch, _) = start(&disk).unwrap();
     append_all(&engine, epoch, 2..=8);
     // One group of several batches is written and waits for its sync.
-    let (first, second) = (hold(&disk, On::Sync), hold(&disk, On::Sync));
+    let first = hold(&disk, On::Sync);
+    let second = hold(&disk, On::Sync);
     let alone = send(&engine, epoch, 9);
     first.0.wait_reached();
     let group: Vec<_> = (10..=13)
@@ -284,7 +285,9 @@ fn a_flip_of_any_byte_is_found_or_in_the_cut_tail() {
     let step = std::env::var_os("SLUICE_LONG").map_or(7, |_| 1);
     for is_closed in [false, true] {
         let disk = filled(is_closed);
-        let (mut found, mut harmless, mut cut) = (0, 0, 0);
+        let mut found = 0;
+        let mut harmless = 0;
+        let mut cut = 0;
         for name in disk.names() {
             let content = disk.content(&name).unwrap();
             for place in 0..end_of_data(&content) {
@@ -429,13 +432,12 @@ fn a_crash_at_any_step_loses_nothing_acknowledged() {
     }
     let disk = FaultyDisk::new();
     let moments: Arc<Mutex<Vec<Moment>>> = Arc::default();
-    let (acknowledged, sent) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicU64::new(1)));
+    let acknowledged = Arc::new(AtomicU64::new(1));
+    let sent = Arc::new(AtomicU64::new(1));
     let observer = {
-        let (moments, acknowledged, sent) = (
-            Arc::clone(&moments),
-            Arc::clone(&acknowledged),
-            Arc::clone(&sent),
-        );
+        let moments = Arc::clone(&moments);
+        let acknowledged = Arc::clone(&acknowledged);
+        let sent = Arc::clone(&sent);
         move |disk: &FaultyDisk| {
             let mut moments = moments.lock();
             let seed = moments.len() as u64;
@@ -544,7 +546,8 @@ fn outdate(disk: &FaultyDisk, engine: &Embedded, epoch: Epoch) -> [Box<dyn File>
     append_all(engine, epoch, 6..=60);
     checkpoint(engine, epoch, 60).unwrap();
     [FIRST_SEGMENT, OLD_CHECKPOINT].map(|name| {
-        let (content, mut padded) = (disk.content(name).unwrap(), vec![0; LARGE]);
+        let content = disk.content(name).unwrap();
+        let mut padded = vec![0; LARGE];
         let (start, _zeros) = padded.split_at_mut(content.len());
         start.copy_from_slice(&content);
         disk.overwrite(name, padded);
@@ -630,7 +633,8 @@ fn a_checkpoint_that_a_value_refers_to_is_not_shrunk() {
     let files = outdate(&disk, &engine, epoch);
     engine.trim().unwrap();
     assert_eq!(mebibytes(&files), [0, 9]);
-    let (place, chunk) = (places.unwrap().remove(0), payload(5));
+    let place = places.unwrap().remove(0);
+    let chunk = payload(5);
     assert_eq!(chunk, place.source.read(place.offset, chunk.len()).unwrap());
 }
 
@@ -647,7 +651,8 @@ fn files_that_recovered_values_refer_to_are_not_shrunk() {
         let outcome = send_batch(&engine, epoch, housekeeping).recv().unwrap();
         assert_eq!(outcome, AppendOutcome::Durable);
         drop(engine);
-        let (engine, mut places) = (open(&disk), Vec::new());
+        let engine = open(&disk);
+        let mut places = Vec::new();
         let mut sink = |_: Recovered, place: Option<Location>| -> Result<(), Error> {
             places.extend(place);
             Ok(())

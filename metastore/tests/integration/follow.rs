@@ -25,7 +25,8 @@ fn open(engine: &mut Arc<Memory>) -> Follower {
 }
 
 fn put(key: &str, at: u64, lease: i64) -> Change {
-    let (key, at) = (key.as_bytes(), rev(at));
+    let key = key.as_bytes();
+    let at = rev(at);
     Change::Put(Record::new(key, b"v", at, at, 1, LeaseId(lease)))
 }
 

@@ -29,7 +29,8 @@ fn counters(revision: u64, compacted: u64) -> ImportCounters {
 }
 
 fn record(key: &str, value: &str, create: u64, modified: u64, version: u64, lease: i64) -> Record {
-    let (key, value) = (key.as_bytes(), value.as_bytes());
+    let key = key.as_bytes();
+    let value = value.as_bytes();
     let lease = LeaseId(lease);
     Record::new(key, value, rev(create), rev(modified), version, lease)
 }
@@ -266,7 +267,9 @@ fn an_import_killed_at_any_step_is_whole_or_refused_until_done_again() {
     whole(&disk).unwrap();
     disk.observe(None);
     let images = std::mem::take(&mut *images.lock());
-    let (mut refused, mut done, mut untouched) = (0, 0, 0);
+    let mut refused = 0;
+    let mut done = 0;
+    let mut untouched = 0;
     for image in images {
         let copy = image.power_cut(Survival::Everything);
         match open(&image) {

@@ -335,7 +335,8 @@ fn child(dir: &Path, task: &str, kill_after: Option<usize>) -> usize {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut puts, mut is_done) = (0, false);
+    let mut puts = 0;
+    let mut is_done = false;
     let out = BufReader::new(child.stdout.take().unwrap());
     for line in out.lines() {
         let line = line.unwrap();

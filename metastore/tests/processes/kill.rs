@@ -131,7 +131,8 @@ fn run_and_kill(dir: &Path, lines: u64) -> ChildReport {
 }
 
 fn check(store: &Store, said: &ChildReport, before: Revision) {
-    let (newest, floor) = (store.revision(), store.compacted());
+    let newest = store.revision();
+    let floor = store.compacted();
     assert!(
         floor.get() >= said.floor,
         "the acknowledged floor {} fell to {floor}",

@@ -320,7 +320,8 @@ impl Breaker {
     /// half-open after `duration`, so probes must succeed before the ramp starts.
     #[doc(hidden)]
     pub fn open_until_probed(&self, duration: Duration, now: Moment) {
-        let (cause, until) = (Cause::Probe, Some(now + duration));
+        let cause = Cause::Probe;
+        let until = Some(now + duration);
         self.enter_locked(&mut self.state.lock(), Phase::Open { cause, until }, now);
     }
 
@@ -444,7 +445,8 @@ impl Breaker {
 /// The admitted share in basis points, `elapsed` after the start of the ramp.
 fn admitting(ramp: &Ramp, elapsed: Duration) -> u64 {
     let from = ramp.from.basis_points();
-    let (elapsed, over) = (nanos(elapsed), nanos(ramp.over));
+    let elapsed = nanos(elapsed);
+    let over = nanos(ramp.over);
     if elapsed >= over {
         return ALL;
     }

@@ -135,7 +135,8 @@ fn thundering_herd_is_served_within_a_minute() {
     let bucket = Bucket::new(&quota);
     let mut rng = fastrand::Rng::with_seed(7);
     let mut due: BinaryHeap<Reverse<u64>> = (0..1000).map(|_| Reverse(SECOND)).collect();
-    let (mut tries, mut last) = (0, 0);
+    let mut tries = 0;
+    let mut last = 0;
     while let Some(Reverse(now)) = due.pop() {
         let random = rng.u64(..);
         tries += 1;

@@ -134,7 +134,9 @@ fn peer_report_cannot_lock_a_client_out_for_long() {
 fn peer_reports_respect_the_key_limit() {
     let [one, ..] = three();
     for rule in 0..100 {
-        let (key, quota, count) = (GlobalKey { rule, ..KEY }, quota(100), 1);
+        let key = GlobalKey { rule, ..KEY };
+        let quota = quota(100);
+        let count = 1;
         one.deduct_peer_usage(&Usage { key, quota, count }, at(0));
     }
     assert_eq!((one.buckets().len(), one.buckets().shared_hits()), (16, 0));
@@ -147,7 +149,9 @@ fn report_keeps_the_heaviest_keys() {
         one.check(GlobalKey { fields, ..KEY }, &quota(100), at(0), 0)
             .unwrap();
     }
-    let (key, quota, count) = (KEY, quota(100), 3);
+    let key = KEY;
+    let quota = quota(100);
+    let count = 3;
     assert_eq!(one.take_usage(1), [Usage { key, quota, count }]);
     assert_eq!(one.take_usage(1), []);
 }

@@ -105,10 +105,12 @@ fn unclaimed_permit_goes_to_the_next_waiter() {
 #[test]
 fn no_wake_up_is_lost_between_threads() {
     const MAX: u32 = 3;
-    let (in_flight, inside) = (Arc::<InFlight>::default(), Arc::<AtomicU32>::default());
+    let in_flight = Arc::<InFlight>::default();
+    let inside = Arc::<AtomicU32>::default();
     let begin = Arc::new(Barrier::new(8));
     let threads = (0..8u32).map(|thread| {
-        let (in_flight, inside) = (Arc::clone(&in_flight), Arc::clone(&inside));
+        let in_flight = Arc::clone(&in_flight);
+        let inside = Arc::clone(&inside);
         let begin = Arc::clone(&begin);
         std::thread::spawn(move || {
             begin.wait();

@@ -85,10 +85,8 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
     let first_line = String::from_utf8_lossy(&input[..end]).into_owned();
     let body = input.get(end + 1..).unwrap_or_default();
     let mut words = first_line.split(' ');
-    let (method, resource) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let method = words.next().unwrap_or_default();
+    let resource = words.next().unwrap_or_default();
     let media = words.next().unwrap_or_default();
     let Some(uri) = uri(method, resource) else {
         return Ok(Verdict::Rejected);

@@ -86,7 +86,8 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
 }
 
 fn frames(encoding: Encoding, stream: &[u8], chunk_size: usize) -> Vec<Bytes> {
-    let (mut framer, mut frames) = (Framer::new(encoding, 1 << 20), Vec::new());
+    let mut framer = Framer::new(encoding, 1 << 20);
+    let mut frames = Vec::new();
     for chunk in stream.chunks(chunk_size) {
         framer.push(Bytes::copy_from_slice(chunk));
         frames.extend(std::iter::from_fn(|| framer.pop().unwrap()));

@@ -310,9 +310,11 @@ impl Upstream for SlowReview<'_> {
 
 #[test]
 fn only_a_write_that_guards_act_on_waits_for_a_slow_review() {
-    let (server, endpoint) = (Server::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let server = Server::start();
+    let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
     let guards = server.block_on(async { guards(&endpoint, Mode::Enforce) });
-    let (local, user) = (Local(&server), UserInfo::default());
+    let local = Local(&server);
+    let user = UserInfo::default();
     for (method, path, media_type, body, expected) in [
         ("DELETE", UNPROTECTED, JSON, "", (200, 1)),
         ("DELETE", PROTECTED, JSON, "", (403, 2)),

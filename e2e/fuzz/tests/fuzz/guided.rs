@@ -57,7 +57,8 @@ fn export(target: &FuzzTarget, dir: &Path) {
     }
     let dictionary = dir.join("dictionary");
     fs::write(&dictionary, words).unwrap();
-    let (max_bytes, dictionary) = (target.format.max_bytes, dictionary.display());
+    let max_bytes = target.format.max_bytes;
+    let dictionary = dictionary.display();
     let options = format!("-max_len={max_bytes}\n-len_control=0\n-dict={dictionary}\n");
     fs::write(dir.join("options"), options).unwrap();
 }

@@ -111,7 +111,8 @@ struct Guarded {
 /// Filters the input as the listener does.
 fn guard(input: &[u8], size: usize, poison: &[u8]) -> Guarded {
     let mut strict = Strict::new(LINE_MAX);
-    let (mut passed, mut ends) = (Vec::new(), Vec::new());
+    let mut passed = Vec::new();
+    let mut ends = Vec::new();
     let result = input.chunks(size).try_for_each(|piece| {
         let result = strict.take(piece);
         match &result {
@@ -142,7 +143,8 @@ struct Served {
 }
 
 async fn serve(input: &[u8], size: usize) -> Served {
-    let (stream, served) = (&Pieces::new(input, size), &RefCell::new(Served::default()));
+    let stream = &Pieces::new(input, size);
+    let served = &RefCell::new(Served::default());
     let service = service_fn(|request: Request<Incoming>| async move {
         let (parts, body) = request.into_parts();
         let mut response = Response::builder().status(StatusCode::NOT_FOUND);
@@ -184,7 +186,8 @@ fn the_oracle_notices_a_poison_that_completes_a_request() {
 #[tokio::test]
 async fn the_oracle_notices_a_wrong_end() {
     let input = b"PUT * HTTP/1.1\r\nContent-Length: 2\r\n\r\nab";
-    let (end, served) = (input.len(), serve(input, 1).await);
+    let end = input.len();
+    let served = serve(input, 1).await;
     assert_eq!(check_ends(&[end], &served), Ok(()));
     assert!(check_ends(&[end - 1], &served).is_err());
     let unfinished = serve(&input[..end - 1], 1).await;

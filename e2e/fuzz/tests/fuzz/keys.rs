@@ -78,7 +78,9 @@ fn check_object_keys(choices: &mut Choices<'_>) -> Result<(), String> {
         let text = choices.text(&["a", "b", "-", ".", "0"], 4);
         format!("a{text}z")
     };
-    let (namespace, other, name) = (name(), name(), name());
+    let namespace = name();
+    let other = name();
+    let name = name();
     let key = keys::object(&pods, &namespace, &name);
     let found = keys::parse(&pods, &keys::prefix(&pods), &key);
     if found != Some((&namespace, &name)) {

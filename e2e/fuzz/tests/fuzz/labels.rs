@@ -112,7 +112,8 @@ struct Term {
 /// `notin` and commas, and returns `None` for all others.
 fn parse_simple(text: &str) -> Option<Vec<Term>> {
     let mut terms = Vec::new();
-    let (mut depth, mut start) = (0, 0);
+    let mut depth = 0;
+    let mut start = 0;
     let mut pieces = Vec::new();
     for (at, c) in text.char_indices() {
         match c {

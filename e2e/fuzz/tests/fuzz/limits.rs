@@ -25,10 +25,8 @@ const MAX_EXTRA_WAIT: Duration = Duration::from_secs(32);
 
 fn quota(choices: &mut Choices<'_>) -> Quota {
     let number = |n: u32| NonZeroU32::new(n).unwrap();
-    let (count, burst) = (
-        number(1 + choices.number(2000)),
-        number(1 + choices.number(60)),
-    );
+    let count = number(1 + choices.number(2000));
+    let burst = number(1 + choices.number(60));
     let period = Duration::from_millis(1 + u64::from(choices.number(5000)));
     Quota::new(count, period, burst).unwrap_or_else(|_| Quota::per_second(count, burst).unwrap())
 }
@@ -99,7 +97,8 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
             }
         }
         if usize::try_from(in_flight.held()).unwrap() != held.len() {
-            let (counted, held) = (in_flight.held(), held.len());
+            let counted = in_flight.held();
+            let held = held.len();
             return Err(format!(
                 "{counted} permits are counted, but {held} are held"
             ));

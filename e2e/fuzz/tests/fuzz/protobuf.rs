@@ -89,7 +89,8 @@ fn map(
 
 fn config_map(choices: &mut Choices<'_>) -> (Value, Vec<u8>) {
     let mut model = json!({"apiVersion": "v1", "kind": "ConfigMap"});
-    let (mut metadata, mut message) = (Vec::new(), Vec::new());
+    let mut metadata = Vec::new();
+    let mut message = Vec::new();
     let name = format!("n{}z", choices.text(&["a", "b", "-"], 4));
     put(&mut metadata, 1, name.as_bytes());
     put(&mut metadata, 3, b"default");
@@ -119,7 +120,8 @@ fn config_map(choices: &mut Choices<'_>) -> (Value, Vec<u8>) {
         message.push(1);
         model["immutable"] = true.into();
     }
-    let (mut type_meta, mut envelope) = (Vec::new(), b"k8s\0".to_vec());
+    let mut type_meta = Vec::new();
+    let mut envelope = b"k8s\0".to_vec();
     put(&mut type_meta, 1, b"v1");
     put(&mut type_meta, 2, b"ConfigMap");
     put(&mut envelope, 1, &type_meta);
@@ -142,7 +144,8 @@ fn damage(choices: &mut Choices<'_>, bytes: &mut Vec<u8>) {
         4 => {
             let kind =
                 choices.pick(&["Pod", "Service", "Secret", "Node", "Event", "DeleteOptions"]);
-            let (mut type_meta, mut envelope) = (Vec::new(), b"k8s\0".to_vec());
+            let mut type_meta = Vec::new();
+            let mut envelope = b"k8s\0".to_vec();
             put(&mut type_meta, 1, b"v1");
             put(&mut type_meta, 2, kind.as_bytes());
             put(&mut envelope, 1, &type_meta);

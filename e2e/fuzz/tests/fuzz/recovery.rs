@@ -259,7 +259,8 @@ fn compare(written: &Written, found: &Found) -> Result<usize, String> {
         let pair = |batch: &Batch| (batch.previous.get(), batch.last.get());
         batches.iter().map(pair).collect()
     };
-    let (found_revisions, all) = (revisions(rest), revisions(&written.batches));
+    let found_revisions = revisions(rest);
+    let all = revisions(&written.batches);
     Err(format!(
         "recovered checkpoint {:?} and batches {found_revisions:?} of {all:?}",
         found.at

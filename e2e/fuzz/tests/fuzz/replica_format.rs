@@ -106,7 +106,8 @@ fn contents(store: &Store) -> Vec<Record> {
 }
 
 async fn record(has_checkpoint: bool) -> Recorded {
-    let (engine, dir) = (Engine::start().await, tempfile::tempdir().unwrap());
+    let engine = Engine::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let mut options = engine.replica(dir.path());
     options.start_timeout = DEADLINE;
     options.checkpoint_bytes = 16 << 10;
@@ -151,15 +152,18 @@ async fn record(has_checkpoint: bool) -> Recorded {
 async fn check(stores: &[Recorded; 2], input: &[u8]) -> Result<Verdict, String> {
     let mut choices = Choices::new(input);
     let choice = choices.below(4);
-    let (recorded, has_marker) = (&stores[choice % 2], choice >= 2);
-    let (mut rows, is_damaged) = (recorded.rows.clone(), !choices.is_empty());
+    let recorded = &stores[choice % 2];
+    let has_marker = choice >= 2;
+    let mut rows = recorded.rows.clone();
+    let is_damaged = !choices.is_empty();
     // More damage would hide the first behind an earlier error.
     for _ in 0..2 {
         if !choices.is_empty() {
             damage(&mut choices, &mut rows);
         }
     }
-    let (engine, dir) = (Engine::start().await, tempfile::tempdir().unwrap());
+    let engine = Engine::start().await;
+    let dir = tempfile::tempdir().unwrap();
     for (key, value) in rows {
         put(&engine.store, key, value).await.unwrap();
     }
@@ -212,7 +216,8 @@ fn flip(choices: &mut Choices<'_>, bytes: &mut [u8]) {
 
 /// The number, wire type and position of each field; `None` if the bytes are no message.
 fn fields(message: &[u8]) -> Option<Vec<(u32, WireType, std::ops::Range<usize>)>> {
-    let (mut rest, mut fields) = (message, Vec::new());
+    let mut rest = message;
+    let mut fields = Vec::new();
     while !rest.is_empty() {
         let start = message.len() - rest.len();
         let (number, wire_type) = decode_key(&mut rest).ok()?;
@@ -228,13 +233,15 @@ fn damage_field(choices: &mut Choices<'_>, message: &mut Vec<u8>) {
         return flip(choices, message);
     };
     let (number, wire_type, span) = fields[choices.below(fields.len())].clone();
-    let (mut content, mut field) = (&message[span.clone()], Vec::new());
+    let mut content = &message[span.clone()];
+    let mut field = Vec::new();
     decode_key(&mut content).unwrap();
     encode_key(number, wire_type, &mut field);
     match (wire_type, choices.below(6)) {
         (WireType::Varint, choice) => {
             let old = decode_varint(&mut content).unwrap();
-            let (less, more) = (old.wrapping_sub(1), old.wrapping_add(1));
+            let less = old.wrapping_sub(1);
+            let more = old.wrapping_add(1);
             let new = [0, less, more, 1 << 63, u64::MAX - 1, u64::MAX];
             encode_varint(new[choice], &mut field);
         }

@@ -283,7 +283,8 @@ impl Attributes {
                 .all(|b| b.is_ascii_alphanumeric() || b"-.".contains(&b));
             all && !text.is_empty() && text != "." && text != ".."
         };
-        let (mut watches, mut selected) = (false, String::new());
+        let mut watches = false;
+        let mut selected = String::new();
         if let Some(query) = uri.query() {
             match query.strip_prefix("fieldSelector=metadata.name%3D") {
                 Some(name) if is_simple(name) => name.clone_into(&mut selected),

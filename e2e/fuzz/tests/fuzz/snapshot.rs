@@ -140,7 +140,8 @@ fn check(
     std::fs::remove_dir_all(&data_dir).unwrap();
     let found = opened.map_err(|why| format!("the restored store: {why}"))?;
     if found.len() as u64 != restored.made.keys || digest != restored.made.digest {
-        let (keys, made) = (found.len(), restored.made);
+        let keys = found.len();
+        let made = restored.made;
         return Err(format!(
             "found {keys} keys and {digest:?}, but the restore reported {made:?}"
         ));
@@ -178,7 +179,8 @@ async fn check_restored(dir: &Path, revisions: (Revision, Revision)) -> Result<V
     };
     let store = Store::open(engine, options).map_err(text)?;
     if (store.revision(), store.compacted()) != revisions {
-        let (revision, compacted) = (store.revision(), store.compacted());
+        let revision = store.revision();
+        let compacted = store.compacted();
         return Err(format!(
             "it is at {revision}, compacted at {compacted}, instead of {revisions:?}"
         ));
@@ -213,10 +215,8 @@ fn damage(choices: &mut Choices<'_>, file: &mut Vec<u8>) {
     match choices.below(8) {
         0 => file.truncate(at),
         1 if pages > 1 => {
-            let (from, to) = (
-                choices.below(pages) * PAGE_BYTES,
-                choices.below(pages) * PAGE_BYTES,
-            );
+            let from = choices.below(pages) * PAGE_BYTES;
+            let to = choices.below(pages) * PAGE_BYTES;
             file.copy_within(from..from + PAGE_BYTES, to);
         }
         2 => file.extend(std::iter::repeat_n(choices.byte(), PAGE_BYTES)),

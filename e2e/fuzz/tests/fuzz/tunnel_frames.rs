@@ -151,7 +151,8 @@ impl Protocol {
             Protocol::WebSocket => websocket_header,
             Protocol::Spdy => spdy_header,
         };
-        let (mut frames, mut start) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut start = 0;
         while let Some((kind, header_bytes, length)) = bytes.get(start..).and_then(header) {
             let end = length.saturating_add(start + header_bytes);
             let payload = start + header_bytes..end;

@@ -32,7 +32,8 @@ async fn limits_and_tap(rig: &Rig) {
     let mut rejected = rig.spawn("rejected", "tap --rejected --count 1");
     printed(&all, "waiting for requests").await;
     printed(&rejected, "waiting for requests").await;
-    let (jane, bob) = (rig.user("jane"), rig.user("bob"));
+    let jane = rig.user("jane");
+    let bob = rig.user("bob");
     bob.once("GET", "/api/v1/secrets", "").await.unwrap();
     jane.once("GET", "/api/v1/namespaces", "").await.unwrap();
     let explain = "explain --user jane GET /api/v1/secrets";

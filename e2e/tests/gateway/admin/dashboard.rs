@@ -111,10 +111,8 @@ async fn the_development_server_has_sample_rules_and_a_protected_dashboard() {
 }
 
 async fn fight_over_an_object(rig: &Rig) {
-    let (writers, secrets) = (
-        ["scaler-a", "scaler-b"].map(|name| rig.user(name)),
-        "/api/v1/namespaces/default/secrets",
-    );
+    let writers = ["scaler-a", "scaler-b"].map(|name| rig.user(name));
+    let secrets = "/api/v1/namespaces/default/secrets";
     let secret = json!({"metadata": {"name": "contested"}, "data": {"a": "A".repeat(19_000)}});
     let created = writers[0].once("POST", secrets, secret.to_string()).await;
     assert_eq!(created.unwrap().status, 201);
@@ -131,7 +129,8 @@ pub(super) async fn latch_a_guard(rig: &Rig) {
     let guards = "apiVersion: sluice.io/v1alpha1\nkind: Guards\nmetadata: { name: bulk }\n\
         spec: { cluster: prod, guards: [{ name: secrets, deletionLimit: { resources: [secrets], max: 1, per: 1h } }] }\n";
     rig.site.write("rules/bulk.yaml", guards);
-    let (user, secrets) = (rig.user("cleaner"), "/api/v1/namespaces/default/secrets");
+    let user = rig.user("cleaner");
+    let secrets = "/api/v1/namespaces/default/secrets";
     eventually("the guard to latch", LIMIT, || async {
         let secret = json!({"metadata": {"name": "s"}}).to_string();
         user.once("POST", secrets, secret).await.unwrap();
@@ -166,7 +165,8 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
         json!({"name": name, "cert": leaf.cert, "key": leaf.key})
     });
     // The same gateway, beside a replica that is gone.
-    let (admin, gone) = (rig.site.ports[1], sluice_e2e::ports::free());
+    let admin = rig.site.ports[1];
+    let gone = sluice_e2e::ports::free();
     let servers = format!("https://127.0.0.1:{admin},https://127.0.0.1:{gone}");
     let fleet = rig.spawn("fleet", &format!("dashboard --server {servers}"));
     let home = tempfile::tempdir().unwrap();

@@ -84,7 +84,8 @@ impl Rig {
             .once("POST", path, binding.to_string())
             .await;
         assert_eq!(created.unwrap().status, 201);
-        let (port, etcd) = (upstream.api, site.ports[2]);
+        let port = upstream.api;
+        let etcd = site.ports[2];
         let cluster = format!(
             "apiVersion: sluice.io/v1alpha1\nkind: UpstreamCluster\nmetadata: {{ name: prod }}\n\
              spec:\n  default: true\n\

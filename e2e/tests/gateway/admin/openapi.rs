@@ -8,7 +8,8 @@ use super::{LIMIT, Rig};
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_have_the_documented_fields() {
     let rig = Rig::start().await;
-    let (admin, jane) = (&rig.gateway.admin, rig.user("jane"));
+    let admin = &rig.gateway.admin;
+    let jane = rig.user("jane");
     let get = async |path: &str| admin.once("GET", path, "").await.unwrap();
     let document = get("/admin/v1/openapi.json").await.json();
     // Client generators fail on a `oneOf` of constants.

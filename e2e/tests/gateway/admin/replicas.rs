@@ -39,7 +39,9 @@ impl Replicas {
         let mut rig = Rig::start().await;
         rig.gateway.kill();
         rig.site.write("rules/bulk.yaml", GUARDS);
-        let (mut gateways, mut fronts, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut gateways = Vec::new();
+        let mut fronts = Vec::new();
+        let mut names = Vec::new();
         for name in ["a", "b", "c"] {
             let site = &mut rig.site;
             site.ports = [ports::free(), ports::free(), 0];
@@ -212,10 +214,8 @@ async fn a_replica_without_the_trip_is_named_and_not_ramped(it: &Replicas) {
 
 async fn a_pattern_is_named_and_changes_are_logged(it: &Replicas) {
     it.ok("breaker trip client ja* --verb list --reason flood");
-    let (top, line) = (
-        it.ok("top"),
-        "! breaker of client ja* (filtered) admits 0% plus Lease renewals: flood\n",
-    );
+    let top = it.ok("top");
+    let line = "! breaker of client ja* (filtered) admits 0% plus Lease renewals: flood\n";
     assert!(top.contains(line), "{top}");
     it.ok("breaker trip client bob --stop-heartbeats --reason leases");
     assert!(it.ok("top").contains("client bob admits 0%: leases\n"));

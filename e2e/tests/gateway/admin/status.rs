@@ -68,10 +68,8 @@ impl Status {
 
 /// It stores 99 MiB, fails every PATCH, and confirms client CAs while `confirms_cas` is set.
 async fn apiserver(site: &Site, port: u16, confirms_cas: &Arc<AtomicBool>) -> Fake {
-    let (leaf, confirms_cas) = (
-        site.own.issue("upstream", &[], &[]),
-        Arc::clone(confirms_cas),
-    );
+    let leaf = site.own.issue("upstream", &[], &[]);
+    let confirms_cas = Arc::clone(confirms_cas);
     Fake::start(port, &leaf, move |request| {
         let is_probe = request.uri().path() == "/api" && confirms_cas.load(Ordering::Relaxed);
         std::future::ready(match (request.method().as_str(), request.uri().path()) {
@@ -105,7 +103,8 @@ fn user(site: &Site, name: &str) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
-    let (site, confirms_cas) = (Site::create(), Arc::new(AtomicBool::new(true)));
+    let site = Site::create();
+    let confirms_cas = Arc::new(AtomicBool::new(true));
     let upstream = apiserver(&site, 0, &confirms_cas).await;
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     let _gateway = start(&site, "stateDir: state\n").await;
@@ -158,7 +157,8 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
     status.is_healthy().await;
 
     // An apiserver's own errors are only noted.
-    let (one, other) = (user(&site, "one"), user(&site, "other"));
+    let one = user(&site, "one");
+    let other = user(&site, "other");
     assert_eq!(other.once("GET", PODS, "").await.unwrap().status, 200);
     let pod = format!("{PODS}/a");
     for _ in 0..10 {
@@ -308,7 +308,8 @@ async fn relay(target: Arc<AtomicU16>) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_kms_and_an_apiserver_without_new_connections_are_named() {
-    let (site, health) = (Site::create(), Arc::new(AtomicU16::new(200)));
+    let site = Site::create();
+    let health = Arc::new(AtomicU16::new(200));
     let code = Arc::clone(&health);
     let working = Fake::start(0, &site.own.issue("upstream", &[], &[]), move |request| {
         let mut response = match request.uri().path() {
@@ -409,7 +410,8 @@ async fn separate_metastores_and_a_dead_engine_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_that_gives_every_node_503_says_why() {
-    let (site, confirms_cas) = (Site::create(), Arc::new(AtomicBool::new(false)));
+    let site = Site::create();
+    let confirms_cas = Arc::new(AtomicBool::new(false));
     let upstream = apiserver(&site, 0, &confirms_cas).await;
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     let _ = site.users.issue("probe", &[], &[]);
@@ -417,7 +419,8 @@ async fn a_gateway_that_gives_every_node_503_says_why() {
     let probes = "users.crt, clientCAProbes: [{ certFile: ../probe.crt, keyFile: ../probe.key }]";
     site.write("rules/main.yaml", &cluster.replace("users.crt", probes));
     let _gateway = start(&site, "").await;
-    let (status, node) = (Status::of(&site), user(&site, "system:node:a"));
+    let status = Status::of(&site);
+    let node = user(&site, "system:node:a");
     assert_eq!(node.once("GET", PODS, "").await.unwrap().status, 503);
     let expected = [
         "! Access:",
@@ -494,7 +497,8 @@ async fn replicas_that_do_not_act_as_one_are_told_apart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_is_cut_off_is_named() {
-    let (mut site, confirms_cas) = (Site::create(), Arc::default());
+    let mut site = Site::create();
+    let confirms_cas = Arc::default();
     let upstreams = [
         apiserver(&site, 0, &confirms_cas).await,
         apiserver(&site, 0, &confirms_cas).await,
@@ -534,7 +538,8 @@ async fn a_filling_metastore_failing_snapshots_and_few_descriptors_are_named() {
     let mut gateway = site.gateway();
     gateway.start_after("ulimit -n 256");
     gateway.ready().await;
-    let (status, client) = (Status::of(&site), site.superuser_client());
+    let status = Status::of(&site);
+    let client = site.superuser_client();
     status.is_healthy().await;
 
     eventually("a file in place of the directory", LIMIT, || async {
@@ -621,7 +626,8 @@ async fn a_latch_and_a_lost_deletion_are_named_also_to_the_read_only_role() {
     let _ = std::fs::remove_dir_all(rig.site.path("state/bin"));
     rig.site
         .write("state/bin", "a file where the directory belongs");
-    let (jane, maps) = (rig.user("jane"), "/api/v1/namespaces/default/configmaps");
+    let jane = rig.user("jane");
+    let maps = "/api/v1/namespaces/default/configmaps";
     jane.once("POST", maps, r#"{"metadata": {"name": "a"}}"#)
         .await
         .unwrap();
@@ -715,7 +721,8 @@ async fn a_full_disk_is_named_tears_no_audit_line_and_is_logged_once() {
     let upstream = apiserver(&site, 0, &Arc::default()).await;
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
     let mut gateway = start(&site, "stateDir: state\naudit: { path: state/audit.log }\n").await;
-    let (status, jane) = (Status::of(&site), user(&site, "jane"));
+    let status = Status::of(&site);
+    let jane = user(&site, "jane");
     let audited = || std::fs::read_to_string(site.path("state/audit.log")).unwrap();
     jane.once("GET", PODS, "").await.unwrap();
     eventually("the first line", LIMIT, || async {

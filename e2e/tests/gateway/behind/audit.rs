@@ -59,7 +59,8 @@ pub(crate) fn since(cluster: &Cluster<'_>, from: u64) -> AuditSummary {
 impl AuditSummary {
     fn note(&mut self, event: &Value) {
         let text = |pointer: &str| event.pointer(pointer).and_then(Value::as_str);
-        let (user, verb) = (text("/user/username"), text("/verb").unwrap_or_default());
+        let user = text("/user/username");
+        let verb = text("/verb").unwrap_or_default();
         let code = event["responseStatus"]["code"].as_u64().unwrap_or_default();
         *self.codes.entry(code).or_default() += 1;
         if let Some(user) = user.filter(|_| code < 300) {

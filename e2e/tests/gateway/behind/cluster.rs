@@ -172,7 +172,8 @@ fn grant(direct: &Kubectl, setup: &ClusterOptions<'_>) {
 }
 
 fn bind(direct: &Kubectl, role: &str, user: &str) {
-    let (name, role) = (format!("sluice:{role}"), format!("--clusterrole={role}"));
+    let name = format!("sluice:{role}");
+    let role = format!("--clusterrole={role}");
     let user = format!("--user={user}");
     direct.ok(&["create", "clusterrolebinding", &name, &role, &user]);
 }

@@ -23,7 +23,8 @@ fn length() -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
 async fn three_apiservers_are_killed_in_turn_each_20_seconds() {
-    let (length, parts) = (length(), Parts::require(&PARTS));
+    let length = length();
+    let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
     let setup = ClusterOptions {
         apiservers: 3,

@@ -67,7 +67,8 @@ async fn update_while_killed(
     let mut clients: Vec<Process> = Vec::new();
     for (namespace, streams) in namespaces.iter().zip(["true", "false"]) {
         cluster.kubectl.ok(&["create", "namespace", namespace]);
-        let (dir, config) = (&cluster.stack.dir, &cluster.kubectl.config);
+        let dir = &cluster.stack.dir;
+        let config = &cluster.kubectl.config;
         clients.push(informer(
             cluster.parts,
             dir,

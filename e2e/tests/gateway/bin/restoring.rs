@@ -30,7 +30,8 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 #[ignore = "needs helm"]
 async fn deletions_are_undone_with_one_command() {
     let mut cluster = Cluster::start_small().await;
-    let (c, started) = (&cluster, Instant::now());
+    let c = &cluster;
+    let started = Instant::now();
     let checks = Checks::default();
     commands::configure(c).await;
     let (release, shop, widgets, files, ..) = tokio::join!(
@@ -255,14 +256,16 @@ async fn delete_namespace(cluster: &Cluster, name: &str) -> Snapshot {
     );
     let restored = original.until_restored(cluster).await;
     until_ready(cluster, &paths[0]).await;
-    let (claim, volume) = (get(cluster, &paths[1]).await, get(cluster, &paths[2]).await);
+    let claim = get(cluster, &paths[1]).await;
+    let volume = get(cluster, &paths[2]).await;
     assert_eq!(volume["spec"]["claimRef"]["uid"], claim["metadata"]["uid"]);
     restored
 }
 
 async fn delete_crd(cluster: &Cluster, plural: &str, count: usize) -> Snapshot {
     let operator = Operator::new(cluster, &format!("{plural}-user"));
-    let (crd, kind) = (format!("{plural}.example.com"), format!("My{plural}"));
+    let crd = format!("{plural}.example.com");
+    let kind = format!("My{plural}");
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let definition = json!({"metadata": {"name": crd}, "spec": {
         "group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
@@ -291,7 +294,8 @@ async fn delete_crd(cluster: &Cluster, plural: &str, count: usize) -> Snapshot {
         let name = format!("n{n}");
         let mut owner = json!({"apiVersion": "example.com/v1", "kind": kind});
         let mut reference = owner.clone();
-        (owner["metadata"], owner["spec"]) = (json!({"name": name}), json!({"size": n}));
+        owner["metadata"] = json!({"name": name});
+        owner["spec"] = json!({"size": n});
         reference["uid"] = write("POST", &owners, owner).await["metadata"]["uid"].clone();
         reference["name"] = json!(name);
         if n.is_multiple_of(10) {
@@ -319,7 +323,8 @@ async fn delete_crd(cluster: &Cluster, plural: &str, count: usize) -> Snapshot {
         .await;
     operator.restore(&[]).await;
     let restored = original.until_restored(cluster).await;
-    let (owners, owned) = (get(cluster, &owners).await, get(cluster, &owned).await);
+    let owners = get(cluster, &owners).await;
+    let owned = get(cluster, &owned).await;
     assert_eq!(objects(&owned).len(), count);
     for (owner, map) in objects(&owners).iter().zip(objects(&owned)) {
         assert_eq!(
@@ -343,7 +348,8 @@ async fn delete_files(cluster: &Cluster) -> Snapshot {
         .await;
     operator.kubectl("-n files apply -f files.yaml").await;
     let path = |object: &str| format!("{NAMESPACES}/files/{object}");
-    let (claim, token) = (path("persistentvolumeclaims/ledger"), path("secrets/robot"));
+    let claim = path("persistentvolumeclaims/ledger");
+    let token = path("secrets/robot");
     until_bound(cluster, &claim).await;
     cluster
         .until("a token", &token, |it| it["data"]["token"].is_string())

@@ -59,7 +59,8 @@ impl Rig {
             ..StackOptions::default()
         };
         let stack = Stack::new(&parts, dir.path(), &options);
-        let (port, pki) = (stack.apiservers.first().unwrap().port, &stack.pki);
+        let port = stack.apiservers.first().unwrap().port;
+        let pki = &stack.pki;
         let admin = Credential::Certificate(&pki.admin);
         let mut rig = Rig {
             direct: Kubectl::new(&parts, dir.path(), "d", port, &pki.authority.ca, &admin),
@@ -311,7 +312,8 @@ async fn deletions_are_saved() {
 }
 
 async fn an_object_is_saved_as_it_was(rig: &Rig) {
-    let (jane, path) = (rig.person("jane"), format!("{MAPS}/held"));
+    let jane = rig.person("jane");
+    let path = format!("{MAPS}/held");
     let metadata = json!({"name": "held", "finalizers": ["example.com/hold"]});
     let object = json!({"metadata": metadata, "data": {"text": "a\n\"b\" \u{e9}"}});
     let created = rig.create(MAPS, object).await;
@@ -330,9 +332,11 @@ async fn an_object_is_saved_as_it_was(rig: &Rig) {
 }
 
 async fn dry_runs_and_failures_leave_nothing(rig: &Rig) {
-    let (fay, path) = (rig.person("fay"), format!("{MAPS}/stays"));
+    let fay = rig.person("fay");
+    let path = format!("{MAPS}/stays");
     rig.config_map("stays", 1).await;
-    let (files, reads) = (rig.files().len(), rig.calls("GET", "configmaps").await);
+    let files = rig.files().len();
+    let reads = rig.calls("GET", "configmaps").await;
     let stranger = rig.user("stranger", &[]);
     let dry_run = format!("{path}?dryRun=All");
     for (who, path, body, code) in [
@@ -401,7 +405,8 @@ async fn only_a_real_deletion_in_cbor_is_saved(rig: &Rig) {
 }
 
 async fn controllers_cost_no_read_for_pods_and_join_their_cause(rig: &Rig) {
-    let (carl, collector) = (rig.person("carl"), rig.user(COLLECTOR, &[]));
+    let carl = rig.person("carl");
+    let collector = rig.user(COLLECTOR, &[]);
     let pods = "/api/v1/namespaces/default/pods";
     let owner = rig.config_map("owner", 1).await;
     rig.create(MAPS, owned("child", &[&owner])).await;
@@ -486,13 +491,15 @@ async fn secrets_are_encrypted_or_listed(rig: &Rig) {
 }
 
 async fn a_release_is_saved_as_it_was_before_helm_marked_it(rig: &Rig) {
-    let (helm, name) = (rig.person("helm"), "sh.helm.release.v1.shop.v1");
+    let helm = rig.person("helm");
+    let name = "sh.helm.release.v1.shop.v1";
     let record = |status| {
         let labels = json!({"owner": "helm", "name": "shop", "status": status});
         json!({"metadata": {"name": name, "labels": labels}, "stringData": {"release": status}})
     };
     let deployed = rig.create(SECRETS, record("deployed")).await;
-    let (path, marked) = (format!("{SECRETS}/{name}"), record("uninstalling"));
+    let path = format!("{SECRETS}/{name}");
+    let marked = record("uninstalling");
     let update = send(&helm, "PUT", &path, &marked.to_string()).await;
     assert_eq!(update.status, 200);
     delete(&helm, &path).await;
@@ -572,10 +579,8 @@ async fn a_namespace_is_saved_despite_a_broken_api(rig: &Rig) {
         is_listed.then_some(()).ok_or(String::new())
     })
     .await;
-    let (namespace, maps) = (
-        "/api/v1/namespaces/shop",
-        "/api/v1/namespaces/shop/configmaps",
-    );
+    let namespace = "/api/v1/namespaces/shop";
+    let maps = "/api/v1/namespaces/shop/configmaps";
     let named = |name: &str| json!({"metadata": {"name": name}});
     rig.create("/api/v1/namespaces", named("shop")).await;
     // Together they exceed the size of one page.
@@ -604,7 +609,8 @@ async fn only_operators_read_objects_and_are_audited(rig: &Rig) {
     let config = fs::read_to_string(rig.path("sluice.yaml")).unwrap();
     let admin = config.split_once("admin:\n").unwrap().1;
     let port = admin.split_once("127.0.0.1:").unwrap().1.lines().next();
-    let (port, leaf) = (port.unwrap().parse().unwrap(), rig.viewer_certificate());
+    let port = port.unwrap().parse().unwrap();
+    let leaf = rig.viewer_certificate();
     let viewer = Client::new(port, &rig.stack.front_ca, Some(&leaf));
     let batch = rig.batches_of("jane").await.pop().unwrap();
     let list = send(&viewer, "GET", "/admin/v1/bin", "").await;
@@ -632,7 +638,8 @@ async fn only_operators_read_objects_and_are_audited(rig: &Rig) {
 }
 
 async fn a_failure_warns_or_denies(rig: &Rig) {
-    let (will, collector) = (rig.person("will"), rig.user(COLLECTOR, &[]));
+    let will = rig.person("will");
+    let collector = rig.user(COLLECTOR, &[]);
     let denial = async |who: &Client, name: &str| {
         let response = send(who, "DELETE", &format!("{MAPS}/{name}"), "").await;
         assert_eq!(response.status, 403, "{response:?}");
@@ -642,7 +649,8 @@ async fn a_failure_warns_or_denies(rig: &Rig) {
         rig.config_map(name, 1).await;
     }
     // A file in place of the directory makes every write fail, also for root.
-    let (directory, moved) = (rig.path("state/bin/main"), rig.path("state/moved"));
+    let directory = rig.path("state/bin/main");
+    let moved = rig.path("state/moved");
     fs::rename(&directory, &moved).unwrap();
     fs::write(&directory, "").unwrap();
     let warning = delete(&will, &format!("{MAPS}/w1")).await.unwrap();
@@ -664,16 +672,19 @@ async fn a_failure_warns_or_denies(rig: &Rig) {
 }
 
 async fn the_webhook_saves_what_bypasses_the_gateway(rig: &Rig) {
-    let (url, ca) = (rig.webhook_port, rig.stack.front_ca.display());
+    let url = rig.webhook_port;
+    let ca = rig.stack.front_ca.display();
     rig.apply_output_of(&format!(
         "guard webhook main --url https://127.0.0.1:{url} --ca-file {ca}"
     ));
-    let (port, pki) = (rig.stack.apiservers.first().unwrap().port, &rig.stack.pki);
+    let port = rig.stack.apiservers.first().unwrap().port;
+    let pki = &rig.stack.pki;
     let bypassing = |name: &str, groups: &[&str]| {
         let leaf = pki.authority.issue(name, groups, &[]);
         Client::new(port, &pki.authority.ca, Some(&leaf))
     };
-    let (otto, collector) = (bypassing("otto", &["people"]), bypassing(COLLECTOR, &[]));
+    let otto = bypassing("otto", &["people"]);
+    let collector = bypassing(COLLECTOR, &[]);
     eventually("the apiserver to call the webhook", LIMIT, || async {
         rig.config_map("canary", 1).await;
         delete(&otto, &format!("{MAPS}/canary")).await;
@@ -725,7 +736,8 @@ async fn a_file_of_format_one_opens(rig: &Rig) {
 
 async fn controllers_do_not_push_out_a_person(rig: &Rig) {
     rig.set(&format!("maxSize: 1Mi, {WITH_KEY}")).await;
-    let (bea, collector) = (rig.person("bea"), rig.user(COLLECTOR, &[]));
+    let bea = rig.person("bea");
+    let collector = rig.user(COLLECTOR, &[]);
     rig.config_map("precious", 300_000).await;
     assert_eq!(delete(&bea, &format!("{MAPS}/precious")).await, None);
     for number in 0..20 {

@@ -72,7 +72,9 @@ struct Hits {
 
 /// Asserts that the object has this version, or is absent.
 async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) -> Hits {
-    let (kind, gateway, name) = (reads.kind, &reads.user.gateway, format!("o-{OWN}"));
+    let kind = reads.kind;
+    let gateway = &reads.user.gateway;
+    let name = format!("o-{OWN}");
     let must_hit = barrier == Storage::Metastore;
     let list = async |path: String| {
         let reply = gateway.get(&path).await;
@@ -138,7 +140,8 @@ pub(super) async fn metastore(cluster: &Cluster, kind: &'static Kind) {
     }
     reads_follow_writes(cluster, kind, Storage::Metastore, 10).await;
     // The version that the barrier reports must be one at which the apiserver agrees.
-    let (reads, all) = (cluster.reads(kind, Encoding::Json), kind.all());
+    let reads = cluster.reads(kind, Encoding::Json);
+    let all = kind.all();
     super::quiet::assert_exact(
         &reads,
         &all,
@@ -170,7 +173,8 @@ async fn assert_declaration_is_ignored(cluster: &Cluster, prefix: &str) {
 
 /// For a second after a CRD has gained a field, the feed's watch still prunes it.
 pub(super) async fn upgraded_definition(cluster: &Cluster) {
-    let (gateway, all) = (&cluster.reader.gateway, WIDGETS.all().with(""));
+    let gateway = &cluster.reader.gateway;
+    let all = WIDGETS.all().with("");
     let definition = format!("{CRDS}/{}", WIDGETS.resource);
     WIDGETS.create(cluster, OWN + 1, json!({})).await;
     let path = WIDGETS.path(OWN + 1);

@@ -44,7 +44,8 @@ pub(super) async fn reads_and_watches(cluster: &Cluster, kind: &'static Kind, se
     let feeds: Vec<Reads> = encodings.map(|it| cluster.reads(kind, *it)).collect();
     let start = join_all(feeds.iter().map(Reads::warm)).await;
     let start = start.into_iter().max().unwrap();
-    let (progress, selections) = (&Progress::default(), kind.selections());
+    let progress = &Progress::default();
+    let selections = kind.selections();
     progress.acknowledged.set(start);
     let mut watches = Vec::new();
     for reads in &feeds {

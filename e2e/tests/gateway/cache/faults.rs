@@ -36,7 +36,8 @@ impl<'a> Faults<'a> {
             let mut object = json!({"metadata": {"name": name}});
             cluster.write("POST", MAPS, &object).await;
             object["apiVersion"] = json!("example.com/v1");
-            (object["kind"], object["spec"]) = (json!("Widget"), json!({"size": 1}));
+            object["kind"] = json!("Widget");
+            object["spec"] = json!({"size": 1});
             cluster.write("POST", CUSTOM, &object).await;
         }
         let file = cluster.stack.rules.join("cluster.yaml");

@@ -26,7 +26,8 @@ pub(super) async fn without_api_services(cluster: &Cluster) {
 /// An aggregated API is never cached, although the policy's `pods` also matches its resource, as it
 /// does `pods.metrics.k8s.io`.
 pub(super) async fn aggregated(cluster: &Cluster) {
-    let (root, gateway) = ("/apis/usage.example.org/v1", &cluster.reader.gateway);
+    let root = "/apis/usage.example.org/v1";
+    let gateway = &cluster.reader.gateway;
     let extension = Fake::start(0, &cluster.stack.pki.serving, move |request| {
         let body = match request.uri().path() == root {
             true => json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "usage.example.org/v1",
@@ -68,7 +69,8 @@ pub(super) async fn small_reads(cluster: &Cluster) {
     let gateway = &cluster.reader.gateway;
     cluster.reads(&PODS, Encoding::Json).warm().await;
     cluster.set_policy(RESOURCES, "forwardBelow: 100Ki").await;
-    let (all, few) = (PODS.all(), PODS.select(Some("b"), "", ""));
+    let all = PODS.all();
+    let few = PODS.select(Some("b"), "", "");
     // Without writes, the cache is at the current revision, so it serves even small reads.
     for _ in 0..2 {
         gateway.cached(&all.with("")).await;

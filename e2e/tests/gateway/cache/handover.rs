@@ -44,7 +44,8 @@ async fn upstream_watches(cluster: &Cluster) -> u64 {
 /// some end bookmarks and behind others.
 pub(super) async fn streaming_lists(cluster: &Cluster, seed: u64) {
     const ROUNDS: u64 = 8;
-    let (mut all, mut before) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut before = Vec::new();
     for encoding in [Encoding::Json, Encoding::Protobuf] {
         all.push(cluster.reads(&PODS, encoding));
         all.last().unwrap().warm().await;
@@ -116,7 +117,8 @@ pub(super) async fn streaming_lists(cluster: &Cluster, seed: u64) {
 pub(super) async fn burst(cluster: &Cluster) {
     let reads = &cluster.reads(&PODS, Encoding::Protobuf);
     let selection = &PODS.select(None, "", "spec.nodeName=node-1");
-    let (gateway, path) = (&reads.user.gateway, &selection.with(STREAMING));
+    let gateway = &reads.user.gateway;
+    let path = &selection.with(STREAMING);
     eventually("a burst to be served from the cache", LIMIT, || async {
         let reviewed = selection.with("watch=1&resourceVersion=0");
         gateway.cached_watch(&reviewed).await;

@@ -83,7 +83,8 @@ pub(super) fn herd_command(cluster: &Cluster, program: &Parts) -> Command {
 
 /// Starts the informers, and waits until all have synced and seen a later object.
 async fn start(cluster: &Cluster, program: &Parts, name: &str) -> Process {
-    let (stack, began) = (&cluster.stack, Instant::now());
+    let stack = &cluster.stack;
+    let began = Instant::now();
     let size = sluice_e2e::scale(200, 1_000);
     let mut command = herd_command(cluster, program);
     command.args(["-informers", &format!("-size={size}")]);

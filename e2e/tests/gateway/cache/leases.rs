@@ -60,7 +60,8 @@ impl Kubelet {
     }
 
     async fn renew(&mut self) -> Reply {
-        let (caller, body) = (self.user.gateway.clone(), self.next(|_| {}));
+        let caller = self.user.gateway.clone();
+        let body = self.next(|_| {});
         self.put(&caller, "?timeout=10s", body).await
     }
 
@@ -131,7 +132,8 @@ async fn renewals(cluster: &Cluster) {
             .ok_or(format!("{reply:?}"))
     })
     .await;
-    let (direct, body) = (kubelet.user.direct.clone(), kubelet.next(|_| {}));
+    let direct = kubelet.user.direct.clone();
+    let body = kubelet.next(|_| {});
     assert_eq!(kubelet.put(&direct, "", body).await.status, 200);
 
     let metrics = Metrics::fetch(&cluster.stack.gateway.admin).await;
@@ -182,7 +184,8 @@ async fn other_updates(cluster: &Cluster) {
 
 async fn other_writers(cluster: &Cluster) {
     let mut kubelet = Kubelet::start(cluster, "raced").await;
-    let (gateway, direct) = (kubelet.user.gateway.clone(), kubelet.user.direct.clone());
+    let gateway = kubelet.user.gateway.clone();
+    let direct = kubelet.user.direct.clone();
     for (round, rival) in [&gateway, &direct].repeat(5).into_iter().enumerate() {
         kubelet.await_local().await;
         let (ours, theirs) = tokio::join!(
@@ -259,7 +262,8 @@ async fn register_guards(cluster: &Cluster) {
         spec: { cluster: main, guards: [{ name: roots, cascadingDelete: {} }] }\n";
     cluster.set_rules("guards.yaml", guards).await;
     let config = stack.dir.join("with-webhook.yaml");
-    let (pki, running) = (&stack.pki, stack.dir.join("sluice.yaml"));
+    let pki = &stack.pki;
+    let running = stack.dir.join("sluice.yaml");
     let tls = json!({"certFile": pki.admin.cert, "keyFile": pki.admin.key, "clientCAFile": pki.authority.ca});
     let webhook = json!({"address": "127.0.0.1:1", "tls": tls});
     let text = std::fs::read_to_string(running).unwrap();

@@ -31,7 +31,8 @@ pub(super) async fn gets_load_no_copy(cluster: &Cluster) {
 }
 
 pub(super) async fn use_per_byte(cluster: &Cluster) {
-    let (gateway, maps) = (&cluster.reader.gateway, format!("{MAPS}?{NOTHING}"));
+    let gateway = &cluster.reader.gateway;
+    let maps = format!("{MAPS}?{NOTHING}");
     let is_ready = |it: &Value| it["state"] == "ready";
     gateway.cached(&maps).await;
     let mut displaced = gateway.cached_watch(&format!("{maps}&watch=1")).await;

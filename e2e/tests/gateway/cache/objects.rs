@@ -194,14 +194,10 @@ impl Kind {
     /// Changes a label or a selectable field of `o-N`, and returns its version.
     pub(super) async fn change(&self, cluster: &Cluster, n: usize, rng: &mut SeededRng) -> u64 {
         let mut pick = |values: Value| rng.pick(values.as_array().unwrap()).unwrap().clone();
-        let (color, size) = (
-            pick(json!(["red", "blue", "", null])),
-            pick(json!(["1", "2", null])),
-        );
-        let (phase, flag) = (
-            pick(json!(["Pending", "Running"])),
-            pick(json!([true, false])),
-        );
+        let color = pick(json!(["red", "blue", "", null]));
+        let size = pick(json!(["1", "2", null]));
+        let phase = pick(json!(["Pending", "Running"]));
+        let flag = pick(json!([true, false]));
         let (path, patch) = match self.kind {
             "Pod" if rng.chance(30) => (
                 self.path(n) + "/status",

@@ -78,10 +78,8 @@ pub(super) async fn requests(cluster: &Cluster, labels: &[(&str, &str)]) -> f64 
 }
 
 pub(super) async fn reporting(cluster: &Cluster) {
-    let (reads, gateway) = (
-        cluster.reads(&NODES, Encoding::Json),
-        &cluster.reader.gateway,
-    );
+    let reads = cluster.reads(&NODES, Encoding::Json);
+    let gateway = &cluster.reader.gateway;
     let version = reads.warm().await;
     let nodes = NODES.all().with("resourceVersion=0");
     assert_eq!(audited(cluster, &gateway.cached(&nodes).await).await, "hit");
@@ -131,7 +129,8 @@ pub(super) async fn reporting(cluster: &Cluster) {
         number(&before, "misses") + 1,
         "{feed}"
     );
-    let (bytes, listed) = (number(&feed, "objectBytes"), list.body.len() as u64);
+    let bytes = number(&feed, "objectBytes");
+    let listed = list.body.len() as u64;
     assert!(
         bytes.abs_diff(listed) < listed / 20,
         "{listed} bytes in a list: {feed}"
@@ -195,10 +194,8 @@ fn status_command(cluster: &Cluster, more: &[&str]) -> String {
 }
 
 pub(super) async fn deleted_crd(cluster: &Cluster) {
-    let (gateway, all) = (
-        &cluster.reader.gateway,
-        WIDGETS.all().with("resourceVersion=0"),
-    );
+    let gateway = &cluster.reader.gateway;
+    let all = WIDGETS.all().with("resourceVersion=0");
     let version = cluster.reads(&WIDGETS, Encoding::Json).warm().await;
     let path = WIDGETS
         .all()
@@ -228,10 +225,8 @@ pub(super) async fn deleted_crd(cluster: &Cluster) {
 }
 
 pub(super) async fn reload(cluster: &Cluster) {
-    let (gateway, secrets) = (
-        &cluster.reader.gateway,
-        format!("{SECRETS}?resourceVersion=0"),
-    );
+    let gateway = &cluster.reader.gateway;
+    let secrets = format!("{SECRETS}?resourceVersion=0");
     let version = cluster.reads(&PODS, Encoding::Json).warm().await;
     let path = PODS
         .all()
@@ -278,7 +273,8 @@ pub(super) async fn reload(cluster: &Cluster) {
 
 /// A resource that outgrows the limit is forwarded, and the others stay cached.
 pub(super) async fn memory_limit(cluster: &Cluster) {
-    let (gateway, maps) = (&cluster.reader.gateway, "/api/v1/namespaces/a/configmaps");
+    let gateway = &cluster.reader.gateway;
+    let maps = "/api/v1/namespaces/a/configmaps";
     let any = format!("{maps}?resourceVersion=0");
     cluster
         .set_policy("pods, configmaps", "memoryLimit: 4MiB")
@@ -325,7 +321,8 @@ pub(super) async fn memory_limit(cluster: &Cluster) {
 
 /// A feed with a watcher grows, and one that a single read has started gives way.
 pub(super) async fn eviction(cluster: &Cluster) {
-    let (gateway, maps) = (&cluster.reader.gateway, "/api/v1/namespaces/a/configmaps");
+    let gateway = &cluster.reader.gateway;
+    let maps = "/api/v1/namespaces/a/configmaps";
     // This stops their protobuf feed.
     cluster.set_policy("secrets", "").await;
     // The ConfigMaps take 6 MB, and 9 MB in the end. Objects may take 10.3 MB.

@@ -13,10 +13,8 @@ pub(super) async fn stale(cluster: &mut Cluster) {
     cluster
         .grant(Some("a"), "User", "erin", pod_rules(&["list"]))
         .await;
-    let (erin, unseen) = (
-        cluster.user("erin", &[]).await,
-        cluster.user("frank", &[]).await,
-    );
+    let erin = cluster.user("erin", &[]).await;
+    let unseen = cluster.user("frank", &[]).await;
     cluster.reads(&PODS, Encoding::Json).warm().await;
     let fresh = erin.gateway.cached(PODS_OF_A).await;
     assert_eq!(fresh.header("warning"), "");

@@ -47,10 +47,14 @@ pub(super) async fn assert_pages(
     limit: u64,
     gateway_first: bool,
 ) -> Vec<(&'static str, bool)> {
-    let (gateway, direct) = (&reads.user.gateway, &reads.user.direct);
+    let gateway = &reads.user.gateway;
+    let direct = &reads.user.direct;
     let gateway_first = gateway_first || selection.breaks_apiserver_tokens();
-    let (mut items, mut served) = (Vec::<Object>::new(), Vec::new());
-    let (mut version, mut token, mut at_gateway) = (None, String::new(), gateway_first);
+    let mut items = Vec::<Object>::new();
+    let mut served = Vec::new();
+    let mut version = None;
+    let mut token = String::new();
+    let mut at_gateway = gateway_first;
     while version.is_none() || !token.is_empty() {
         let path = match version {
             None => selection.with(&format!("limit={limit}")),
@@ -83,7 +87,8 @@ pub(super) async fn assert_pages(
         );
         assert!(page.token.is_empty() || page.token != token, "{reply:?}");
         items.extend(page.items);
-        (token, at_gateway) = (page.token, !at_gateway);
+        token = page.token;
+        at_gateway = !at_gateway;
     }
     let whole = direct.get(&selection.at(version.unwrap())).await.list();
     assert_eq!(
@@ -94,7 +99,8 @@ pub(super) async fn assert_pages(
 }
 
 pub(super) async fn version_matrix(reads: &Reads) {
-    let (n, all) = (reads.warm().await, reads.kind.all());
+    let n = reads.warm().await;
+    let all = reads.kind.all();
     let not_older = "resourceVersionMatch=NotOlderThan";
     // The query, whether its limit applies, and whether the list is exactly at N.
     let cases = [
@@ -152,10 +158,8 @@ pub(super) async fn version_matrix(reads: &Reads) {
 
     let gzip = reads.user.with("accept-encoding", "gzip");
     for path in [all.at(n), all.at(n) + "&limit=1"] {
-        let (ours, theirs) = (
-            gzip.gateway.cached(&path).await,
-            gzip.direct.get(&path).await,
-        );
+        let ours = gzip.gateway.cached(&path).await;
+        let theirs = gzip.direct.get(&path).await;
         ours.assert_same_page(&theirs);
         assert_eq!(
             ours.header("content-encoding") == "gzip",
@@ -334,7 +338,8 @@ pub(super) async fn bookmarks_and_timeouts(reads: &Reads) {
 }
 
 pub(super) async fn errors(reads: &Reads) {
-    let (n, all) = (reads.warm().await, reads.kind.all());
+    let n = reads.warm().await;
+    let all = reads.kind.all();
     let token = reads
         .user
         .direct

@@ -31,7 +31,8 @@ impl Relay {
     pub(super) async fn start(etcd_url: &str) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (etcd, loses) = (etcd_url.replace("http://", ""), Arc::default());
+        let etcd = etcd_url.replace("http://", "");
+        let loses = Arc::default();
         let shared = Arc::clone(&loses);
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
@@ -61,7 +62,8 @@ async fn relay(apiserver: TcpStream, etcd: TcpStream, loses: Arc<Mutex<Loses>>) 
     let (sender, connection) = handshake.await.unwrap();
     let service = service_fn(move |request: Request<Incoming>| {
         let is_watch = request.uri().path().ends_with("/Watch");
-        let (response, loses) = (sender.clone().send_request(request), Arc::clone(&loses));
+        let response = sender.clone().send_request(request);
+        let loses = Arc::clone(&loses);
         let filter = move |frame: Frame<Bytes>| {
             frame.map_data(|data| match is_watch && is_lost(&loses, &data) {
                 true => Bytes::new(),

@@ -268,7 +268,8 @@ impl Reply {
     /// key with a slash when it serves from its own cache, and without one when it reads etcd.
     #[track_caller]
     pub(super) fn assert_same_page(&self, direct: &Reply) {
-        let (ours, theirs) = (self.list(), direct.list());
+        let ours = self.list();
+        let theirs = direct.list();
         if ours.token == theirs.token {
             return self.assert_equals(direct);
         }
@@ -283,7 +284,8 @@ impl Reply {
 
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (origin, body) = (self.header("x-sluice-origin"), excerpt(&self.body, 0));
+        let origin = self.header("x-sluice-origin");
+        let body = excerpt(&self.body, 0);
         write!(f, "{}: {} from {origin:?}: {body}", self.path, self.status)
     }
 }

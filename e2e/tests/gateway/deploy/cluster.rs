@@ -62,7 +62,8 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
     check.arg(install("daemonset", values));
     fails_with(&mut check, "set kubernetesService.advertiseAddress");
 
-    let (front, admin) = (ports::free(), ports::free());
+    let front = ports::free();
+    let admin = ports::free();
     let limits = super::read(repository("config/examples/front/rules/limits.yaml"));
     let config = install(
         "deployment",

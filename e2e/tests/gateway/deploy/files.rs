@@ -98,7 +98,8 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
     let dir = tempfile::tempdir().unwrap();
     let cache = "---\nkind: CachePolicy\nspec: {resources: [widgets.example.com]}\n";
     fs::write(dir.path().join("own.yaml"), cache).unwrap();
-    let (every_taint, not_ready) = (r#"[{"operator":"Exists"}]"#, "node.kubernetes.io/not-ready");
+    let every_taint = r#"[{"operator":"Exists"}]"#;
+    let not_ready = "node.kubernetes.io/not-ready";
     let cases: [(&str, &[&str], &[&str]); 9] = [
         (
             "--set=publishService=true",
@@ -174,7 +175,8 @@ fn helm_keeps_the_pods_on_linux_nodes() {
 #[ignore = "needs helm"]
 fn helm_gives_each_replica_its_own_state_or_warns() {
     let dir = tempfile::tempdir().unwrap();
-    let (chown, warning) = ("command: [chown", "are lost with its pod");
+    let chown = "command: [chown";
+    let warning = "are lost with its pod";
     let cases: [(&str, &[&str], &[&str]); 7] = [
         (
             "--set=stateVolume.persistentVolumeClaim.claimName=shared",
@@ -262,7 +264,8 @@ fn helm_says_how_much_memory_a_replica_needs() {
 #[ignore = "needs helm"]
 fn helm_fits_the_defaults_to_the_cluster_and_warns_of_a_short_grace_period() {
     let dir = tempfile::tempdir().unwrap();
-    let (warning, drain) = ("still draining", "drainTimeout: 50s");
+    let warning = "still draining";
+    let drain = "drainTimeout: 50s";
     let cases: [(&str, &[&str], &[&str]); 6] = [
         ("--set=mode=controlPlane", &[drain], &[warning]),
         (
@@ -345,10 +348,8 @@ fn promtool_accepts_the_job_for_the_apiservers() {
 
 #[test]
 fn every_alert_is_tested_and_links_to_its_runbook() {
-    let (alerts, tests) = (
-        read(deploy("alerts.yaml")),
-        read(deploy("alerts.test.yaml")),
-    );
+    let alerts = read(deploy("alerts.yaml"));
+    let tests = read(deploy("alerts.test.yaml"));
     let runbook = read(repository("docs/troubleshooting.md"));
     let rules: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
     assert!(rules.len() > 10);

@@ -66,7 +66,8 @@ async fn labelled_pods_use_the_gateway() {
     let mut apiserver = Apiserver::new("apiserver", &parts, dir, &pki, &storage, &[]);
     apiserver.start();
     apiserver.ready().await;
-    let (ca, token) = (&pki.authority.ca, Credential::Token("secret"));
+    let ca = &pki.authority.ca;
+    let token = Credential::Token("secret");
     let cluster = Cluster {
         dir: dir.to_owned(),
         kubectl: Kubectl::new(&parts, dir, "jane", apiserver.port, ca, &token),
@@ -230,7 +231,8 @@ async fn a_typo_fails_the_upgrade(cluster: &Cluster) {
         "conditions": [condition("FailureTarget"), condition("Failed")],
     }});
     let patch = "-n sluice patch job sluice-check --subresource=status --type=merge -p";
-    let (mut patch, status): (Vec<_>, _) = (patch.split(' ').collect(), status.to_string());
+    let mut patch: Vec<_> = patch.split(' ').collect();
+    let status = status.to_string();
     patch.push(&status);
     kubectl.ok(&patch);
     assert!(!helm.wait_exit(TIMEOUT).success(), "{}", helm.log_tail(10));

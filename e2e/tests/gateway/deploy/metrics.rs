@@ -61,7 +61,8 @@ pub(super) async fn check(stack: &Stack) {
     known.extend(["sluice_bin_failures_total", "sluice_bin_mass_deletions"].map(str::to_owned));
     // Nor an etcd that is filling up. The test of etcd's space checks these.
     known.extend(crate::report::etcd_space::ALERT_METRICS.map(str::to_owned));
-    let (panels, alerts) = (dashboard_queries("expr"), alert_queries());
+    let panels = dashboard_queries("expr");
+    let alerts = alert_queries();
     assert!(panels.len() > 20 && alerts.len() > 10);
     let variables = dashboard_queries("query");
     let variables = variables.iter().filter(|it| *it != "prometheus");
@@ -83,7 +84,8 @@ pub(super) async fn check(stack: &Stack) {
 
 /// The metrics after a rejection, a tripped breaker and a cached read.
 async fn scrape(stack: &Stack) -> String {
-    let (admin, user) = (&stack.gateway.admin, stack.admin());
+    let admin = &stack.gateway.admin;
+    let user = stack.admin();
     let rejected = stack.client(None).once("GET", "/api", "").await.unwrap();
     assert_eq!(rejected.status, 401);
     let trip = json!({ "scope": "client", "name": "jane", "reason": "test" }).to_string();
@@ -114,7 +116,8 @@ fn names(text: &str) -> Vec<String> {
 
 fn dashboard_queries(key: &str) -> Vec<String> {
     let dashboard: Value = serde_json::from_str(&read(deploy("grafana/sluice.json"))).unwrap();
-    let (mut found, mut left) = (Vec::new(), vec![dashboard]);
+    let mut found = Vec::new();
+    let mut left = vec![dashboard];
     while let Some(value) = left.pop() {
         found.extend(value.get(key).and_then(Value::as_str).map(str::to_owned));
         match value {

@@ -33,10 +33,8 @@ async fn the_chart_equals_init_and_takes_the_usual_values() {
     let dir = tempfile::tempdir().unwrap();
     let mut stack = stack(&parts, dir.path(), None, "admin:\n");
     stack.start().await;
-    let (port, admin) = (
-        stack.apiservers[0].port,
-        Credential::Certificate(&stack.pki.admin),
-    );
+    let port = stack.apiservers[0].port;
+    let admin = Credential::Certificate(&stack.pki.admin);
     let ca = &stack.pki.authority.ca;
     let kubectl = Kubectl::new(&parts, dir.path(), "direct", port, ca, &admin);
     let cluster = Cluster { stack, kubectl };
@@ -60,7 +58,8 @@ impl Cluster {
     }
 
     fn init(&self, out: &str, options: &str) {
-        let (stack, mut init) = (&self.stack, Command::new(binary()));
+        let stack = &self.stack;
+        let mut init = Command::new(binary());
         fs::write(stack.dir.join("ca.key"), stack.pki.authority.key_pem()).unwrap();
         let port = stack.apiservers[0].port;
         let line = format!(
@@ -271,7 +270,8 @@ fn the_pod_takes_the_usual_values(cluster: &Cluster) {
     let role = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
     let narrowed = ["a", "b"].map(|name| json!({"matchExpressions": [zone(name), role]}));
     for pod in [&pod, &check] {
-        let (spec, labels) = (&pod["spec"], &pod["metadata"]["labels"]);
+        let spec = &pod["spec"];
+        let labels = &pod["metadata"]["labels"];
         assert!(labels["team"] == "1" && labels["enabled"] == "true");
         assert_eq!(spec["containers"][0]["image"], format!("sluice@{digest}"));
         let required = &spec["affinity"]["nodeAffinity"][REQUIRED];

@@ -94,7 +94,8 @@ pub(crate) async fn a_forwarded_port_carries_http(fixture: &Fixture) {
         let forwarded = Forwarded::start(variant, &echo).await;
         let mut at_once = tokio::task::JoinSet::new();
         for _ in 0..4 {
-            let (mut sender, body) = (forwarded.connect().await, body.clone());
+            let mut sender = forwarded.connect().await;
+            let body = body.clone();
             at_once.spawn(async move {
                 exchange(&mut sender, &body).await;
                 exchange(&mut sender, &body).await;

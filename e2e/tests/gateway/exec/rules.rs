@@ -49,13 +49,15 @@ async fn rules_apply_to_exec_and_streaming_lists() {
     assert_eq!(open("secrets", "application/json").await.status(), 403);
     // Each list gets the only permit while the earlier ones go on as watches.
     let mut watches = Vec::new();
-    let (json, protobuf) = ("application/json", "application/vnd.kubernetes.protobuf");
+    let json = "application/json";
+    let protobuf = "application/vnd.kubernetes.protobuf";
     for accept in [json, protobuf, json] {
         let response = open("pods", accept).await;
         assert_eq!(response.status(), 200, "list {}", watches.len());
         let content_type = response.headers()["content-type"].to_str().unwrap();
         assert!(content_type.starts_with(accept), "{content_type}");
-        let (mut body, mut seen) = (response.into_body(), Vec::<u8>::new());
+        let mut body = response.into_body();
+        let mut seen = Vec::<u8>::new();
         while !String::from_utf8_lossy(&seen).contains("k8s.io/initial-events-end") {
             seen.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
         }

@@ -44,7 +44,8 @@ impl Session {
             .spawn()
             .unwrap();
         let errors = Arc::<Mutex<Vec<u8>>>::default();
-        let (mut stderr, kept) = (child.stderr.take().unwrap(), Arc::clone(&errors));
+        let mut stderr = child.stderr.take().unwrap();
+        let kept = Arc::clone(&errors);
         let reading = tokio::spawn(async move {
             let mut buffer = vec![0; 4096];
             while let Ok(count @ 1..) = stderr.read(&mut buffer).await {

@@ -13,10 +13,8 @@ pub(super) async fn the_policy_is_checked_and_its_steps_work(rig: &Rig) {
 
     let metadata = json!({"name": "retired", "labels": labels("retired", true)});
     rig.create(&[json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})]);
-    let (delete, direct) = (
-        "kubectl delete namespace retired --wait=false",
-        direct_kubectl(&rig.stack, &rig.parts),
-    );
+    let delete = "kubectl delete namespace retired --wait=false";
+    let direct = direct_kubectl(&rig.stack, &rig.parts);
     let is_denied = format!(
         "! {delete} --dry-run=server --kubeconfig {}",
         direct.config.display()

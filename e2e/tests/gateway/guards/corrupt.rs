@@ -46,7 +46,8 @@ pub(super) async fn only_an_unreadable_object_can_be_deleted_unsafely(rig: &mut 
     })
     .await;
     etcdctl(rig, &corrupt);
-    let (admin, path) = (rig.admin(), format!("{SECRETS}/corrupt"));
+    let admin = rig.admin();
+    let path = format!("{SECRETS}/corrupt");
     assert_denied(&admin, "readable", UNSAFE, "is protected").await;
     assert_denied(&admin, "corrupt", "{}", "cannot be checked").await;
     assert_denied(

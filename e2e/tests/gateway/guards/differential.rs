@@ -69,7 +69,8 @@ impl Step {
     }
 
     fn body(&self, name: &str) -> Vec<u8> {
-        let (replicas, note) = (self.replicas, self.note.as_bytes());
+        let replicas = self.replicas;
+        let note = self.note.as_bytes();
         let pair = |number, key: &[u8], value: &[u8]| {
             field(number, &[field(1, key), field(2, value)].concat())
         };
@@ -80,7 +81,8 @@ impl Step {
                 return protobuf("autoscaling/v1", "Scale", &scale.concat());
             }
             (_, _, PROTOBUF) => {
-                let (critical, app) = (pair(11, b"sluice.io/critical", b"true"), b"app");
+                let critical = pair(11, b"sluice.io/critical", b"true");
+                let app = b"app";
                 let pod = [field(1, &pair(11, app, b"twin")), field(2, &field(2, &[field(1, app), field(2, app), field(5, note)].concat()))];
                 let selector = field(2, &pair(1, app, b"twin"));
                 let spec = [vec![8, replicas], selector, field(3, &pod.concat())];
@@ -162,7 +164,8 @@ pub(super) async fn allowed_updates_end_as_they_do_directly(rig: &Rig) {
         query: "",
         version: "",
     };
-    let (mut succeeded, mut failed) = (std::collections::HashSet::new(), 0);
+    let mut succeeded = std::collections::HashSet::new();
+    let mut failed = 0;
     for number in 0..FORMS.len() * 8 {
         let mut results = Vec::new();
         for (way, name) in ways.iter().zip(NAMES) {

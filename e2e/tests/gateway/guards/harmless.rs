@@ -9,10 +9,12 @@ use super::*;
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 pub(super) async fn busy_objects_can_be_changed_and_deleted(rig: &Rig) {
-    let (admin, apiserver) = (rig.admin(), rig.stack.apiservers.first().unwrap());
+    let admin = rig.admin();
+    let apiserver = rig.stack.apiservers.first().unwrap();
     for is_critical in [false, true] {
         rig.create(&[workload("Deployment", "busy", is_critical)]);
-        let (path, is_done) = (format!("{DEPLOYMENTS}/busy"), Cell::new(false));
+        let path = format!("{DEPLOYMENTS}/busy");
+        let is_done = Cell::new(false);
         // Past the gateway, and so much faster than a checked request.
         let write = async |writer: u8| {
             let connection = apiserver.direct.http2().await.unwrap();
@@ -59,10 +61,8 @@ pub(super) fn routine_deletions_pass(rig: &Rig, name: &str) {
     rig.create(&[job, workload("StatefulSet", name, true)]);
     let delete = format!("kubectl delete job {name}");
     rig.denied(&delete, "default/roots");
-    let (time, is_true) = (
-        "2026-01-05T00:00:00Z",
-        |it: &str| json!({"type": it, "status": "True"}),
-    );
+    let time = "2026-01-05T00:00:00Z";
+    let is_true = |it: &str| json!({"type": it, "status": "True"});
     let conditions = ["SuccessCriteriaMet", "Complete"].map(is_true);
     let status =
         json!({"status": {"startTime": time, "completionTime": time, "conditions": conditions}});
@@ -76,7 +76,8 @@ pub(super) fn routine_deletions_pass(rig: &Rig, name: &str) {
 }
 
 pub(super) fn a_volume_keeps_its_claim_and_namespace(rig: &Rig) {
-    let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
+    let size = json!({"storage": "1Gi"});
+    let modes = json!(["ReadWriteOnce"]);
     rig.ok("kubectl create namespace store");
     rig.create(&[json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "store"},
@@ -113,7 +114,8 @@ pub(super) async fn every_request_of_a_guard_takes_a_seat(rig: &Rig) {
             .sum::<u64>()
     };
     rig.create(&[workload("Deployment", "seated", true)]);
-    let (before, path) = (admitted().await, format!("{DEPLOYMENTS}/seated"));
+    let before = admitted().await;
+    let path = format!("{DEPLOYMENTS}/seated");
     let patch = r#"{"spec": {"replicas": 4}}"#;
     assert_eq!(
         rig.admin()

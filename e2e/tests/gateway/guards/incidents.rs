@@ -78,7 +78,8 @@ fn is_running(pod: &Value) -> bool {
 
 fn kubeconfig(rig: &Rig, user: &str, groups: &[&str]) -> String {
     let leaf = rig.stack.pki.authority.issue(user, groups, &[]);
-    let ((port, ca), who) = (rig.server(), Credential::Certificate(&leaf));
+    let (port, ca) = rig.server();
+    let who = Credential::Certificate(&leaf);
     let kubectl = Kubectl::new(
         &rig.parts,
         rig.dir.path(),
@@ -182,7 +183,8 @@ async fn concurrent_deletions_keep_a_budget(rig: &Rig) {
     );
     rig.ok("kubectl create poddisruptionbudget quorum --selector=app=quorum --min-available=5");
     rig.ok("kubectl wait --timeout=120s pdb/quorum --for=jsonpath={.status.disruptionsAllowed}=3");
-    let (admin, first) = (rig.admin(), format!("{PODS}/quorum-0?dryRun=All"));
+    let admin = rig.admin();
+    let first = format!("{PODS}/quorum-0?dryRun=All");
     eventually("the guard to see the budget", LIMIT, || async {
         let status = admin.once("DELETE", &first, "").await.unwrap().status;
         status.is_success().then_some(()).ok_or(status.to_string())

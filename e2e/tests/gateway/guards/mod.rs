@@ -334,10 +334,8 @@ impl Rig {
 }
 
 fn direct_kubectl(stack: &Stack, parts: &Parts) -> Kubectl {
-    let (port, admin) = (
-        stack.apiservers.first().unwrap().port,
-        Credential::Certificate(&stack.pki.admin),
-    );
+    let port = stack.apiservers.first().unwrap().port;
+    let admin = Credential::Certificate(&stack.pki.admin);
     Kubectl::new(
         parts,
         &stack.dir,

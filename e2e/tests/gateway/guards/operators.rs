@@ -56,13 +56,15 @@ pub(super) fn the_manuals_label_survives_a_takeover(rig: &Rig) {
 /// The webhook rejects every dry run, and every eviction as KubeVirt's does.
 pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     let reviews = Arc::new(Mutex::new(Vec::new()));
-    let (pki, seen) = (&rig.stack.pki, Arc::clone(&reviews));
+    let pki = &rig.stack.pki;
+    let seen = Arc::clone(&reviews);
     let webhook = Fake::start(0, &pki.serving, move |request| {
         let seen = Arc::clone(&seen);
         async move {
             let body = request.into_body().collect().await.unwrap().to_bytes();
             let review: Value = serde_json::from_slice(&body).unwrap();
-            let (is_real, operation) = (at(&review, "/request/dryRun") != true, at(&review, "/request/operation"));
+            let is_real = at(&review, "/request/dryRun") != true;
+            let operation = at(&review, "/request/operation");
             seen.lock().push(format!("{} {is_real}", at(&review, "/request/kind/kind").as_str().unwrap()));
             let response = json!({
                 "uid": at(&review, "/request/uid"), "allowed": is_real && operation != "CREATE",
@@ -129,9 +131,11 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
 pub(super) async fn an_aggregated_server_gets_only_the_clients_writes(rig: &Rig) {
     let object = json!({"metadata": {"name": "a", "labels": labels("a", true)}}).to_string();
     let updates = Arc::new(Mutex::new(0));
-    let (stored, seen) = (object.clone(), Arc::clone(&updates));
+    let stored = object.clone();
+    let seen = Arc::clone(&updates);
     let server = Fake::start(0, &rig.stack.pki.serving, move |request| {
-        let (stored, seen) = (stored.clone(), Arc::clone(&seen));
+        let stored = stored.clone();
+        let seen = Arc::clone(&seen);
         async move {
             *seen.lock() += u8::from(request.method() != "GET");
             request.into_body().collect().await.unwrap();

@@ -130,7 +130,8 @@ pub(super) fn protobuf(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8>
 }
 
 async fn replicas_change_only_when_confirmed(rig: &Rig) {
-    let (admin, web) = (rig.admin(), workload("Deployment", "web", true).to_string());
+    let admin = rig.admin();
+    let web = workload("Deployment", "web", true).to_string();
     std::fs::write(rig.path("web.json"), &web).unwrap();
     std::fs::write(
         rig.path("one.json"),
@@ -157,10 +158,8 @@ async fn replicas_change_only_when_confirmed(rig: &Rig) {
     for way in ways {
         assert!(rig.denied(way, "default/replicas").contains("from 3 to 1"));
     }
-    let (scale, binary) = (
-        format!("{WEB}/scale"),
-        "application/vnd.kubernetes.protobuf",
-    );
+    let scale = format!("{WEB}/scale");
+    let binary = "application/vnd.kubernetes.protobuf";
     let named = field(1, &[field(1, b"web"), field(3, b"default")].concat());
     let to_zero = protobuf("autoscaling/v1", "Scale", &named);
     assert_denied(
@@ -241,7 +240,8 @@ async fn the_stateful_examples_hold(rig: &Rig) {
         "stateful/office-hours",
     );
 
-    let (admin, pods) = (rig.admin(), "/api/v1/namespaces/default/pods");
+    let admin = rig.admin();
+    let pods = "/api/v1/namespaces/default/pods";
     let evict = async |name: &str| {
         let eviction =
             json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
@@ -278,7 +278,8 @@ async fn the_stateful_examples_hold(rig: &Rig) {
 }
 
 async fn deletions_are_checked_in_every_form(rig: &Rig) {
-    let (admin, json) = (rig.admin(), "application/json");
+    let admin = rig.admin();
+    let json = "application/json";
     rig.create(&[
         config_map("a", "set", false),
         config_map("keys", "set", true),
@@ -286,10 +287,8 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
         config_map("c", "loose", false),
         config_map("trial", "trial", false),
     ]);
-    let (keys, set) = (
-        format!("{MAPS}/keys"),
-        format!("{MAPS}?labelSelector=app%3Dset"),
-    );
+    let keys = format!("{MAPS}/keys");
+    let set = format!("{MAPS}?labelSelector=app%3Dset");
     for (media_type, body) in [
         (json, Vec::new()),
         ("application/yaml", b"propagationPolicy: Orphan\n".to_vec()),
@@ -381,7 +380,8 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
 async fn only_the_shard_of_a_protected_object_is_denied(rig: &Rig) {
     let maps = (0..12).map(|number| config_map(&format!("s{number}"), "shards", number == 0));
     rig.create(&Vec::from_iter(maps));
-    let (all, mut kept) = (format!("{MAPS}?labelSelector=app%3Dshards"), 0);
+    let all = format!("{MAPS}?labelSelector=app%3Dshards");
+    let mut kept = 0;
     for range in [
         "'0x0000000000000000','0x8000000000000000'",
         "'0x8000000000000000','0x10000000000000000'",
@@ -413,11 +413,10 @@ async fn an_orphaning_deletion_in_cbor_passes(rig: &Rig) {
 
 async fn padded_requests_are_checked_like_others(rig: &Rig) {
     // One more parameter, and Go would drop the whole query.
-    let (admin, padding) = (rig.admin(), "&".repeat(9999));
-    let (padded, patch) = (
-        format!("{WEB}?fieldManager=test{padding}"),
-        r#"{"spec": {"replicas": 0}}"#,
-    );
+    let admin = rig.admin();
+    let padding = "&".repeat(9999);
+    let padded = format!("{WEB}?fieldManager=test{padding}");
+    let patch = r#"{"spec": {"replicas": 0}}"#;
     let large = format!("{patch}{}", " ".repeat(100_000));
     for body in [patch.to_owned(), large] {
         let response = admin.once("PATCH", &padded, body).await.unwrap();
@@ -488,7 +487,8 @@ async fn callers_without_rights_learn_nothing(rig: &Rig) {
 
 async fn unprotected_updates_make_no_other_call(rig: &Rig) {
     rig.create(&[workload("Deployment", "free", false)]);
-    let (admin, apiserver) = (rig.admin(), rig.stack.apiservers.first().unwrap());
+    let admin = rig.admin();
+    let apiserver = rig.stack.apiservers.first().unwrap();
     let reads = async || {
         apiserver
             .counter(
@@ -596,10 +596,8 @@ async fn a_denied_update_counts_once_with_the_webhook_on(rig: &Rig) {
             .unwrap()
     };
     let before = denials().await;
-    let (path, patch) = (
-        WEB.replace("web", "counted"),
-        r#"{"spec": {"replicas": 1}}"#,
-    );
+    let path = WEB.replace("web", "counted");
+    let patch = r#"{"spec": {"replicas": 1}}"#;
     let response = rig.admin().once("PATCH", &path, patch).await.unwrap();
     assert_denied(&response, "from 3 to 1");
     assert!(response.headers.contains_key("x-sluice-origin"));

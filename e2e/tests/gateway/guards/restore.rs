@@ -8,10 +8,8 @@ pub(super) async fn a_deleted_crd_comes_back_alone(rig: &Rig) {
     create_pools(rig, &["east", "west"]);
     let pools = "kubectl get pools -o jsonpath='{.items[*].metadata.uid} {.items[*].spec}'";
     let before = rig.ok(pools);
-    let (live, old) = (
-        rig.address_in_config("etcd:"),
-        format!("127.0.0.1:{}", ports::free()),
-    );
+    let live = rig.address_in_config("etcd:");
+    let old = format!("127.0.0.1:{}", ports::free());
     rig.ok(&format!(
         "mkdir pki && cp sluice-ca.crt pki/ca.crt && cp operator.crt operator.key pki
          cp sluice.crt pki/server.crt && cp sluice.key pki/server.key

@@ -94,7 +94,8 @@ async fn overrides_hold_everywhere_and_once(fleet: &Fleet) {
 
     let label =
         |value| json!({"metadata": {"name": "keep", "labels": {"sluice.io/critical": value}}});
-    let (on, off) = (label("true").to_string(), label("false").to_string());
+    let on = label("true").to_string();
+    let off = label("false").to_string();
     let map = format!("{MAPS}/keep");
     assert_eq!(send(&fleet.direct, "POST", MAPS, &on).await.status, 201);
     c.sluice("guard override main update configmaps keep -n default --reason test");
@@ -286,7 +287,9 @@ async fn the_webhook_shares_the_count(fleet: &Fleet) {
     .await;
     assert_eq!(a.reset("webhook").await.status, 200);
     let nodes = fleet.nodes("both", 7).await;
-    let (direct, a, b) = (&fleet.direct, &a.client, &b.client);
+    let direct = &fleet.direct;
+    let a = &a.client;
+    let b = &b.client;
     let expected = [200, 200, 200, 200, 200, 403, 403];
     for ((node, client), code) in nodes
         .iter()
@@ -455,7 +458,8 @@ impl Fleet {
     /// They must not even try the Lease, which would count as a failure.
     async fn expect_other_requests_to_pass(&self, replica: &Replica) {
         let failures = || replica.gateway.metric("sluice_guard_state_failures_total");
-        let (before, path) = (failures().await, format!("{MAPS}/plain"));
+        let before = failures().await;
+        let path = format!("{MAPS}/plain");
         let map = json!({"metadata": {"name": "plain"}}).to_string();
         for (method, path, body) in [
             ("POST", MAPS, &*map),
@@ -471,11 +475,10 @@ impl Fleet {
 
 /// Runs `sluice init` for one replica, and applies its rights.
 fn init(stack: &Stack, kubectl: &Kubectl, webhook_port: Option<u16>) -> Replica {
-    let (front, admin) = (ports::free(), ports::free());
-    let (site, ca) = (
-        stack.dir.join(format!("site-{front}")),
-        &stack.pki.authority.ca,
-    );
+    let front = ports::free();
+    let admin = ports::free();
+    let site = stack.dir.join(format!("site-{front}"));
+    let ca = &stack.pki.authority.ca;
     let apiserver = stack.apiservers.first().unwrap().port;
     let line = format!(
         "init --name main --ca-key cluster-ca.key --apiserver https://127.0.0.1:{apiserver} \

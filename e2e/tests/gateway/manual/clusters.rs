@@ -14,7 +14,8 @@ use super::{LIMIT, Reader, blocks, set_up_node};
 
 async fn start_cluster(dir: &Path, parts: &Parts) -> (Apiserver, Store) {
     fs::create_dir_all(dir).unwrap();
-    let (pki, mut store) = (ClusterPki::new(dir, &[]), Store::new(dir, None));
+    let pki = ClusterPki::new(dir, &[]);
+    let mut store = Store::new(dir, None);
     store.start(&[]).await;
     let storage = Storage {
         url: store.url(),
@@ -61,7 +62,8 @@ async fn two_sites_share_a_gateway_and_fail_apart() {
     let dir = home.path();
     let _prod = start_cluster(dir, &parts).await;
     let staging = start_cluster(&dir.join("other"), &parts).await;
-    let (port, admin) = (ports::free(), ports::free());
+    let port = ports::free();
+    let admin = ports::free();
     let mut reader = Reader::new(dir, &parts, &[]);
     reader.blocks = blocks("configuration.md").into();
     reader.replacements.push(("8443", port.to_string()));

@@ -133,7 +133,8 @@ async fn cold_start(hosts: &mut Hosts, engine: &mut Engine, start: &str) {
 async fn move_from_etcd(hosts: &mut Hosts, serve: &str) {
     hosts.kill_apiservers();
     hosts.kill_gateways();
-    let (url, peer_port) = (hosts.store_url(0), ports::free());
+    let url = hosts.store_url(0);
+    let peer_port = ports::free();
     let etcd = format!(
         "{OLD_ETCD} --listen-client-urls {url} --advertise-client-urls {url} \
          --listen-peer-urls http://127.0.0.1:{peer_port}"

@@ -100,7 +100,8 @@ async fn stop_a_watcher_and_a_writer(hosts: &mut Hosts) {
         let leaf = hosts.pki.authority.issue(user, &[], &[]);
         Workload::connect(hosts.balanced(&leaf)).await
     };
-    let (watcher, writer) = (connect(WATCHER).await, connect(WRITER).await);
+    let watcher = connect(WATCHER).await;
+    let writer = connect(WRITER).await;
     let map = json!({"metadata": {"name": "sync-state"}, "data": {"x": "x".repeat(200_000)}});
     eventually("the role to apply", LIMIT, || async {
         let status = writer.send("POST", MAPS, map.to_string()).await.status;
@@ -150,10 +151,8 @@ impl Workload {
 
 async fn stop_the_watcher(reader: &mut Reader, watcher: &Workload, other: &Workload) {
     // The cache has the first resource, and not the second.
-    let (cached, forwarded) = (
-        "configmaps?watch=1&resourceVersion=0",
-        "podtemplates?watch=1",
-    );
+    let cached = "configmaps?watch=1&resourceVersion=0";
+    let forwarded = "podtemplates?watch=1";
     let mut reading = Vec::new();
     for target in [cached, forwarded].repeat(10) {
         reading.push(tokio::spawn(watcher.watch(target).await.unwrap().collect()));

@@ -135,13 +135,12 @@ async fn a_replica_that_is_cut_off_loses_its_clients(hosts: &Hosts) {
     })
     .await;
     assert!(connection.send("GET", NAMESPACE, "").await.is_err());
-    let (client, mut held) = (hosts.balanced(&hosts.pki.admin), Vec::new());
+    let client = hosts.balanced(&hosts.pki.admin);
+    let mut held = Vec::new();
     // With these held open, HAProxy would soon choose the replica that has none.
     for number in 0..6 {
-        let (connection, write) = (
-            client.http2().await.unwrap(),
-            LoadRequest::create_configmap(number),
-        );
+        let connection = client.http2().await.unwrap();
+        let write = LoadRequest::create_configmap(number);
         let response = connection
             .send(write.method, &write.path, write.body)
             .await

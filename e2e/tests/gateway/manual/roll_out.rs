@@ -122,10 +122,8 @@ async fn delete_protected_deployment(
     admin: &Http2,
     name: &str,
 ) -> sluice_e2e::client::FullResponse {
-    let (path, labels) = (
-        "/apis/apps/v1/namespaces/default/deployments",
-        json!({"app": name}),
-    );
+    let path = "/apis/apps/v1/namespaces/default/deployments";
+    let labels = json!({"app": name});
     let pod = json!({"containers": [{"name": "web", "image": "web"}]});
     let deployment = json!({
         "metadata": {"name": name, "labels": {"sluice.io/critical": "true"}},

@@ -108,7 +108,8 @@ impl Cluster {
 
     async fn start_with(front: Front, apiservers: usize) -> Cluster {
         let is_observing = front == Front::ObservingGateway;
-        let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
+        let parts = Parts::require(&PARTS);
+        let dir = tempfile::tempdir().unwrap();
         let pki = ClusterPki::new(dir.path(), &[("opaque", "otto", &[])]);
         let (store, mut all) = start_apiservers(&parts, dir.path(), &pki, apiservers).await;
         let endpoints = Vec::from_iter(all.iter().map(|apiserver| apiserver.port));
@@ -118,7 +119,8 @@ impl Cluster {
         let binding =
             "create clusterrolebinding nodes --clusterrole=system:node --group=system:nodes";
         direct.ok(&binding.split(' ').collect::<Vec<_>>());
-        let (mut server, mut gateway) = (kit.direct(&apiserver), None);
+        let mut server = kit.direct(&apiserver);
+        let mut gateway = None;
         if front != Front::Nothing {
             server.port = ports::free();
             gateway =
@@ -388,7 +390,8 @@ async fn start_gateway(
     endpoints: &[u16],
     is_observing: bool,
 ) -> Gateway {
-    let (site, admin_port) = (kit.dir.join("site"), ports::free());
+    let site = kit.dir.join("site");
+    let admin_port = ports::free();
     let authority = &kit.pki.authority;
     std::fs::write(kit.dir.join("ca.key"), authority.key_pem()).unwrap();
     let mut init = Command::new(binary());

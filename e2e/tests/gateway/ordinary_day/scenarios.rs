@@ -162,7 +162,8 @@ fn describe(pod: &Value) -> String {
         "Running" if !has_condition(pod, "Ready") => "not ready",
         phase => phase,
     };
-    let (image, node) = (text("/spec/containers/0/image"), text("/spec/nodeName"));
+    let image = text("/spec/containers/0/image");
+    let node = text("/spec/nodeName");
     format!("{image} on {node}: {state}")
 }
 

@@ -16,7 +16,8 @@ fn orphans() -> [Value; 4] {
         let metadata = json!({"name": name, "labels": {"sluice.io/critical": "true"}, "ownerReferences": [owner]});
         json!({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
     };
-    let (size, modes) = (json!({"storage": "1Gi"}), ["ReadWriteOnce"]);
+    let size = json!({"storage": "1Gi"});
+    let modes = ["ReadWriteOnce"];
     let claim = json!({"accessModes": modes, "resources": {"requests": size}});
     let volume = json!({"accessModes": modes, "capacity": size, "hostPath": {"path": "/disk"}});
     let definition = json!({
@@ -38,7 +39,8 @@ fn orphans() -> [Value; 4] {
 
 pub(super) async fn the_label_still_protects(cluster: &mut Cluster) {
     cluster.stop_gateway();
-    let (cluster, objects) = (&*cluster, orphans());
+    let cluster = &*cluster;
+    let objects = orphans();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
     let kubectl = &cluster.kubectl;
     kubectl.ok_with(

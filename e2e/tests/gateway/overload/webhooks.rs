@@ -28,10 +28,12 @@ struct Load {
 
 impl Load {
     async fn start(client: &Client, count: usize, [method, path, body]: [&'static str; 3]) -> Self {
-        let (connection, mut clients) = (client.http2().await.unwrap(), JoinSet::new());
+        let connection = client.http2().await.unwrap();
+        let mut clients = JoinSet::new();
         let is_over = Arc::new(AtomicBool::new(false));
         for _ in 0..count {
-            let (connection, is_over) = (connection.clone(), Arc::clone(&is_over));
+            let connection = connection.clone();
+            let is_over = Arc::clone(&is_over);
             clients.spawn(async move {
                 let mut statuses = Vec::new();
                 while !is_over.load(Ordering::Relaxed) {
@@ -70,7 +72,8 @@ async fn seats_are_given_back(stack: &Stack, lane: usize, count: u64, seats: u64
 }
 
 pub(super) async fn creates_that_wait_for_admission_give_their_seats_back(stack: &Stack) {
-    let (admin, (webhook, config)) = (stack.admin(), hung_webhook().await);
+    let admin = stack.admin();
+    let (webhook, config) = hung_webhook().await;
     let registration = json!({"metadata": {"name": "hung"}, "webhooks": [{
         "name": "hung.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "failurePolicy": "Ignore", "clientConfig": config,
@@ -90,7 +93,8 @@ pub(super) async fn creates_that_wait_for_admission_give_their_seats_back(stack:
 }
 
 pub(super) async fn lists_that_wait_for_conversion_give_their_seats_back(stack: &Stack) {
-    let (admin, (webhook, config)) = (stack.admin(), hung_webhook().await);
+    let admin = stack.admin();
+    let (webhook, config) = hung_webhook().await;
     let version = |name: &str| {
         json!({"name": name, "served": true, "storage": name == "v1",
             "schema": {"openAPIV3Schema": {"type": "object"}}})
@@ -110,7 +114,8 @@ pub(super) async fn lists_that_wait_for_conversion_give_their_seats_back(stack: 
     let list = ["GET", "/apis/example.org/v2/widgets?limit=500", ""];
     let load = Load::start(&user("operator"), 10, list).await;
     seats_are_given_back(stack, 2, 3, 100).await;
-    let (bystander, empty) = (user("bystander"), "/apis/apps/v1/daemonsets?limit=500");
+    let bystander = user("bystander");
+    let empty = "/apis/apps/v1/daemonsets?limit=500";
     assert_eq!(bystander.once("GET", empty, "").await.unwrap().status, 200);
     let statuses = load.stop(webhook).await;
     assert!(

@@ -16,7 +16,8 @@ const FLOODER: &str = "system:serviceaccount:default:flooder";
 
 /// Runs a control plane through some rollouts, and returns its apiserver's audit log.
 async fn record() -> String {
-    let (parts, home) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
+    let parts = Parts::require(&PARTS);
+    let home = tempfile::tempdir().unwrap();
     let log = home.path().join("apiserver-audit.log");
     let options = ControlPlaneOptions {
         apiservers: 1,

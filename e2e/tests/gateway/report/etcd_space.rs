@@ -141,10 +141,8 @@ pub(super) async fn a_patcher_and_a_creator_are_named_and_held_back(replicas: &R
         [stack.front, replicas.second_front]
             .map(|port| Client::new(port, &stack.front_ca, Some(&leaf)))
     });
-    let (data, path) = (
-        json!({"a": "x".repeat(OBJECT_BYTES)}),
-        format!("{MAPS}/large"),
-    );
+    let data = json!({"a": "x".repeat(OBJECT_BYTES)});
+    let path = format!("{MAPS}/large");
     let object = |finalizers: &[&str]| json!({"metadata": {"name": "large", "finalizers": finalizers}, "data": data});
     assert_eq!(
         send(&other[0], "POST", MAPS, &object(&["a.io/a", "a.io/b"]))

@@ -62,7 +62,8 @@ pub(super) async fn check_names_each_mistake(nodes: &Nodes) {
     let foreign = Authority::new(nodes.dir.path(), "foreign").issue("server", &[], &[]);
     let report = check_changed(nodes, "site", || {
         install(nodes, "server", &foreign);
-        let (node, gateway) = (format!("{}:6443", NODES[1]), format!("{}:8443", NODES[0]));
+        let node = format!("{}:6443", NODES[1]);
+        let gateway = format!("{}:8443", NODES[0]);
         edit_cluster(nodes, &node, &gateway);
         let closed = format!("  endpoints:\n  - url: https://{}:1\n", NODES[0]);
         edit_cluster(nodes, "  endpoints:\n", &closed);

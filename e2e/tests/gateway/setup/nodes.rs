@@ -236,7 +236,8 @@ impl Nodes {
         );
         let mut command = enter(&self.holders[n], self.parts.path("kube-apiserver"));
         command.args(flags.split(' ')).args(more);
-        let (name, dir) = (format!("apiserver-{n}"), self.dir.path());
+        let name = format!("apiserver-{n}");
+        let dir = self.dir.path();
         self.apiservers[n] = Some(Process::start(&name, dir, command.current_dir(dir)));
     }
 
@@ -311,7 +312,8 @@ impl Nodes {
         let mut found = Vec::new();
         for slice in list["items"].as_array().unwrap() {
             for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
-                let (ip, port) = (&endpoint["addresses"][0], &slice["ports"][0]);
+                let ip = &endpoint["addresses"][0];
+                let port = &slice["ports"][0];
                 if endpoint["conditions"]["ready"] != false && port["name"] == "https" {
                     found.push(with_port(ip.as_str().unwrap(), &port["port"]));
                 }

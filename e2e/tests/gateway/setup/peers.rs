@@ -13,7 +13,8 @@ use super::nodes::LIMIT;
 
 /// Starts a gateway on `port` whose endpoints are on the ports `upstream`.
 async fn start(site: &Site, port: u16, upstream: &[u16]) -> Gateway {
-    let (admin, rules) = (ports::free(), format!("rules-{port}"));
+    let admin = ports::free();
+    let rules = format!("rules-{port}");
     let config = site
         .proxy_config()
         .replace("Dir: rules", &format!("Dir: {rules}"));

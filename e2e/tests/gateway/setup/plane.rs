@@ -45,7 +45,8 @@ impl K3sLikeCluster {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
-        let (pki, mut store) = (ClusterPki::new(at, &[]), Store::new(at, None));
+        let pki = ClusterPki::new(at, &[]);
+        let mut store = Store::new(at, None);
         store.start(&[]).await;
         fs::write(at.join("cluster-ca.key"), pki.authority.key_pem()).unwrap();
         let clients = Authority::new(at, "client-ca");
@@ -72,10 +73,8 @@ impl K3sLikeCluster {
         ] {
             apiserver.replace_flag(flag);
         }
-        let (admin, ca) = (
-            clients.issue("root", &["system:masters"], &[]),
-            &pki.authority.ca,
-        );
+        let admin = clients.issue("root", &["system:masters"], &[]);
+        let ca = &pki.authority.ca;
         apiserver.direct = Client::new(apiserver.port, ca, Some(&admin));
         adjust(&mut apiserver, at);
         apiserver.start();
@@ -145,7 +144,8 @@ impl K3sLikeCluster {
 
     /// Runs the three commands, and also returns what `init` printed.
     pub(super) async fn set_up(&self, out: &str, options: &str) -> (RunningGateway, String) {
-        let (port, admin) = (ports::free(), ports::free());
+        let port = ports::free();
+        let admin = ports::free();
         let listen = format!("--listen 127.0.0.1:{port} --admin-listen 127.0.0.1:{admin}");
         let printed = self.sluice(&format!("init --out {out} {listen} {options}"), 0);
         let file = |name: &str| self.path(&format!("{out}/{name}"));

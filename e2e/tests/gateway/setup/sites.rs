@@ -291,7 +291,8 @@ async fn managed(plane: &K3sLikeCluster, token: &str) {
 async fn renewal_keeps_names_and_rules(plane: &K3sLikeCluster, site: &RunningGateway) {
     let kept = ["rules/cluster.yaml", "tls/admin-ca.crt", "tls/server.key"];
     let read = || kept.map(|it| plane.read(&format!("first/{it}")));
-    let (before, certificate) = (read(), plane.read("first/tls/server.crt"));
+    let before = read();
+    let certificate = plane.read("first/tls/server.crt");
     let renew = format!("init --renew --out first --days 700 {SERVER_CA}");
     contains(&plane.sluice(&renew, 1), &["gateway.crt was not signed"]);
     assert_eq!(plane.read("first/tls/server.crt"), certificate);

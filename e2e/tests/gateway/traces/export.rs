@@ -77,7 +77,8 @@ async fn a_dead_collector_fails_no_request_and_every_lost_span_is_counted() {
 async fn a_real_collector_with_the_manuals_configuration_gets_the_trace() {
     let parts = Parts::require(&["otelcol"]);
     let mut fixture = unstarted().await;
-    let (port, dir) = (sluice_e2e::ports::free(), fixture.site.dir.path());
+    let port = sluice_e2e::ports::free();
+    let dir = fixture.site.dir.path();
     let page = include_str!("../../../../docs/tracing.md").replace("4318", &port.to_string());
     fixture
         .site

@@ -31,7 +31,8 @@ async fn only_trusted_groups_force_a_trace() {
         fixture.forwarded("team", LOWEST_ID).await,
         cleared(LOWEST_ID)
     );
-    let (ids, unsampled) = (&LOWEST_ID[3..52], cleared(LOWEST_ID));
+    let ids = &LOWEST_ID[3..52];
+    let unsampled = cleared(LOWEST_ID);
     for (parent, expected) in [
         (format!("00-{ids}-00\n{SAMPLED}"), &unsampled),
         (format!("00-{ids}-03"), &unsampled),

@@ -122,7 +122,8 @@ async fn an_empty_damaged_or_changing_source_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut tikv = StandIn::new(dir.path()).await;
     let mut source = KubeBrain::new(&tikv).await;
-    let (url, data) = (tikv.url(), dir.path().join("data"));
+    let url = tikv.url();
+    let data = dir.path().join("data");
     let command = ["--from-kubebrain", &url, "--data-dir", path(&data)];
     migrate(&command).await.refused("no KubeBrain keys");
 

@@ -170,11 +170,10 @@ async fn killed_copy_resumes_only_from_the_same_source() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_between_stores_works_over_mutual_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, two) = (
-        Authority::new(dir.path(), "one"),
-        Authority::new(dir.path(), "two"),
-    );
-    let (first, second) = (one.issue("first", &[], &[]), two.issue("second", &[], &[]));
+    let one = Authority::new(dir.path(), "one");
+    let two = Authority::new(dir.path(), "two");
+    let first = one.issue("first", &[], &[]);
+    let second = two.issue("second", &[], &[]);
     let files = [
         &one.ca,
         &first.cert,

@@ -31,14 +31,16 @@ pub(crate) struct Writers {
 
 impl Writers {
     pub(crate) async fn start(client: &Client, count: usize) -> Writers {
-        let (stop, written) = (Arc::default(), Arc::default());
+        let stop = Arc::default();
+        let written = Arc::default();
         let mut tasks = Vec::new();
         for n in 0..count {
             let secret = json!({"metadata": {"generateName": format!("written-{n}-")}});
             let created = make(client, "/api/v1/namespaces/default/secrets", &secret).await;
             let name = created["metadata"]["name"].as_str().unwrap();
             let path = format!("/api/v1/namespaces/default/secrets/{name}");
-            let (stop, written) = (Arc::clone(&stop), Arc::clone(&written));
+            let stop = Arc::clone(&stop);
+            let written = Arc::clone(&written);
             tasks.push(tokio::spawn(write(client.clone(), path, stop, written)));
         }
         Writers {
@@ -76,11 +78,13 @@ pub(crate) async fn lists_are_consistent_and_from_the_cache(plane: &ControlPlane
     let pushed = "sluice_etcd_progress_pushed_total";
     let pushed_before = plane.store_metric(pushed).await;
     for n in 0..plane.apiservers.len() {
-        let (from, to) = (&plane.apiservers[n], &plane.apiservers[1 - n]);
+        let from = &plane.apiservers[n];
+        let to = &plane.apiservers[1 - n];
         let before = reads(from).await;
         let (newest, any) = timed(from, to).await;
         let after = reads(from).await;
-        let (median, worst) = (newest[LISTS / 2], newest[LISTS - 1]);
+        let median = newest[LISTS / 2];
+        let worst = newest[LISTS - 1];
         let least = any[LISTS / 2];
         println!(
             "consistent lists through apiserver-{n}: p50 {median:?}, worst {worst:?}; of any age: p50 {least:?}"
@@ -118,7 +122,8 @@ async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Dur
     let name = created["metadata"]["name"].as_str().unwrap().to_owned();
     let path = format!("{CONFIGMAPS}/{name}");
     let mut newest = String::new();
-    let (mut times, mut any) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut any = Vec::new();
     for n in 0..LISTS {
         if n % 10 == 0 {
             let patch = json!({"data": {"n": n.to_string()}}).to_string();
@@ -153,7 +158,8 @@ async fn timed(lists: &Apiserver, writes: &Apiserver) -> (Vec<Duration>, Vec<Dur
 /// A streamed list ends with the `initial-events-end` bookmark, and continues as a watch.
 pub(crate) async fn lists_are_streamed(plane: &ControlPlane) {
     for n in 0..plane.apiservers.len() {
-        let (from, to) = (&plane.apiservers[n], &plane.apiservers[1 - n]);
+        let from = &plane.apiservers[n];
+        let to = &plane.apiservers[1 - n];
         let path = format!(
             "{CONFIGMAPS}?watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan"
         );

@@ -44,7 +44,8 @@ fn production_options() -> ControlPlaneOptions {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
 async fn leases_survive_a_store_kill_every_20_seconds() {
-    let (length, parts) = (length(), parts(&[]));
+    let length = length();
+    let parts = parts(&[]);
     let home = tempfile::tempdir().unwrap();
     let mut plane = ControlPlane::new(&parts, home.path(), &production_options());
     plane.start().await;
@@ -53,7 +54,8 @@ async fn leases_survive_a_store_kill_every_20_seconds() {
     let before = (leaders(&plane).await, cache_initializations(&plane).await);
     let watched = Renewals::watch(&plane.apiservers[1].direct, CACHED);
     let started = Instant::now();
-    let (mut kills, mut longest) = (0, Duration::ZERO);
+    let mut kills = 0;
+    let mut longest = Duration::ZERO;
     while started.elapsed() < length {
         let killed = Instant::now();
         plane.kill_store().await;
@@ -90,7 +92,8 @@ async fn leases_survive_a_store_kill_every_20_seconds() {
 
 /// Asserts that no node's lease expired, and that every node stayed ready.
 fn assert_nodes_stayed_ready(seen: &Seen) {
-    let (count, worst) = (seen.of_nodes().len(), seen.nodes_apart_max());
+    let count = seen.of_nodes().len();
+    let worst = seen.nodes_apart_max();
     println!("{count} nodes' leases: at most {worst:?} apart");
     assert!(count > 0 && worst < NODE_LEASE, "a node's lease: {worst:?}");
     assert_eq!(
@@ -221,7 +224,8 @@ async fn check(plane: &ControlPlane, version: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make conformance PART=plane"]
 async fn store_memory_stays_bounded_with_many_nodes() {
-    let (length, parts) = (length(), parts(&[]));
+    let length = length();
+    let parts = parts(&[]);
     let nodes = std::env::var("SLUICE_PLANE_NODES").map_or(500, |n| n.parse().unwrap());
     let home = tempfile::tempdir().unwrap();
     let mut options = production_options();

@@ -11,13 +11,15 @@ const TIMEOUT: &str = "--timeout=120s";
 const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
 
 pub(crate) async fn nodes_become_ready(plane: &ControlPlane, count: usize) {
-    let (first, second) = (&plane.apiservers[0].direct, &plane.kubectl[1]);
+    let first = &plane.apiservers[0].direct;
+    let second = &plane.kubectl[1];
     workload::nodes_become_ready(first, second, count).await;
 }
 
 /// Changes a deployment through one apiserver, and observes it through the other.
 pub(crate) async fn deployments_roll(plane: &ControlPlane) {
-    let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
+    let first = &plane.kubectl[0];
+    let second = &plane.kubectl[1];
     let create = [
         "create",
         "deployment",
@@ -113,7 +115,8 @@ pub(crate) async fn delete_custom_resources(plane: &ControlPlane) {
 
 /// A finalizer delays the deletion. Once it is removed, no key of the namespace remains.
 pub(crate) async fn namespace_deletion_removes_its_objects(plane: &ControlPlane) {
-    let (first, second) = (&plane.kubectl[0], &plane.kubectl[1]);
+    let first = &plane.kubectl[0];
+    let second = &plane.kubectl[1];
     first.ok(&["create", "namespace", "shop"]);
     first.ok(&[
         "-n=shop",

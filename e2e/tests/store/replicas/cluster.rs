@@ -56,7 +56,8 @@ async fn cluster(dir: &Path, mut engine: Engine) {
     let mut events = Replica::new(dir, &engine, 3, &["--engine-store=events"]);
     events.start().await;
     let urls: Vec<&str> = replicas.iter().map(|it| it.url.as_str()).collect();
-    let (url, pki) = (urls.join(","), ClusterPki::new(dir, &[]));
+    let url = urls.join(",");
+    let pki = ClusterPki::new(dir, &[]);
     let storage = Storage { url, tls: None };
     let flags = [format!("--etcd-servers-overrides=/events#{}", events.url)];
     let mut apiservers = ["apiserver-0", "apiserver-1"]
@@ -65,7 +66,9 @@ async fn cluster(dir: &Path, mut engine: Engine) {
         apiserver.start();
         apiserver.ready().await;
     }
-    let (parts, pki, lease) = (&parts, &pki, Duration::from_secs(60));
+    let parts = &parts;
+    let pki = &pki;
+    let lease = Duration::from_secs(60);
     let kit = ComponentFactory {
         parts,
         dir,
@@ -80,11 +83,9 @@ async fn cluster(dir: &Path, mut engine: Engine) {
         kit.kwok(server(0)),
     ];
     components.iter_mut().for_each(|it| it.start());
-    let (kubectl, first, second) = (
-        kit.kubectl(server(1)),
-        &apiservers[0].direct,
-        &apiservers[1].direct,
-    );
+    let kubectl = kit.kubectl(server(1));
+    let first = &apiservers[0].direct;
+    let second = &apiservers[1].direct;
     workload::nodes_become_ready(first, &kubectl, 3).await;
     kubectl.ok(&[
         "create",
@@ -95,7 +96,8 @@ async fn cluster(dir: &Path, mut engine: Engine) {
     ]);
     workload::running(second, "web:1", 2).await;
 
-    let (acknowledged, seen) = (Names::default(), Names::default());
+    let acknowledged = Names::default();
+    let seen = Names::default();
     let watching = AbortOnDropHandle::new(tokio::spawn(watch(second.clone(), seen.clone())));
     let writing = AbortOnDropHandle::new(tokio::spawn(write(first.clone(), acknowledged.clone())));
     let lists_before = cache_initializations(&apiservers).await;
@@ -190,7 +192,8 @@ async fn watch(client: Client, seen: Names) {
     let response = connection
         .open(request.body(Full::default()).unwrap())
         .await;
-    let (mut body, mut buffer) = (response.unwrap().into_body(), Vec::new());
+    let mut body = response.unwrap().into_body();
+    let mut buffer = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         buffer.extend(frame.into_data().unwrap_or_default());
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {

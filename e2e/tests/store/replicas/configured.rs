@@ -47,7 +47,8 @@ async fn a_gateway_is_a_replica_across_an_upgrade_and_stays_up_without_its_engin
         engine.endpoints(0),
     );
     site.write("sluice.yaml", &config);
-    let (mut gateway, url) = (site.gateway(), format!("http://{address}"));
+    let mut gateway = site.gateway();
+    let url = format!("http://{address}");
     gateway.start();
     gateway.live().await;
     let mut other = Replica::new(site.dir.path(), &engine, 0, &["--engine-store=shared"]);
@@ -113,7 +114,8 @@ async fn a_gateway_whose_engine_lost_writes_stays_alive_for_the_rescue() {
     let error = site.startup_error();
     assert!(error.contains("no store named default"), "{error}");
     configure("new");
-    let (mut gateway, url) = (site.gateway(), format!("http://{address}"));
+    let mut gateway = site.gateway();
+    let url = format!("http://{address}");
     gateway.start();
     gateway.live().await;
     let admin = async |path: &str| {

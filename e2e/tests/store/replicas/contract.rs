@@ -83,10 +83,12 @@ async fn one_of_many_swaps_wins(engine: &Engine) {
 }
 
 async fn a_read_is_one_snapshot(engine: &Engine) {
-    let (mut writer, mut reader) = (journal(engine, "snapshot"), journal(engine, "snapshot"));
+    let mut writer = journal(engine, "snapshot");
+    let mut reader = journal(engine, "snapshot");
     let write = async {
         for n in 0..100_u32 {
-            let (expected, row) = (n.checked_sub(1).map(value), Some(row("row", n)));
+            let expected = n.checked_sub(1).map(value);
+            let row = Some(row("row", n));
             assert!(writer.swap(expected, value(n), row).await.unwrap());
         }
     };
@@ -106,7 +108,8 @@ async fn a_read_is_one_snapshot(engine: &Engine) {
 }
 
 async fn ranges_are_exact_and_stores_are_separate(engine: &Engine) {
-    let (mut one, mut other) = (journal(engine, "a"), journal(engine, "a.b"));
+    let mut one = journal(engine, "a");
+    let mut other = journal(engine, "a.b");
     let large = ("k/a".to_owned(), Bytes::from(vec![0; 1 << 20]));
     let sorted = [
         row("k/'; --", 1),
@@ -133,7 +136,8 @@ async fn ranges_are_exact_and_stores_are_separate(engine: &Engine) {
 }
 
 async fn each_swap_notifies_a_listener(engine: &Engine) {
-    let (mut writer, mut listener) = (journal(engine, "listen"), journal(engine, "listen"));
+    let mut writer = journal(engine, "listen");
+    let mut listener = journal(engine, "listen");
     let changed = Notify::new();
     let write = async {
         changed.notified().await;

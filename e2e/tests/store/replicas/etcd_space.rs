@@ -50,7 +50,8 @@ async fn a_trim_continues_an_interrupted_one_in_steps(engine: &Engine) {
 }
 
 async fn an_idle_store_compacts_its_heartbeats(engine: &Engine) {
-    let (dir, etcd) = (tempfile::tempdir().unwrap(), engine.endpoints(0));
+    let dir = tempfile::tempdir().unwrap();
+    let etcd = engine.endpoints(0);
     let mut options = options(engine, "idle", dir.path());
     options.lease = Duration::from_secs(1);
     let small = StoreOptions {

@@ -154,10 +154,8 @@ pub(super) fn seeds() -> impl Iterator<Item = u64> {
             .map(|it| it.parse::<u64>().unwrap())
     };
     let seconds = Duration::from_secs(number("SLUICE_ROBUSTNESS_SECONDS").unwrap_or(0));
-    let (first, started) = (
-        number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1),
-        Instant::now(),
-    );
+    let first = number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1);
+    let started = Instant::now();
     (first..).take_while(move |seed| *seed == first || started.elapsed() < seconds)
 }
 

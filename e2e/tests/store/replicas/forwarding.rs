@@ -15,10 +15,8 @@ async fn writes_fail_and_readiness_explains_a_wrong_leader_url() {
     other.start().await;
     let mut embedded = ChildServer::sluice(dir.path());
     embedded.start().await;
-    let (etcd, nobody) = (
-        engine.endpoints(0),
-        format!("http://127.0.0.1:{}", sluice_e2e::ports::free()),
-    );
+    let etcd = engine.endpoints(0);
+    let nobody = format!("http://127.0.0.1:{}", sluice_e2e::ports::free());
     let cases = [
         (Some(&other.url), "another store answers"),
         (Some(&embedded.url), "another store answers"),
@@ -27,7 +25,8 @@ async fn writes_fail_and_readiness_explains_a_wrong_leader_url() {
         // The follower itself, under another name.
         (None, "is not the leader"),
     ];
-    let (dir, engine) = (dir.path(), &engine);
+    let dir = dir.path();
+    let engine = &engine;
     join_all(
         cases
             .into_iter()

@@ -123,7 +123,8 @@ async fn a_follower_that_misses_a_trim_keeps_its_watches_unless_they_are_compact
         second.signal(Signal::CONT);
         revisions
     };
-    let (written, mut seen) = (miss(false).await, Vec::new());
+    let written = miss(false).await;
+    let mut seen = Vec::new();
     while seen.len() < written.len() {
         let events = next(&mut events).await.events;
         seen.extend(events.into_iter().map(|it| it.kv.unwrap().mod_revision));
@@ -218,7 +219,8 @@ async fn without_the_engine_only_serializable_reads_work() {
 pub(super) async fn http_get(url: &str, path: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await;
-    let (mut stream, mut response) = (stream.unwrap(), String::new());
+    let mut stream = stream.unwrap();
+    let mut response = String::new();
     let request = format!("GET {path} HTTP/1.1\r\nhost: replica\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let read = stream.read_to_string(&mut response);
@@ -248,7 +250,8 @@ async fn a_full_etcd_shows_as_an_alarm_until_the_documented_repair() {
     let mut replica = Replica::new(dir.path(), &engine, 0, &["--replica-leader-lease=1s"]);
     replica.start().await;
     put(&replica.url, "key", "1").await;
-    let (etcd, filler) = (engine.endpoints(0), "x".repeat(1 << 20));
+    let etcd = engine.endpoints(0);
+    let filler = "x".repeat(1 << 20);
     while try_put(&etcd, "filler", &filler).await.is_ok() {}
     for restarts in [false, true] {
         if restarts {
@@ -280,7 +283,8 @@ async fn a_store_is_removed_only_when_named_confirmed_and_stopped_and_then_canno
     let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
     replica.start().await;
     put(&replica.url, "key", "secret").await;
-    let (etcd, named) = (engine.endpoints(0), "--engine-store=default");
+    let etcd = engine.endpoints(0);
+    let named = "--engine-store=default";
     let remove = |flags: &[&str]| {
         let command = [
             "metastore",
@@ -328,7 +332,8 @@ async fn a_full_etcd_lets_only_stopped_stores_be_removed() {
     replica.flags.push("--engine-store=restored".to_owned());
     replica.start().await;
     put(&replica.url, "key", "new").await;
-    let (etcd, filler) = (engine.endpoints(0), "x".repeat(1 << 20));
+    let etcd = engine.endpoints(0);
+    let filler = "x".repeat(1 << 20);
     while try_put(&etcd, "filler", &filler).await.is_ok() {}
     unready(&replica.url, "the engine is full").await;
 
@@ -356,7 +361,8 @@ async fn restore_into(engine: &Engine) {
     let file = dir.path().join("snapshot.db").display().to_string();
     etcdctl(&embedded.url, &["snapshot", "save", &file]);
     let mut replica = Replica::new(dir.path(), engine, 0, &[STABLE]);
-    let (data_dir, endpoints) = (replica.data_dir.display().to_string(), engine.endpoints(0));
+    let data_dir = replica.data_dir.display().to_string();
+    let endpoints = engine.endpoints(0);
     let restore = || {
         let flags = [
             "--data-dir",

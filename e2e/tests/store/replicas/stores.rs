@@ -70,7 +70,8 @@ async fn keys(journal: &mut Journal, prefix: &str) -> Vec<String> {
 }
 
 async fn large_values_survive_a_checkpoint_and_the_loss_of_every_disk(engine: &Engine) {
-    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "large"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = journal(engine, "large");
     let store = open(engine, "large", &dir.path().join("lost"))
         .await
         .unwrap();
@@ -126,7 +127,8 @@ pub(super) async fn set_head(journal: &mut Journal, head: Bytes) {
 }
 
 async fn another_store_or_an_older_log_stops_the_start(engine: &Engine) {
-    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "mine"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = journal(engine, "mine");
     let store = open(engine, "mine", dir.path()).await.unwrap();
     put(&store, "a", "1").await.unwrap();
     let older = journal.read(None).await.unwrap().head.unwrap();
@@ -147,7 +149,8 @@ async fn another_store_or_an_older_log_stops_the_start(engine: &Engine) {
 }
 
 async fn a_running_replica_stops_when_the_log_goes_back(engine: &Engine) {
-    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "back"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = journal(engine, "back");
     let store = open(engine, "back", dir.path()).await.unwrap();
     let older = journal.read(None).await.unwrap().head.unwrap();
     put(&store, "a", "1").await.unwrap();
@@ -164,7 +167,8 @@ async fn a_running_replica_stops_when_the_log_goes_back(engine: &Engine) {
 }
 
 async fn a_forked_log_stops_a_replica_even_after_a_trim(engine: &Engine) {
-    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "fork"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = journal(engine, "fork");
     let start = async |name: &str| open(engine, "fork", &dir.path().join(name)).await;
     let before = start("before").await.unwrap();
     put(&before, "a", "1").await.unwrap();
@@ -228,7 +232,8 @@ async fn a_silent_first_endpoint_stops_no_start(engine: &Engine) {
 }
 
 async fn a_removed_store_leaves_nothing_and_is_not_created_again(engine: &Engine) {
-    let (dir, mut large) = (tempfile::tempdir().unwrap(), journal(engine, "large"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut large = journal(engine, "large");
     let mut options = options(engine, "large", dir.path());
     assert!(sluice_replica::remove(&options.engine).await.unwrap());
     options.must_exist = true;
@@ -246,7 +251,8 @@ async fn a_removed_store_leaves_nothing_and_is_not_created_again(engine: &Engine
 }
 
 async fn a_damaged_entry_stops_the_start(engine: &Engine) {
-    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "damaged"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = journal(engine, "damaged");
     let store = open(engine, "damaged", dir.path()).await.unwrap();
     put(&store, "a", "some value").await.unwrap();
     store.close().await;
@@ -297,7 +303,8 @@ async fn the_log_stays_inside_the_quota_of_etcd() {
     let store = open(&engine, "quota", &dir.path().join("replica"))
         .await
         .unwrap();
-    let (mut written, started) = (0, std::time::Instant::now());
+    let mut written = 0;
+    let started = std::time::Instant::now();
     while written < 3 * QUOTA {
         assert!(started.elapsed() < 3 * LIMIT, "{written} bytes written");
         match put(&store, "key", vec![0; 256 << 10]).await {

@@ -37,10 +37,8 @@ async fn a_failed_commit_across_regions_writes_all_or_nothing() {
         // More often than the client retries.
         tikv.admin(&format!("/fault?method=KvCommit&mode={mode}&n=99"))
             .await;
-        let (head, row) = (
-            Bytes::from("head"),
-            ("log/1".to_owned(), Bytes::from("row")),
-        );
+        let head = Bytes::from("head");
+        let row = ("log/1".to_owned(), Bytes::from("row"));
         let mut journal = Journal::new(&engine_options(&engine, mode), LIMIT);
         let swap = journal.swap(None, head.clone(), Some(row.clone())).await;
         assert!(swap.is_err(), "{swap:?}");

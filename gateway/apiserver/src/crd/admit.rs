@@ -290,7 +290,8 @@ fn check_version(version: &Value, field: &str, causes: &mut Vec<Cause>) {
 /// Rejects changes to the fields that clients and stored objects depend on.
 fn check_unchanged(object: &Value, old: &Value, causes: &mut Vec<Cause>) {
     for field in ["spec.scope", "spec.names.kind"] {
-        let (was, is) = (text(old, field), text(object, field));
+        let was = text(old, field);
+        let is = text(object, field);
         if was != is {
             causes.push(Cause::invalid(field, is, "field is immutable"));
         }

@@ -49,7 +49,8 @@ impl Definitions {
         };
         let range = keys::range(&keys::place(GROUP, PLURAL));
         let follower = Follower::spawn(storage.store().clone(), range, view)?;
-        let (known, sources) = (Arc::clone(&by_name), storage.sources().clone());
+        let known = Arc::clone(&by_name);
+        let sources = storage.sources().clone();
         registry.check_definitions(Arc::new(move |object: &mut Value| {
             admit(object, &known.load(), &sources.timestamp())
         }));
@@ -111,7 +112,8 @@ pub(super) fn conflict(all: &ByName, object: &Value) -> Option<Conflict> {
     let kinds_of = |object: &Value| {
         ["spec.names.kind", "spec.names.listKind"].map(|path| text(object, path).to_owned())
     };
-    let (own_kinds, own_names) = (kinds_of(object), resource_names(object));
+    let own_kinds = kinds_of(object);
+    let own_names = resource_names(object);
     for (_, other) in others {
         let kinds = kinds_of(&other.object);
         let resource_names = resource_names(&other.object);

@@ -77,7 +77,8 @@ impl Authorizer {
         let index = self.index();
         let Some(rules) = index.rules_of(&binding.role_ref, namespace) else {
             let message = format!("{resource}.{GROUP} \"{name}\" not found");
-            let (stage, code) = (Stage::Authz, StatusCode::NOT_FOUND);
+            let stage = Stage::Authz;
+            let code = StatusCode::NOT_FOUND;
             return Err(Refusal::new(stage, code, "NotFound", message));
         };
         let lacking = missing(&index, user, namespace, &rules)?;
@@ -194,7 +195,8 @@ fn format_rule(rule: &Rule) -> String {
             rule.api_groups, rule.resources, rule.verbs
         )
     } else {
-        let (paths, verbs) = (&rule.non_resource_urls, &rule.verbs);
+        let paths = &rule.non_resource_urls;
+        let verbs = &rule.verbs;
         format!("{{NonResourceURLs:{paths:?}, Verbs:{verbs:?}}}")
     }
 }

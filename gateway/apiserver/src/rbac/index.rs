@@ -79,11 +79,9 @@ fn rules_in<'a>(role: &'a Role, namespace: &'a str) -> impl Iterator<Item = Rule
 
 /// Formats the reason as kube-apiserver does.
 fn reason(grant: &Grant<'_>) -> String {
-    let (meta, role, subject) = (
-        &grant.binding.metadata,
-        &grant.binding.role_ref,
-        grant.subject,
-    );
+    let meta = &grant.binding.metadata;
+    let role = &grant.binding.role_ref;
+    let subject = grant.subject;
     let binding = match meta.namespace.as_str() {
         "" => format!("ClusterRoleBinding \"{}\"", meta.name),
         namespace => format!("RoleBinding \"{}/{namespace}\"", meta.name),

@@ -251,7 +251,8 @@ fn impersonator() -> Authorizer {
 
 #[test]
 fn impersonation_builds_the_requested_identity() {
-    let (rbac, boss) = (impersonator(), user("boss", &[]));
+    let rbac = impersonator();
+    let boss = user("boss", &[]);
     let none = rbac
         .impersonate(&boss, &headers(&[("impersonate-user", "")]))
         .expect("absent");
@@ -294,7 +295,8 @@ fn impersonation_builds_the_requested_identity() {
 
 #[test]
 fn impersonation_refuses_each_part_that_is_not_granted() {
-    let (rbac, boss) = (impersonator(), user("boss", &[]));
+    let rbac = impersonator();
+    let boss = user("boss", &[]);
     let cases = [
         (vec![("impersonate-group", "g")], StatusCode::BAD_REQUEST),
         (
@@ -365,7 +367,8 @@ fn escalation_requires_the_permissions_or_the_verb() {
         json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "delete"]}]),
     );
     let same = role("", "same", plain);
-    let (ann, lord) = (user("ann", &[]), user("lord", &[]));
+    let ann = user("ann", &[]);
+    let lord = user("lord", &[]);
     assert!(rbac.check_escalation(&ann, "clusterroles", &same).is_ok());
     let refused = rbac
         .check_escalation(&ann, "clusterroles", &more)

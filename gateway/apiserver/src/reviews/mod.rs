@@ -207,7 +207,8 @@ impl Review {
         if namespace.is_empty() {
             return Err(errors::bad_request("no namespace on request"));
         }
-        let (mut resources, mut paths) = (Vec::new(), Vec::new());
+        let mut resources = Vec::new();
+        let mut paths = Vec::new();
         if user.is_member(MASTERS) {
             resources.push(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
             paths.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));

@@ -33,7 +33,8 @@ pub(crate) struct WatchOptions {
 
 /// Parses the label and field selectors.
 pub(crate) fn selectors(call: &Call<'_>) -> Result<Selectors, Refusal> {
-    let (labels, fields) = (call.query("labelSelector"), call.query("fieldSelector"));
+    let labels = call.query("labelSelector");
+    let fields = call.query("fieldSelector");
     Selectors::parse(call.kind, &labels, &fields)
 }
 

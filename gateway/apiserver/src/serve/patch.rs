@@ -116,7 +116,9 @@ enum JsonPatchError {
 /// Copied bytes are limited because each copy can double the object. Depth is limited because
 /// dropping a value recurses on the stack.
 fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), JsonPatchError> {
-    let (mut copied, mut shifted, mut measured) = (0, 0, 0);
+    let mut copied = 0;
+    let mut shifted = 0;
+    let mut measured = 0;
     let mut depth_bound = object::depth(object);
     for operation in patch.iter() {
         depth_bound = depth_bound.max(depth_after(operation, depth_bound));

@@ -148,13 +148,15 @@ impl ListEncoder {
     /// The number of records in the next chunk, and an upper bound for its size. A record that is
     /// larger than a chunk gets one of its own.
     fn measure_chunk(&self, head_bytes: usize) -> (usize, usize) {
-        let (mut count, mut size) = (0, head_bytes + LIST_END.len());
+        let mut count = 0;
+        let mut size = head_bytes + LIST_END.len();
         for record in &self.records {
             let with_record = size + ",".len() + self.prefix.spliced_len_max(record.value());
             if count > 0 && with_record > CHUNK_BYTES {
                 break;
             }
-            (count, size) = (count + 1, with_record);
+            count = count + 1;
+            size = with_record;
         }
         (count, size)
     }

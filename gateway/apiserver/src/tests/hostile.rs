@@ -45,7 +45,8 @@ fn assert_rejected(reply: &TestResponse, code: u16, why: &str) {
 /// when read back.
 #[tokio::test]
 async fn reserved_json_key_is_rejected() {
-    let (client, one) = (Client::new().await, format!("{CONFIGMAPS}/a"));
+    let client = Client::new().await;
+    let one = format!("{CONFIGMAPS}/a");
     client.create(CONFIGMAPS, named("a")).await;
     let deep = format!(
         r#"{{"metadata":{{"name":"a"}},"x":{}}}"#,
@@ -112,10 +113,8 @@ async fn definition_cannot_shadow_a_built_in_kind() {
 
 #[tokio::test]
 async fn rbac_expansion_is_bounded() {
-    let (once, often) = (
-        client_with_binding("admin", 1).await,
-        client_with_binding("admin", 1_000).await,
-    );
+    let once = client_with_binding("admin", 1).await;
+    let often = client_with_binding("admin", 1_000).await;
     let review = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let rules = async |client| {
         let asked = json!({"spec": {"namespace": "default"}});
@@ -126,7 +125,8 @@ async fn rbac_expansion_is_bounded() {
             .len()
     };
     assert_eq!(rules(&once).await, rules(&often).await);
-    let (mut role, many) = (named("r"), vec!["a"; 200]);
+    let mut role = named("r");
+    let many = vec!["a"; 200];
     role["rules"] =
         json!([{"verbs": many, "apiGroups": many, "resources": many, "resourceNames": many}]);
     let roles = format!("{RBAC}/namespaces/default/roles");
@@ -193,7 +193,8 @@ async fn schema_defaults_and_scale_paths_are_bounded() {
 
 #[tokio::test]
 async fn endpoints_table_cell_is_truncated() {
-    let (mut object, many) = (named("a"), vec![json!({}); 50_000]);
+    let mut object = named("a");
+    let many = vec![json!({}); 50_000];
     object["subsets"] = json!([{"addresses": many, "ports": many}]);
     let request = Request::post("/api/v1/namespaces/default/endpoints")
         .header("accept", "application/json;as=Table;g=meta.k8s.io;v=v1")

@@ -178,7 +178,8 @@ async fn long_list_is_streamed_in_chunks() {
     }
     let request = Request::get(CONFIGMAPS).body(Body::Empty).unwrap();
     let mut body = client.send(request).await.into_body();
-    let (mut n_pieces, mut all) = (0, Vec::new());
+    let mut n_pieces = 0;
+    let mut all = Vec::new();
     while let Some(frame) = body.frame().await {
         let data = frame.unwrap().into_data().unwrap();
         n_pieces += 1;
@@ -278,7 +279,8 @@ async fn pages_of_any_size_make_up_the_list() {
             .await
             .json;
         for limit in 1..7 {
-            let (mut seen, mut token) = (Vec::new(), String::new());
+            let mut seen = Vec::new();
+            let mut token = String::new();
             loop {
                 let uri = format!("/api/v1/configmaps?limit={limit}&continue={token}{filter}");
                 let page = client.get(&uri).await.json;

@@ -65,7 +65,8 @@ impl Client {
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {
-        let (method, uri) = (request.method(), request.uri());
+        let method = request.method();
+        let uri = request.uri();
         let info = match RequestInfo::parse(method, uri, request.headers()) {
             Ok(info) => info,
             Err(refusal) => return refusal.into_response(request.headers()),

@@ -182,7 +182,8 @@ async fn table_watch_names_its_columns_once() {
 #[tokio::test]
 async fn table_watch_counts_an_age_to_the_time_of_its_event() {
     let seconds = Arc::new(AtomicI64::new(1_800_000_000));
-    let (clock, mut options) = (Arc::clone(&seconds), ApiOptions::default());
+    let clock = Arc::clone(&seconds);
+    let mut options = ApiOptions::default();
     let now = move || jiff::Timestamp::from_second(clock.load(Ordering::Relaxed)).unwrap();
     options.sources.now = Arc::new(now);
     let client = Client {

@@ -120,7 +120,8 @@ impl Batch {
     }
 
     pub(crate) fn summary(&self) -> Summary {
-        let (mut all, mut objects) = (Summary::default(), 0);
+        let mut all = Summary::default();
+        let mut objects = 0;
         let mut parts = Vec::from_iter(self.parts.values());
         parts.sort_by_key(|it| it.unix_micros);
         let names = parts.iter().flat_map(|it| it.names.iter());
@@ -229,7 +230,8 @@ impl Catalog {
 
     pub(super) fn insert(&mut self, name: Name, header: &Header, summary: Summary, length: u64) {
         self.remove(name);
-        let (bytes, unix_micros) = (length.next_multiple_of(BLOCK_BYTES), header.unix_micros);
+        let bytes = length.next_multiple_of(BLOCK_BYTES);
+        let unix_micros = header.unix_micros;
         let batch = self.batches.entry(name.batch).or_insert_with(|| Batch {
             header: header.clone(),
             bytes: 0,
@@ -238,7 +240,8 @@ impl Catalog {
         });
         let class = batch.header.class;
         if unix_micros < batch.header.unix_micros {
-            (batch.header.unix_micros, batch.header.origin) = (unix_micros, header.origin.clone());
+            batch.header.unix_micros = unix_micros;
+            batch.header.origin = header.origin.clone();
         }
         self.order.remove(&(class, batch.last_micros, name.batch));
         batch.last_micros = batch.last_micros.max(unix_micros);
@@ -255,7 +258,8 @@ impl Catalog {
         };
         batch.parts.insert(name.part, Arc::new(part));
         let usage = self.usage.entry(class).or_default();
-        (usage.bytes, usage.files) = (usage.bytes + bytes, usage.files + 1);
+        usage.bytes = usage.bytes + bytes;
+        usage.files = usage.files + 1;
     }
 
     pub(super) fn remove(&mut self, name: Name) {
@@ -267,7 +271,8 @@ impl Catalog {
         };
         let class = batch.header.class;
         let usage = self.usage.entry(class).or_default();
-        (usage.bytes, usage.files) = (usage.bytes - part.bytes, usage.files - 1);
+        usage.bytes = usage.bytes - part.bytes;
+        usage.files = usage.files - 1;
         batch.bytes -= part.bytes;
         if batch.parts.is_empty() {
             self.order.remove(&(class, batch.last_micros, name.batch));

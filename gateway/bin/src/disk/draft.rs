@@ -41,7 +41,8 @@ impl Output {
     }
 
     fn create(&self) -> io::Result<File> {
-        let (directory, path) = (&self.store.directory, self.store.path(self.name));
+        let directory = &self.store.directory;
+        let path = self.store.path(self.name);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
         match options.open(&path) {
@@ -87,10 +88,12 @@ impl Draft {
         arrived: Duration,
         now: Duration,
     ) -> Self {
-        let (mut links, mut index) = (store.links.lock(), store.index.lock());
+        let mut links = store.links.lock();
+        let mut index = store.index.lock();
         let own = Class::of(&origin.user);
         let class = cause.map_or(own, |it| it.class);
-        let (catalog, allowance) = (&index.catalog, index.catalog.allowance(class));
+        let catalog = &index.catalog;
+        let allowance = index.catalog.allowance(class);
         let batch = cause.map(|it| it.batch).unwrap_or_else(|| {
             let open = links.open_batch(&origin, arrived);
             let open = open.filter(|it| catalog.bytes_of(*it) <= allowance / 4);
@@ -167,7 +170,8 @@ impl Draft {
     async fn flush(&mut self, syncs: bool) -> Result<Output, SaveError> {
         let mut output = std::mem::replace(&mut self.output, Err(SaveError::SlowDisk))?;
         self.written = self.length();
-        let (store, bytes) = (Arc::clone(&output.store), std::mem::take(&mut self.buffer));
+        let store = Arc::clone(&output.store);
+        let bytes = std::mem::take(&mut self.buffer);
         let more = Duration::from_secs(self.written / SLOW_DISK_BYTES_PER_SECOND);
         let step = move || {
             let file = output.write(&bytes)?;
@@ -210,7 +214,9 @@ pub(crate) struct Saved {
 impl Saved {
     /// Lists the deletion. Only now does it evict others, so a failed one never does.
     pub(crate) fn keep(self, now: Duration) -> (Name, Arc<Ticket>) {
-        let (store, name, ticket) = (&self.output.store, self.output.name, &self.output.ticket);
+        let store = &self.output.store;
+        let name = self.output.name;
+        let ticket = &self.output.ticket;
         *ticket.phase.lock() = Phase::Saved;
         store.saved_objects.fetch_add(self.summary.objects, Relaxed);
         // The pause before the user's next deletion starts now, however long this one took.

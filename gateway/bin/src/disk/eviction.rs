@@ -27,7 +27,8 @@ impl<T> Victims<T> {
                 largest: 0,
             });
             user.batches.push_back((position, id, size));
-            (user.total, user.largest) = (user.total + size, user.largest.max(size));
+            user.total = user.total + size;
+            user.largest = user.largest.max(size);
         }
         Victims(users.into_values().collect())
     }

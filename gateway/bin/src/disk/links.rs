@@ -151,7 +151,9 @@ mod tests {
 
     #[test]
     fn a_batch_goes_by_arrival_and_by_the_real_caller() {
-        let (mut links, batch, at) = (Links::new(), Id::random(), Duration::from_secs);
+        let mut links = Links::new();
+        let batch = Id::random();
+        let at = Duration::from_secs;
         let jane = Origin {
             user: "jane".to_owned(),
             ..Origin::default()

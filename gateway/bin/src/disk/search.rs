@@ -18,7 +18,8 @@ fn hash(text: &str) -> u32 {
 
 /// The objects of a file, as far as it can be read. Blocking.
 pub(crate) fn fingerprints(path: &Path) -> Option<Box<[Fingerprint]>> {
-    let (mut all, (_, mut lines)) = (Vec::new(), Lines::open(path).ok()?);
+    let mut all = Vec::new();
+    let (_, mut lines) = Lines::open(path).ok()?;
     while let Ok(Some(entry)) = lines.entry() {
         let namespace = match (&*entry.group, &*entry.resource) {
             NAMESPACES => &entry.name,
@@ -47,7 +48,8 @@ impl Pattern {
     }
 
     pub(crate) fn matches(self, object: Fingerprint) -> bool {
-        let ([kind, resource, namespace, name], wanted) = (object.0, self.0);
+        let [kind, resource, namespace, name] = object.0;
+        let wanted = self.0;
         let [of_kind, in_namespace, named] = wanted;
         of_kind.is_none_or(|it| it == kind || it == resource)
             && in_namespace.is_none_or(|it| it == namespace)

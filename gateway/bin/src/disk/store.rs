@@ -227,11 +227,13 @@ impl Store {
         let length = std::fs::metadata(&path)?.len();
         let summary = lines.summary(length)?;
         (self.index.lock().catalog).insert(name, &header, summary, length);
-        let (time, now) = (Duration::from_micros(header.unix_micros), clock::wall());
+        let time = Duration::from_micros(header.unix_micros);
+        let now = clock::wall();
         if now.saturating_sub(time) > RELINK_FOR {
             return Ok(());
         }
-        let (origin, class) = (&header.origin, header.class);
+        let origin = &header.origin;
+        let class = header.class;
         if Class::of(&origin.user) == class {
             self.links.lock().touch(origin, name.batch, time, now);
         }
@@ -241,7 +243,8 @@ impl Store {
             is_content: false,
         };
         while let Ok(Some(entry)) = lines.entry() {
-            let (id, mut links) = ((&*entry.group, &*entry.resource), self.links.lock());
+            let id = (&*entry.group, &*entry.resource);
+            let mut links = self.links.lock();
             if !entry.uid.is_empty() {
                 links.insert(Subject::Uid(&entry.uid), link.clone(), now);
             }

@@ -50,7 +50,8 @@ pub fn applies(bin: &Bin, info: &RequestInfo, user: &UserInfo) -> bool {
 /// As [`applies`], while the caller is not known.
 #[must_use]
 pub fn applies_to_some_caller(bin: &Bin, info: &RequestInfo) -> bool {
-    let (id, name) = ((info.group(), info.resource()), info.name());
+    let id = (info.group(), info.resource());
+    let name = info.name();
     let is_candidate = match info.verb() {
         Verb::Delete | Verb::DeleteCollection => true,
         Verb::Update => {
@@ -132,7 +133,8 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn sent_by(mut self, user_agent: &str, source: IpAddr, audit_id: String) -> Self {
         self.origin.user_agent = user_agent.chars().take(USER_AGENT_CHARS_MAX).collect();
-        (self.origin.source, self.origin.audit_id) = (source.to_string(), audit_id);
+        self.origin.source = source.to_string();
+        self.origin.audit_id = audit_id;
         self
     }
 
@@ -171,7 +173,8 @@ impl<'a> Call<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn authorized(mut self, read: Option<Vec<Bytes>>) -> Self {
-        (self.is_authorized, self.read) = (true, Mutex::new(read));
+        self.is_authorized = true;
+        self.read = Mutex::new(read);
         self
     }
 
@@ -185,7 +188,8 @@ impl<'a> Call<'a> {
     /// Reads through a transport in which a request can wait for up to `wait`.
     #[must_use]
     pub fn queued(mut self, transport: &'a dyn Transport, wait: Duration) -> Self {
-        (self.transport, self.queue_wait) = (transport, wait);
+        self.transport = transport;
+        self.queue_wait = wait;
         self
     }
 
@@ -222,7 +226,8 @@ impl<'a> Call<'a> {
         if request::is_dry_run(self.info, request.headers(), &body) {
             return Ok(Pending(Step::Nothing));
         }
-        let (bin, max_wait) = (self.bin, self.bin.settings.max_wait);
+        let bin = self.bin;
+        let max_wait = self.bin.settings.max_wait;
         let outcome = save(bin, &deletion, self.transport, self.queue_wait, max_wait).await;
         if let Some(error) = outcome.failure.clone().filter(|_| is_required) {
             outcome.discard().await;
@@ -332,7 +337,8 @@ impl<'a> Call<'a> {
 
     /// Only an authorized caller learns why the bin failed.
     fn deny(&self, is_authorized: Option<bool>, error: &SaveError) -> Refusal {
-        let (info, user) = (self.info, &self.user.name);
+        let info = self.info;
+        let user = &self.user.name;
         let forbidden = |message: String| Refusal::forbidden(Stage::Authz, message);
         let error = match is_authorized {
             Some(true) => error,

@@ -75,7 +75,9 @@ pub(super) fn is_dry_run(info: &RequestInfo, headers: &HeaderMap, body: &[u8]) -
 
 /// The message of kube-apiserver for a caller without permission.
 pub(super) fn forbidden(info: &RequestInfo, user: &str) -> String {
-    let (verb, group, resource) = (info.verb_name(), info.group(), info.resource());
+    let verb = info.verb_name();
+    let group = info.group();
+    let resource = info.resource();
     let mut subject = [resource, group].join(".").trim_end_matches('.').to_owned();
     if !info.name().is_empty() {
         subject += &format!(" {:?}", info.name());

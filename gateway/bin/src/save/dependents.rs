@@ -89,7 +89,8 @@ async fn read(job: &Job<'_>, list: &Listed, dependents: &[&Dependent]) -> Result
 
 /// Saves the Endpoints of the saved Services that have no selector.
 pub(super) async fn save_endpoints(job: &Job<'_>) -> Result<(), SaveError> {
-    let (resource, mut paths) = (Resource::new(ENDPOINTS.0, "v1", ENDPOINTS.1), Vec::new());
+    let resource = Resource::new(ENDPOINTS.0, "v1", ENDPOINTS.1);
+    let mut paths = Vec::new();
     if job.bin.settings.scope.has_resource(ENDPOINTS) {
         for (namespace, name) in job.take_services().await {
             paths.push(resource.collection(&namespace).join(&name));
@@ -104,7 +105,8 @@ pub(super) async fn save_endpoints(job: &Job<'_>) -> Result<(), SaveError> {
 
 /// Those of the objects that exist.
 async fn get_all(job: &Job<'_>, paths: &[Path]) -> Result<Items, SaveError> {
-    let (mut reads, mut objects) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut objects = Vec::new();
     for path in paths {
         reads.push(job.reader.get(path.clone()));
     }

@@ -72,7 +72,8 @@ impl Graph {
                 by_owner.entry(*owner).or_default().push(dependent);
             }
         }
-        let (mut gone, mut removed) = (owners.clone(), Vec::new());
+        let mut gone = owners.clone();
+        let mut removed = Vec::new();
         let mut open = Vec::from_iter(owners.iter().copied());
         while let Some(uid) = open.pop() {
             for dependent in by_owner.remove(&uid).unwrap_or_default() {

@@ -178,7 +178,8 @@ impl<'a> Job<'a> {
 
     /// Whether it is no part of a mass deletion. One Helm release can hold all objects of a kind.
     fn is_expected(&self, target: &Metadata) -> bool {
-        let (user, uninstalls) = (&self.deletion.user.name, &self.bin.live.uninstalls);
+        let user = &self.deletion.user.name;
+        let uninstalls = &self.bin.live.uninstalls;
         let is_uninstalled = |release| uninstalls.lock().get(Key::of((user, release))).is_some();
         self.deletion.class() == Class::Routine || target.installed_by().any(is_uninstalled)
     }
@@ -202,7 +203,8 @@ impl<'a> Job<'a> {
 
     /// The earlier deletion that this one follows from.
     fn cause(&self, object: &Metadata) -> Option<Link> {
-        let (deletion, links) = (self.deletion, self.bin.store.links.lock());
+        let deletion = self.deletion;
+        let links = self.bin.store.links.lock();
         let class = deletion.class();
         // The namespace controller deletes collections. Other clean-up may be in a restored namespace.
         let namespace = (class == Class::Routine && deletion.is_collection)
@@ -229,9 +231,12 @@ impl<'a> Job<'a> {
                 || self.deletion.is_unverified
                 || self.bin.settings.scope.has_user(self.deletion.user)
             {
-                let (store, origin) = (&self.bin.store, self.deletion.origin.clone());
-                let (id, cause) = (self.cluster_id.clone(), cause.as_deref());
-                let (arrived, now) = (self.deletion.arrived.1, clock::wall());
+                let store = &self.bin.store;
+                let origin = self.deletion.origin.clone();
+                let id = self.cluster_id.clone();
+                let cause = cause.as_deref();
+                let arrived = self.deletion.arrived.1;
+                let now = clock::wall();
                 state.draft = Some(Draft::new(store, origin, id, cause, arrived, now));
             }
         }
@@ -292,7 +297,8 @@ impl<'a> Job<'a> {
             (!object.uid.is_empty()).then_some(Subject::Uid(&object.uid)),
             (resource.id() == NAMESPACES).then_some(Subject::Namespace(&object.name)),
         ];
-        let (mut links, now) = (self.bin.store.links.lock(), clock::wall());
+        let mut links = self.bin.store.links.lock();
+        let now = clock::wall();
         for subject in subjects.into_iter().flatten().chain(releases) {
             links.insert(subject, link.clone(), now);
         }
@@ -317,7 +323,8 @@ impl<'a> Job<'a> {
         wants_group: impl Fn(&str) -> bool + Sync,
         reader: Reader<'_>,
     ) -> Contents {
-        let (settings, scope) = (&self.bin.settings, &self.bin.settings.scope);
+        let settings = &self.bin.settings;
+        let scope = &self.bin.settings.scope;
         let search = Search {
             namespace,
             since: self.deletion.arrived.0,

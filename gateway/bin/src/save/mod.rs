@@ -88,7 +88,9 @@ pub(crate) async fn save(
 }
 
 async fn run(job: &Job<'_>) -> Result<(), SaveError> {
-    let (target, live, reader) = (&job.deletion.target, &job.bin.live, &job.reader);
+    let target = &job.deletion.target;
+    let live = &job.bin.live;
+    let reader = &job.reader;
     if let Some(items) = &job.deletion.reviewed {
         job.add(&target.resource, items, Role::Target).await?;
     } else if target.name.is_empty() {

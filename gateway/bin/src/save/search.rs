@@ -130,7 +130,8 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
         owners,
         reader,
     };
-    let (mut found, mut data) = (Found::default(), Vec::from(NAMESPACED_DATA.map(in_v1)));
+    let mut found = Found::default();
+    let mut data = Vec::from(NAMESPACED_DATA.map(in_v1));
     let target = &job.deletion.target.resource;
     if let Some(revisions) = revisions(target) {
         data.push(revisions);
@@ -145,7 +146,8 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
     }
     let is_churn = owners.is_cluster_scoped() && job.deletion.class() != Class::Person;
     let churning_kind = owners.target_kind.as_ref().filter(|_| is_churn);
-    let (without_data, key) = (&job.bin.kinds_without_data, Key::of(target.id()));
+    let without_data = &job.bin.kinds_without_data;
+    let key = Key::of(target.id());
     let is_recent = |searched: &Instant| searched.elapsed() < REPEAT_AFTER;
     if churning_kind.is_some() && without_data.lock().get(key).is_some_and(is_recent) {
         found.failure = Some(SaveError::Skipped);
@@ -262,7 +264,8 @@ impl Search<'_> {
 
     /// Empty if the owner is gone, even if another object has its name. `None` on an error.
     async fn read_peer(&self, uid: Key, name: &str) -> Option<Vec<Bytes>> {
-        let (_permit, target) = (self.permit().await.ok()?, &self.job.deletion.target);
+        let _permit = self.permit().await.ok()?;
+        let target = &self.job.deletion.target;
         let path = target.resource.collection(&target.namespace).join(name);
         let mut object = self.reader.cached_metadata(path).await.ok()?;
         let is_other = |head: Head| Key::of(&head.metadata.uid) != uid;
@@ -282,7 +285,8 @@ impl Search<'_> {
             false => self.owners.namespaces.iter().cloned().collect(),
         };
         resources.retain(|resource| self.job.bin.settings.scope.has_resource(resource.id()));
-        let (first, mut lists) = (found.lists.len(), Vec::new());
+        let first = found.lists.len();
+        let mut lists = Vec::new();
         for resource in &resources {
             lists.extend(namespaces.iter().map(|namespace| Listed {
                 resource: resource.clone(),
@@ -290,7 +294,8 @@ impl Search<'_> {
                 objects: 0,
             }));
         }
-        let (shared, mut reads) = (Mutex::new(std::mem::take(found)), Vec::new());
+        let shared = Mutex::new(std::mem::take(found));
+        let mut reads = Vec::new();
         for (index, list) in (first..).zip(&mut lists) {
             reads.push(self.read(index, list, &shared));
         }

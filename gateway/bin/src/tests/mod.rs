@@ -168,7 +168,8 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let (dir, server) = (tempfile::tempdir().unwrap(), Arc::<Server>::default());
+        let dir = tempfile::tempdir().unwrap();
+        let server = Arc::<Server>::default();
         let mut settings = Settings::new(Bounds::new(KEEP_FOR, 1 << 30), MINUTE);
         settings.retains_volumes = true;
         Rig {

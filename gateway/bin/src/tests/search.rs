@@ -149,7 +149,8 @@ async fn a_pruner_lists_its_kind_for_many_owners_or_after_an_error() {
         let rig = Rig::new();
         rig.server.0.lock().forbids_gets = forbids_gets;
         for number in 0..claims {
-            let (claim, machine) = (format!("data-{number}"), format!("vm-{number}"));
+            let claim = format!("data-{number}");
+            let machine = format!("vm-{number}");
             rig.create(CLAIM, &claim, Some(("Machine", &machine)), json!({}));
             rig.create("Machine", &machine, Some(("Machine", "pool")), json!({}));
         }
@@ -162,12 +163,14 @@ async fn a_pruner_lists_its_kind_for_many_owners_or_after_an_error() {
 #[tokio::test(start_paused = true)]
 async fn a_busy_controller_delays_no_person_and_has_all_its_volumes_retained() {
     const POLICY: &str = "persistentVolumeReclaimPolicy";
-    let (rig, list_time) = (Rig::new(), Duration::from_secs(2));
+    let rig = Rig::new();
+    let list_time = Duration::from_secs(2);
     // Its 400 lists then end in time only if about 32 run at once.
     rig.server.0.lock().list_time = list_time;
     let names = Vec::from_iter((0..100).map(|number| format!("vm-{number}")));
     for name in &names {
-        let (claim, volume) = (format!("{name}-data"), format!("{name}-disk"));
+        let claim = format!("{name}-data");
+        let volume = format!("{name}-disk");
         rig.create("Machine", name, None, json!({}));
         let spec = json!({"volumeName": volume});
         rig.create(CLAIM, &claim, Some(("Machine", name)), spec);

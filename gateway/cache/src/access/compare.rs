@@ -71,7 +71,8 @@ impl Access {
             return Agreement::Same;
         }
         sleep(SETTLED_AFTER).await;
-        let (client, action) = (Client::new(cluster, Limits::SMALL), request.action());
+        let client = Client::new(cluster, Limits::SMALL);
+        let action = request.action();
         let review = Box::pin(client.review(&request.user, &action)).await;
         // An apiserver that is starting may not have loaded its roles.
         let Some(verdict) = review.ok().filter(|_| !cluster.is_starting()) else {
@@ -107,7 +108,8 @@ mod tests {
             verb: Verb::List,
             attributes: Default::default(),
         });
-        let (suspects, start) = (Suspects::default(), clock::now());
+        let suspects = Suspects::default();
+        let start = clock::now();
         let add = |seconds| {
             let responded = start + Duration::from_secs(seconds);
             suspects.add(&request, responded, responded + SETTLED_AFTER)

@@ -163,9 +163,12 @@ impl<'a> Follower<'a> {
     }
 
     pub(super) async fn run(self) {
-        let (mut pause, mut must_list, mut failed) = (PAUSE_MIN, true, None);
+        let mut pause = PAUSE_MIN;
+        let mut must_list = true;
+        let mut failed = None;
         loop {
-            let (began, endpoint) = (clock::now(), self.choose(failed.as_ref()));
+            let began = clock::now();
+            let endpoint = self.choose(failed.as_ref());
             let result = match &endpoint {
                 Some(endpoint) => Box::pin(self.follow(endpoint, &mut must_list)).await,
                 None => Err(Stop::NoEndpoint),
@@ -215,7 +218,8 @@ impl<'a> Follower<'a> {
 
     fn report(&self, stop: &Stop) {
         self.cluster.report_feed_failure();
-        let (cluster, resource) = (self.cluster.name(), self.kind.resource);
+        let cluster = self.cluster.name();
+        let resource = self.kind.resource;
         // An apiserver that is starting has not read its roles yet.
         let is_forbidden = matches!(stop, Stop::Request(it) if it.status() == Some(StatusCode::FORBIDDEN))
             && !self.cluster.is_starting();
@@ -270,8 +274,12 @@ impl<'a> Follower<'a> {
 
     /// A consistent list is its own proof.
     async fn list(&self, transport: &dyn Transport) -> Result<(), Stop> {
-        let (began, mut pages) = (clock::now(), Pages::new(self.key().collection("")));
-        let (mut objects, mut bytes, mut revision, mut limit) = (Vec::new(), 0, 0, PAGE_ITEMS);
+        let began = clock::now();
+        let mut pages = Pages::new(self.key().collection(""));
+        let mut objects = Vec::new();
+        let mut bytes = 0;
+        let mut revision = 0;
+        let mut limit = PAGE_ITEMS;
         let client = Client::new(transport, PAGE);
         while let Some(page) = pages.next_fitting(|_| client, &mut limit).await? {
             revision = revision_of(&page.list.resource_version)?;
@@ -317,7 +325,8 @@ impl<'a> Follower<'a> {
         seconds: u64,
         target: u64,
     ) -> Result<(), Stop> {
-        let (all, after) = (self.key().collection(""), self.revision().to_string());
+        let all = self.key().collection("");
+        let after = self.revision().to_string();
         let client = Client::new(transport, WATCH);
         let mut watch = Box::pin(client.watch(&all, &after, seconds)).await?;
         while self.revision() < target
@@ -386,7 +395,8 @@ impl<'a> Follower<'a> {
     }
 
     async fn prove(&self, transport: &dyn Transport) -> Result<(), Stop> {
-        let (began, known) = (clock::now(), self.revision());
+        let began = clock::now();
+        let known = self.revision();
         let absent = self.key().absent(self.kind.is_namespaced());
         let page = Client::new(transport, WATCH).list(&absent).await?;
         let current = revision_of(&page.list.resource_version)?;

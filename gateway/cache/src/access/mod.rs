@@ -432,7 +432,8 @@ impl Access {
     /// Reviews recently used permissions again, so that they are current when an outage begins.
     /// Called once a second.
     pub(crate) async fn renew(&self, cluster: &dyn Upstream) {
-        let (now, local) = (clock::now(), self.local.load_full());
+        let now = clock::now();
+        let local = self.local.load_full();
         let is_local = |request: &AccessRequest| {
             local.as_ref().is_some_and(|local| {
                 !local.depends_on_pod(request) && local.allowed_while(request, |until| now < until)

@@ -18,7 +18,8 @@ pub(super) fn allows(user: &UserInfo, action: &Attributes<'_>) -> bool {
     let Some(node) = node_name(user) else {
         return false;
     };
-    let (is_get, is_own) = (action.verb == "get", action.name == node);
+    let is_get = action.verb == "get";
+    let is_own = action.name == node;
     match (action.group, action.resource) {
         ("", "services")
         | ("storage.k8s.io", "csidrivers")

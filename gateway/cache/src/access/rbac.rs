@@ -115,7 +115,8 @@ impl Rbac {
             name: action.name,
             ..Attributes::default()
         };
-        let (policy, mut best) = (self.policy.read(), None::<Permission<'_>>);
+        let policy = self.policy.read();
+        let mut best = None::<Permission<'_>>;
         for grant in policy.allowing(&request.user, &asked) {
             let permission = self.permission_of(&grant);
             if permission.proven_at.map(|it| it + PROOF_VALID_FOR) > Some(now) {
@@ -130,7 +131,8 @@ impl Rbac {
 
     fn permission_of(&self, grant: &Grant<'_>) -> Permission<'_> {
         let [cluster_bindings, bindings, cluster_roles, roles] = &self.kinds;
-        let (binding, role) = (&grant.binding.metadata, &grant.role.metadata);
+        let binding = &grant.binding.metadata;
+        let role = &grant.role.metadata;
         let kinds = [
             if binding.namespace.is_empty() {
                 cluster_bindings

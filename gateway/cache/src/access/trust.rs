@@ -62,7 +62,8 @@ impl Trust {
     }
 
     pub(super) fn take_sample(&mut self) -> Option<Arc<AccessRequest>> {
-        (self.decisions, self.samples) = (0, self.samples + 1);
+        self.decisions = 0;
+        self.samples = self.samples + 1;
         self.sample.take()
     }
 

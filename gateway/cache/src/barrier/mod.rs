@@ -145,7 +145,8 @@ impl Barrier {
             .location()
             .filter(|_| !self.store_health.is_suspended())?;
         // Read first: later events can put the feed ahead of a replica that has caught up.
-        let (began, cached) = (clock::now(), contents.revision());
+        let began = clock::now();
+        let cached = contents.revision();
         if !self.store_health.catch_up(&*location.store).await {
             return Some(false);
         }
@@ -278,8 +279,11 @@ impl Barrier {
     }
 
     async fn check_periodically(&self, feed: &Feed, contents: &Contents) -> Malformed {
-        let (mut due, mut seen, mut warned) = (clock::now() + CHECK_EVERY, None, false);
-        let (mut failures, mut is_requested) = (0, false);
+        let mut due = clock::now() + CHECK_EVERY;
+        let mut seen = None;
+        let mut warned = false;
+        let mut failures = 0;
+        let mut is_requested = false;
         loop {
             tokio::select! {
                 biased;
@@ -307,7 +311,8 @@ impl Barrier {
                 continue;
             }
             feed.note_check();
-            (seen, is_requested) = (now, false);
+            seen = now;
+            is_requested = false;
             let passed = tokio::select! {
                 biased;
                 // Its probe may have gone to an apiserver that lacks the feed's history.
@@ -344,7 +349,8 @@ impl Barrier {
         may_move: bool,
         warned: &mut bool,
     ) -> bool {
-        let (began, cached) = (clock::now(), contents.revision());
+        let began = clock::now();
+        let cached = contents.revision();
         let store_before = self.shared.metastore.get().map(|it| it.revision());
         let own = feed.endpoint();
         let cause = match self.prober.current_revision().await {
@@ -392,7 +398,8 @@ impl Barrier {
         }
         let mut lag = self.lag.lock();
         if cause != LagCause::Unproven && lag.is_none_or(|it| it.cause != cause) {
-            let (cluster, resource) = (self.shared.cluster.name(), feed.key.name());
+            let cluster = self.shared.cluster.name();
+            let resource = feed.key.name();
             tracing::warn!(
                 cluster,
                 resource,
@@ -432,7 +439,8 @@ impl Barrier {
         });
         let is_refuted = location.is_none() && (store.is_none() || contents.sizes().objects > 0);
         if is_refuted && !*warned {
-            let (cluster, resource) = (self.shared.cluster.name(), feed.key.name());
+            let cluster = self.shared.cluster.name();
+            let resource = feed.key.name();
             tracing::warn!(
                 cluster,
                 resource,

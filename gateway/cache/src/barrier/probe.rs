@@ -146,13 +146,15 @@ impl Prober {
             }
         };
         let mut running = FuturesUnordered::new();
-        let (mut started, mut pause) = (clock::now(), Duration::ZERO);
+        let mut started = clock::now();
+        let mut pause = Duration::ZERO;
         loop {
             tokio::select! {
                 endpoint = next_start(started + pause) => {
                     let watch = self.side_watch(feed, contents, endpoint);
                     running.push(timeout(CHECK_TIMEOUT, watch));
-                    (started, pause) = (clock::now(), SIDE_WATCH_OVERDUE);
+                    started = clock::now();
+                    pause = SIDE_WATCH_OVERDUE;
                 }
                 Some(_) = running.next() => {
                     if running.is_empty() {

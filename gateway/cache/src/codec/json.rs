@@ -23,7 +23,8 @@ pub(super) fn type_prefix(api_version: &str, kind: &str, is_custom: bool) -> Vec
     if is_custom {
         return b"{".to_vec();
     }
-    let (api_version, kind) = (Value::from(api_version), Value::from(kind));
+    let api_version = Value::from(api_version);
+    let kind = Value::from(kind);
     format!(r#"{{"kind":{kind},"apiVersion":{api_version},"#).into_bytes()
 }
 
@@ -45,7 +46,8 @@ pub(super) fn only_metadata(item: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn list_frame(codec: &Codec, meta: &ListMeta, is_empty: bool) -> (Vec<u8>, Vec<u8>) {
-    let (version, kind) = (json!(codec.api_version), json!(codec.list_kind));
+    let version = json!(codec.api_version);
+    let kind = json!(codec.list_kind);
     let revision = format!(r#""resourceVersion":"{}""#, meta.revision);
     let token = format!(r#""continue":"{}""#, meta.continue_token);
     let remaining = meta

@@ -142,7 +142,8 @@ pub(crate) fn replace(message: &[u8], path: &[u32], content: &[u8]) -> Option<Ve
 }
 
 pub(super) fn with_revision(object: &Object, revision: u64) -> Vec<u8> {
-    let (path, version) = ([METADATA, RESOURCE_VERSION], revision.to_string());
+    let path = [METADATA, RESOURCE_VERSION];
+    let version = revision.to_string();
     // The object was decoded with a resource version, so both fields exist.
     replace(&object.bytes, &path, version.as_bytes()).unwrap_or_else(|| object.bytes.to_vec())
 }

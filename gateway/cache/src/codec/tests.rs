@@ -47,7 +47,8 @@ fn events_round_trip_byte_by_byte() {
         codec.write_event(&mut stream, "ADDED", &object.bytes);
         codec.write_deleted(&mut stream, &object, 1000);
         codec.write_bookmark(&mut stream, 1001, true);
-        let (mut framer, mut events) = (Framer::new(encoding, 1000), Vec::new());
+        let mut framer = Framer::new(encoding, 1000);
+        let mut events = Vec::new();
         for byte in stream {
             framer.push(vec![byte].into());
             if let Some(frame) = framer.pop().unwrap() {

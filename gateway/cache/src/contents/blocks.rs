@@ -153,7 +153,8 @@ impl Blocks {
 }
 
 fn take_run(items: &mut Items) -> Vec<Arc<Object>> {
-    let (mut objects, mut bytes) = (Vec::new(), 0);
+    let mut objects = Vec::new();
+    let mut bytes = 0;
     items.take_while(|object| {
         objects.push(Arc::clone(object));
         bytes += object.bytes.len();

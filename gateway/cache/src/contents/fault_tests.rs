@@ -45,7 +45,8 @@ fn names(rig: &Rig, watcher: &Watcher, revisions: (u64, u64), bytes_max: usize) 
 #[test]
 fn a_watch_stays_open_until_its_transaction_is_complete() {
     let rig = filled(1 << 30, 4);
-    let (watcher, later) = (watch(&rig, WatchStart::Now), rig.now + TRANSACTION_PAUSE);
+    let watcher = watch(&rig, WatchStart::Now);
+    let later = rig.now + TRANSACTION_PAUSE;
     delete(&rig, 9, 0).unwrap();
     assert_eq!(names(&rig, &watcher, (0, u64::MAX), 1), ["p0"]);
     assert_eq!(rig.contents.hold_until(&watcher, rig.now), Some(later));
@@ -150,7 +151,8 @@ fn the_oldest_stalled_responses_lose_their_objects_when_memory_is_short() {
     // The larger list holds a tree instead of a vector.
     for objects in [300, 5000] {
         let rig = filled(objects * 3000, objects);
-        let (budget, mut stalled) = (&rig.contents.budget, Vec::new());
+        let budget = &rig.contents.budget;
+        let mut stalled = Vec::new();
         let responses = Responses::new(budget);
         for _ in 0..6 {
             stalled.push(stall(&rig, &responses, None));
@@ -170,7 +172,8 @@ fn the_oldest_stalled_responses_lose_their_objects_when_memory_is_short() {
 #[test]
 fn a_stalled_response_of_retired_contents_stays_charged() {
     let rig = filled(1 << 20, 300);
-    let (budget, held) = (&rig.contents.budget, rig.contents.sizes().raw_bytes);
+    let budget = &rig.contents.budget;
+    let held = rig.contents.sizes().raw_bytes;
     let responses = Responses::new(budget);
     let stalled = stall(&rig, &responses, None);
     rig.contents.retire(rig.now);

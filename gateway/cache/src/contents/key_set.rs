@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn it_matches_a_tree_at_every_size() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut set, mut tree) = (KeySet::default(), BTreeSet::new());
+        let mut set = KeySet::default();
+        let mut tree = BTreeSet::new();
         for _ in 0..1000 {
             let key: Arc<str> = rng.usize(..2 * FEW_MAX).to_string().into();
             if rng.u8(..4) == 0 {

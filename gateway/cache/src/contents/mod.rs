@@ -177,7 +177,8 @@ impl Contents {
 
     /// Whether an event that another stream has carried was applied.
     pub(crate) fn has_applied(&self, object: &Object, is_deleted: bool) -> bool {
-        let (state, revision) = (self.state.read(), object.resource_version());
+        let state = self.state.read();
+        let revision = object.resource_version();
         state.revision > revision || (state.revision == revision && state.shows(object, is_deleted))
     }
 
@@ -301,7 +302,8 @@ impl Contents {
         while state.recent.front().is_some_and(is_old) {
             state.recent.pop_front();
         }
-        let (oldest, raw_bytes) = (state.oldest_exact(), state.store.raw_bytes());
+        let oldest = state.oldest_exact();
+        let raw_bytes = state.store.raw_bytes();
         let is_kept = |it: u64| it >= oldest && state.ring.position_above(it).is_some();
         let mut rewound = self.rewound.lock();
         let (kept, dropped): (VecDeque<_>, _) = rewound.drain(..).partition(|it| is_kept(it.0));
@@ -503,7 +505,8 @@ impl Contents {
         let Some(first) = watcher.position() else {
             return Ok(Bytes::new());
         };
-        let (mut frame, mut next) = (EventFrame::new(self.codec_for(&watcher.selector)), None);
+        let mut frame = EventFrame::new(self.codec_for(&watcher.selector));
+        let mut next = None;
         for (scanned, change) in state.ring.since(first).ok_or(Overtaken)?.enumerate() {
             if scanned == SCAN_MAX || frame.len() >= bytes_max || change.revision > through {
                 next = Some((first + scanned as u64, change.revision));

@@ -62,7 +62,8 @@ impl Snapshot {
         selector: &Arc<Selector>,
         limit: Option<u64>,
     ) -> Page {
-        let (codec, selector) = (Arc::clone(codec), Arc::clone(selector));
+        let codec = Arc::clone(codec);
+        let selector = Arc::clone(selector);
         let in_range = || self.objects.range::<_, str>(self.keys.bounds());
         let is_long = self.candidates.is_none()
             && self.objects.len() > INLINE_SCAN_MAX
@@ -86,7 +87,10 @@ impl Snapshot {
                 .range::<_, str>(keys.bounds())
                 .map(|(_, it)| it)
         };
-        let (mut listed, mut count, mut bytes, mut last) = (Vec::new(), 0, 0, None);
+        let mut listed = Vec::new();
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut last = None;
         let mut matches = self.scan().filter(|it| selector.matches(it));
         for object in matches.by_ref().take(limit) {
             bytes += codec.item_len(object, count == 0);
@@ -96,7 +100,8 @@ impl Snapshot {
                 listed.push(object);
             }
         }
-        let (mut continues_after, mut remaining) = (None, None);
+        let mut continues_after = None;
+        let mut remaining = None;
         if let Some(last) = last.filter(|_| count == limit) {
             let mut rest = self.keys.clone();
             rest.skip_through(&last.key);

@@ -22,12 +22,11 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn new(limit: u64, seed: u64) -> Self {
-        let (budget, now) = (
-            Arc::new(Budget::default()),
-            sluice_core::runtime::clock::now(),
-        );
+        let budget = Arc::new(Budget::default());
+        let now = sluice_core::runtime::clock::now();
         budget.set_limit(limit);
-        let (codec, store) = (pod_codec(Encoding::Json), Store::new(&budget));
+        let codec = pod_codec(Encoding::Json);
+        let store = Store::new(&budget);
         let contents = Contents::new(codec, Vec::new(), (store, 1), &budget, now);
         Rig {
             contents,
@@ -72,7 +71,9 @@ impl Rig {
         let namespace = ["a", "a-b", "a0"][usize::try_from(self.draw(3)).unwrap()];
         let name = format!("p{}", self.draw(10));
         let exists = self.contents.get(&format!("{namespace}/{name}")).is_some();
-        let (app, node, deletes) = (self.draw(3), self.draw(3), exists && self.draw(4) == 0);
+        let app = self.draw(3);
+        let node = self.draw(3);
+        let deletes = exists && self.draw(4) == 0;
         self.write(namespace, &name, app, node, deletes);
     }
 
@@ -93,7 +94,8 @@ impl Rig {
     }
 
     fn list(&self, selector: &Arc<Selector>, revision: u64, limit: u64) -> Vec<(String, u64)> {
-        let (mut all, mut start) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut start = String::new();
         loop {
             let snapshot = self
                 .contents
@@ -192,7 +194,8 @@ fn the_ring_overtakes_a_slow_watcher_but_not_an_idle_one() {
             .unwrap()
             .0
     };
-    let (slow, idle) = (watch(""), watch("spec.nodeName=n1"));
+    let slow = watch("");
+    let idle = watch("spec.nodeName=n1");
     for _ in 0..200 {
         rig.write("a", "busy", 0, 0, false);
     }
@@ -257,7 +260,8 @@ fn a_change_recompresses_only_its_own_block() {
         rig.write("a", &format!("p{n}"), 0, 0, false);
     }
     rig.contents.tick(rig.now);
-    let (all, codec) = (rig.selector(("", "", "")), &rig.contents.codec);
+    let all = rig.selector(("", "", ""));
+    let codec = &rig.contents.codec;
     let compress = || {
         let snapshot = rig.contents.snapshot(&all, "", None).unwrap();
         let mut items = snapshot.select(codec, Arc::clone(&all), None).items;
@@ -281,7 +285,8 @@ fn a_change_recompresses_only_its_own_block() {
     assert!(after.len() > 20);
     assert_eq!(redone.count(), 1);
 
-    let (head, tail) = (Block::compress(b"[", false), Block::compress(b"]", true));
+    let head = Block::compress(b"[", false);
+    let tail = Block::compress(b"]", true);
     let stream = [&head.deflated[..], &after.concat(), &tail.deflated].concat();
     let mut text = String::new();
     flate2::read::DeflateDecoder::new(&stream[..])
@@ -326,7 +331,8 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     // So long that the next batch is not due by chance.
     let window = Duration::from_secs(86_400);
     let mut rig = Rig::new(1 << 20, 1);
-    (rig.batch_for, rig.now) = (Some(window), rig.now + BATCHES_IN_RING_MIN * window);
+    rig.batch_for = Some(window);
+    rig.now = rig.now + BATCHES_IN_RING_MIN * window;
     let watch = |user: String, fields: &str| {
         let watch = rig
             .contents

@@ -125,7 +125,8 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_between_turns_that_keep_connections_whole() {
-        let (log, queue) = (Log::default(), WakeQueue::current().unwrap());
+        let log = Log::default();
+        let queue = WakeQueue::current().unwrap();
         queue.wake(wakeups(&log, 0..500));
         WakeQueue::current()
             .unwrap()
@@ -142,7 +143,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_few_watchers_overtake_a_round_and_many_follow_it() {
-        let (log, queue) = (Log::default(), WakeQueue::current().unwrap());
+        let log = Log::default();
+        let queue = WakeQueue::current().unwrap();
         queue.wake(wakeups(&log, 1000..2000));
         tokio::task::yield_now().await;
         queue.wake(wakeups(&log, 0..100));

@@ -151,11 +151,9 @@ mod tests {
 
     #[test]
     fn only_reads_that_overlap_are_a_burst() {
-        let (concurrent, now, ann) = (
-            Arc::new(ConcurrentReads::default()),
-            clock::now(),
-            user("ann"),
-        );
+        let concurrent = Arc::new(ConcurrentReads::default());
+        let now = clock::now();
+        let ann = user("ann");
         for _ in 0..100 {
             let _alone = concurrent.join(&ann, HOST, now);
             assert_eq!(concurrent.size(&ann, now), 1);
@@ -169,7 +167,9 @@ mod tests {
 
     #[test]
     fn a_wave_needs_many_callers_within_a_second() {
-        let (concurrent, now, ann) = (ConcurrentReads::default(), clock::now(), user("ann"));
+        let concurrent = ConcurrentReads::default();
+        let now = clock::now();
+        let ann = user("ann");
         assert!((0..100).all(|_| !concurrent.join_wave(&ann, now)));
         let join = |n: usize| concurrent.join_wave(&user(&format!("node-{n}")), now);
         assert!((2..WAVE_SIZE).all(|n| !join(n)));
@@ -180,8 +180,10 @@ mod tests {
 
     #[test]
     fn each_other_caller_counts_once() {
-        let (concurrent, now) = (Arc::new(ConcurrentReads::default()), clock::now());
-        let (busy, ann) = (user("busy"), user("ann"));
+        let concurrent = Arc::new(ConcurrentReads::default());
+        let now = clock::now();
+        let busy = user("busy");
+        let ann = user("ann");
         let loops: Vec<_> = (0..20).map(|_| concurrent.join(&busy, HOST, now)).collect();
         let _lone = concurrent.join(&ann, HOST, now);
         assert_eq!(

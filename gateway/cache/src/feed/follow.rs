@@ -34,12 +34,15 @@ pub(super) async fn follow(
     resumed: &Notify,
 ) -> Stop {
     let mut on_start = None;
-    let (mut pause, mut keep) = (PAUSE_MIN, Some(listed_at));
+    let mut pause = PAUSE_MIN;
+    let mut keep = Some(listed_at);
     'rounds: loop {
         barrier.skip_unchanged(contents);
-        let (mut verdict, mut cause) = (ResumeAction::Outage, None);
+        let mut verdict = ResumeAction::Outage;
+        let mut cause = None;
         let revision = contents.resume_revision();
-        let (ranked, mut missed) = (feed.ranked_endpoints(), None);
+        let ranked = feed.ranked_endpoints();
+        let mut missed = None;
         let best = ranked.first().cloned();
         for endpoint in keep.take().into_iter().chain(ranked) {
             // A new list from a healthy apiserver is better than the history of a stuck one.
@@ -57,7 +60,8 @@ pub(super) async fn follow(
             let error = match result {
                 // Its timeout. The same apiserver is the surest to have the history.
                 Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
-                    (keep, on_start) = (Some(endpoint), None);
+                    keep = Some(endpoint);
+                    on_start = None;
                     continue 'rounds;
                 }
                 Ok(()) => None,
@@ -81,7 +85,8 @@ pub(super) async fn follow(
                 feed.disconnected(Some(&SourceError::NotReady));
             }
             if action >= verdict {
-                (verdict, cause) = (action, error);
+                verdict = action;
+                cause = error;
             }
         }
         feed.set_unreachable(verdict == ResumeAction::Outage);

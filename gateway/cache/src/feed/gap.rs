@@ -32,7 +32,8 @@ pub(crate) struct Gap {
 
 impl Gap {
     pub(super) async fn after(contents: &Contents, budget: &Arc<Budget>) -> Option<Arc<Self>> {
-        let ((objects, revision), hasher) = (contents.objects()?, RandomState::default());
+        let (objects, revision) = contents.objects()?;
+        let hasher = RandomState::default();
         let digesting = blocking(move || {
             let digests = objects.values().map(|it| hasher.hash_one(&it.bytes));
             let mut digests: Vec<u64> = digests.collect();

@@ -66,7 +66,8 @@ impl Feed {
         if !self.key.is_grouped() {
             return endpoints;
         }
-        let (working, members) = (self.working_endpoints(), self.group_members());
+        let working = self.working_endpoints();
+        let members = self.group_members();
         let mut group = self.shared.group.lock();
         let current = group.endpoint.take();
         // The balancer offers only a few of many endpoints.
@@ -113,7 +114,8 @@ impl Feed {
     }
 
     fn are_volumes_behind(&self, endpoint: &Arc<str>) -> bool {
-        let (members, chosen) = (self.group_members(), self.group_endpoint());
+        let members = self.group_members();
+        let chosen = self.group_endpoint();
         let mut volumes = members.iter().filter(|feed| feed.key.is_of_volumes());
         volumes.any(|feed| {
             let link = feed.link.borrow();

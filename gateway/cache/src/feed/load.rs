@@ -50,7 +50,8 @@ pub(super) async fn load(feed: &Feed, has_failed: bool) -> Result<Loaded, Stop> 
 }
 
 async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
-    let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
+    let source = feed.source(endpoint);
+    let budget = &feed.shared.budget;
     let found = source.discover().await.map_err(|error| match error {
         SourceError::Unreachable(_) => Stop::NoDiscovery(error),
         _ => Stop::Source(error),
@@ -68,7 +69,8 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let names = (&*feed.key.api_version(), &*found.kind);
     let list = (&*first.kind, first.is_custom);
     let codec = Arc::new(Codec::new(feed.key.encoding, names, found.namespaced, list));
-    let (revision, has_more) = (first.revision, !first.continue_token.is_empty());
+    let revision = first.revision;
+    let has_more = !first.continue_token.is_empty();
 
     // A large list can take longer than the apiserver keeps events, so they are collected meanwhile.
     let mut events = Vec::new();
@@ -128,7 +130,8 @@ async fn fill<'a>(
     (mut page, mut permit): (List, PagePermit<'a>),
     pages: &mut Pages<'_>,
 ) -> Result<Store, Stop> {
-    let (shared, mut store) = (&feed.shared, Store::new(&feed.shared.budget));
+    let shared = &feed.shared;
+    let mut store = Store::new(&feed.shared.budget);
     loop {
         feed.note_page();
         let bytes: u64 = page.items.iter().map(|it| it.len() as u64).sum();

@@ -137,7 +137,8 @@ pub(crate) struct Link {
 impl Link {
     fn enter(&mut self, phase: Phase) {
         if self.phase != phase {
-            (self.phase, self.since) = (phase, clock::now());
+            self.phase = phase;
+            self.since = clock::now();
             self.reconnecting_since = self.since;
         }
     }
@@ -387,16 +388,20 @@ impl Feed {
 
     /// Returns when the resource no longer exists.
     async fn run(&self) {
-        let (cluster, resource) = (self.shared.cluster.name(), self.key.name());
+        let cluster = self.shared.cluster.name();
+        let resource = self.key.name();
         let encoding = self.key.encoding.name();
-        let (mut pause, mut has_loaded, mut logged) = (Duration::ZERO, false, String::new());
+        let mut pause = Duration::ZERO;
+        let mut has_loaded = false;
+        let mut logged = String::new();
         let mut has_failed = false;
         loop {
             let loaded = Box::pin(load::load(self, has_failed)).await;
             has_failed = loaded.is_err();
             let stop = match loaded {
                 Ok(loaded) => {
-                    let (objects, began) = (loaded.contents.sizes().objects, clock::now());
+                    let objects = loaded.contents.sizes().objects;
+                    let began = clock::now();
                     tracing::info!(cluster, resource, encoding, objects, "cache loaded");
                     let is_relist = std::mem::replace(&mut has_loaded, true);
                     self.counts
@@ -528,7 +533,8 @@ impl Feed {
     }
 
     async fn wait_for_memory(&self, pause: Duration) {
-        let (limit, began) = (self.shared.budget.limit(), clock::now());
+        let limit = self.shared.budget.limit();
+        let began = clock::now();
         while self.shared.budget.limit() == limit && clock::since(began) < TOO_LARGE_RETRY {
             sleep(Duration::from_secs(1)).await;
             let is_due = clock::since(began) >= pause && self.usage.is_in_use(clock::now());

@@ -55,7 +55,8 @@ impl Feed {
 
     /// Whether it takes clients' new reads.
     pub(crate) fn is_serving(&self, now: Instant) -> bool {
-        let (settings, key) = (self.shared.settings.load(), &self.key);
+        let settings = self.shared.settings.load();
+        let key = &self.key;
         settings.names(&key.group, &key.resource)
             || (self.usage.is_in_demand(now)
                 && settings.is_automatic_for(&key.group, &key.resource))

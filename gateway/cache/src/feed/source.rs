@@ -248,7 +248,8 @@ impl<'a> Source<'a> {
         timeout: Duration,
     ) -> Result<u64, SourceError> {
         let absent = self.key.absent(is_namespaced);
-        let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
+        let transport = self.cluster.at(self.endpoint);
+        let bytes = SMALL_BYTES_MAX;
         let client = Client::new(&*transport, Limits { timeout, bytes });
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)
     }
@@ -298,7 +299,8 @@ impl<'a> Source<'a> {
         after: u64,
         seconds: u64,
     ) -> Result<Events, SourceError> {
-        let (all, after) = (self.key.collection(""), after.to_string());
+        let all = self.key.collection("");
+        let after = after.to_string();
         let transport = self.cluster.at(self.endpoint);
         let watch = Client::new(&*transport, WATCH).watch(&all, &after, seconds);
         Ok(Events {

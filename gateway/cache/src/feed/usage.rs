@@ -163,7 +163,8 @@ mod tests {
     #[test]
     fn past_reads_fade_and_open_watches_do_not() {
         let began = clock::now();
-        let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
+        let usage = Usage::new(began);
+        let at = |it| began + Duration::from_secs(it);
         usage.note_use(true);
         (0..20).for_each(|_| usage.note_use(false));
         let uses = [0, 300, 600].map(|it| usage.uses(1, at(it)).round());
@@ -173,7 +174,8 @@ mod tests {
     #[test]
     fn a_feed_goes_idle_after_a_minute_and_stops_after_ten() {
         let began = clock::now();
-        let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
+        let usage = Usage::new(began);
+        let at = |it| began + Duration::from_secs(it);
         let state = |it| (usage.is_in_use(at(it)), usage.is_requested(at(it)));
         assert_eq!(state(59), (true, true));
         assert_eq!(state(60), (false, true));

@@ -65,7 +65,8 @@ pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Sto
                 }
             }
             Err(error) => {
-                let (cluster, resource) = (feed.shared.cluster.name(), feed.key.name());
+                let cluster = feed.shared.cluster.name();
+                let resource = feed.key.name();
                 tracing::info!(cluster, resource, %error, "cannot verify the cache this time");
             }
         }
@@ -106,7 +107,8 @@ async fn refresh(
 ) -> Result<Option<Malformed>, SourceError> {
     let (ours, revision) = contents.objects().ok_or(SourceError::Expired)?;
     let mut pages = feed.source(endpoint).pages(Some(revision));
-    let (mut listed, mut replaced) = (0, 0_u64);
+    let mut listed = 0;
+    let mut replaced = 0_u64;
     loop {
         let permit = feed.reserve_page().await;
         let Some(page) = pages.next(&permit).await? else {
@@ -140,7 +142,8 @@ async fn refresh(
         return difference(contents, revision, why);
     }
     if replaced > 0 {
-        let (cluster, resource) = (feed.shared.cluster.name(), feed.key.name());
+        let cluster = feed.shared.cluster.name();
+        let resource = feed.key.name();
         tracing::warn!(
             cluster,
             resource,
@@ -159,14 +162,16 @@ async fn arbitrate(
 ) -> Result<Option<Malformed>, SourceError> {
     let (ours, revision) = contents.objects().ok_or(SourceError::Expired)?;
     let source = feed.source(other);
-    let (mut pages, mut disputed, mut start) =
-        (source.pages(Some(revision)), Vec::new(), Bound::Unbounded);
+    let mut pages = source.pages(Some(revision));
+    let mut disputed = Vec::new();
+    let mut start = Bound::Unbounded;
     while disputed.len() < DISPUTED_MAX {
         let permit = feed.reserve_page().await;
         let Some(page) = pages.next(&permit).await? else {
             break;
         };
-        let (codec, is_last) = (Arc::clone(&contents.codec), page.continue_token.is_empty());
+        let codec = Arc::clone(&contents.codec);
+        let is_last = page.continue_token.is_empty();
         let theirs = blocking(move || {
             let objects = page.items.iter().map(|it| codec.decode_item(it));
             objects
@@ -207,7 +212,8 @@ async fn arbitrate(
     }
     if !disputed.is_empty() {
         feed.set_avoided(other);
-        let (cluster, resource) = (feed.shared.cluster.name(), feed.key.name());
+        let cluster = feed.shared.cluster.name();
+        let resource = feed.key.name();
         tracing::warn!(
             cluster,
             resource,
@@ -236,7 +242,8 @@ pub(super) async fn verify_after_resuming(
 ) -> Stop {
     loop {
         resumed.notified().await;
-        let (mut failures, mut pause) = (0, RESUMED_PAUSE_MIN);
+        let mut failures = 0;
+        let mut pause = RESUMED_PAUSE_MIN;
         // Without an endpoint it has lost its watch again, and the next one notifies.
         while let Some(own) = feed.endpoint() {
             match Box::pin(find_change(feed, contents, &own, &mut known)).await {
@@ -283,10 +290,8 @@ async fn compare(
     let (objects, revision) = contents.objects().ok_or(SourceError::Expired)?;
     let ours = blocking(move || Ok(Digest::default().with(objects.values().map(|it| &*it.bytes))));
     let ours = ours.await?;
-    let (mut pages, mut theirs) = (
-        feed.source(endpoint).pages(Some(revision)),
-        Digest::default(),
-    );
+    let mut pages = feed.source(endpoint).pages(Some(revision));
+    let mut theirs = Digest::default();
     loop {
         let permit = feed.reserve_page().await;
         match pages.next(&permit).await? {

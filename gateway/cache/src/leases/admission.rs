@@ -49,7 +49,8 @@ pub(super) struct Admission(tokio::sync::Mutex<State>);
 
 impl Admission {
     pub(super) async fn check(&self, store: &dyn Metastore, root: &str) -> Result<(), Reason> {
-        let (mut state, now) = (self.0.lock().await, clock::now());
+        let mut state = self.0.lock().await;
+        let now = clock::now();
         if state.failed_until.is_some_and(|until| now < until) {
             return Err(Reason::Store);
         }
@@ -66,7 +67,8 @@ impl Admission {
                     None => tracing::info!("no admission rule matches node Lease renewals now"),
                 }
             }
-            (state.valid_until, state.matching) = (Some(now + VALID_FOR), matching);
+            state.valid_until = Some(now + VALID_FOR);
+            state.matching = matching;
         }
         match state.matching {
             Some(_) => Err(Reason::Admission),

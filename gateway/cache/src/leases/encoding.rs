@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn any_other_changed_byte_is_not_a_renewal() {
-        let (stored, new_time) = (lease("", 1, &time(5, 0)), time(15, 0));
+        let stored = lease("", 1, &time(5, 0));
+        let new_time = time(15, 0);
         let request = lease("7", 1, &new_time);
         for at in 0..request.len() - new_time.len() {
             for bit in 0..8 {

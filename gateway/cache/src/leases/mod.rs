@@ -116,7 +116,8 @@ impl Cache {
             return None;
         }
         let root = settings.metastore_prefix.clone()?;
-        let (agent, accept) = (headers.get(USER_AGENT), headers.get(ACCEPT));
+        let agent = headers.get(USER_AGENT);
+        let accept = headers.get(ACCEPT);
         // A parameter can ask for another form, such as metadata only.
         if accept.is_some_and(|it| it.as_bytes().contains(&b';')) {
             return None;

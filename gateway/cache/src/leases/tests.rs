@@ -58,7 +58,8 @@ async fn a_webhook_that_another_replica_stored_stops_local_renewals() {
 
 #[tokio::test(start_paused = true)]
 async fn renewals_share_one_wait_for_a_replica_that_hangs() {
-    let (admission, hanging) = (Admission::default(), Replica::new(60 * SECOND));
+    let admission = Admission::default();
+    let hanging = Replica::new(60 * SECOND);
     let began = Instant::now();
     let results = join_all((0..5).map(|_| admission.check(&hanging, ""))).await;
     assert_eq!(results, [Err(Reason::Store); 5]);

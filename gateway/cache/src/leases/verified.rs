@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn nodes_that_start_together_have_every_sixth_renewal_forwarded_in_turns() {
-        let (verified, began) = (Verified::default(), clock::now());
+        let verified = Verified::default();
+        let began = clock::now();
         let caller = verified.caller("kubelet");
         let keys: Vec<_> = (0..6000).map(|it| format!("node-{it}")).collect();
         let forwarded_in = |round: u64| {
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn the_entries_of_removed_nodes_are_dropped() {
-        let (verified, began) = (Verified::default(), clock::now());
+        let verified = Verified::default();
+        let began = clock::now();
         for (key, now) in [("old", began), ("new", began + PERIOD)] {
             verified.confirm(key, Caller(0), 1, now);
         }

@@ -126,7 +126,8 @@ impl Attempt<'_> {
             Operation::List(_) | Operation::Get => None,
         };
         let timeout = self.timeout.into_iter().chain(duration).min();
-        let (access, received) = (&self.cache.access, self.context.received);
+        let access = &self.cache.access;
+        let received = self.context.received;
         let deadline = timeout.map(|timeout| received + timeout / 4);
         if !self.is_resumed_volume() {
             return until(deadline, wait).await;
@@ -354,7 +355,8 @@ impl Attempt<'_> {
     }
 
     pub(super) fn selector(&self, contents: &Contents) -> Option<Selector> {
-        let (codec, namespace) = (&contents.codec, self.read.namespace);
+        let codec = &contents.codec;
+        let namespace = self.read.namespace;
         let selector = Selector::new(
             codec,
             namespace,

@@ -17,7 +17,8 @@ use crate::status::Miss;
 
 impl Attempt<'_> {
     pub(super) async fn authorize(&self, contents: &Contents) -> Result<(), Miss> {
-        let (access, cluster) = (&self.cache.access, &*self.cache.shared.cluster);
+        let access = &self.cache.access;
+        let cluster = &*self.cache.shared.cluster;
         let is_resumed = self.is_resumed();
         let decision = if access.decide_at_once(&self.access_request) {
             Some(Decision::Allowed)
@@ -45,7 +46,8 @@ impl Attempt<'_> {
 
     /// For a watch whose wait for a load has ended without a decision. So have thousands of others.
     pub(super) fn refusal_after_hold(&self, feed: &Feed, miss: Miss) -> Option<Refusal> {
-        let (access, received) = (&self.cache.access, self.context.received);
+        let access = &self.cache.access;
+        let received = self.context.received;
         let has_waited = match miss {
             Miss::Unreviewed => true,
             Miss::Cold | Miss::Lagging => clock::since(received) > RECONNECT_WAIT,

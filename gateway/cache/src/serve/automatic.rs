@@ -60,7 +60,9 @@ impl Meter {
         attempt: &Attempt<'_>,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> Option<Box<Self>> {
-        let (info, read, settings) = (attempt.info, &attempt.read, cache.shared.settings.load());
+        let info = attempt.info;
+        let read = &attempt.read;
+        let settings = cache.shared.settings.load();
         if !settings.is_automatic_for(info.group(), info.resource())
             || !attempt.could_be_served()
             || !may_know_fields(info)
@@ -81,10 +83,8 @@ impl Meter {
         };
         let overlap = (is_list && !attempt.is_narrow).then(|| {
             let selection = (read.namespace, info.label_selector(), info.field_selector());
-            let (lists, page) = (
-                &cache.overlapping_lists,
-                (info.limit(), info.continue_token()),
-            );
+            let lists = &cache.overlapping_lists;
+            let page = (info.limit(), info.continue_token());
             [lists.join(&key), lists.join((&key, selection, page))]
         });
         let is_saved = matches!(read.version, Version::Any | Version::AtLeast(_))
@@ -121,7 +121,8 @@ impl Meter {
     }
 
     async fn load(&mut self, attempt: &Attempt<'_>) -> bool {
-        let (access, shared) = (&self.cache.access, &self.cache.shared);
+        let access = &self.cache.access;
+        let shared = &self.cache.shared;
         let deciding = access.decide(&*shared.cluster, &attempt.access_request, true);
         if deciding.await != Decision::Allowed {
             return false;

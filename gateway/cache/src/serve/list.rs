@@ -42,7 +42,8 @@ impl ListBody {
         accepts_gzip: bool,
         deadline: Option<Instant>,
     ) -> Self {
-        let (revision, position) = (snapshot.revision, snapshot.position);
+        let revision = snapshot.revision;
+        let position = snapshot.position;
         let codec = contents.codec_for(selector);
         let page = snapshot.page(codec, selector, limit).await;
         let last_key = page
@@ -103,7 +104,8 @@ impl ListBody {
         if let Some(head) = self.head.take() {
             member.append(&mut out, &Block::compress(&head, false));
         }
-        let (contents, now) = (&self.contents, clock::now());
+        let contents = &self.contents;
+        let now = clock::now();
         while !items.is_empty() && out.len() < FRAME_BYTES / 2 {
             let is_first = std::mem::take(&mut is_first);
             let block = contents.blocks.next(&self.codec, items, is_first, now);

@@ -164,7 +164,8 @@ impl Cache {
         headers: &HeaderMap,
         admission: &mut impl Admission,
     ) -> Outcome {
-        let (group, version) = (info.group(), info.version());
+        let group = info.group();
+        let version = info.version();
         let is_local = self
             .aggregation
             .is_local(&self.shared, group, version)

@@ -88,7 +88,8 @@ pub(super) fn choose(input: PlanInput) -> Plan {
 }
 
 fn choose_with_contents(input: PlanInput) -> Plan {
-    let (is_stale, is_in_burst) = (input.feed == FeedState::Stale, input.wait == Wait::InBurst);
+    let is_stale = input.feed == FeedState::Stale;
+    let is_in_burst = input.wait == Wait::InBurst;
     match (input.proof, input.resume) {
         _ if !input.has_valid_selector => Plan::Forward(Miss::Parameters),
         (Proof::Metastore | Proof::Probe, _) if is_stale => Plan::Forward(Miss::Lagging),

@@ -70,7 +70,8 @@ impl Reauthorization {
 
 /// As for a watch that resumes.
 async fn decide(cache: Weak<Cache>, request: Option<Arc<AccessRequest>>) -> Option<Decision> {
-    let (cache, request) = (cache.upgrade()?, request?);
+    let cache = cache.upgrade()?;
+    let request = request?;
     let access = &cache.access;
     let is_paced = !access.skips_hold(&request, false);
     let deciding = Box::pin(access.decide(&*cache.shared.cluster, &request, is_paced));

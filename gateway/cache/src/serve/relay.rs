@@ -151,7 +151,8 @@ impl Relay {
         attempt: &Attempt<'_>,
         is_caller_known: bool,
     ) -> Option<Box<Self>> {
-        let (info, read) = (attempt.info, &attempt.read);
+        let info = attempt.info;
+        let read = &attempt.read;
         let Operation::Watch(options) = read.operation else {
             return None;
         };
@@ -225,7 +226,8 @@ struct Follower {
 impl Follower {
     /// Moves the complete events to `out`, up to where the cache takes over. Returns its body then.
     fn pass(&mut self, out: &mut Vec<u8>) -> Result<Option<Body>, sluice_kube::Error> {
-        let (encoding, is_streaming_list) = (self.relay.key.encoding, self.relay.is_streaming_list);
+        let encoding = self.relay.key.encoding;
+        let is_streaming_list = self.relay.is_streaming_list;
         while let Some(frame) = self.framer.pop()? {
             let mut next = self.progress;
             let cut = next.advance(encoding, &frame, is_streaming_list);
@@ -260,7 +262,8 @@ impl Follower {
 
     /// Tries to take over between events. Otherwise the feed's start or progress wakes the task.
     fn take_over_idle(&mut self, cx: &mut Context<'_>) -> Option<Body> {
-        let (seen, cache) = (self.seen?, self.relay.cache.upgrade()?);
+        let seen = self.seen?;
+        let cache = self.relay.cache.upgrade()?;
         let started = Arc::clone(&cache.feed_started).notified_owned();
         let progressed = self
             .feed()
@@ -274,7 +277,8 @@ impl Follower {
 
     /// Starts the feed if that was not possible when the watch began.
     fn feed(&self) -> Option<Arc<Feed>> {
-        let (cache, key) = (self.relay.cache.upgrade()?, &self.relay.key);
+        let cache = self.relay.cache.upgrade()?;
+        let key = &self.relay.key;
         if cache.mode() != Mode::Enforce
             || cache.aggregation.origin(&key.group, &key.version) != Origin::Local
         {
@@ -289,7 +293,8 @@ impl Follower {
 
     /// The rest of the watch, if the cache has all events that follow.
     fn take_over(&self, seen: Seen) -> Option<Body> {
-        let (relay, feed) = (&self.relay, self.feed()?);
+        let relay = &self.relay;
+        let feed = self.feed()?;
         feed.usage.note_read(clock::now());
         let contents = feed.current().filter(|_| !feed.is_displaced())?;
         if (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it)) {
@@ -370,7 +375,8 @@ impl HttpBody for Relayed {
                 let Some(cached) = follower.and_then(|follower| follower.take_over_idle(cx)) else {
                     return Poll::Pending;
                 };
-                (this.source, this.follower) = (cached, None);
+                this.source = cached;
+                this.follower = None;
                 continue;
             };
             let data = polled.as_ref().and_then(|it| it.as_ref().ok()?.data_ref());
@@ -380,7 +386,10 @@ impl HttpBody for Relayed {
             let mut out = Vec::with_capacity(data.len());
             follower.framer.push(data.clone());
             match follower.pass(&mut out) {
-                Ok(Some(cached)) => (this.source, this.follower) = (cached, None),
+                Ok(Some(cached)) => {
+                    this.source = cached;
+                    this.follower = None;
+                }
                 Ok(None) => {}
                 Err(_) => return Poll::Ready(Some(Err(BodyError::Cut("an event is too large")))),
             }

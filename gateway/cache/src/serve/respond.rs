@@ -26,7 +26,8 @@ impl Attempt<'_> {
         contents: &Arc<Contents>,
         selector: Selector,
     ) -> Result<Response<Body>, Miss> {
-        let (codec, mut is_compressed) = (contents.codec_for(&selector), false);
+        let codec = contents.codec_for(&selector);
+        let mut is_compressed = false;
         let body = match &self.read.operation {
             Operation::Get => {
                 let object = contents.get(&object::key(self.read.namespace, self.info.name()));
@@ -40,7 +41,8 @@ impl Attempt<'_> {
                 let snapshot = contents
                     .snapshot(&selector, &paging.start, exact)
                     .ok_or(Miss::History)?;
-                let (selector, gzip) = (Arc::new(selector), self.read.accepts_gzip);
+                let selector = Arc::new(selector);
+                let gzip = self.read.accepts_gzip;
                 let body = Box::pin(ListBody::new(
                     (&self.cache.shared.responses, contents),
                     snapshot,

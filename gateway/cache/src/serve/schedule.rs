@@ -30,7 +30,8 @@ pub(super) fn next_bookmark(
     let last = deadline
         .checked_sub(BOOKMARK_BEFORE_END)
         .filter(|last| *last > now)?;
-    let (origin, period) = (on_grid(connected), BOOKMARK_EVERY.as_secs());
+    let origin = on_grid(connected);
+    let period = BOOKMARK_EVERY.as_secs();
     let periods = now.duration_since(origin).as_secs() / period + 1;
     Some(last.min(origin + Duration::from_secs(periods * period)))
 }

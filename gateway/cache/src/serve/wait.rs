@@ -93,13 +93,15 @@ impl Attempt<'_> {
         }
         // A read of a future version stays for seconds, so one client could keep up a burst.
         let is_counted = self.read.version == Version::Latest;
-        let (caller, now) = (&self.context.user, clock::now());
+        let caller = &self.context.user;
+        let now = clock::now();
         let may_join_wave = is_counted && link.phase == Phase::Ready && self.gains_from_wave();
         if may_join_wave && feed.concurrent_reads.join_wave(caller, now) {
             // It is not counted, or the wave's wait would make other reads a burst.
             return (Wait::InBurst, None);
         }
-        let (reads, is_watch) = (&feed.concurrent_reads, self.info.is_watch());
+        let reads = &feed.concurrent_reads;
+        let is_watch = self.info.is_watch();
         let counted = is_counted.then(|| reads.join(caller, self.context.client.ip(), now));
         let readers = reads.size(caller, now).max(1);
         // A watch waits once, but a client's workers would wait again for each list.

@@ -103,7 +103,8 @@ impl WatchBody {
             let page = snapshot
                 .page(contents.codec_for(selector), selector, None)
                 .await;
-            let (responses, deadline) = (&feed.shared.responses, Some(body.deadline.into_std()));
+            let responses = &feed.shared.responses;
+            let deadline = Some(body.deadline.into_std());
             let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
             body.initial = Some(Box::new(Initial {
                 items,
@@ -167,8 +168,10 @@ impl WatchBody {
     /// Moves to the contents that the feed has listed after a gap. Returns whether it missed
     /// nothing, or `None` if that is for the client's next request to find out.
     fn cross_gap(&mut self) -> Option<bool> {
-        let (old, selector) = (&self.contents, &self.watcher.selector);
-        let (seen, new) = (old.revision(), self.feed.current()?);
+        let old = &self.contents;
+        let selector = &self.watcher.selector;
+        let seen = old.revision();
+        let new = self.feed.current()?;
         let gap = self
             .feed
             .gap_after(self.newest_sent.max(self.watcher.seen))?;
@@ -186,7 +189,8 @@ impl WatchBody {
             self.feed.shared.release_wanted.notify_one();
         }
         old.unwatch(&self.watcher);
-        (self.contents, self.watcher) = (new, watcher);
+        self.contents = new;
+        self.watcher = watcher;
         Some(true)
     }
 
@@ -244,7 +248,8 @@ impl WatchBody {
     }
 
     fn expire(&mut self, message: &str) -> Polled {
-        (self.stage, self.initial) = (Stage::Closed, None);
+        self.stage = Stage::Closed;
+        self.initial = None;
         let event = self.contents.codec.expired_event(message);
         Poll::Ready(Some(Ok(Frame::data(event.into()))))
     }

@@ -97,7 +97,10 @@ async fn stuck_watches_of_roles_do_not_delay_a_revocation() {
     gateway.set_review("guests/ann", Fails);
     assert_eq!(gateway.keep_reading("guests/ann", 20 * SECOND).await, "hit");
     let unbound = Some(apiserver.write_other());
-    apiserver.change(|state| (state.are_roles_stuck, state.guests_unbound_at) = (true, unbound));
+    apiserver.change(|state| {
+        state.are_roles_stuck = true;
+        state.guests_unbound_at = unbound;
+    });
     assert_eq!(
         gateway.keep_reading("guests/ann", REVOKED_WITHIN).await,
         "access"

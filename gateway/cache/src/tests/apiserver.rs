@@ -187,7 +187,8 @@ impl ApiServer {
             }
             ("configmaps", _) if info.name().is_empty() && page < slow_pages => {
                 sleep(page_delay).await;
-                let (revision, next) = (self.revision(), page + 1);
+                let revision = self.revision();
+                let next = page + 1;
                 ok(format!(
                     r#"{{"kind":"ConfigMapList","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}","continue":"{next}"}},"items":[]}}"#
                 ))
@@ -289,7 +290,8 @@ impl ApiServer {
 
     /// Of the watches without a version, only those without bookmarks get initial events.
     fn watch(&self, index: usize, info: RequestInfo) -> Response<Body> {
-        let (state, now) = (self.state.borrow(), Instant::now());
+        let state = self.state.borrow();
+        let now = Instant::now();
         let start = info.resource_version().parse().unwrap_or(state.revision);
         let is_of_pods = info.resource() == "pods";
         if start < state.endpoints[index].history_from {
@@ -349,8 +351,10 @@ impl OpenWatch {
         }
         loop {
             {
-                let (state, now) = (self.changes.borrow_and_update(), Instant::now());
-                let (endpoint, resource) = (&state.endpoints[self.index], self.info.resource());
+                let state = self.changes.borrow_and_update();
+                let now = Instant::now();
+                let endpoint = &state.endpoints[self.index];
+                let resource = self.info.resource();
                 if endpoint.epoch != self.epoch || endpoint.is_down || now >= self.deadline {
                     return None;
                 }
@@ -474,7 +478,8 @@ impl Upstream for ApiServer {
     }
 
     fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
-        let (mut all, usable) = (self.all_endpoints(), self.usable_endpoints());
+        let mut all = self.all_endpoints();
+        let usable = self.usable_endpoints();
         all.rotate_left(self.state.borrow().first_choice);
         all.sort_by_key(|name| !usable.contains(name));
         all

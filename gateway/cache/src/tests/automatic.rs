@@ -15,7 +15,10 @@ impl Gateway {
             apiserver.write(&format!("{n:0>10000}"), Some("red"));
         }
         let gateway = Gateway::cold(&apiserver);
-        gateway.configure(|settings| (settings.is_automatic, settings.resources) = (true, vec![]));
+        gateway.configure(|settings| {
+            settings.is_automatic = true;
+            settings.resources = vec![];
+        });
         (gateway, apiserver)
     }
 
@@ -63,7 +66,8 @@ async fn a_burst_of_large_lists_waits_for_the_feed_that_it_starts() {
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_small_lists_waits_only_for_the_first_result() {
-    let ((gateway, apiserver), began) = (Gateway::automatic(1), Instant::now());
+    let (gateway, apiserver) = Gateway::automatic(1);
+    let began = Instant::now();
     apiserver.change(|state| state.review_cpu = MINUTE);
     assert_eq!(gateway.list_together(ANY_VERSION).await, 300);
     assert_eq!(began.elapsed().as_secs(), 2);
@@ -148,7 +152,8 @@ async fn a_poller_gets_a_feed_only_if_that_would_serve_it() {
 
 #[tokio::test(start_paused = true)]
 async fn one_list_of_each_of_many_resources_starts_nothing() {
-    let ((gateway, apiserver), began) = (Gateway::automatic(1), Instant::now());
+    let (gateway, apiserver) = Gateway::automatic(1);
+    let began = Instant::now();
     apiserver.change(|state| state.delay = SECOND);
     let list = |n| gateway.list_whole(request_to(&format!("/api/v{n}/configmaps?{ANY_VERSION}")));
     assert_eq!(join_all((0..200).map(list)).await, ["uncached"; 200]);
@@ -161,8 +166,10 @@ async fn denied_reads_are_no_demand() {
     let (gateway, apiserver) = Gateway::automatic(1);
     apiserver.change(|state| _ = state.review_faults.insert("agent", ReviewFault::NotAllowed));
     for query in [ANY_VERSION, "watch=1&resourceVersion=1"] {
-        let (info, mut pending) = (request_to(&format!("/api/v1/services?{query}")), Vec::new());
-        let (context, headers) = (gateway.context("agent"), HeaderMap::new());
+        let info = request_to(&format!("/api/v1/services?{query}"));
+        let mut pending = Vec::new();
+        let context = gateway.context("agent");
+        let headers = HeaderMap::new();
         for _ in 0..50 {
             let unsent = Box::pin(gateway.cache.read(&context, &info, &headers)).await;
             pending.push((unsent, gateway.send("agent", info.clone()).await));
@@ -207,9 +214,11 @@ async fn a_remembered_feed_serves_until_its_demand_is_known() {
 async fn observe_mode_starts_the_same_feeds() {
     let (gateway, apiserver) = Gateway::automatic(1);
     gateway.configure(|settings| settings.mode = Mode::Observe);
-    let (info, mut open) = (watch_request(ALL, apiserver.revision()), Vec::new());
+    let info = watch_request(ALL, apiserver.revision());
+    let mut open = Vec::new();
     for count in 0..10 {
-        let (context, headers) = (gateway.context("agent"), HeaderMap::new());
+        let context = gateway.context("agent");
+        let headers = HeaderMap::new();
         let observation = gateway.cache.observe(&context, &info, &headers, || false);
         let mut response = apiserver.handle(info.clone(), Bytes::new()).await.unwrap();
         let expected = if count < 9 { "uncached" } else { "would_hit" };

@@ -33,7 +33,10 @@ async fn until_idle(response: &mut Response<Body>) -> Vec<u8> {
 async fn compression_follows_the_apiserver_through_upgrades_and_feature_gates() {
     let (gateway, apiserver) = Gateway::start(1).await;
     for (minor, compresses) in [("36", false), ("37+", true), ("37+", false), ("38", true)] {
-        apiserver.change(|state| (state.minor, state.compresses) = (minor, compresses));
+        apiserver.change(|state| {
+            state.minor = minor;
+            state.compresses = compresses;
+        });
         apiserver.restart();
         sleep(10 * SECOND).await;
         for (query, encoding, expected) in [
@@ -56,7 +59,10 @@ async fn compression_follows_the_apiserver_through_upgrades_and_feature_gates() 
 #[tokio::test(start_paused = true)]
 async fn a_compressed_watch_has_the_same_events_at_the_same_time_from_shared_blocks() {
     let apiserver = ApiServer::new(1);
-    apiserver.change(|state| (state.minor, state.compresses) = ("37", true));
+    apiserver.change(|state| {
+        state.minor = "37";
+        state.compresses = true;
+    });
     for number in 0..300 {
         apiserver.write(&format!("{number:01000}"), Some("red"));
     }

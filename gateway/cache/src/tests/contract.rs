@@ -35,10 +35,8 @@ pub(super) async fn check(server: &impl Server) {
     server.write_other().await;
     revisions.push(current_revision(server).await);
 
-    let (red, named) = (
-        "labelSelector=color%3Dred",
-        "fieldSelector=metadata.name%3Da",
-    );
+    let red = "labelSelector=color%3Dred";
+    let named = "fieldSelector=metadata.name%3Da";
     let at = |write: usize| format!("resourceVersion={}", revisions[write]);
     let exact = format!("{}&resourceVersionMatch=Exact", at(3));
     let stored = format!("{exact}&{named}&limit=1");
@@ -104,7 +102,8 @@ fn summarize((status, body): (u16, Vec<u8>), revisions: &[u64]) -> String {
     let describe = |object: &Value| {
         // A real apiserver writes its own Lease in between, and afterwards.
         let write = revisions.partition_point(|after| *after < revision_of(object));
-        let (write, metadata) = (write.min(revisions.len() - 1), &object["metadata"]);
+        let write = write.min(revisions.len() - 1);
+        let metadata = &object["metadata"];
         match metadata["name"]
             .as_str()
             .zip(metadata["labels"]["color"].as_str())

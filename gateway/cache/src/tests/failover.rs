@@ -16,8 +16,10 @@ async fn a_quick_rolling_restart_ends_no_watch_of_a_quiet_resource() {
     let cases = cases.flat_map(|case| [(case, SECOND / 10), (case, SECOND * 5 / 4)]);
     for case @ ((offset, pause), bookmark_delay) in cases {
         let (gateway, apiserver) = Gateway::start(2).await;
-        apiserver
-            .change(|state| (state.delay, state.bookmark_delay) = (SECOND / 5, bookmark_delay));
+        apiserver.change(|state| {
+            state.delay = SECOND / 5;
+            state.bookmark_delay = bookmark_delay;
+        });
         let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
         apiserver.only(1).set(|endpoint| endpoint.is_down = true);
         tokio::time::sleep_until((clock::next_second() + 3 * SECOND + offset).into()).await;
@@ -37,9 +39,10 @@ async fn a_feed_does_not_stay_at_an_unready_apiserver_that_gives_no_proof() {
     let (gateway, apiserver) = Gateway::start(2).await;
     let mut watch = gateway.watch(0, ALL, apiserver.revision()).await.unwrap();
     restart_second(&apiserver);
-    apiserver
-        .only(0)
-        .set(|endpoint| (endpoint.is_unready, endpoint.is_stuck) = (true, true));
+    apiserver.only(0).set(|endpoint| {
+        endpoint.is_unready = true;
+        endpoint.is_stuck = true;
+    });
     let lines = watch.read_for(10 * SECOND).await;
     assert!(
         matches!(&*lines, [only] if only.contains("410")),

@@ -30,7 +30,10 @@ async fn all_three_leave_an_apiserver_that_fails_any_of_them() {
         |endpoint| endpoint.is_down = true,
         |endpoint| endpoint.is_stuck = true,
         |endpoint| endpoint.are_pods_stuck = true,
-        |endpoint| (endpoint.fails_secrets, endpoint.epoch) = (true, 1),
+        |endpoint| {
+            endpoint.fails_secrets = true;
+            endpoint.epoch = 1;
+        },
     ];
     for fault in faults {
         let (gateway, apiserver) = start().await;
@@ -46,7 +49,10 @@ async fn all_three_leave_an_apiserver_that_fails_any_of_them() {
 async fn pods_resume_last() {
     let (gateway, apiserver) = start().await;
     let frozen = apiserver.only(0);
-    frozen.set(|endpoint| (endpoint.is_stuck, endpoint.are_pods_stuck) = (true, true));
+    frozen.set(|endpoint| {
+        endpoint.is_stuck = true;
+        endpoint.are_pods_stuck = true;
+    });
     apiserver.write("b", Some("red"));
     apiserver.replace_pod(Some(POD));
     frozen.set(|endpoint| endpoint.is_unready = true);
@@ -63,7 +69,10 @@ async fn pods_resume_last() {
 #[tokio::test(start_paused = true)]
 async fn pods_go_on_while_no_apiserver_serves_secrets() {
     let (gateway, apiserver) = start().await;
-    apiserver.set(|endpoint| (endpoint.fails_secrets, endpoint.epoch) = (true, 1));
+    apiserver.set(|endpoint| {
+        endpoint.fails_secrets = true;
+        endpoint.epoch = 1;
+    });
     apiserver.replace_pod(Some(POD));
     sleep(6 * SECOND).await;
     assert_eq!(gateway.cache.status()[1].objects, 1);
@@ -86,10 +95,8 @@ async fn only_the_first_read_of_a_volume_prefers_the_pods_apiserver() {
         ("ann", ANY_VERSION, (false, false)),
     ] {
         gateway.set_review(user, state::ReviewFault::NotAllowed);
-        let (context, info) = (
-            gateway.context(user),
-            request(&format!("{query}&{NAMED_A}")),
-        );
+        let context = gateway.context(user);
+        let info = request(&format!("{query}&{NAMED_A}"));
         let outcome = Box::pin(gateway.cache.read(&context, &info, &HeaderMap::new())).await;
         let Outcome::Forward(mut forwarding) = outcome else {
             panic!("{query} was not forwarded");

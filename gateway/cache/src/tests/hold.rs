@@ -22,7 +22,8 @@ async fn restart(pages: usize, page_seconds: u32) -> Gateway {
 
 /// The result of a resumed watch in a burst, and its seconds.
 async fn resume(gateway: &Gateway, user: &str, parameters: &str) -> (&'static str, u64) {
-    let (began, seen) = (Instant::now(), gateway.apiserver.revision());
+    let began = Instant::now();
+    let seen = gateway.apiserver.revision();
     let query = format!("watch=1&resourceVersion={seen}&{NAMED_A}&{parameters}");
     for n in 0..BURST_SIZE {
         let node = format!("system:node:early-{n}");
@@ -35,7 +36,8 @@ async fn resume(gateway: &Gateway, user: &str, parameters: &str) -> (&'static st
 #[tokio::test(start_paused = true)]
 async fn few_watches_reach_the_apiserver_while_the_pods_take_90_seconds() {
     let gateway = restart(9, 10).await;
-    let (apiserver, seen) = (&gateway.apiserver, gateway.apiserver.revision() - 1);
+    let apiserver = &gateway.apiserver;
+    let seen = gateway.apiserver.revision() - 1;
     let resume = async |n: usize| {
         let selector = format!("{NAMED_A}&labelSelector=%21absent{n}");
         gateway.watch(0, &selector, seen).await.unwrap()
@@ -94,7 +96,8 @@ async fn watches_are_held_while_their_own_feed_makes_progress() {
         apiserver.replace_pod(Some(POD));
         let seen = apiserver.write("a", Some("red"));
         apiserver.change(|state| state.slow_map_pages = (pages, page_seconds * SECOND));
-        let (gateway, began) = (Gateway::cold(&apiserver), Instant::now());
+        let gateway = Gateway::cold(&apiserver);
+        let began = Instant::now();
         gateway.start_node_volumes();
         sleep(SECOND).await;
         let query = format!("watch=1&resourceVersion={seen}&{NAMED_A}");

@@ -156,7 +156,8 @@ impl Gateway {
 
     /// `hit`, `stale`, or why the read would be forwarded.
     async fn result(&self, user: &str, query: &str) -> &'static str {
-        let (context, info) = (self.context(user), request(query));
+        let context = self.context(user);
+        let info = request(query);
         Box::pin(self.cache.read(&context, &info, &HeaderMap::new()))
             .await
             .name()
@@ -216,7 +217,8 @@ impl Reply {
     }
 
     async fn read_for(&mut self, time: Duration) -> Vec<String> {
-        let (deadline, mut lines) = (Instant::now() + time, Vec::new());
+        let deadline = Instant::now() + time;
+        let mut lines = Vec::new();
         while let Ok(Some(line)) = timeout_at(deadline, self.next()).await {
             lines.push(line);
         }

@@ -63,12 +63,14 @@ impl Informer {
     }
 
     fn next_expected(&self, apiserver: &ApiServer) -> Option<(u64, String)> {
-        let (state, seen) = (apiserver.state.borrow(), self.seen.get());
+        let state = apiserver.state.borrow();
+        let seen = self.seen.get();
         state.next_event(&watch_request(self.selector, seen), seen)
     }
 
     async fn list(&self, gateway: &Gateway) -> Option<()> {
-        let (info, written) = (request(self.selector), gateway.apiserver.revision());
+        let info = request(self.selector);
+        let written = gateway.apiserver.revision();
         let mut reply = gateway.send("informer", info.clone()).await?;
         let list: Value = serde_json::from_str(&reply.next().await?).unwrap();
         let version = list["metadata"]["resourceVersion"].as_str();
@@ -92,7 +94,10 @@ async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<
             1 => one.set(|endpoint| endpoint.epoch += 1),
             2 => apiserver.change(|state| state.compacted = state.revision),
             3 => one.set(|endpoint| endpoint.is_down = true),
-            4..8 => one.set(|endpoint| (endpoint.is_down, endpoint.is_unready) = (false, false)),
+            4..8 => one.set(|endpoint| {
+                endpoint.is_down = false;
+                endpoint.is_unready = false;
+            }),
             8 => drop(gateways.send_replace(Gateway::cold(apiserver))),
             9 => drop(gateways.send_replace(Gateway::warm(apiserver).await)),
             10..14 => _ = apiserver.write_other(),

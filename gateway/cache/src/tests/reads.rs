@@ -18,7 +18,8 @@ async fn assert_forwarded_at_once(gateway: &Gateway, query: &str) {
 #[tokio::test(start_paused = true)]
 async fn watches_of_one_name_that_follow_each_other_are_no_burst() {
     let (gateway, apiserver) = Gateway::start(1).await;
-    let (query, mut open) = (format!("{STREAMING}&{NAMED_A}"), Vec::new());
+    let query = format!("{STREAMING}&{NAMED_A}");
+    let mut open = Vec::new();
     assert_eq!(
         gateway
             .result("ann", &format!("{query}&{ANY_VERSION}"))
@@ -66,7 +67,8 @@ async fn one_callers_watches_share_a_proof_and_make_no_other_caller_wait() {
     let (gateway, apiserver) = Gateway::start(1).await;
     sleep(10 * SECOND).await;
     apiserver.write_other();
-    let (context, info) = (gateway.context("busy"), request(STREAMING));
+    let context = gateway.context("busy");
+    let info = request(STREAMING);
     let headers = HeaderMap::new();
     let burst = join_all((0..24).map(|_| gateway.cache.read(&context, &info, &headers)));
     let meanwhile = async {

@@ -37,7 +37,10 @@ async fn watches_leave_in_batches_and_get_their_events_until_then() {
         (|settings| settings.memory_limit = 16, &["tooLarge"]),
         // Without a policy, the limit falls to its default.
         (
-            |settings| (settings.resources, settings.memory_limit) = (Vec::new(), 16),
+            |settings| {
+                settings.resources = Vec::new();
+                settings.memory_limit = 16;
+            },
             &[],
         ),
     ];

@@ -19,7 +19,8 @@ struct Replica {
 
 impl Metastore for Replica {
     fn catch_up(&self) -> BoxFuture<'_, bool> {
-        let (delay, revision) = (*self.delay.lock(), self.source.revision());
+        let delay = *self.delay.lock();
+        let revision = self.source.revision();
         Box::pin(async move {
             let Some(delay) = delay else { return false };
             sleep(delay).await;
@@ -39,7 +40,8 @@ impl Metastore for Replica {
     }
 
     fn changes(&self, _prefix: &str, after: u64) -> Option<PrefixChanges> {
-        let (state, through) = (self.source.state.borrow(), self.revision());
+        let state = self.source.state.borrow();
+        let through = self.revision();
         let mut revisions = state.writes.iter().map(|write| write.revision);
         let newest = revisions.rfind(|revision| (after + 1..=through).contains(revision));
         Some(PrefixChanges::new(newest, through))

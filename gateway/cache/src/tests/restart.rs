@@ -26,7 +26,8 @@ fn cluster_with_missed_events() -> (ApiServer, u64) {
 }
 
 fn expected(apiserver: &ApiServer, selector: &str, seen: u64) -> Vec<String> {
-    let (state, info) = (apiserver.state.borrow(), watch_request(selector, seen));
+    let state = apiserver.state.borrow();
+    let info = watch_request(selector, seen);
     state.events(&info, seen).map(|(_, line)| line).collect()
 }
 
@@ -62,7 +63,8 @@ async fn many_watches_get_their_missed_events_from_the_cache() {
 async fn a_lone_watch_is_forwarded_at_once_and_taken_back_without_an_event() {
     for selector in [ALL, RED, NAMED_A] {
         let (apiserver, seen) = cluster_with_missed_events();
-        let (gateway, began) = (Gateway::warm(&apiserver).await, Instant::now());
+        let gateway = Gateway::warm(&apiserver).await;
+        let began = Instant::now();
         let mut watch = gateway.watch(0, selector, seen).await.unwrap();
         assert_eq!((watch.result, Instant::now()), ("history", began));
         let mut lines = watch.read_for(3 * SECOND).await;
@@ -94,7 +96,8 @@ async fn a_burst_gets_its_410_from_the_cache_only_if_the_apiserver_would_send_on
 
 #[tokio::test(start_paused = true)]
 async fn nothing_waits_for_a_feed_whose_lists_keep_failing() {
-    let ((apiserver, seen), began) = (cluster_with_missed_events(), Instant::now());
+    let (apiserver, seen) = cluster_with_missed_events();
+    let began = Instant::now();
     apiserver.change(|state| state.fails_lists = true);
     let gateway = Gateway::warm(&apiserver).await;
     assert_eq!(forwarded(&resume_many(&gateway, ALL, seen).await), 100);
@@ -187,7 +190,8 @@ async fn a_warm_up_loads_the_saved_feeds_that_the_policy_names() {
 
 #[tokio::test(start_paused = true)]
 async fn a_warm_up_does_not_wait_in_an_outage_and_loads_when_it_ends() {
-    let ((apiserver, _), began) = (cluster_with_missed_events(), Instant::now());
+    let (apiserver, _) = cluster_with_missed_events();
+    let began = Instant::now();
     apiserver.set(|endpoint| endpoint.is_down = true);
     let cache = Gateway::warm(&apiserver).await.cache;
     assert_eq!(Instant::now(), began);
@@ -246,7 +250,8 @@ async fn a_410_does_not_authorize_another_node_or_any_event() {
 
 #[tokio::test(start_paused = true)]
 async fn fewer_reviews_queue_at_a_busy_apiserver_and_they_finish_as_soon() {
-    let ((gateway, apiserver), cpu) = (Gateway::start(1).await, SECOND / 50);
+    let (gateway, apiserver) = Gateway::start(1).await;
+    let cpu = SECOND / 50;
     apiserver.change(|state| state.review_cpu = cpu);
     let heartbeat = async {
         sleep(2 * SECOND).await;
@@ -254,14 +259,18 @@ async fn fewer_reviews_queue_at_a_busy_apiserver_and_they_finish_as_soon() {
         apiserver.use_core().await;
         sent.elapsed()
     };
-    let (began, seen) = (Instant::now(), apiserver.revision());
+    let began = Instant::now();
+    let seen = apiserver.revision();
     let (watches, took) = tokio::join!(resume_volumes(&gateway, seen), heartbeat);
     assert!(took <= 10 * cpu, "the heartbeat took {took:?}");
     assert!(forwarded(&watches) == 0 && began.elapsed() <= 320 * cpu);
 
     // The limit returns when reviews no longer queue.
     sleep(10 * SECOND).await;
-    apiserver.change(|state| (state.review_cpu, state.delay) = (Duration::ZERO, cpu));
+    apiserver.change(|state| {
+        state.review_cpu = Duration::ZERO;
+        state.delay = cpu;
+    });
     let began = Instant::now();
     resume_volumes(&gateway, seen).await;
     assert!(began.elapsed() <= 13 * cpu, "{:?}", began.elapsed());

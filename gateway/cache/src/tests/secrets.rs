@@ -17,7 +17,8 @@ impl Gateway {
             "/api/v1/namespaces/default/secrets?watch=1&resourceVersion={seen}&{NAMED_A}"
         ));
         let token = (http::header::AUTHORIZATION, "Bearer a".parse().unwrap());
-        let (context, headers) = (self.context("ann"), HeaderMap::from_iter([token]));
+        let context = self.context("ann");
+        let headers = HeaderMap::from_iter([token]);
         let outcome = Box::pin(self.cache.read(&context, &info, &headers)).await;
         self.complete(outcome, info).await.unwrap()
     }

@@ -44,7 +44,8 @@ impl Fleet {
         let info = request_to(&format!("{api}/configmaps?watch=1&resourceVersion={seen}"));
         let mut readers = Vec::new();
         for _ in 0..WATCHES {
-            let (context, headers) = (gateway.context("agent"), HeaderMap::new());
+            let context = gateway.context("agent");
+            let headers = HeaderMap::new();
             let reading = gateway
                 .cache
                 .read_under(&context, &info, &headers, &mut caller);
@@ -75,7 +76,10 @@ fn cold(is_automatic: bool) -> (Gateway, ApiServer) {
     apiserver.write("a", Some("red"));
     let gateway = Gateway::cold(&apiserver);
     if is_automatic {
-        gateway.configure(|settings| (settings.is_automatic, settings.resources) = (true, vec![]));
+        gateway.configure(|settings| {
+            settings.is_automatic = true;
+            settings.resources = vec![];
+        });
     }
     (gateway, apiserver)
 }

@@ -23,14 +23,17 @@ impl Admission for FairQueue {
 }
 
 pub(super) async fn read_queued(gateway: &Gateway, query: &str, wait: Duration) -> Outcome {
-    let (context, info, headers) = (gateway.context("ann"), request(query), HeaderMap::new());
+    let context = gateway.context("ann");
+    let info = request(query);
+    let headers = HeaderMap::new();
     let queue = &mut FairQueue(wait);
     Box::pin(gateway.cache.read_under(&context, &info, &headers, queue)).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fair_queue_replaces_the_limit_on_forwarded_lists() {
-    let (gateway, began) = (Gateway::cold(&ApiServer::new(1)), Instant::now());
+    let gateway = Gateway::cold(&ApiServer::new(1));
+    let began = Instant::now();
     for query in [ANY_VERSION, "pretty=true"] {
         let lists = join_all((0..64).map(|_| read_queued(&gateway, query, Duration::ZERO))).await;
         assert!(lists.iter().all(|list| matches!(list, Outcome::Forward(_))));
@@ -44,7 +47,8 @@ async fn a_list_in_the_fair_queue_is_served_once_its_feed_has_loaded() {
         let apiserver = ApiServer::new(1);
         apiserver.write("a", Some("red"));
         apiserver.change(|state| state.delay = delay);
-        let (gateway, began) = (Gateway::cold(&apiserver), Instant::now());
+        let gateway = Gateway::cold(&apiserver);
+        let began = Instant::now();
         let lists =
             [ANY_VERSION, "", "limit=500"].map(|query| read_queued(&gateway, query, 10 * SECOND));
         let first_response = async {
@@ -99,7 +103,8 @@ async fn in_a_shortage_small_lists_wait_only_if_they_overlap() {
 #[tokio::test(start_paused = true)]
 async fn observe_mode_counts_the_open_watches_that_it_would_have_taken_over() {
     let apiserver = ApiServer::new(1);
-    let (gateway, mut open) = (Gateway::cold(&apiserver), Vec::new());
+    let gateway = Gateway::cold(&apiserver);
+    let mut open = Vec::new();
     gateway.configure(|settings| settings.mode = sluice_core::mode::Mode::Observe);
     for (query, result, takeovers) in [
         (STREAMING, "cold", 1),
@@ -107,7 +112,8 @@ async fn observe_mode_counts_the_open_watches_that_it_would_have_taken_over() {
         (&*format!("watch=1&{NAMED_A}"), "narrow", 2),
         ("watch=1&resourceVersion=1", "would_hit", 2),
     ] {
-        let (context, info) = (gateway.context("ann"), request(query));
+        let context = gateway.context("ann");
+        let info = request(query);
         let observation = (gateway.cache).observe(&context, &info, &HeaderMap::new(), || false);
         let mut response = apiserver.handle(info.clone(), Bytes::new()).await.unwrap();
         assert_eq!(observation.finish(&info, &mut response), result);

@@ -357,7 +357,8 @@ mod tests {
 
     #[test]
     fn a_list_is_expensive_until_the_same_list_was_recently_small() {
-        let (model, now) = (Arc::default(), clock::now());
+        let model = Arc::default();
+        let now = clock::now();
         let pods = "/api/v1/namespaces/a/pods";
         let unseen = estimate(&model, pods, now);
         assert_eq!(unseen.units(), 101);
@@ -379,7 +380,8 @@ mod tests {
 
     #[test]
     fn an_unknown_list_is_no_larger_than_its_cached_resource() {
-        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
+        let model: Arc<CostModel> = Arc::default();
+        let now = clock::now();
         model.set_size("prod", "", "pods", 250_000, now);
         let selected = "/api/v1/namespaces/a/pods?labelSelector=app";
         assert_eq!(estimate(&model, selected, now).units(), 3);
@@ -389,7 +391,8 @@ mod tests {
 
     #[test]
     fn a_selector_is_charged_for_the_collection_that_it_scans() {
-        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
+        let model: Arc<CostModel> = Arc::default();
+        let now = clock::now();
         model.set_size("prod", "", "pods", 500_000_000, now);
         assert_eq!(estimate(&model, "/api/v1/pods", now).units(), 5001);
         let selected = "/api/v1/pods?labelSelector=app";
@@ -401,7 +404,8 @@ mod tests {
 
     #[test]
     fn the_pods_of_one_node_cost_what_those_of_other_nodes_did() {
-        let (model, now): (Arc<CostModel>, _) = (Arc::default(), clock::now());
+        let model: Arc<CostModel> = Arc::default();
+        let now = clock::now();
         model.set_size("prod", "", "pods", 500_000_000, now);
         let streamed = |selector: &str| {
             let uri =
@@ -424,7 +428,8 @@ mod tests {
 
     #[test]
     fn a_million_selectors_fill_no_more_than_the_table() {
-        let (mut sizes, hasher) = (Sizes::default(), RandomState::default());
+        let mut sizes = Sizes::default();
+        let hasher = RandomState::default();
         let now = clock::now();
         for selector in 0..1_000_000_u64 {
             sizes.record(hasher.hash_one(selector), 1, now);

@@ -146,7 +146,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_values_take_turns_and_delay_no_small_one() {
         static POOL: Pool = Pool::new(PARTS * 1000);
-        let (first, second) = (Share::of(&POOL), Share::of(&POOL));
+        let first = Share::of(&POOL);
+        let second = Share::of(&POOL);
         for bytes in [500, 500, 5000] {
             first.read(&text(bytes)).await.unwrap().unwrap();
         }

@@ -101,7 +101,8 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
-        let (socket, mut peer) = (socket.unwrap(), listener.accept().unwrap().0);
+        let socket = socket.unwrap();
+        let mut peer = listener.accept().unwrap().0;
         socket.writable().await.unwrap();
         assert!(!has_unsent(&socket));
         let written = socket.try_write(&vec![0; 20_000]).unwrap();

@@ -84,7 +84,8 @@ pub fn client_config(
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     // Reports a malformed certificate, which would be skipped below.
     ca.roots()?;
-    let (certificates, mut roots) = (ca.certificates()?, RootCertStore::empty());
+    let certificates = ca.certificates()?;
+    let mut roots = RootCertStore::empty();
     let signers = certificates.iter().filter(|der| certificate::may_sign(der));
     roots.add_parsable_certificates(signers.cloned());
     let verifier = Verifier {
@@ -208,7 +209,8 @@ impl ServerCertVerifier for Verifier {
         if self.certificates.iter().any(|trusted| trusted == leaf) {
             verify_trusted(leaf, now)?;
         } else {
-            let (roots, all) = (&self.roots, self.algorithms.all);
+            let roots = &self.roots;
+            let all = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)
                 .map_err(|error| self.name_file(error))?;
         }

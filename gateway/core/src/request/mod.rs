@@ -348,7 +348,8 @@ fn refuse(part: &str, error: ParseError) -> Refusal {
 /// Checks that the request names one host: the URI's authority and `Host` must agree.
 fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), ParseError> {
     let mut hosts = headers.get_all(HOST).iter();
-    let (host, authority) = (hosts.next(), uri.authority());
+    let host = hosts.next();
+    let authority = uri.authority();
     if hosts.next().is_some() {
         return Err(ParseError::Repeated);
     }

@@ -39,7 +39,8 @@ pub(super) struct Query {
 pub(super) fn parse(raw: &str) -> Result<Query, ParseError> {
     let mut query = Query::default();
     // A first value of 0 leaves the field unset, so track separately whether there was one.
-    let (mut limit_seen, mut timeout_seen) = (false, false);
+    let mut limit_seen = false;
+    let mut timeout_seen = false;
     let mut start = 0;
     for (index, pair) in raw.split('&').enumerate() {
         if index == PAIRS_MAX {

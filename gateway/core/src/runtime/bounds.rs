@@ -105,7 +105,8 @@ impl Bound {
 /// The bounds that are held or were hit in the last minute, each with its limit.
 #[must_use]
 pub fn reached() -> BTreeMap<Bound, usize> {
-    let (reached, now) = (REACHED.lock(), clock::now());
+    let reached = REACHED.lock();
+    let now = clock::now();
     reached
         .iter()
         .filter(|(_, it)| it.holders.strong_count() > 0 || it.shown_until > Some(now))
@@ -120,7 +121,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_hit_expires_and_a_hold_ends_with_its_last_holder() {
         Bound::Tunnels.hit(5);
-        let (first, second) = (Bound::RbacCopy.hold(64), Bound::RbacCopy.hold(64));
+        let first = Bound::RbacCopy.hold(64);
+        let second = Bound::RbacCopy.hold(64);
         assert_eq!(reached().get(&Bound::Tunnels), Some(&5));
         drop(second);
         tokio::time::advance(SHOWN_FOR).await;

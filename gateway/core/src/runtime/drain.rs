@@ -293,7 +293,8 @@ mod tests {
     fn drain_closes_100_000_watches_at_2_000_per_second() {
         let drain = Drain::new();
         drain.start(Duration::from_secs(60));
-        let (mut goaways, mut ends) = ([0; 60], [0; 60]);
+        let mut goaways = [0; 60];
+        let mut ends = [0; 60];
         // Ten watches per connection, as a kubelet has.
         for part in (0..10_000).map(|_| drain.connection()) {
             let goaway = drain.goaway_after(&part);
@@ -327,7 +328,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn moving_clients_closes_only_the_connections_that_are_open() {
         let drain = Drain::new();
-        let (open, later) = (drain.connection(), drain.connection());
+        let open = drain.connection();
+        let later = drain.connection();
         tokio::join!(drain.paced(&open, LongRunningKind::Watches), async {
             drain.move_clients();
         });

@@ -35,10 +35,8 @@ impl LogRateLimit {
 
     /// Takes `units` and returns `true`, unless the limit is exhausted.
     pub fn take(&self, units: u64) -> bool {
-        let (now, burst) = (
-            self.epoch.moment(clock::now()),
-            self.rate.get() * BURST_SECONDS,
-        );
+        let now = self.epoch.moment(clock::now());
+        let burst = self.rate.get() * BURST_SECONDS;
         let is_left = self.debt.check(self.rate, burst, now).is_ok();
         if is_left {
             self.debt.charge(units, self.rate, burst, now);
@@ -58,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_flood_gets_the_burst_and_then_the_rate() {
-        let (began, limit) = (clock::now(), LogRateLimit::per_second(10));
+        let began = clock::now();
+        let limit = LogRateLimit::per_second(10);
         let taken: u64 = (0..100_000).map(|_| u64::from(limit.take(1))).sum();
         let since = 10 * (clock::since(began).as_secs() + 1);
         assert!((1_200..=1_201 + since).contains(&taken), "{taken}");

@@ -83,7 +83,8 @@ impl Dependents {
         objects: &Terminating,
         is_wanted: impl Fn(&Key) -> bool,
     ) -> Option<Key> {
-        let (mut seen, mut open) = (HashSet::new(), vec![key.clone()]);
+        let mut seen = HashSet::new();
+        let mut open = vec![key.clone()];
         while let Some(next) = open.pop() {
             if next != *key && is_wanted(&next) {
                 return Some(next);

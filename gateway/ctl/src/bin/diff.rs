@@ -44,7 +44,8 @@ impl State {
 pub(super) struct Diff(Vec<(Key, State)>);
 
 pub(super) async fn run(fleet: &Fleet, args: &Selection) -> Result<Diff, BinError> {
-    let (entries, only) = (batch::read(fleet, &args.ids).await?, &args.only.selectors);
+    let entries = batch::read(fleet, &args.ids).await?;
+    let only = &args.only.selectors;
     plan::check_selectors(&entries, only)?;
     let session = Session::open(args, std::time::Duration::ZERO).await?;
     if matches!(identity::compare(&session, &entries).await, Verdict::Other) {
@@ -56,7 +57,8 @@ pub(super) async fn run(fleet: &Fleet, args: &Selection) -> Result<Diff, BinErro
     let plan = Plan::new(entries, only, &Choices::default());
     let steps = plan.steps().filter(|it| it.skip != Some(Skip::Derived));
     let steps = steps.filter(|it| only.is_empty() || only.iter().any(|by| by.includes(&it.entry)));
-    let (session, plan) = (&session, &plan);
+    let session = &session;
+    let plan = &plan;
     let compared =
         steps.map(|step| async move { (step.entry.key.clone(), state(session, plan, step).await) });
     let compared = stream::iter(compared).buffer_unordered(CONCURRENCY);
@@ -124,7 +126,8 @@ impl Diff {
                 }
             }
         }
-        let (same, all) = (self.0.len() - self.differences(), self.0.len());
+        let same = self.0.len() - self.differences();
+        let all = self.0.len();
         line(format!("{same} of {all} objects are as they were deleted."));
         out
     }

@@ -90,7 +90,8 @@ impl Run<'_> {
             state.notes.extend(lost);
         } else if !self.report.is_dry_run {
             let owners = self.owners(&entry.key, saved).await?;
-            (state.is_survivor, state.awaits_owners) = (true, owners.is_pending);
+            state.is_survivor = true;
+            state.awaits_owners = owners.is_pending;
             let uids = owners.uids.iter();
             let uids = uids.map(|(old, new)| (old.clone(), new.as_str()));
             if let Some(patch) = adoption(live, &uids.collect()) {

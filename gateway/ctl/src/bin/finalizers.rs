@@ -59,7 +59,8 @@ pub(super) async fn find_pending(session: &Session<'_>, entries: &[Entry]) -> Pe
     }
     let reads = stream::iter(candidates)
         .map(|entry| async move { (entry, session.get(entry.path()).await) });
-    let (mut reads, mut pending) = (reads.buffer_unordered(CONCURRENCY), BTreeMap::new());
+    let mut reads = reads.buffer_unordered(CONCURRENCY);
+    let mut pending = BTreeMap::new();
     while let Some((entry, live)) = reads.next().await {
         let definition = format!("{}.{}", entry.record.resource, entry.key.group);
         let loses_container =
@@ -135,7 +136,8 @@ pub(super) fn stop_restore(
 /// Removes an object without its operator and keeps its dependents; `None` if it waits for no operator.
 pub(super) fn removal_command(key: &Key, plural: &str, live: &Value) -> Option<String> {
     // One by one, because the deletion appends the finalizer `orphan`, which must stay.
-    let (first, mut patch) = ("/metadata/finalizers/0", Vec::new());
+    let first = "/metadata/finalizers/0";
+    let mut patch = Vec::new();
     for name in operator_finalizers(live) {
         patch.push(json!({"op": "test", "path": first, "value": name}));
         patch.push(json!({"op": "remove", "path": first}));

@@ -225,7 +225,8 @@ async fn execute(args: BinArgs) -> Result<(), BinError> {
     match &args.command {
         BinCommand::List(filter) => {
             let path = filter.path();
-            let (list, is_filtered) = (fleet.get(&path).await?, path != batch::BIN);
+            let list = fleet.get(&path).await?;
+            let is_filtered = path != batch::BIN;
             match structured(args.output, &list) {
                 Some(text) => write(&text),
                 None => write(&print::batches(list, is_filtered).map_err(BinError::List)?),

@@ -24,7 +24,8 @@ pub(super) const PAGE_ITEMS: usize = 200;
 /// The owner is in the dependent's namespace or in none; a reference does not say which.
 pub(super) fn keys(reference: &Value, namespace: &str) -> [Key; 2] {
     let (group, _) = group_version(text(reference, "/apiVersion"));
-    let (kind, name) = (text(reference, "/kind"), text(reference, "/name"));
+    let kind = text(reference, "/kind");
+    let name = text(reference, "/name");
     [namespace, ""].map(|namespace| Key::new(group, kind, namespace, name))
 }
 
@@ -187,7 +188,8 @@ impl Run<'_> {
             let repairs = items(&page, "/items").iter().filter_map(|object| {
                 let patch = adoption(object, uids)?;
                 let field = |pointer| text(object, pointer);
-                let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
+                let namespace = field("/metadata/namespace");
+                let name = field("/metadata/name");
                 let key = Key::new(&scope.group, &scope.kind, namespace, name);
                 let path = resource.object(namespace, name);
                 Some(async move { (key, self.session.patch_other(path, &patch).await) })

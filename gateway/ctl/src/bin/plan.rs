@@ -176,7 +176,8 @@ impl Plan {
 
         let known = needs::Known::new(&keys);
         let is_wanted = |entry: &Entry| only.is_empty() || only.iter().any(|it| it.includes(entry));
-        let (mut deployed, mut installed) = (HashSet::new(), BTreeMap::new());
+        let mut deployed = HashSet::new();
+        let mut installed = BTreeMap::new();
         let mut steps = Vec::new();
         for entry in entries {
             let object = entry.object().unwrap_or_default();

@@ -360,7 +360,8 @@ impl Report {
 
     /// What a dry run has found that is less than a full restore. Empty if there is nothing.
     pub(super) fn problems(&self) -> String {
-        let (all, mut out) = (self.sections(), String::new());
+        let all = self.sections();
+        let mut out = String::new();
         write_section(
             &mut out,
             "Cannot be restored as things are now:",

@@ -29,7 +29,8 @@ use crate::fleet::Fleet;
 const QUIET: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, BinError> {
-    let (ids, only) = (&args.selection.ids, &args.selection.only.selectors);
+    let ids = &args.selection.ids;
+    let only = &args.selection.only.selectors;
     let mut size = batch::size(fleet, ids).await?;
     let entries = batch::read(fleet, ids).await?;
     plan::check_selectors(&entries, only)?;
@@ -56,7 +57,8 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     for line in preview.problems().lines() {
         session.say(line);
     }
-    let (mut report, mut first_ended) = (Report::default(), None);
+    let mut report = Report::default();
+    let mut first_ended = None;
     loop {
         let mut has_changed = first_ended.is_some();
         // After the problems are printed, because a volume at risk cannot wait for these answers.
@@ -200,8 +202,10 @@ async fn pass(
     report: &mut Report,
     earlier: BTreeMap<Key, Item>,
 ) {
-    let (lookups, permissions) = (&Lookups::default(), &Permissions::default());
-    let (mut done, mut unfinished) = (report.items.len() as u64, Vec::new());
+    let lookups = &Lookups::default();
+    let permissions = &Permissions::default();
+    let mut done = report.items.len() as u64;
+    let mut unfinished = Vec::new();
     let mut has_new = false;
     let created = |step: &Step| earlier.get(&step.entry.key).filter(|it| it.uid.is_some());
     for wave in remaining(plan, report) {

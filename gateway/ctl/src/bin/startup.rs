@@ -59,7 +59,8 @@ pub(super) async fn note_missing(session: &Session<'_>, plan: &Plan, report: &mu
 /// does after a quota or a Pod Security level was tightened.
 pub(super) async fn wait_for_pods(session: &Session<'_>, plan: &Plan, report: &mut Report) {
     let is_awaited = |step: &&Step| {
-        let (key, item) = (&step.entry.key, report.items.get(&step.entry.key));
+        let key = &step.entry.key;
+        let item = report.items.get(&step.entry.key);
         matches!(key.group_kind(), DEPLOYMENT | REPLICA_SET | STATEFUL_SET)
             && step.revision_of.is_none()
             && item.is_some_and(|it| is_back(it) && !it.needs_attention())

@@ -201,7 +201,8 @@ impl Run<'_> {
         saved: &Value,
         notes: &mut Vec<Note>,
     ) -> Result<Value, Failure> {
-        let (key, mut object) = (&step.entry.key, saved.clone());
+        let key = &step.entry.key;
+        let mut object = saved.clone();
         Box::pin(self.check_other_claims(step, notes)).await?;
         let owners = self.owners(key, saved).await?;
         notes.extend(owners.gone);
@@ -239,7 +240,8 @@ impl Run<'_> {
         saved: &Value,
         notes: &mut Vec<Note>,
     ) -> Result<Value, Failure> {
-        let (entry, is_dry_run) = (&step.entry, self.report.is_dry_run);
+        let entry = &step.entry;
+        let is_dry_run = self.report.is_dry_run;
         let mut object = self.prepare(step, saved, notes).await?;
         loop {
             let created = self.session.create(entry.collection(), &object, is_dry_run);

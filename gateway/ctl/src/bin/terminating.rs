@@ -83,7 +83,8 @@ impl FinalizerSearch {
         let mut namespaces = plan.keys.iter().map(|key| key.namespace.as_str());
         let first = namespaces.next().unwrap_or_default();
         let is_local = namespaces.all(|other| other == first) && !starts_workload(plan, report);
-        let (namespace, mut found) = (if is_local { first } else { "" }, Found::default());
+        let namespace = if is_local { first } else { "" };
+        let mut found = Found::default();
         let reads = stream::iter(&groups).map(|group| read_group(session, group, namespace));
         let mut reads = reads.buffer_unordered(CONCURRENCY);
         while let Some(part) = reads.next().await {

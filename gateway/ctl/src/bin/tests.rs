@@ -425,14 +425,13 @@ fn only_includes_a_services_own_endpoints_and_an_owners_gap() {
 
 #[test]
 fn a_controller_is_named_unless_it_only_finished_a_cascade() {
-    let (argo, collector) = (
-        "system:serviceaccount:argocd:server",
-        "system:kube-controller-manager",
-    );
+    let argo = "system:serviceaccount:argocd:server";
+    let collector = "system:kube-controller-manager";
     for (user, expected) in [("jane", vec![]), (argo, vec![argo])] {
         let mut owner = line("a.io/Application/n/shop", &[], json!({}));
         let mut owned = line("/ConfigMap/n/a", &["a.io/v1 Application shop"], json!({}));
-        (owner["user"], owned["user"]) = (json!(user), json!(collector));
+        owner["user"] = json!(user);
+        owned["user"] = json!(collector);
         let plan = plan(&[owner, owned], &[]);
         assert_eq!(
             Vec::from_iter(controllers::deletions(&plan).map(|(_, user)| user)),
@@ -527,11 +526,10 @@ fn only_a_workload_that_is_still_to_be_created_counts_as_started() {
 
 /// A claim of the pool waits, and so does its disk. Returns what stops the restore of `lines`.
 fn stopped_by(lines: &[Value], report: &Report, despite_finalizers: bool) -> Vec<String> {
-    let (mut found, mut pending) = (Found::default(), finalizers::Pending::new());
-    let (plan, held) = (
-        plan(lines, &[]),
-        json!({"metadata": {"finalizers": ["a.io/drain"]}}),
-    );
+    let mut found = Found::default();
+    let mut pending = finalizers::Pending::new();
+    let plan = plan(lines, &[]);
+    let held = json!({"metadata": {"finalizers": ["a.io/drain"]}});
     for entry in entries(&[
         line("a.io/Claim//claim", &["a.io/v1 Pool pool"], held.clone()),
         line("b.io/Disk/n/disk", &["a.io/v1 Claim claim"], held.clone()),
@@ -555,7 +553,8 @@ fn stopped_by(lines: &[Value], report: &Report, despite_finalizers: bool) -> Vec
 #[test]
 fn waiting_dependents_stop_their_owner_and_the_flag_lifts_only_that() {
     let plain = |path| line(path, &[], json!({}));
-    let (pool, claim) = (|| plain("a.io/Pool//pool"), || plain("a.io/Claim//claim"));
+    let pool = || plain("a.io/Pool//pool");
+    let claim = || plain("a.io/Claim//claim");
     let template = json!({"spec": {"template": {"spec": {"containers": []}}}});
     let operator = line("apps/Deployment/n/operator", &[], template);
     for (lines, expected) in [

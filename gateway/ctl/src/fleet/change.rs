@@ -169,7 +169,9 @@ async fn change_guards(
 ) -> (Vec<ReplicaOutcome>, bool) {
     let cluster = text(body, "cluster");
     let lists = join_all(replicas.iter().map(|replica| replica.get(GUARDS))).await;
-    let (mut outcomes, mut sharing, mut separate) = (Vec::new(), Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut sharing = Vec::new();
+    let mut separate = Vec::new();
     for (replica, guards) in replicas.iter().copied().zip(&lists) {
         match guards {
             Ok(guards) if list(guards, "shared").iter().any(|name| name == cluster) => {
@@ -251,7 +253,8 @@ fn status(
     let missed = |sent: &ReplicaOutcome| Some(format!("\n  {}: {}", sent.replica, sent.error()?));
     let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
     let done = printable(&done);
-    let (all, reached) = (outcomes.len(), outcomes.len() - missed.len() - skipped);
+    let all = outcomes.len();
+    let reached = outcomes.len() - missed.len() - skipped;
     let mut status = json!({
         "kind": "Status",
         "apiVersion": "v1",

@@ -79,7 +79,8 @@ pub(super) fn find(route: &str, responses: &[Part<'_>]) -> Vec<String> {
                 let replicas = rows.iter().filter(|it| it.1.contains(row) == has_row);
                 Vec::from_iter(replicas.map(|it| it.0)).join(", ")
             };
-            let (with, without) = (names(true), names(false));
+            let with = names(true);
+            let without = names(false);
             let sentence =
                 format!("replicas differ: {label} {row} on {with}, but not on {without}");
             if !without.is_empty() && !sentences.contains(&sentence) {

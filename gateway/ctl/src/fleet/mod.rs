@@ -138,7 +138,8 @@ pub fn merged(path: &str, responses: &[(&str, &Value)]) -> Option<Value> {
 /// A sentence for each replica that a response does not cover.
 pub fn missing(response: &Value) -> Vec<String> {
     let sentence = |it: &Value| {
-        let (name, error) = (it.get("name")?.as_str()?, it.get("error")?.as_str()?);
+        let name = it.get("name")?.as_str()?;
+        let error = it.get("error")?.as_str()?;
         Some(format!("replica {name} is not included: {error}"))
     };
     let replicas = merge::list(response, "replicas");

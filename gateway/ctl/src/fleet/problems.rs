@@ -41,7 +41,8 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
             "remove singleGateway from the configuration file of every replica, and restart them",
         );
     }
-    let (cut_off, others) = (with("cutOff", true), with("cutOff", false));
+    let cut_off = with("cutOff", true);
+    let others = with("cutOff", false);
     if !cut_off.is_empty() && !others.is_empty() {
         add(
             format!("{cut_off} is cut off: no apiserver responds there, unlike on {others}"),
@@ -56,7 +57,8 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
                 Some((name, stores.find(|it| text(it, "setting") == setting)?))
             });
             if let Some((name, other)) = first.filter(|it| !is_same_store(store, it.1)) {
-                let (theirs, own) = (text(other, "address"), text(store, "address"));
+                let theirs = text(other, "address");
+                let own = text(store, "address");
                 add(
                     format!(
                         "the replicas use different stores: {setting} is {theirs} on {name}, and {own} on {replica}"

@@ -399,7 +399,8 @@ fn anomaly(parts: &[Part<'_>]) -> Value {
 fn forecast(parts: &[Part<'_>]) -> Value {
     let peak = |it: &Part<'_>| field(it.1, "peakLoad");
     let mut forecast = of_replica(parts.iter().max_by(|a, b| peak(a).total_cmp(&peak(b))));
-    let (replica, summary) = (text(&forecast, "replica"), text(&forecast, "summary"));
+    let replica = text(&forecast, "replica");
+    let summary = text(&forecast, "summary");
     let summary = format!("Busiest replica, {replica}: {summary}");
     put(&mut forecast, "summary", summary);
     forecast

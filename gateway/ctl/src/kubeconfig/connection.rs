@@ -160,14 +160,16 @@ struct Proxy {
 impl Proxy {
     fn parse(url: &str) -> Option<Self> {
         let url: Uri = url.parse().ok()?;
-        let (scheme, authority) = (url.scheme_str()?, url.authority()?);
+        let scheme = url.scheme_str()?;
+        let authority = url.authority()?;
         let default_port = match scheme {
             "http" => 80,
             "https" => 443,
             "socks5" => 1080,
             _ => return None,
         };
-        let (host, port) = (authority.host(), url.port_u16().unwrap_or(default_port));
+        let host = authority.host();
+        let port = url.port_u16().unwrap_or(default_port);
         let address = format!("{scheme}://{host}:{port}").parse().ok()?;
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login = authority.as_str().rsplit_once('@').map(|(login, _)| {

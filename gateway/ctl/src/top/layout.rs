@@ -32,7 +32,8 @@ pub(super) fn wrap(text: &str, width: usize) -> String {
     for line in text.lines() {
         let mut current = String::new();
         for word in line.split_inclusive(' ') {
-            let (bare, used) = (word.trim_end(), current.chars().count());
+            let bare = word.trim_end();
+            let used = current.chars().count();
             if used > INDENT.len() && !bare.is_empty() && used + bare.chars().count() > width {
                 wrapped.extend([current.trim_end(), "\n"]);
                 INDENT.clone_into(&mut current);

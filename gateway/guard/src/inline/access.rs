@@ -119,7 +119,9 @@ pub(super) async fn forbid(
             return Ok(response);
         }
     }
-    let (user, verb, path) = (&op.user.name, call.info.verb_name(), call.info.path());
+    let user = &op.user.name;
+    let verb = call.info.verb_name();
+    let path = call.info.path();
     let message = format!("forbidden: User {user:?} cannot {verb} path {path:?}");
     Err(Refusal::forbidden(Stage::Authz, message))
 }

@@ -114,7 +114,8 @@ impl<'a> Call<'a> {
     }
 
     pub(super) async fn send(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
-        let (mut request, read) = (self.request(variant)?, self.read.take());
+        let mut request = self.request(variant)?;
+        let read = self.read.take();
         if self.access == Access::Allowed {
             request.extensions_mut().insert(Checked { read });
         }

@@ -81,7 +81,8 @@ async fn read(
         });
     }
     let selector = |key| info.query_value(key).unwrap_or_default();
-    let (labels, fields) = (selector("labelSelector"), selector("fieldSelector"));
+    let labels = selector("labelSelector");
+    let fields = selector("fieldSelector");
     // With a limit, the apiserver deletes one page.
     let limit = info.limit();
     let mut list = List::new(op.resource, op.namespace, &labels, &fields)
@@ -104,7 +105,8 @@ pub(super) fn pinned(
     options: &Options,
     pin: &Pin,
 ) -> (Variant, bool) {
-    let (mut request, mut query) = (call.original(), call.query.clone());
+    let mut request = call.original();
+    let mut query = call.query.clone();
     if !call.guards.table.enforces(op) || op.is_eviction() {
         return (request, false);
     }
@@ -117,7 +119,8 @@ pub(super) fn pinned(
             return (request, false);
         }
         if !has_body {
-            (request.body, request.media_type) = (Bytes::from_static(b"{}"), Some(JSON));
+            request.body = Bytes::from_static(b"{}");
+            request.media_type = Some(JSON);
         }
         query.set("resourceVersionMatch", "Exact");
     } else if has_body {
@@ -156,8 +159,11 @@ async fn check(
     options: &Options,
     (conflicted, is_last): (Option<&Pin>, bool),
 ) -> Result<Option<Attempt>, ReadError> {
-    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
-    let (table, reader) = (&guards.table, call.reader(&share));
+    let guards = call.guards;
+    let manager = call.field_manager();
+    let share = Share::default();
+    let table = &guards.table;
+    let reader = call.reader(&share);
     if op.is_collection() && table.is_cleanup(op, &reader, guards.now()).await? {
         return Ok(None);
     }

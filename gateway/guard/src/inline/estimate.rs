@@ -50,7 +50,8 @@ pub(super) fn keeps_labels(patch: &Value) -> bool {
         "/metadata/finalizers",
     ];
     operations.iter().all(|operation| {
-        let (verb, path) = (text(operation, "/op"), text(operation, "/path"));
+        let verb = text(operation, "/op");
+        let path = text(operation, "/path");
         matches!(verb, "add" | "replace" | "remove" | "test")
             && others.iter().any(|it| path.starts_with(it))
     })
@@ -87,10 +88,8 @@ mod tests {
     #[test]
     fn an_estimate_never_hides_a_change() {
         let old = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"replicas": 3}});
-        let (list, merge) = (
-            "application/json-patch+json",
-            "application/strategic-merge-patch+json",
-        );
+        let list = "application/json-patch+json";
+        let merge = "application/strategic-merge-patch+json";
         for (media_type, body) in [
             (merge, json!({"spec": {"replicas": null}})),
             (merge, json!({"spec": {"$retainKeys": ["paused"]}})),

@@ -97,7 +97,8 @@ impl Options {
         if self.is_protobuf {
             // The envelope's `raw` and the options' `preconditions` both have the number 2. Of two
             // fields with one number, the last counts.
-            let (mut envelope, mut preconditions) = (self.body.to_vec(), Vec::new());
+            let mut envelope = self.body.to_vec();
+            let mut preconditions = Vec::new();
             let mut options = wire::open(&self.body).ok()?.1.to_vec();
             for (number, _, value) in fields {
                 encoding::string::encode(number, value, &mut preconditions);
@@ -159,7 +160,8 @@ mod tests {
     }
 
     fn pin() -> Pin {
-        let (uid, version) = ("u".to_owned(), "7".to_owned());
+        let uid = "u".to_owned();
+        let version = "7".to_owned();
         Pin { uid, version }
     }
 
@@ -221,7 +223,8 @@ mod tests {
             .pinned(&pin())
             .unwrap();
         assert!(pinned.starts_with(body));
-        let (api_version, kind) = ("v1", "DeleteOptions");
+        let api_version = "v1";
+        let kind = "DeleteOptions";
         let options = protobuf::decode(&pinned, TypeMeta { api_version, kind }).unwrap();
         assert_eq!(options["gracePeriodSeconds"], 5);
         assert_eq!(

@@ -51,7 +51,8 @@ fn without_applied(old: &Value, manager: &str) -> Value {
     let (own, others): (Vec<_>, Vec<_>) = items(old, "/metadata/managedFields")
         .iter()
         .partition(is_own);
-    let (mut new, others) = (old.clone(), members(&others, "fieldsV1"));
+    let mut new = old.clone();
+    let others = members(&others, "fieldsV1");
     for fields in members(&own, "fieldsV1") {
         remove_fields(&mut new, fields, &others);
     }

@@ -68,7 +68,8 @@ impl fmt::Display for Query {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = '?';
         for (key, value) in &self.0 {
-            let (key, value) = (percent_encode(key, ESCAPED), percent_encode(value, ESCAPED));
+            let key = percent_encode(key, ESCAPED);
+            let value = percent_encode(value, ESCAPED);
             write!(f, "{separator}{key}={value}")?;
             separator = '&';
         }

@@ -33,7 +33,9 @@ pub(super) async fn run(
     mut op: Operation<'_>,
 ) -> Result<Response<Body>, Refusal> {
     op.is_dry_run = call.query.is_dry_run();
-    let (op, guards, original) = (&op, call.guards, call.original());
+    let op = &op;
+    let guards = call.guards;
+    let original = call.original();
     match check(call, op).await {
         Ok(UpdateOutcome::Unprotected) => {
             let response = call.send(&original).await?;
@@ -133,7 +135,8 @@ async fn decide_by_body(
 ) -> Result<Option<Decision>, ReadError> {
     let share = Share::default();
     let old = call.reader(&share).decode(op.object(), old).await?;
-    let (media_type, bytes) = (call.media_type(), &call.body);
+    let media_type = call.media_type();
+    let bytes = &call.body;
     let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
     let body = share.decode(bytes.len(), decode).await?;
     let Some(new) = body.and_then(|it| estimate::result(&media_type, it, &old)) else {
@@ -155,7 +158,8 @@ async fn decide_by_prediction(
     let Some(old) = call.reader(&share).get(op.object()).await? else {
         return Ok(UpdateOutcome::Unprotected);
     };
-    let (media_type, bytes) = (call.media_type(), &call.body);
+    let media_type = call.media_type();
+    let bytes = &call.body;
     let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
     let body = share.decode(bytes.len(), decode).await?;
     let new = body.and_then(|body| predict::result(&media_type, body, &old, &call.field_manager()));

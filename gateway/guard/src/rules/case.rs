@@ -104,7 +104,8 @@ impl Guards {
     /// Whether the request passes, and at most leaves unprotected owners in the ledger, which a
     /// rejection takes back.
     pub(crate) fn is_routine(&self, case: &Case<'_>, now: Duration) -> bool {
-        let (op, guards) = (case.op, self.covering(case.op));
+        let op = case.op;
+        let guards = self.covering(case.op);
         let is_protected = |object: &Value| {
             guards
                 .iter()
@@ -132,7 +133,8 @@ impl Guards {
         if case.is_empty() {
             return Some(Decision::default());
         }
-        let (mut book, now) = (self.ledger.lock(), millis(now));
+        let mut book = self.ledger.lock();
+        let now = millis(now);
         (!case.needs_shared_state(&mut book, now)).then(|| self.decide_locked(&mut book, case, now))
     }
 
@@ -227,7 +229,8 @@ impl Guards {
         let can_latch = !op.is_dry_run && !findings.iter().any(Finding::is_enforced);
         let mut exceeded = Vec::new();
         for charge in &case.charges {
-            let (guard, population) = (charge.guard, charge.population.as_ref());
+            let guard = charge.guard;
+            let population = charge.population.as_ref();
             let limit = book.limit_of(guard);
             let (reason, is_latched) =
                 match limit.check(charge.spec, op.resource, &charge.objects, population, now) {
@@ -240,7 +243,9 @@ impl Guards {
                     Verdict::Exceeded(reason) => (reason, false),
                 };
             findings.push(if is_latched {
-                let (once, cluster, id) = (self.override_command(op), &self.cluster, &guard.id);
+                let once = self.override_command(op);
+                let cluster = &self.cluster;
+                let id = &guard.id;
                 Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
                     "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
                 ))

@@ -25,7 +25,8 @@ pub(super) struct Census(Mutex<HashMap<String, Weak<Last>>>);
 impl Census {
     /// If the caller whose `list` runs is cancelled, the next one runs its own.
     pub(super) async fn take(&self, path: String, list: impl Future<Output = Uids>) -> Uids {
-        let (arrived, last) = (clock::now(), self.join(path));
+        let arrived = clock::now();
+        let last = self.join(path);
         let mut last = last.lock().await;
         match &*last {
             Some((began, uids)) if *began > arrived => uids.clone(),

@@ -38,7 +38,9 @@ impl Guards {
         reader: &impl Reader,
         now: Duration,
     ) -> Result<(Vec<Value>, String), ReadError> {
-        let (mut found, mut version, mut first_page) = (BTreeMap::new(), None, None);
+        let mut found = BTreeMap::new();
+        let mut version = None;
+        let mut first_page = None;
         if is_one_page {
             // A narrower list has other pages, so only the client's own shows what is deleted.
             let mut pages = list.clone().with_contents(false);

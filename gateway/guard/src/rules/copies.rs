@@ -41,7 +41,8 @@ pub(super) fn is_callers_copy(
 /// Whether an account's name, without its namespace, has the first word of a field manager, as
 /// `velero` has that of `velero-server`. The controller manager has an account for each controller.
 fn is_named_after(user: &str, manager: &str) -> bool {
-    let (word, account) = (manager.split('-').next(), user.rsplit(':').next());
+    let word = manager.split('-').next();
+    let account = user.rsplit(':').next();
     account.is_some_and(|name| name.split('-').any(|it| Some(it) == word))
         || (manager == "kube-controller-manager"
             && user.starts_with("system:serviceaccount:kube-system:"))
@@ -67,7 +68,8 @@ pub(super) fn copier<'a>(
     let (Some(entry), None) = (writers.next(), writers.next()) else {
         return None;
     };
-    let (manager, fields) = (text(entry, "/manager"), entry.get("fieldsV1")?.as_object()?);
+    let manager = text(entry, "/manager");
+    let fields = entry.get("fieldsV1")?.as_object()?;
     let has_owner = fields.get("f:metadata")?.get("f:ownerReferences").is_some();
     // Whoever only labels an object has not created it.
     let has_contents = (fields.keys()).any(|it| it != "f:metadata" && it != "f:status");

@@ -247,7 +247,8 @@ fn scale_before_delete<'g>(
     deletion: Deletion<'_>,
     object: &Value,
 ) -> Option<Finding<'g>> {
-    let (op, name) = (deletion.op, object.name());
+    let op = deletion.op;
+    let name = object.name();
     let finding = |problem| Finding::new(guard, format!("{} {problem}", describe(op, object)));
     match replicas(object) {
         _ if guard.scope.protection(object).kruise == Kruise::Always => {
@@ -260,7 +261,8 @@ fn scale_before_delete<'g>(
             "has spec.replicas {count}, not 0, and scaling it down would delete its claims"
         ))),
         Some(count) => {
-            let (confirm, object) = (confirm_command(op, object, 0), op.arguments(name));
+            let confirm = confirm_command(op, object, 0);
+            let object = op.arguments(name);
             let remedy = format!(
                 "To stop its pods first, run: {confirm} && kubectl scale {object} --replicas=0"
             );
@@ -273,7 +275,8 @@ fn scale_before_delete<'g>(
 /// The rules that need nothing but the protected object.
 fn check<'g>(guard: &'g Guard, deletion: Deletion<'_>, object: &Value) -> Option<Finding<'g>> {
     let op = deletion.op;
-    let (what, name) = (describe(op, object), object.name());
+    let what = describe(op, object);
+    let name = object.name();
     match &guard.rule {
         Rule::ScaleBeforeDelete => scale_before_delete(guard, deletion, object),
         Rule::ExplicitPodDeletion => {

@@ -247,7 +247,8 @@ impl Ledger {
 impl Ledger {
     pub(crate) fn set_shared(&self, is_shared: bool) {
         let mut book = self.lock();
-        (book.is_copy, book.is_shared) = (is_shared, is_shared);
+        book.is_copy = is_shared;
+        book.is_shared = is_shared;
         // What it counts from now on must be added, should sharing be turned on again.
         book.saved.copy_of.take_if(|_| !is_shared);
     }

@@ -203,7 +203,8 @@ impl Limit {
         let unnamed = self.unnamed.iter().filter(|(at, _)| **at > since);
         let total = unnamed.map(|it| *it.1).fold(named, usize::saturating_add);
         if u32::try_from(total).unwrap_or(u32::MAX) > spec.max {
-            let (per, max) = (span(spec.per), spec.max);
+            let per = span(spec.per);
+            let max = spec.max;
             return Verdict::Exceeded(format!(
                 "{total} deletions in {per} would exceed the maximum of {max}"
             ));

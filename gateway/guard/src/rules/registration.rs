@@ -38,7 +38,8 @@ impl Groups {
     }
 
     fn add_guard(&mut self, guard: &Guard) {
-        let (resources, all) = (&guard.scope.resources, json!({}));
+        let resources = &guard.scope.resources;
+        let all = json!({});
         let deletes = guard.rule.restricts(Action::Delete);
         let updates = guard.rule.restricts(Action::Update);
         for selector in selectors(guard) {

@@ -103,7 +103,8 @@ impl Scope {
                 problem,
             })
         };
-        let (mut resources, mut excluded) = (Vec::new(), Vec::new());
+        let mut resources = Vec::new();
+        let mut excluded = Vec::new();
         for entry in &spec.resources {
             match excluding(entry) {
                 Some(entry) => excluded.push(ResourceTerm::parse(entry)),

@@ -443,7 +443,8 @@ impl Guards {
         } else {
             "would deny"
         };
-        let (id, kind) = (&guard.id, guard.rule.name());
+        let id = &guard.id;
+        let kind = guard.rule.name();
         Denial {
             guard: Arc::clone(id),
             message: format!("guard {id} ({kind}) {verdict} this request: {problem}. {remedy}"),
@@ -454,7 +455,8 @@ impl Guards {
 
     pub(super) fn override_command(&self, op: &Operation<'_>) -> String {
         let name = if op.is_collection() { "*" } else { op.name };
-        let (cluster, action) = (&self.cluster, op.action.as_str());
+        let cluster = &self.cluster;
+        let action = op.action.as_str();
         let object = op.arguments(name);
         format!("sluice guard override {cluster} {action} {object} --reason REASON")
     }

@@ -61,7 +61,8 @@ fn check<'g>(
     stale: Option<i64>,
     now: Duration,
 ) -> Option<Finding<'g>> {
-    let (before, after) = (guard.scope.protection(old), guard.scope.protection(new));
+    let before = guard.scope.protection(old);
+    let after = guard.scope.protection(new);
     let is_weakened = (before.is_marked && !after.is_marked) || after.kruise < before.kruise;
     let needs_label = guard.is_fence() || !is_terminating(old);
     if is_weakened && needs_label && !is_callers_copy(&guard.scope, op, manager, old) {

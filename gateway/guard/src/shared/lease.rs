@@ -122,7 +122,8 @@ impl Lease {
     }
 
     async fn send(&mut self, cluster: &Cluster, request: Request) -> Result<Written, Error> {
-        let (limits, open) = (self.limits(), self.connection.take());
+        let limits = self.limits();
+        let open = self.connection.take();
         let endpoint = self.endpoint;
         let send = async {
             let (direct, since) = match open {

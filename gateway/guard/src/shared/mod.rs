@@ -150,7 +150,8 @@ impl Sharing {
         if let Some(writer) = self.writer.lock().take() {
             tokio::spawn(writer.run());
         }
-        let (cluster, (offer, offered)) = (Arc::clone(cluster), oneshot::channel());
+        let cluster = Arc::clone(cluster);
+        let (offer, offered) = oneshot::channel();
         let sent = self.tickets.try_send(Ticket { cluster, offer });
         sent.map(|()| offered).map_err(|_| Failure::Busy)
     }

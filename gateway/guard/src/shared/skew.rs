@@ -41,7 +41,8 @@ mod tests {
         let header = HeaderValue::from_static("Mon, 05 Jan 2026 00:00:00 GMT");
         let date = super::super::lease::date(&HeaderMap::from_iter([(DATE, header)])).unwrap();
         assert_eq!(date.as_secs(), 1_767_571_200);
-        let (right, day) = (date + Duration::from_millis(400), Duration::from_hours(24));
+        let right = date + Duration::from_millis(400);
+        let day = Duration::from_hours(24);
         let skew = Skew::default();
         for local in [right + day, right - day, Duration::ZERO] {
             skew.observe(date, Duration::from_millis(5), local);

@@ -123,7 +123,8 @@ impl Writer {
                 return Err(failure);
             }
         };
-        let (now, exists) = (self.status.skew.correct(clock::wall()), state.is_some());
+        let now = self.status.skew.correct(clock::wall());
+        let exists = state.is_some();
         let mut base = state.unwrap_or_else(|| SharedState::new(random()));
         base.expire(now);
         let merged = self.ledger.merged(&base, now);
@@ -181,7 +182,8 @@ impl Writer {
     /// Publishes the state of the Lease, and logs a change.
     fn report(&self, failure: Option<&Failure>) {
         let before = std::mem::replace(&mut *self.status.failure.lock(), failure.cloned());
-        let (namespace, name) = (&self.spec.namespace, &self.spec.name);
+        let namespace = &self.spec.namespace;
+        let name = &self.spec.name;
         let cluster = self.cluster_name.as_str();
         match failure {
             _ if before.as_ref() == failure => {}

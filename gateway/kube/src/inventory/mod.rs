@@ -292,7 +292,8 @@ impl Reader<'_> {
     }
 
     async fn resources(&self, api: &[String; 2]) -> Document<ApiResource> {
-        let (client, [group, version]) = (Client::new(self.transport, DISCOVERY), api);
+        let client = Client::new(self.transport, DISCOVERY);
+        let [group, version] = api;
         let read = Box::pin(async {
             match read_with_retries(|| client.resources(group, version)).await {
                 // The version was removed after the groups were read.

@@ -49,7 +49,8 @@ impl Transport for Server {
 
 #[tokio::test(start_paused = true)]
 async fn searches_share_only_reads_that_started_after_they_arrived() {
-    let (inventory, server) = (Inventory::default(), Server::default());
+    let inventory = Inventory::default();
+    let server = Server::default();
     let find = async |namespace: &str, since| {
         let search = Search {
             namespace,

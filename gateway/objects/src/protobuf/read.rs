@@ -212,7 +212,8 @@ fn time(message: &[u8], format: &str) -> Result<Value, Fault> {
     if message.is_empty() {
         return Ok(Value::Null);
     }
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     for field in Fields::new(message) {
         match field? {
             (1, number) => seconds = number.number()?.cast_signed(),
@@ -238,7 +239,9 @@ fn quantity(message: &[u8]) -> Result<Value, Fault> {
 }
 
 fn int_or_string(message: &[u8]) -> Result<Value, Fault> {
-    let (mut which, mut number, mut text) = (0, 0, "");
+    let mut which = 0;
+    let mut number = 0;
+    let mut text = "";
     for field in Fields::new(message) {
         match field? {
             (1, content) => which = content.number()?,

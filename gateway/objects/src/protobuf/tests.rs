@@ -236,7 +236,8 @@ fn what_is_too_deep_is_refused() {
 
 /// Truncates a message, or removes, repeats or changes some of its bytes.
 fn damage(rng: &mut fastrand::Rng, bytes: &mut Vec<u8>) {
-    let (from, length) = (rng.usize(..bytes.len()), rng.usize(1..=8));
+    let from = rng.usize(..bytes.len());
+    let length = rng.usize(1..=8);
     let to = (from + length).min(bytes.len());
     match rng.u8(..6) {
         0 => bytes.truncate(from),
@@ -250,7 +251,8 @@ fn damage(rng: &mut fastrand::Rng, bytes: &mut Vec<u8>) {
 #[test]
 fn damaged_messages_do_no_harm() {
     let mut rng = fastrand::Rng::with_seed(0x005e_ed0f_5e1f);
-    let (mut read, mut refused) = (0, 0);
+    let mut read = 0;
+    let mut refused = 0;
     let mut check = |bytes: &[u8]| match decode(bytes, UNSAID) {
         Ok(object) => {
             let text = Value::Object(object).to_string();

@@ -170,7 +170,8 @@ pub(crate) fn find_truncated(message: &[u8], number: u32) -> Option<&[u8]> {
 
 /// The key and value of a map entry. What is absent is empty; no Kubernetes map has numbers.
 pub(crate) fn map_entry(entry: &[u8]) -> Result<(&str, Content<'_>), Fault> {
-    let (mut key, mut value) = ("", Content::Bytes(&[]));
+    let mut key = "";
+    let mut value = Content::Bytes(&[]);
     for field in Fields::new(entry) {
         match field? {
             (1, text) => key = text.text()?,
@@ -187,7 +188,9 @@ pub(crate) fn map_entry(entry: &[u8]) -> Result<(&str, Content<'_>), Fault> {
 /// The bytes are not an envelope.
 pub fn open(bytes: &[u8]) -> Result<(TypeMeta<'_>, &[u8]), Fault> {
     let envelope = bytes.strip_prefix(MAGIC).ok_or(Fault::Envelope)?;
-    let (mut api_version, mut kind, mut raw) = ("", "", [].as_slice());
+    let mut api_version = "";
+    let mut kind = "";
+    let mut raw = [].as_slice();
     for field in Fields::new(envelope) {
         match field? {
             (1, types) => {

@@ -119,10 +119,8 @@ fn field_values<'a>(fields: &[Field], object: &Object<'a>) -> Result<Vec<String>
         }
         _ => Ok(BTreeMap::new()),
     };
-    let (spec, status) = (
-        members("spec.", object.spec)?,
-        members("status.", object.status)?,
-    );
+    let spec = members("spec.", object.spec)?;
+    let status = members("status.", object.status)?;
     let value = |field: &Field| {
         let raw = match field.name.split_once('.') {
             Some(("spec", name)) => spec.get(name).copied(),

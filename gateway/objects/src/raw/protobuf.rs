@@ -20,7 +20,9 @@ impl From<Fault> for Malformed {
 
 pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
     let (types, message) = wire::open(body)?;
-    let (mut resource_version, mut continue_token, mut items) = ("", "", Vec::new());
+    let mut resource_version = "";
+    let mut continue_token = "";
+    let mut items = Vec::new();
     let mut remaining = 0;
     for field in Fields::new(message) {
         match field? {
@@ -50,7 +52,8 @@ pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
 
 /// The type of a `WatchEvent`, and the message inside its `RawExtension` and envelope.
 pub(super) fn event(frame: &[u8]) -> Result<(&str, &[u8]), Malformed> {
-    let (mut event_type, mut object) = ("", [].as_slice());
+    let mut event_type = "";
+    let mut object = [].as_slice();
     for field in Fields::new(frame) {
         match field? {
             (1, text) => event_type = text.text()?,
@@ -76,7 +79,8 @@ pub(super) fn item<'a>(bytes: &'a [u8], fields: &[Field]) -> Result<Item<'a>, Ma
             return Err(REPEATED);
         }
     }
-    let (mut item, mut resource_version) = (Item::default(), None);
+    let mut item = Item::default();
+    let mut resource_version = None;
     for field in Fields::new(metadata.unwrap_or_default()) {
         match field? {
             (1, text) => item.name = text.text()?.into(),

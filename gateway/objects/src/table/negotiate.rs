@@ -183,7 +183,8 @@ mod tests {
     fn forms_are_read_as_clients_write_them() {
         use Output as O;
         use Shape as S;
-        let (v1, beta) = (MetaVersion::V1, MetaVersion::V1beta1);
+        let v1 = MetaVersion::V1;
+        let beta = MetaVersion::V1beta1;
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;\
                        v=v1beta1;g=meta.k8s.io,application/json";
         let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;\

@@ -119,7 +119,8 @@ impl FileSink {
         if self.file.is_none() {
             let (file, written) = open(&self.options.path)?;
             self.is_rotated = can_rotate(&self.options.path, &file)?;
-            (self.file, self.written) = (Some(file), written);
+            self.file = Some(file);
+            self.written = written;
         }
         Ok(())
     }

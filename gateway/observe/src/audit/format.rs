@@ -277,7 +277,8 @@ struct Seconds(Duration);
 impl Serialize for Seconds {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let rounded = self.0.saturating_add(Duration::from_nanos(500));
-        let (seconds, micros) = (rounded.as_secs(), rounded.subsec_micros());
+        let seconds = rounded.as_secs();
+        let micros = rounded.subsec_micros();
         serializer.collect_str(&format_args!("{seconds}.{micros:06}"))
     }
 }

@@ -180,7 +180,8 @@ impl Rule {
 impl GroupResources {
     fn matches(&self, info: &RequestInfo) -> bool {
         let group = self.group.as_deref().unwrap_or_default();
-        let (resource, subresource) = (info.resource(), info.subresource());
+        let resource = info.resource();
+        let subresource = info.subresource();
         let matches_resource = |pattern: &String| match pattern.split_once('/') {
             None => pattern == "*" || (pattern == resource && subresource.is_empty()),
             Some((base, "*")) => base == resource,

@@ -156,7 +156,8 @@ impl Recorder {
     }
 
     fn admit_below(&self, limit: usize) -> Result<(), Refusal> {
-        let (own, next) = (&self.shared.backlog, self.shared.next.get());
+        let own = &self.shared.backlog;
+        let next = self.shared.next.get();
         // What waits here will need room in the next queue too.
         let later = || next.map_or(0, |next| next.shared.backlog.bytes() + own.served_bytes());
         let is_behind = || own.bytes().max(later()) >= limit;
@@ -203,7 +204,8 @@ impl Recorder {
     /// The bytes that a write has stored, once its response has ended.
     #[must_use]
     pub fn stored_bytes(&self, meter: StoredMeter, event: &Event, is_whole: bool) -> u64 {
-        let (request_bytes, last) = (event.facts.content_bytes, &self.shared.last_writes);
+        let request_bytes = event.facts.content_bytes;
+        let last = &self.shared.last_writes;
         event
             .info
             .as_ref()

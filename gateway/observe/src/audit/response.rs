@@ -59,8 +59,9 @@ impl ResponsePrefix {
         let mut found = ResponseSummary::default();
         if code >= 400 {
             let status = Status::read(&bytes);
-            (found.name, found.reason, found.message) =
-                (status.name, status.reason, status.message);
+            found.name = status.name;
+            found.reason = status.reason;
+            found.message = status.message;
         } else {
             found.name = raw::name(&bytes);
         }

@@ -166,7 +166,8 @@ fn a_stuck_follower_is_reported_and_blocks_but_costs_earlier_sinks_nothing() {
 fn who_blocks_is_refused_while_there_is_room_for_what_was_let_in() {
     let (release, stuck) = std::sync::mpsc::channel();
     let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap().blocking(true);
-    let (served, mut refused) = (event("/api/v1/pods"), event("/api/v1/pods"));
+    let served = event("/api/v1/pods");
+    let mut refused = event("/api/v1/pods");
     refused.facts.refused_by = Some("audit");
     (0..20_000).for_each(|_| recorder.event(refused.clone()));
     assert!(recorder.admit().is_ok(), "refusals block nobody");
@@ -293,7 +294,8 @@ fn every_field_keeps_its_name_and_form() {
         groups: vec!["a\"\n".into(), "b".into()],
         extra: vec![("sessionName".into(), vec!["x".into()])],
     }));
-    (full.taken, full.broken) = (5, true);
+    full.taken = 5;
+    full.broken = true;
     full.facts = AuditAnnotations {
         cluster: Some("main".into()),
         endpoint: Some("https://e".into()),
@@ -466,7 +468,8 @@ fn the_start_of_a_forwarded_watch_is_written_only_with_a_policy() {
         };
         let sink = FileSink::open(options).unwrap().with_policy(policy);
         let recorder = spawn(vec![Box::new(sink)]).unwrap();
-        let (mut watch, mut details) = (event("/api/v1/pods?watch=1"), Details::default());
+        let mut watch = event("/api/v1/pods?watch=1");
+        let mut details = Details::default();
         watch.facts.endpoint = Some("https://apiserver".into());
         recorder.started(watch.clone(), &mut details);
         recorder.detailed_event(watch, details);
@@ -482,7 +485,8 @@ fn a_full_queue_takes_the_end_of_a_watch_whose_start_it_took() {
     let (release, stuck) = std::sync::mpsc::channel();
     let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap();
     let watch = event("/api/v1/pods?watch=1");
-    let (mut early, mut late) = (Details::default(), Details::default());
+    let mut early = Details::default();
+    let mut late = Details::default();
     recorder.event(watch.clone());
     recorder.started(watch.clone(), &mut early);
     while recorder.dropped() == 0 {
@@ -510,10 +514,8 @@ fn a_device_is_not_rotated() {
 fn a_start_is_written_if_no_apiserver_serves_the_request() {
     let dir = tempfile::tempdir().unwrap();
     let recorder = spawn(vec![file(dir.path(), 1 << 20, 2)]).unwrap();
-    let (mut local, mut forwarded) = (
-        event("/api/v1/pods?watch=1"),
-        event("/api/v1/nodes?watch=1"),
-    );
+    let mut local = event("/api/v1/pods?watch=1");
+    let mut forwarded = event("/api/v1/nodes?watch=1");
     local.source = "[::ffff:192.0.2.7]:999".parse().unwrap();
     forwarded.facts.endpoint = Some("https://apiserver".into());
     for event in [local, forwarded] {

@@ -252,7 +252,8 @@ pub(super) fn scan_text(text: &str, depth: u8, found: &mut Found<'_>) {
 
 /// Firehose writes documents one after another, without newlines.
 fn scan_values(text: &str, depth: u8, found: &mut Found<'_>) -> Option<usize> {
-    let (text, mut end) = (text.trim_ascii_end(), 0);
+    let text = text.trim_ascii_end();
+    let mut end = 0;
     while let Some(start) = value_start(text, end) {
         match scan_first(text.get(start..)?, depth, found) {
             Ok(length) => end = start + length,
@@ -385,10 +386,8 @@ impl Document<'_> {
     }
 
     fn event<'e>(&'e self, annotations: &'e Annotations<'e>) -> Result<Logged<'e>, Skip> {
-        let (received, at) = (
-            self.request_received_timestamp.as_deref(),
-            self.stage_timestamp.as_deref(),
-        );
+        let received = self.request_received_timestamp.as_deref();
+        let at = self.stage_timestamp.as_deref();
         // Before Kubernetes 1.9, an event had only `timestamp`.
         let received = time(
             received

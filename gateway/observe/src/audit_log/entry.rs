@@ -153,7 +153,8 @@ impl Tracker {
 }
 
 fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
-    let (duration, bytes) = (at.saturating_sub(event.received()), event.response_bytes);
+    let duration = at.saturating_sub(event.received());
+    let bytes = event.response_bytes;
     // In an apiserver's log, a 401 or 429 is its own rejection.
     let is_rejected = event.is_refused || (bytes.is_none() && matches!(event.code, 401 | 429));
     let logged = |seconds: Option<f64>| Duration::try_from_secs_f64(seconds?).ok();

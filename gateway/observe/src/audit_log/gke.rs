@@ -72,10 +72,8 @@ impl Payload<'_> {
             Some(rest) => format!("/api/{rest}"),
             None => format!("/apis/{name}"),
         };
-        let (user, caller) = (
-            self.authentication_info.as_ref(),
-            self.request_metadata.as_ref(),
-        );
+        let user = self.authentication_info.as_ref();
+        let caller = self.request_metadata.as_ref();
         let is_start = operation.is_some_and(|it| it.first && !it.last);
         found(Ok(&Logged {
             id: operation.map_or("", |it| text(&it.id)),

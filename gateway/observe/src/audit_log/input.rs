@@ -38,7 +38,8 @@ type Visit<'a> = dyn FnMut(&str, Member<'_>) + 'a;
 
 /// The files at these paths and below them, each once.
 pub(super) fn find(paths: &[PathBuf]) -> Result<Vec<Input>, LogError> {
-    let (mut inputs, mut seen) = (Vec::new(), HashSet::new());
+    let mut inputs = Vec::new();
+    let mut seen = HashSet::new();
     let mut pending: Vec<PathBuf> = paths.iter().rev().cloned().collect();
     while let Some(path) = pending.pop() {
         let mut size = None;
@@ -68,10 +69,8 @@ fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in directory.read_dir()? {
         let entry = entry?;
-        let (path, is_hidden) = (
-            entry.path(),
-            entry.file_name().as_encoded_bytes().starts_with(b"."),
-        );
+        let path = entry.path();
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         if !is_hidden && (path.is_file() || path.is_dir()) {
             found.push(path);
         }
@@ -138,7 +137,8 @@ fn unpack_tar(
 ) -> io::Result<()> {
     for entry in tar::Archive::new(reader).entries()? {
         let mut entry = entry?;
-        let (path, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        let path = entry.path()?.into_owned();
+        let kind = entry.header().entry_type();
         // macOS adds a hidden file of metadata for each file.
         let file_name = path.file_name().unwrap_or_default();
         if (kind.is_file() || kind.is_gnu_sparse())

@@ -116,7 +116,8 @@ impl LogSummary {
     }
 
     fn add_request(&mut self, record: &Record, entry: &Entry<'_>) {
-        let (received, at) = (entry.received.as_secs(), entry.sample.at.as_secs());
+        let received = entry.received.as_secs();
+        let at = entry.sample.at.as_secs();
         self.requests += u64::from(entry.sample.phase != crate::profile::Phase::End);
         self.from = Some(self.from.map_or(received, |it| it.min(received)));
         self.to = self.to.max(Some(at));
@@ -174,7 +175,8 @@ impl LogFiles {
         progress: &dyn Fn(u64),
         visit: &mut dyn FnMut(&Entry<'_>),
     ) -> Result<LogSummary, LogError> {
-        let (bytes_read, has_failed) = (Cell::new(0), Cell::new(false));
+        let bytes_read = Cell::new(0);
+        let has_failed = Cell::new(false);
         let mut collector = Collector {
             summary: LogSummary::default(),
             files: Vec::new(),
@@ -222,7 +224,8 @@ impl Collector<'_> {
                 return self.summary.incomplete_files.push(broken);
             }
         };
-        let (file, mut last_bad_line) = (self.files.len() as u64, 0);
+        let file = self.files.len() as u64;
+        let mut last_bad_line = 0;
         self.files.push(name.to_owned());
         let result = text::read(reader, &mut |line, event| match event {
             Ok(event) if self.failure.is_none() => {
@@ -243,8 +246,10 @@ impl Collector<'_> {
     }
 
     fn replay(self, visit: &mut dyn FnMut(&Entry<'_>)) -> io::Result<LogSummary> {
-        let (mut summary, mut tracker) = (self.summary, Tracker::default());
-        let (mut record, mut previous) = (Record::default(), None);
+        let mut summary = self.summary;
+        let mut tracker = Tracker::default();
+        let mut record = Record::default();
+        let mut previous = None;
         self.sorter.finish(&mut |bytes| {
             let key = record.load(bytes)?;
             if key.is_copy_of(previous.replace(key)) {

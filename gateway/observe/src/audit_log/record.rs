@@ -152,7 +152,8 @@ impl Record {
         fn number<T: std::str::FromStr>(text: &Option<Text<'_>>) -> Option<T> {
             text.as_deref()?.parse().ok()
         }
-        let (notes, impersonated) = (event.annotations, event.impersonated.unwrap_or_default());
+        let notes = event.annotations;
+        let impersonated = event.impersonated.unwrap_or_default();
         let [pod, node] = event.user.pod_and_node();
         for (field, value) in [
             (&mut self.user, client(event)),
@@ -218,7 +219,8 @@ impl Encoder {
         if is_request {
             self.record.clear();
             self.record.fill(event);
-            (self.record.file, self.record.line) = (file, line);
+            self.record.file = file;
+            self.record.line = line;
             let encoded = self.record.encode(&mut self.bytes);
             encoded.expect("a vector has room");
         }

@@ -56,7 +56,8 @@ impl Sorter {
             return self.drain(visit);
         }
         self.write_run()?;
-        (self.bytes, self.spans) = (Vec::new(), Vec::new());
+        self.bytes = Vec::new();
+        self.spans = Vec::new();
         match &self.file {
             Some(file) => merge(file, &self.runs, self.memory, visit),
             None => Ok(()),

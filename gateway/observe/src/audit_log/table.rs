@@ -68,7 +68,8 @@ pub(super) fn read_csv(window: &mut Window<'_>, delimiter: u8, found: &mut Found
     // The reader takes the second half of a CRLF only with the next row.
     let lines_before = window.line - u64::from(!window.peek_line().ends_with("\r\n"));
     let mut reader = csv_reader(window, delimiter);
-    let (mut header, mut row) = (csv::StringRecord::new(), csv::StringRecord::new());
+    let mut header = csv::StringRecord::new();
+    let mut row = csv::StringRecord::new();
     loop {
         let line = lines_before + reader.position().line();
         match reader.read_record(&mut row) {

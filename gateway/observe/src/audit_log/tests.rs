@@ -319,7 +319,8 @@ fn an_event_counts_once_but_requests_may_share_an_id() {
     assert_eq!((summary.events, summary.duplicates), (6, 8));
 
     let list = |second| event(7, "ResponseComplete", "list", "/api/v1/pods", second);
-    let (mut other_user, mut unnamed) = (list(0), list(0));
+    let mut other_user = list(0);
+    let mut unnamed = list(0);
     other_user["user"]["username"] = "joe".into();
     unnamed["auditID"] = Value::Null;
     let distinct = [list(0), list(1), other_user, unnamed.clone(), unnamed];
@@ -443,7 +444,9 @@ fn files_are_merged_by_time() {
             .map(|n| format!("{}\n", all[*n]))
             .collect::<String>()
     };
-    let (newest, older, other) = (file(&[5]), gzip(&file(&[0, 1, 4])), file(&[2, 3]));
+    let newest = file(&[5]);
+    let older = gzip(&file(&[0, 1, 4]));
+    let other = file(&[2, 3]);
     let (seen, summary) = read(&[newest.as_bytes(), &older, other.as_bytes(), b""]);
     assert_eq!(seen, EXPECTED);
     assert_eq!(
@@ -457,10 +460,8 @@ fn bad_lines_are_counted_and_cost_no_others() {
     let all = events();
     let mut undated = all[1].clone();
     undated["stageTimestamp"] = "yesterday".into();
-    let (head, tail) = (
-        lines(&all[..2], Value::to_string),
-        lines(&all[2..], Value::to_string),
-    );
+    let head = lines(&all[..2], Value::to_string);
+    let tail = lines(&all[2..], Value::to_string);
     let text = format!("{head}{{\"kind\":\"Ev\nplain text\n{{}}\n{undated}\n{{\n{tail}");
     let (seen, summary) = read(&[text.as_bytes(), b"\n"]);
     assert_eq!(seen, EXPECTED);

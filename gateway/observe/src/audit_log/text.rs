@@ -30,7 +30,8 @@ pub(super) fn read(reader: &mut dyn Read, found: &mut FoundAt<'_>) -> Result<(),
         .encoding(Some(encoding_rs::UTF_8))
         .bom_override(true)
         .build(reader);
-    let (shared, has_events) = (RefCell::new(Window::new(&mut decoder)), Cell::new(false));
+    let shared = RefCell::new(Window::new(&mut decoder));
+    let has_events = Cell::new(false);
     let found: &mut FoundAt<'_> = &mut |line, event| {
         has_events.set(has_events.get() || event.is_ok());
         found(line, event);

@@ -43,7 +43,8 @@ impl<'a> Window<'a> {
             return false;
         }
         self.buffer.drain(..self.mark);
-        (self.mark, self.position) = (0, self.position - self.mark);
+        self.position -= self.mark;
+        self.mark = 0;
         let before = self.buffer.len();
         self.error = (&mut self.reader)
             .take(CHUNK)

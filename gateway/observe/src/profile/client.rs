@@ -253,7 +253,8 @@ impl Client {
             }
             Some(_) => {
                 let rates = self.meter.sum(second).per(WINDOW as f32);
-                (self.earlier, self.is_new) = (None, false);
+                self.earlier = None;
+                self.is_new = false;
                 self.mean = Mean {
                     level: Level {
                         rate: rates.requests,

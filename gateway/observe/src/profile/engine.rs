@@ -185,7 +185,8 @@ impl Engine {
         step: Step,
         describe: impl FnOnce(&mut Client),
     ) {
-        let (second, (detailed_max, rows_max)) = (self.second, self.bounds());
+        let second = self.second;
+        let (detailed_max, rows_max) = self.bounds();
         self.total.meter.add(second, totals, step);
         let number = self.find_or_add(cut(name));
         let Some(client) = self.clients.get_mut(number) else {
@@ -256,14 +257,16 @@ impl Engine {
 
     /// Drops the lightest clients, and of equally light ones the oldest.
     fn evict_clients(&mut self) {
-        let (second, mut all) = (self.second, std::mem::take(&mut self.clients));
+        let second = self.second;
+        let mut all = std::mem::take(&mut self.clients);
         // Scores are not negative, so their bits sort as they do.
         all.sort_by_cached_key(|it| std::cmp::Reverse((it.score(second).to_bits(), it.last_seen)));
         self.counters.evicted += all.len().saturating_sub(low_water(CLIENTS_MAX)) as u64;
         all.truncate(low_water(CLIENTS_MAX));
         self.index.clear();
         self.active.clear();
-        (self.detailed, self.rows) = (0, 0);
+        self.detailed = 0;
+        self.rows = 0;
         self.clients.reserve_exact(CLIENTS_MAX);
         for client in all {
             self.add(client);
@@ -357,7 +360,8 @@ impl Engine {
     }
 
     fn close_second(&mut self) {
-        let (second, total) = (self.second, &mut self.total);
+        let second = self.second;
+        let total = &mut self.total;
         let total_load = total.meter.sum(second).load;
         total.timeline.close_second(&total.meter, second);
         total.days.add(second, total_load / WINDOW as f32);

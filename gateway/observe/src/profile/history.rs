@@ -216,7 +216,8 @@ impl History {
     )]
     fn learn(&mut self, hour: &Hour) {
         let mean = |sum: f64| (sum / hour.seconds as f64) as f32;
-        let (rate, load) = (mean(hour.requests), mean(hour.load));
+        let rate = mean(hour.requests);
+        let load = mean(hour.load);
         let blend =
             |old: f32, new: f32| old + NEWEST_WEIGHT * (new.min(GROWTH_MAX * old + 1.0) - old);
         self.week.resize(WEEK_HOURS, None);

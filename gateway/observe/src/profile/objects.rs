@@ -50,7 +50,8 @@ impl Writes {
 
     /// Returns whether anything is left.
     fn start_period(&mut self) -> bool {
-        (self.count, self.bytes) = ([0, self.count[0]], [0, self.bytes[0]]);
+        self.count = [0, self.count[0]];
+        self.bytes = [0, self.bytes[0]];
         self.count() > 0
     }
 }
@@ -73,7 +74,8 @@ pub(super) struct Objects {
 
 impl Objects {
     pub(super) fn record(&mut self, sample: &Sample<'_>) {
-        let (info, bytes) = (sample.info, sample.outcome.stored_bytes);
+        let info = sample.info;
+        let bytes = sample.outcome.stored_bytes;
         let is_new = info.verb() == Verb::Create && info.subresource().is_empty();
         let name = if is_new { "" } else { info.name() };
         let key = [
@@ -95,7 +97,8 @@ impl Objects {
             writers: Vec::new(),
         });
         object.writes.add(bytes);
-        let (client, writers) = (cut(sample.client), &mut object.writers);
+        let client = cut(sample.client);
+        let writers = &mut object.writers;
         if let Some((_, writes)) = writers.iter_mut().find(|(name, _)| **name == *client) {
             return writes.add(bytes);
         }

@@ -25,7 +25,8 @@ pub(super) struct Pods(Vec<Pod>);
 
 impl Pods {
     pub(super) fn count(&mut self, sample: &Sample<'_>) {
-        let (name, node) = (cut(sample.pod), cut(sample.node));
+        let name = cut(sample.pod);
+        let node = cut(sample.node);
         if name.is_empty() && node.is_empty() {
             return;
         }

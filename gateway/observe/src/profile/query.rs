@@ -104,7 +104,8 @@ impl<'a> Query<'a> {
     }
 
     fn summary(&self, client: &'a Client, periods: Periods) -> ClientSummary {
-        let (rates, totals) = (self.rates(&client.meter), &client.meter.totals);
+        let rates = self.rates(&client.meter);
+        let totals = &client.meter.totals;
         let detail = client.detail.as_deref();
         let top = self
             .rows(client)
@@ -188,7 +189,8 @@ impl<'a> Query<'a> {
     }
 
     pub(super) fn traffic(&self) -> Traffic {
-        let (engine, total) = (self.engine, &self.engine.total);
+        let engine = self.engine;
+        let total = &self.engine.total;
         let rates = self.rates(&total.meter);
         let mut recent = total.timeline.series(engine.second);
         for point in &mut recent.points {

@@ -140,7 +140,8 @@ fn at(second: u64) -> Duration {
 
 /// `rate` lists in each of these seconds, from 200 addresses in turn.
 fn send(profiles: &Profiles, user: &str, seconds: impl IntoIterator<Item = u64>, rate: u64) {
-    let (mut sink, mut list) = (profiles.sink(), event(user, "/api/v1/pods", 0, 1, 200));
+    let mut sink = profiles.sink();
+    let mut list = event(user, "/api/v1/pods", 0, 1, 200);
     for second in seconds {
         for n in 0..rate {
             list.received = at(second) + Duration::from_millis(n * 990 / rate);
@@ -217,8 +218,9 @@ fn a_watch_counts_once_at_its_start_and_its_bytes_are_no_spike() {
     sink.stream_started(&watch, &open);
     let bot = summary(&profiles, "bot", 1);
     assert_eq!((bot.requests, bot.open_watches), (1, 1));
-    (watch.stage, watch.took, watch.sent) =
-        (EventStage::Complete, Duration::from_secs(300), 1 << 30);
+    watch.stage = EventStage::Complete;
+    watch.took = Duration::from_secs(300);
+    watch.sent = 1 << 30;
     sink.detailed_event(&watch, &open);
     let bot = summary(&profiles, "bot", 301);
     assert_eq!(
@@ -317,7 +319,8 @@ fn a_client_that_appears_among_known_ones_is_flagged_for_an_hour() {
 fn a_restart_does_not_shorten_the_hour() {
     // The flood begins with the restart, or just before it.
     for flooded in [0, 20] {
-        let (before, profiles) = (Profiles::new(), Profiles::new());
+        let before = Profiles::new();
+        let profiles = Profiles::new();
         send(&before, "known", 0..100, 2);
         send(&before, "agent", 100..100 + flooded, 25);
         profiles.restore(&before.save(), at(200)).unwrap();
@@ -336,7 +339,8 @@ fn the_first_client_can_get_the_hour_too() {
 
 #[test]
 fn an_accepted_flood_is_remembered_for_a_week_and_one_that_ended_is_not() {
-    let (before, profiles) = (Profiles::new(), Profiles::new());
+    let before = Profiles::new();
+    let profiles = Profiles::new();
     send(&before, "agent", 0..700, 25);
     send(&before, "brief", 700..760, 100);
     before.tick(at(800));
@@ -435,10 +439,8 @@ fn the_forecast_follows_the_trend_and_ignores_one_flood() {
 fn a_flood_of_names_evicts_no_heavy_client() {
     let profiles = Profiles::new();
     send(&profiles, "heavy", 0..20, 10);
-    let (mut sink, mut one) = (
-        profiles.sink(),
-        event("", "/api/v1/pods", START + 100, 1, 200),
-    );
+    let mut sink = profiles.sink();
+    let mut one = event("", "/api/v1/pods", START + 100, 1, 200);
     for n in 0..110_000 {
         let name = format!("user-{n}");
         one.user = Some(Arc::new(UserInfo {
@@ -538,7 +540,8 @@ fn recorder(profiles: &Profiles) -> crate::audit::Recorder {
 
 #[test]
 fn the_bytes_of_a_watch_count_once_as_they_are_sent() {
-    let (profiles, mut details) = (Profiles::new(), Details::default());
+    let profiles = Profiles::new();
+    let mut details = Details::default();
     let mut watch = event("bot", "/api/v1/pods?watch=1", START, 10_000, 200);
     let meter = recorder(&profiles)
         .meter_stream(&watch, &mut details)
@@ -560,11 +563,10 @@ fn the_bytes_of_a_watch_count_once_as_they_are_sent() {
 #[test]
 fn failed_authentications_count_even_if_their_events_are_dropped() {
     let profiles = Profiles::new();
-    let (recorder, mut failed) = (
-        recorder(&profiles),
-        event("", "/api/v1/pods", START, 1, 401),
-    );
-    (failed.user, failed.facts.refused_by) = (None, Some("authn"));
+    let recorder = recorder(&profiles);
+    let mut failed = event("", "/api/v1/pods", START, 1, 401);
+    failed.user = None;
+    failed.facts.refused_by = Some("authn");
     (0..1000).for_each(|_| recorder.event(failed.clone()));
     recorder.flush(Duration::from_secs(60));
     let client = summary(&profiles, UNAUTHENTICATED_CLIENT, 0);

@@ -82,7 +82,8 @@ impl Archive {
     }
 
     fn write(&self, files: &Files) -> io::Result<()> {
-        let (mut left, mut result): (Hours, _) = (self.collector.take(), Ok(()));
+        let mut left: Hours = self.collector.take();
+        let mut result = Ok(());
         while let Some(day) = left.keys().next_back().map(|hour| hour - hour % DAY) {
             let hours = left.split_off(&day);
             if let Err(error) = files.add(day, &hours) {
@@ -99,7 +100,8 @@ impl Archive {
     pub fn report(&self, period: Duration) -> Report {
         let save_error = self.save_error.lock();
         let now = self.record();
-        let (start, mut sum) = (period_start(now, period), Counts::default());
+        let start = period_start(now, period);
+        let mut sum = Counts::default();
         let mut warnings = match &self.files {
             Some(files) => files.sum(start, &mut sum),
             None => vec!["without `stateDir`, the counts start again at each restart".to_owned()],

@@ -103,7 +103,8 @@ impl Collector {
         counts.add(Counter::WatchMillisWouldServe, open.would_serve * elapsed);
         let peak = readings.usage.peak_since(&state.last.usage);
         counts.peak_memory_bytes = counts.peak_memory_bytes.max(peak);
-        (state.last, state.last_at) = (readings, now);
+        state.last = readings;
+        state.last_at = now;
     }
 
     pub(super) fn open_watches(&self) -> Share {

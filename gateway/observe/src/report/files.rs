@@ -92,7 +92,8 @@ impl Files {
                 let aside = format!("json.{DAMAGED}-{}", uuid::Uuid::new_v4().simple());
                 let aside = path.with_extension(aside);
                 fs::rename(&path, &aside)?;
-                let (path, moved_to) = (path.display(), aside.display());
+                let path = path.display();
+                let moved_to = aside.display();
                 tracing::warn!(%path, %moved_to, "a file of the report {error}");
                 Hours::new()
             }

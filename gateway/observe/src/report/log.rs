@@ -62,7 +62,8 @@ impl WatchTime {
 impl LogEstimate {
     /// Counts a request, or its start or end.
     pub fn record(&mut self, sample: &Sample<'_>) {
-        let (info, is_cached) = (sample.info, sample.outcome.is_cached);
+        let info = sample.info;
+        let is_cached = sample.outcome.is_cached;
         let obstacle = reads::obstacle(info).or_else(|| {
             // A log has no Accept header, and `kubectl get` asks for tables unless it has `-o`.
             sample.agent.starts_with("kubectl/").then_some("format")
@@ -102,7 +103,8 @@ impl LogEstimate {
         }
         let mut offload = Offload::of(&self.counts);
         let open = &mut offload.open_watches;
-        (open.total, open.served) = (self.all.open, self.served.open);
+        open.total = self.all.open;
+        open.served = self.served.open;
         open.would_serve = self.would_serve.open;
         let consistent = offload.forwarded.iter().find(|it| it.name == CONSISTENT);
         LogOffload {

@@ -54,7 +54,8 @@ impl Next {
                 "set `mode: enforce` in its RecycleBin, or add one",
             ),
         };
-        let (cluster, objection) = (&first.cluster, objection(first.feature, report));
+        let cluster = &first.cluster;
+        let objection = objection(first.feature, report);
         Some(Next {
             feature: first.feature,
             cluster: cluster.clone(),
@@ -74,7 +75,8 @@ impl Next {
 }
 
 fn objection(feature: Feature, report: &Report) -> Option<&'static str> {
-    let (compared, stopped) = (report.comparisons, &report.protection);
+    let compared = report.comparisons;
+    let stopped = &report.protection;
     match feature {
         Feature::Cache if compared.differences > 0 => Some(
             "find out why it differed from the apiservers; the gateway's log has each difference",

@@ -36,9 +36,11 @@ struct Gateway {
 
 impl Gateway {
     fn start(directory: Option<&Path>) -> Self {
-        let (now, denied) = (Arc::new(AtomicU64::new(START)), Arc::<AtomicU64>::default());
+        let now = Arc::new(AtomicU64::new(START));
+        let denied = Arc::<AtomicU64>::default();
         let collector = Collector::new(Readings::default(), Duration::from_secs(START));
-        let (clock, guard) = (Arc::clone(&now), Arc::clone(&denied));
+        let clock = Arc::clone(&now);
+        let guard = Arc::clone(&denied);
         let read = move || {
             let mut readings = Readings::default();
             readings.add(Counter::Denied, "guard", guard.load(Relaxed));
@@ -53,8 +55,8 @@ impl Gateway {
     }
 
     fn send(&self, user: &str, uri: &str, change: impl FnOnce(&mut Event, &mut Details)) {
-        let (mut event, mut details) =
-            (event(user, uri, self.now.load(Relaxed)), Details::default());
+        let mut event = event(user, uri, self.now.load(Relaxed));
+        let mut details = Details::default();
         change(&mut event, &mut details);
         self.collector.clone().detailed_event(&event, &details);
     }
@@ -152,7 +154,8 @@ fn a_watch_counts_once_and_for_the_time_that_it_is_open() {
     let it = Gateway::start(None);
     let watch = |stage| {
         it.send("jane", "/api/v1/pods?watch=1", |event, details| {
-            (event.stage, details.is_open) = (stage, true);
+            event.stage = stage;
+            details.is_open = true;
             details.cache = Some("would_hit");
         });
     };
@@ -179,7 +182,8 @@ fn rejections_are_counted_by_cause_and_are_no_reads() {
         ("c", "forward", "limits/lists"),
     ] {
         it.send(user, PODS, |event, _| {
-            (event.facts.refused_by, event.facts.rule) = (Some(stage), Some(rule.into()));
+            event.facts.refused_by = Some(stage);
+            event.facts.rule = Some(rule.into());
         });
     }
     assert_eq!(it.reads(1), 0);
@@ -208,7 +212,8 @@ fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
     let write = |user: &str, cluster: &str, uri: &str, code, bytes| {
         it.send(user, uri, |event, details| {
             event.facts.cluster = Some(cluster.into());
-            (event.code, details.stored_bytes) = (code, Some(bytes));
+            event.code = code;
+            details.stored_bytes = Some(bytes);
         });
     };
     // Each namespace's share is too small for the list of objects.
@@ -237,7 +242,8 @@ fn the_creator_of_events_is_found_through_either_api() {
         let events = format!("/{api}/v1/namespaces/a/events");
         it.send(user, &events, |event, details| {
             event.facts.cluster = Some("a".into());
-            (event.code, details.stored_bytes) = (201, Some(bytes));
+            event.code = 201;
+            details.stored_bytes = Some(bytes);
         });
     }
     let mut stored = it.report(1).stored;
@@ -269,8 +275,11 @@ fn every_wait_counts_as_added_latency() {
     ] {
         let gateway = Gateway::start(None);
         gateway.send("a", PODS, |event, details| {
-            (event.code, details.cache, event.facts.waited) = (code, cache, waited);
-            (event.head_took, event.took) = (wait, wait);
+            event.code = code;
+            details.cache = cache;
+            event.facts.waited = waited;
+            event.head_took = wait;
+            event.took = wait;
         });
         let found = gateway.report(1).cost.added_latency_seconds;
         assert_eq!(found, counts.then_some([1.048_576; 2]), "{code}");
@@ -282,7 +291,8 @@ fn watches_that_would_have_been_taken_over_count_as_would_serve() {
     let gateway = Gateway::start(None);
     for result in ["would_hit", "cold", "format"] {
         gateway.send("jane", "/api/v1/pods?watch=1", |event, details| {
-            (event.stage, details.is_open) = (EventStage::Started, true);
+            event.stage = EventStage::Started;
+            details.is_open = true;
             details.cache = Some(result);
         });
     }
@@ -503,8 +513,10 @@ fn the_advice_agrees_with_the_rollout_guide() {
 fn a_log_separates_certain_reads_from_consistent_lists() {
     let mut estimate = LogEstimate::default();
     let mut record = |uri: &str, at, stage, is_open| {
-        let (mut event, mut details) = (event("jane", uri, at), Details::default());
-        (event.stage, details.is_open) = (stage, is_open);
+        let mut event = event("jane", uri, at);
+        let mut details = Details::default();
+        event.stage = stage;
+        details.is_open = is_open;
         estimate.record(&Sample::of_event(&event, &details).unwrap());
     };
     for uri in [PODS, "/api/v1/pods", "/api/v1/nodes/a", "/version"] {

@@ -14,7 +14,8 @@ impl Usage {
     pub(super) fn read() -> Self {
         let read = || {
             let process = procfs::process::Process::myself().ok()?;
-            let (stat, status) = (process.stat().ok()?, process.status().ok()?);
+            let stat = process.stat().ok()?;
+            let status = process.status().ok()?;
             Some(Usage {
                 cpu_millis: (stat.utime + stat.stime) * 1000 / procfs::ticks_per_second(),
                 resident_bytes: status.vmrss? << 10,

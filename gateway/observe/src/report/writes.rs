@@ -10,11 +10,9 @@ pub(super) const BY: &str = " by ";
 
 /// `name` is only a buffer, so that a write of a known object allocates nothing.
 pub(super) fn count(counts: &mut Counts, sample: &Sample<'_>, name: &mut String) {
-    let (info, bytes, client) = (
-        sample.info,
-        sample.outcome.stored_bytes,
-        reads::client(sample),
-    );
+    let info = sample.info;
+    let bytes = sample.outcome.stored_bytes;
+    let client = reads::client(sample);
     if bytes == 0 {
         return;
     }

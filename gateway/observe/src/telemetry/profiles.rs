@@ -9,7 +9,8 @@ pub(super) fn register(meter: &Meter, profiles: &Profiles) {
     let add = |name: &'static str, read: fn(Counters) -> u64| {
         let profiles = profiles.clone();
         register_one(meter, name, move || {
-            let (value, labels) = (read(profiles.counters()), Vec::new());
+            let value = read(profiles.counters());
+            let labels = Vec::new();
             vec![Reading { value, labels }]
         });
     };

@@ -188,7 +188,8 @@ impl RequestMetrics {
         code: u16,
         head_took: Duration,
     ) {
-        let (inner, verb) = (&self.inner, info.verb());
+        let inner = &self.inner;
+        let verb = info.verb();
         let head_took = (!info.is_long_running()).then_some(head_took);
         let key = (
             inner.bound.hasher().hash_one(cluster),

@@ -56,7 +56,9 @@ impl Resources {
         if id == ResourceId::NONE || self.labels.contains_key(&id) {
             return id;
         }
-        let (group, resource, subresource) = (info.group(), info.resource(), info.subresource());
+        let group = info.group();
+        let resource = info.resource();
+        let subresource = info.subresource();
         // A CORS preflight succeeds on any path.
         let exists = code < 300 && info.verb() != Verb::Empty;
         if !exists || group.len() + resource.len() + subresource.len() > LABEL_BYTES_MAX {

@@ -74,7 +74,8 @@ fn respond(requests: &RequestMetrics, cluster: &Arc<str>, path: &str, code: u16)
 #[test]
 fn responses_are_counted_by_resource_and_under_the_deprecated_names() {
     let telemetry = Telemetry::new().unwrap();
-    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    let requests = telemetry.requests();
+    let cluster = Arc::from("a");
     for (path, code) in [
         ("/api/v1/pods", 200),
         ("/api/v1/namespaces/n/pods", 200),
@@ -103,7 +104,8 @@ fn responses_are_counted_by_resource_and_under_the_deprecated_names() {
 #[test]
 fn error_counters_start_at_zero() {
     let telemetry = Telemetry::new().unwrap();
-    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    let requests = telemetry.requests();
+    let cluster = Arc::from("a");
     for count in 0..3 {
         telemetry.start_cluster("a");
         let text = telemetry.text().unwrap();
@@ -125,7 +127,8 @@ fn error_counters_start_at_zero() {
 #[test]
 fn callers_cannot_create_resource_labels() {
     let telemetry = Telemetry::new().unwrap();
-    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    let requests = telemetry.requests();
+    let cluster = Arc::from("a");
     for n in 0..1000 {
         respond(&requests, &cluster, &format!("/api/v1/made-up-{n}"), 404);
         respond(&requests, &cluster, &format!("/apis/a.test/v1/r{n}"), 200);

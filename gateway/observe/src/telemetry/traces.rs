@@ -142,7 +142,8 @@ impl Traces {
             Some(parent)
                 if parent.is_sampled() || headers.get_all(TRACEPARENT).iter().count() > 1 =>
             {
-                let (trace, span) = (parent.trace_id(), parent.span_id());
+                let trace = parent.trace_id();
+                let span = parent.span_id();
                 let state = parent.trace_state().clone();
                 let parent = SpanContext::new(trace, span, TraceFlags::NOT_SAMPLED, true, state);
                 inject(&Context::new().with_remote_span_context(parent), headers);

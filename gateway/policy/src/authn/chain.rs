@@ -79,7 +79,8 @@ impl<'a> Search<'a> {
 
     /// Checks a path whose signatures are valid. Only now are extensions parsed.
     fn validate(&self, path: &[&X509Certificate<'_>]) -> Result<(), CertificateError> {
-        let (mut has_names, mut has_constrained_names) = (false, false);
+        let mut has_names = false;
+        let mut has_constrained_names = false;
         for (depth, certificate) in path.iter().enumerate() {
             let parsed = parse_x509_certificate(certificate.as_raw());
             let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
@@ -115,7 +116,8 @@ fn field(sequence: &[u8], index: usize) -> Option<&[u8]> {
 /// `None` if rustls does not support the algorithm, such as SHA-1.
 fn has_signed(issuer: &X509Certificate<'_>, child: &X509Certificate<'_>) -> Option<bool> {
     let key = issuer.public_key();
-    let (key_id, signature_id) = (field(key.raw, 0)?, field(child.as_raw(), 1)?);
+    let key_id = field(key.raw, 0)?;
+    let signature_id = field(child.as_raw(), 1)?;
     let supported = default_provider().signature_verification_algorithms.all;
     let algorithm = supported.iter().find(|algorithm| {
         algorithm.public_key_alg_id().as_ref() == key_id
@@ -212,7 +214,8 @@ fn passes_webpki(path: &[&X509Certificate<'_>], unix_now: Duration) -> Option<bo
     roots.add(root.clone()).ok()?;
     let builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
-    let (verifier, now) = (builder.build().ok()?, UnixTime::since_unix_epoch(unix_now));
+    let verifier = builder.build().ok()?;
+    let now = UnixTime::since_unix_epoch(unix_now);
     Some(
         verifier
             .verify_client_cert(leaf, intermediates, now)

@@ -97,7 +97,8 @@ impl ClientCas {
 
     /// Copies the probe results from before a reload.
     pub fn continue_from(&self, previous: &ClientCas) {
-        let (previous, mut proofs) = (previous.state.load(), self.proofs());
+        let previous = previous.state.load();
+        let mut proofs = self.proofs();
         for (root, sent) in &mut proofs {
             *sent = previous.proofs.get(root).copied().flatten();
         }
@@ -145,7 +146,8 @@ impl ClientCas {
 
     /// Verifies a connection's certificate against the CAs that are not retired.
     pub(super) fn verify(&self, connection: &Connection, unix_now: Duration) -> Verified {
-        let (state, chain) = (self.state.load(), &connection.client_chain);
+        let state = self.state.load();
+        let chain = &connection.client_chain;
         let trusted = state.trusted.as_ref();
         let trusted = trusted.ok_or("the apiservers accept none of the gateway's client CAs")?;
         let user = trusted.verify_cached(&connection.known, chain, unix_now)?;

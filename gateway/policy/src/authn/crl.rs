@@ -57,9 +57,11 @@ pub(super) fn read(
     from: &FileOrInline,
     roots: &mut Vec<CertificateDer<'static>>,
 ) -> Result<(Vec<CertificateRevocationListDer<'static>>, Revoked), CrlError> {
-    let (pem, all) = (from.read()?, roots.clone());
+    let pem = from.read()?;
+    let all = roots.clone();
     let authorities: Vec<_> = all.iter().filter_map(|der| parse_shallow(der)).collect();
-    let (mut lists, mut revoked) = (Vec::new(), Revoked::default());
+    let mut lists = Vec::new();
+    let mut revoked = Revoked::default();
     for der in CertificateRevocationListDer::pem_slice_iter(&pem) {
         let der = der?;
         let (_, list) = parse_x509_crl(&der)?;

@@ -52,7 +52,8 @@ impl FrontProxies {
         if connection.client_chain.is_empty() {
             return Ok(None);
         }
-        let (slot, chain) = (&connection.known_proxy, &connection.client_chain);
+        let slot = &connection.known_proxy;
+        let chain = &connection.client_chain;
         // A certificate from another CA is an ordinary client's, whose headers are ignored.
         let Ok(proxy) = self.authority.verify_cached(slot, chain, unix_now) else {
             return Ok(None);

@@ -162,7 +162,8 @@ mod tests {
     }
 
     async fn closes_stream(reauthorizer: &Reauthorizer) -> bool {
-        let (uri, headers) = ("/api/v1/pods?watch=1".parse().unwrap(), HeaderMap::new());
+        let uri = "/api/v1/pods?watch=1".parse().unwrap();
+        let headers = HeaderMap::new();
         let info = RequestInfo::parse(&Method::GET, &uri, &headers).unwrap();
         reauthorizer
             .is_denied(&UserInfo::anonymous(), &headers, &info)
@@ -196,10 +197,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reviews_are_paced_at_the_configured_rate() {
-        let (reauthorizer, started) = (
-            reauthorizer(json!({"allowed": true}), "others"),
-            Instant::now(),
-        );
+        let reauthorizer = reauthorizer(json!({"allowed": true}), "others");
+        let started = Instant::now();
         join_all((0..51).map(|_| closes_stream(&reauthorizer))).await;
         assert_eq!(started.elapsed().as_secs(), 5);
     }

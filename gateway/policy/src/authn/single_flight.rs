@@ -69,7 +69,8 @@ where
         limit: Option<Duration>,
         review: impl Future<Output = Result<V, ReviewError>> + Send + 'static,
     ) -> Result<V, ReviewError> {
-        let (arrived, found) = (clock::now(), self.running.lock().get(&key).cloned());
+        let arrived = clock::now();
+        let found = self.running.lock().get(&key).cloned();
         let flight = match found {
             Some(flight) => flight,
             None => {
@@ -132,7 +133,8 @@ where
         permits: Permits,
     ) -> Flight<V> {
         let start = |key: &K| {
-            let (running, key) = (Arc::clone(&self.running), key.clone());
+            let running = Arc::clone(&self.running);
+            let key = key.clone();
             let task = tokio::spawn(async move {
                 let result = review.await;
                 running.lock().remove(&key);

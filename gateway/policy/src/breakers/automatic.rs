@@ -109,7 +109,8 @@ impl AutomaticBreakers {
         if client.contains('*') || self.tripped.len() >= OPEN_MAX {
             return None;
         }
-        let (by, filter) = (AutomaticChange::AUTHOR, BreakerFilter::default());
+        let by = AutomaticChange::AUTHOR;
+        let filter = BreakerFilter::default();
         let mut terms = BreakerTerms::new(&reason, by, Heartbeats::Spare, filter);
         terms.is_automatic = true;
         let lasting = timing.open_for + EXPIRY_MARGIN;
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn an_operators_ramp_is_neither_released_nor_tripped_again() {
-        let (now, minute) = (clock::now(), Duration::from_secs(60));
+        let now = clock::now();
+        let minute = Duration::from_secs(60);
         let breakers = Arc::new(Breakers::new(now));
         let mut automatic = AutomaticBreakers::new(Arc::clone(&breakers));
         let timing = ClientBreakers::new(2, minute, minute, minute);

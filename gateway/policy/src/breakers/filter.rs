@@ -121,7 +121,8 @@ impl<'a> Who<'a> {
     }
 
     fn is_essential(&self) -> bool {
-        let (info, user) = (self.subject.info, self.subject.user);
+        let info = self.subject.info;
+        let user = self.subject.user;
         // An operator must be able to stop a client that tampers with the nodes' heartbeats.
         let is_foreign_lease = info.namespace() == "kube-node-lease"
             && !user.is_member("system:nodes")
@@ -227,7 +228,8 @@ impl Selection {
     }
 
     fn allows(&self, user: &UserInfo) -> bool {
-        let (users, groups) = (self.allow_users.as_ref(), self.allow_groups.as_ref());
+        let users = self.allow_users.as_ref();
+        let groups = self.allow_groups.as_ref();
         (self.spares_admins && priority::is_administrator(user))
             || users.is_some_and(|it| it.admits(&user.name))
             || groups.is_some_and(|it| it.admits_all(&user.groups))

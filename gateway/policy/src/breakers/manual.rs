@@ -163,7 +163,8 @@ impl Manual {
     /// Applies those of `others` that are newer. Returns all records, and the count of this
     /// process's changes that they include.
     pub(super) fn merge(&self, others: &Records) -> (Records, u64) {
-        let (mut state, wall) = (self.state.lock(), clock::wall());
+        let mut state = self.state.lock();
+        let wall = clock::wall();
         // Resets first, so that there is room for the trips.
         let (closed, open): (Vec<_>, Vec<_>) =
             others.iter().partition(|it| it.phase(wall).is_none());
@@ -244,7 +245,9 @@ impl Manual {
         let Some(scope) = record.scope.scope() else {
             return Ok(());
         };
-        let (breakers, name, now) = (&self.breakers, &record.name, clock::now());
+        let breakers = &self.breakers;
+        let name = &record.name;
+        let now = clock::now();
         let since = now.checked_sub(age).unwrap_or(now);
         match record.action {
             Action::Trip { duration_ms } => {
@@ -303,8 +306,11 @@ impl State {
 
 /// Logs a change that did not come through this process's admin API.
 fn log(record: &Record, applied: Result<(), BreakerFault>) {
-    let (scope, name, action) = (record.scope.as_str(), &record.name, record.action);
-    let (by, reason) = (&record.by, &record.reason);
+    let scope = record.scope.as_str();
+    let name = &record.name;
+    let action = record.action;
+    let by = &record.by;
+    let reason = &record.reason;
     match applied {
         Ok(()) | Err(BreakerFault::Closed { .. }) => {
             tracing::info!(scope, ?name, ?action, ?by, ?reason, "breaker updated");

@@ -88,7 +88,8 @@ impl Action {
     /// The start of `ramp`.
     #[must_use]
     pub fn ramp(ramp: Ramp) -> Self {
-        let (from, over_ms) = (ramp.from.get(), millis(ramp.over));
+        let from = ramp.from.get();
+        let over_ms = millis(ramp.over);
         Action::Ramp { from, over_ms }
     }
 }
@@ -245,7 +246,8 @@ impl Records {
         // A trip that has run out must not keep an earlier release from reading the others.
         for record in self.0.values_mut() {
             if record.needs_format_2() && record.phase(wall).is_none() {
-                (record.action, record.filter) = (Action::Reset, BreakerFilter::default());
+                record.action = Action::Reset;
+                record.filter = BreakerFilter::default();
             }
         }
         if self.0.len() <= CLOSED_MAX {

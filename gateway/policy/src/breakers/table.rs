@@ -458,7 +458,8 @@ impl Breakers {
     ) -> Vec<ManualBreaker> {
         let concerns =
             |entry: &&Arc<Entry>| entry.has_in_scope(who, rules) && entry.selection.contains(who);
-        let (at, entries) = (self.epoch.moment(now), self.entries.load());
+        let at = self.epoch.moment(now);
+        let entries = self.entries.load();
         let show = |entry: &Arc<Entry>| show(entry, &entry.breaker.view(&POLICY, at));
         entries.iter().filter(concerns).filter_map(show).collect()
     }
@@ -485,7 +486,8 @@ impl Breakers {
         let applies = |entry: &&Arc<Entry>| concerns(entry) && entry.selection.contains(who);
         for entry in entries.iter().filter(applies) {
             if let Err(rejection) = entry.breaker.admit(&POLICY, at, noise) {
-                let (name, reason) = (&entry.name, &entry.terms.reason);
+                let name = &entry.name;
+                let reason = &entry.terms.reason;
                 let mut refusal = by_breaker(entry.scope, name, reason, &rejection);
                 if who.is_interactive() {
                     refusal.retry_after = None;

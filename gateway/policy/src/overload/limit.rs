@@ -163,8 +163,11 @@ impl AdaptiveLimit {
         }
         let window = std::mem::take(&mut self.window);
         self.window_start = now;
-        let (probes, responses, lists) = (window.probes, window.responses, window.lists);
-        let (seats, used) = (self.seats, window.seat_ticks / window.ticks);
+        let probes = window.probes;
+        let responses = window.responses;
+        let lists = window.lists;
+        let seats = self.seats;
+        let used = window.seat_ticks / window.ticks;
         let is_short = probes.is_frequent() || responses.is_frequent() || lists.percent() > 50;
         let has_spare = self.has_spare_capacity(&window, now);
         let next = if is_short && 2 * used >= seats {

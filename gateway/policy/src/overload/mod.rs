@@ -485,7 +485,8 @@ impl Overload {
         let mut found = Vec::new();
         for (_, pool) in self.pools() {
             let mut pool = pool.lock();
-            let (is_overloaded, capacity) = (pool.is_overloaded(now), pool.endpoints.capacity());
+            let is_overloaded = pool.is_overloaded(now);
+            let capacity = pool.endpoints.capacity();
             let clients = pool
                 .flows
                 .values()

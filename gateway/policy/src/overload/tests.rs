@@ -180,7 +180,8 @@ fn clients_get_equal_cost_however_many_requests_they_send() {
     let modest: Vec<_> = (0..100)
         .map(|_| sim.send(2, 0, Lane::Workload, LARGE / 2).0)
         .collect();
-    let (mut running, mut order) = (flood.first().copied(), Vec::new());
+    let mut running = flood.first().copied();
+    let mut order = Vec::new();
     for _ in 0..30 {
         running = sim.finish(running.unwrap()).pop();
         order.extend(running);
@@ -192,7 +193,8 @@ fn clients_get_equal_cost_however_many_requests_they_send() {
 #[test]
 fn the_same_sources_of_one_account_are_served_first_and_the_last_are_shed() {
     let mut sim = Simulation::new(&["a"]);
-    let (running, _) = (sim.list(1), sim.list(1));
+    let running = sim.list(1);
+    sim.list(1);
     let ids: Vec<_> = (1..=1000)
         .rev()
         .map(|source| sim.send(1, source, Lane::Workload, LARGE).0)
@@ -207,7 +209,8 @@ fn the_same_sources_of_one_account_are_served_first_and_the_last_are_shed() {
 #[test]
 fn a_herd_of_accounts_is_thinned_by_rank_only_once_the_queue_stands() {
     let mut sim = Simulation::new(&["a"]);
-    let (running, _) = (sim.list(0), sim.list(0));
+    let running = sim.list(0);
+    sim.list(0);
     let herd: Vec<_> = (1..=100).map(|client| sim.list(client)).collect();
     assert_eq!(sim.woken(), (vec![], vec![]));
     sim.now += MAX_WAIT / 2;
@@ -232,7 +235,8 @@ fn a_client_that_stops_reading_gives_up_its_seats() {
 #[test]
 fn shed_clients_leave_nothing_behind_and_the_queue_is_bounded() {
     let mut sim = Simulation::new(&["a"]);
-    let (caller, now) = (user("client", &[]), sim.now);
+    let caller = user("client", &[]);
+    let now = sim.now;
     for client in 0..12_000 {
         let arrival = Arrival {
             user: &caller,
@@ -279,7 +283,8 @@ async fn a_request_that_waits_too_long_gets_a_jittered_429() {
         assert_eq!(refusal.code, 429);
         waits.push(refusal.retry_after.unwrap());
     }
-    let (busy, last) = (waits.get(..60).unwrap(), waits.last().unwrap());
+    let busy = waits.get(..60).unwrap();
+    let last = waits.last().unwrap();
     assert!(
         busy.iter().all(|it| (15..=30).contains(it)) && *last <= 2,
         "{waits:?}"
@@ -325,7 +330,8 @@ fn a_client_is_excessive_only_after_a_lasting_overload() {
     let mut settings = Settings::new("default", MAX_WAIT);
     let second = Duration::from_secs(1);
     settings.client_breakers = Some(ClientBreakers::new(10, 3 * second, second, second));
-    let (overload, start) = (overload(settings), clock::now());
+    let overload = overload(settings);
+    let start = clock::now();
     let entries: Vec<_> = (0..50)
         .map(|_| enter(&overload, "/api/v1/pods", start))
         .collect();
@@ -340,7 +346,8 @@ fn a_client_is_excessive_only_after_a_lasting_overload() {
 #[test]
 fn an_impersonator_is_the_client_whatever_name_it_uses() {
     let overload = overload(Settings::new("default", MAX_WAIT));
-    let (real, names) = (user("proxy", &[]), [user("a", &[]), user("b", &[])]);
+    let real = user("proxy", &[]);
+    let names = [user("a", &[]), user("b", &[])];
     let _entries = names.each_ref().map(|name| {
         let mut caller = Caller::new(name, Ipv4Addr::LOCALHOST.into());
         caller.impersonator = Some(&real);
@@ -356,7 +363,8 @@ fn lanes_follow_the_request_and_the_real_caller() {
     let added = Settings::new("default", MAX_WAIT).with_system(&[], &["sre".to_owned()]);
     let overload = overload(added.unwrap());
     let account = |name: &str| user(&format!("system:serviceaccount:kube-system:{name}"), &[]);
-    let (node, plain) = (user("system:node:a", &["system:nodes"]), user("plain", &[]));
+    let node = user("system:node:a", &["system:nodes"]);
+    let plain = user("plain", &[]);
     let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
     for (who, method, uri, lane) in [
         (
@@ -418,7 +426,8 @@ fn lanes_follow_the_request_and_the_real_caller() {
 fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() {
     let overload = overload(Settings::new("default", MAX_WAIT));
     let manager = user("system:kube-controller-manager", &[]);
-    let (leases, nodes) = ("/apis/coordination.k8s.io/v1/leases", "/api/v1/nodes");
+    let leases = "/apis/coordination.k8s.io/v1/leases";
+    let nodes = "/api/v1/nodes";
     let pods = "/api/v1/pods";
     let entries = [pods, pods, pods, leases, nodes, nodes, nodes, nodes].map(|uri| {
         let caller = Caller::new(&manager, Ipv4Addr::LOCALHOST.into());
@@ -435,7 +444,8 @@ fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() 
 #[test]
 fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
     let overload = overload(Settings::new("default", MAX_WAIT));
-    let (start, took) = (clock::now(), Duration::from_millis(500));
+    let start = clock::now();
+    let took = Duration::from_millis(500);
     let lists = |node: u32| {
         [
             format!("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-{node}&"),
@@ -447,7 +457,8 @@ fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
             "/apis/networking.k8s.io/v1/servicecidrs?".to_owned(),
         ]
     };
-    let (mut waiting, mut running) = (Vec::new(), Vec::new());
+    let mut waiting = Vec::new();
+    let mut running = Vec::new();
     for step in 0..600 {
         let now = start + step * Duration::from_millis(40);
         let kubelet = user(&format!("system:node:{step}"), &["system:nodes"]);
@@ -512,7 +523,8 @@ async fn a_watch_of_one_object_waits_for_a_minute() {
         for mode in [Mode::Enforce, Mode::Observe] {
             let mut settings = Settings::new("default", MAX_WAIT);
             settings.mode = mode;
-            let (overload, start) = (overload(settings), clock::now());
+            let overload = overload(settings);
+            let start = clock::now();
             let mut entries: Vec<_> = (0..500).map(|_| enter(&overload, uri, start)).collect();
             let last = entries.pop().unwrap();
             if let Some(observed) = last.would_queue() {

@@ -15,7 +15,8 @@ use crate::test_request;
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
 fn rate(id: &str, burst: u32, key: &[KeyField]) -> RuleSpec {
-    let (hour, burst) = (Duration::from_secs(3600), NonZeroU32::new(burst).unwrap());
+    let hour = Duration::from_secs(3600);
+    let burst = NonZeroU32::new(burst).unwrap();
     let mut rule = RuleSpec::new(id);
     rule.rate = Some(RateSpec {
         quota: Quota::new(NonZeroU32::MIN, hour, burst).unwrap(),
@@ -95,7 +96,8 @@ fn passing(table: &FlowTable, user: &str) -> usize {
 
 #[test]
 fn limits_for_each_and_for_all_hold_in_either_order() {
-    let (each, all) = (rate("each", 5, &[KeyField::User]), rate("all", 12, &[]));
+    let each = rate("each", 5, &[KeyField::User]);
+    let all = rate("all", 12, &[]);
     for rules in [vec![each.clone(), all.clone()], vec![all, each]] {
         let table = combined(&live(), rules);
         assert_eq!(["a", "b", "c"].map(|user| passing(&table, user)), [5, 5, 2]);
@@ -104,7 +106,8 @@ fn limits_for_each_and_for_all_hold_in_either_order() {
 
 #[test]
 fn a_later_ban_holds_and_uses_no_global_tokens() {
-    let (live, mut all) = (live(), rate("all", 3, &[]));
+    let live = live();
+    let mut all = rate("all", 3, &[]);
     all.rate.as_mut().unwrap().is_global = true;
     let later = live.moment(clock::now() + Duration::from_secs(3600));
     live.global.set_connected_until(later);
@@ -116,7 +119,8 @@ fn a_later_ban_holds_and_uses_no_global_tokens() {
 
 #[test]
 fn a_route_neither_exempts_nor_hides_a_limit() {
-    let (mut split, mut limit) = (RuleSpec::new("split"), rate("limit", 3, &[]));
+    let mut split = RuleSpec::new("split");
+    let mut limit = rate("limit", 3, &[]);
     split.send_to = vec![SendSpec {
         subset: "canary".to_owned(),
         weight: NonZeroU32::MIN,
@@ -143,7 +147,8 @@ fn rules_of_one_share_count_a_request_once() {
 
 #[test]
 fn reordering_a_key_refills_no_bucket() {
-    let (live, mut key) = (live(), [KeyField::User, KeyField::Namespace]);
+    let live = live();
+    let mut key = [KeyField::User, KeyField::Namespace];
     assert_eq!(passing(&combined(&live, vec![rate("r", 2, &key)]), "b"), 2);
     key.reverse();
     assert_eq!(passing(&combined(&live, vec![rate("r", 2, &key)]), "b"), 0);
@@ -198,7 +203,8 @@ async fn stored_bytes_hold_back_only_writes_that_store() {
             true,
         ),
     ] {
-        let (info, user) = (test_request(method.clone(), uri), UserInfo::default());
+        let info = test_request(method.clone(), uri);
+        let user = UserInfo::default();
         let explained = table.explain(&info, &user, None, None, clock::now());
         assert_eq!(explained.rules[0].outcome == RuleOutcome::Admit, passes);
         assert_eq!(send(&table, "", method, uri).is_ok(), passes, "{uri}");
@@ -210,12 +216,14 @@ async fn stored_bytes_hold_back_only_writes_that_store() {
 
 #[test]
 fn an_unknown_caller_gets_no_exemption_by_name_and_could_meet_any_ban() {
-    let (mut health, mut others) = (RuleSpec::new("health"), RuleSpec::new("others"));
+    let mut health = RuleSpec::new("health");
+    let mut others = RuleSpec::new("others");
     health.matches.non_resource_paths = vec!["/readyz".to_owned()];
     others.matches.users = vec!["-a".to_owned()];
     let rules = vec![health, others, ban("a")];
     let table = FlowTable::compile(&FlowSpec { rules }, "prod", &live()).unwrap();
-    let (user, now) = (UserInfo::default(), clock::now());
+    let user = UserInfo::default();
+    let now = clock::now();
     for (uri, is_for_all) in [("/readyz", true), (MAPS, false)] {
         let info = test_request(Method::GET, uri);
         let mut request = ClientRequest::new(&info, &user);

@@ -46,7 +46,8 @@ fn limits(key: &[KeyField]) -> [RateRule; 4] {
 
 /// The admissions of ten updates, each of which `explain` must predict.
 fn flood(table: &FlowTable, name: &str, path: &str, now: Instant) -> Vec<Admission> {
-    let (info, user) = (test_request(Method::PUT, path), user(name));
+    let info = test_request(Method::PUT, path);
+    let user = user(name);
     let send = |_| {
         let predicted = table.explain(&info, &user, None, None, now).rules[0].outcome;
         let admission = table.admit(&info, &user, None, now).ok();
@@ -77,7 +78,8 @@ fn other_requests_cannot_starve_leases_which_are_still_limited() {
 
 #[test]
 fn a_ban_refuses_leases() {
-    let (now, mut ban) = (clock::now(), RuleSpec::new("ban"));
+    let now = clock::now();
+    let mut ban = RuleSpec::new("ban");
     ban.refuse = Some(Refuse::Busy);
     let table = FlowTable::new(&[ban.into()], "prod", &LiveState::new(now, 7)).unwrap();
     assert!(flood(&table, "agent", LEASE, now).is_empty());

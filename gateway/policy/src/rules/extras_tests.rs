@@ -18,10 +18,8 @@ const PODS: &str = "/api/v1/pods";
 
 fn table(rule: RuleSpec, extras: RuleExtras) -> FlowTable {
     let extras = Extras::from([(rule.id.clone(), extras)]);
-    let (spec, live) = (
-        FlowSpec { rules: vec![rule] },
-        LiveState::new(clock::now(), 7),
-    );
+    let spec = FlowSpec { rules: vec![rule] };
+    let live = LiveState::new(clock::now(), 7);
     FlowTable::compile_with(&spec, &extras, "prod", &live).unwrap()
 }
 
@@ -32,7 +30,8 @@ fn ask(
     uri: &str,
     now: Instant,
 ) -> Result<Admission, Refusal> {
-    let (info, user) = (request(Method::GET, uri), UserInfo::default());
+    let info = request(Method::GET, uri);
+    let user = UserInfo::default();
     match table.enter_from(source.parse().ok(), &info, &user, None, Some(agent), now)? {
         Entry::Admitted(admission) => Ok(admission),
         Entry::Waiting(_) => panic!("no rule has a queue"),
@@ -67,7 +66,8 @@ fn a_rule_refuses_one_shape_from_one_network_with_its_own_message() {
     };
     let mut rule = RuleSpec::new("r");
     rule.refuse = Some(Refuse::Forbidden);
-    let (table, now) = (table(rule, extras), clock::now());
+    let table = table(rule, extras);
+    let now = clock::now();
     let refusal = ask(&table, "::ffff:10.0.0.1", "", PODS, now).unwrap_err();
     assert_eq!(refusal.message, "rule r forbids this request: use a watch");
     for (source, uri) in [
@@ -96,7 +96,8 @@ fn one_account_gets_a_bucket_for_each_source_and_agent() {
         },
         ..RuleExtras::default()
     };
-    let (table, now) = (table(rule, extras), clock::now());
+    let table = table(rule, extras);
+    let now = clock::now();
     for (source, agent) in [("10.0.0.1", "a"), ("10.0.0.2", "a"), ("10.0.0.1", "b")] {
         assert!(ask(&table, source, agent, PODS, now).is_ok());
         let refusal = ask(&table, source, agent, PODS, now).unwrap_err();
@@ -114,7 +115,8 @@ fn cost_is_reserved_by_estimate_and_settled_by_the_real_size() {
         cost: volume(10, 50),
         ..RuleExtras::default()
     };
-    let (table, now) = (table(RuleSpec::new("r"), extras), clock::now());
+    let table = table(RuleSpec::new("r"), extras);
+    let now = clock::now();
     let mut first = ask(&table, "", "", PODS, now).unwrap();
     let refusal = ask(&table, "", "", PODS, now).unwrap_err();
     assert!(
@@ -142,7 +144,8 @@ async fn a_cache_hit_counts_as_bytes_but_not_as_cost() {
             bytes,
             ..RuleExtras::default()
         };
-        let (table, now) = (table(RuleSpec::new("r"), extras), clock::now());
+        let table = table(RuleSpec::new("r"), extras);
+        let now = clock::now();
         let response = Response::new(Body::from(vec![0; 1_000_000]));
         let response = ask(&table, "", "", PODS, now)
             .unwrap()

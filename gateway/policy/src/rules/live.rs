@@ -76,7 +76,8 @@ impl Counters {
             .ok()?;
         rule.tally.waited.fetch_add(1, Ordering::Relaxed);
         rule.tally.waiting.fetch_add(1, Ordering::Relaxed);
-        let (counters, rule) = (Arc::clone(self), Arc::clone(rule));
+        let counters = Arc::clone(self);
+        let rule = Arc::clone(rule);
         Some(Waiter { counters, rule })
     }
 }

@@ -114,7 +114,8 @@ type Concurrency = Limit<InFlightSpec, InFlight>;
 
 impl Concurrency {
     fn of_concurrency(limit: &(InFlightSpec, ClientKey), id: RuleId, live: &LiveState) -> Self {
-        let ((spec, client_key), map) = (limit.clone(), &live.ordinary.in_flight);
+        let (spec, client_key) = limit.clone();
+        let map = &live.ordinary.in_flight;
         let only = || map.get(&Key::new(id), Moment::ZERO, InFlight::default);
         Limit {
             only: is_for_all(&spec.key, client_key).then(only),
@@ -138,7 +139,8 @@ impl Limit<RateSpec, Bucket> {
         counts: &RuleState,
         live: &LiveState,
     ) -> Self {
-        let ((spec, client_key), map) = (limit.clone(), &live.ordinary.buckets);
+        let (spec, client_key) = limit.clone();
+        let map = &live.ordinary.buckets;
         let id = match spec.is_global {
             true => global::rule(&counts.cluster, &counts.id),
             false => counts.short_id(),
@@ -270,7 +272,8 @@ impl FlowTable {
         let mut seen = HashSet::new();
         let mut rules = Vec::new();
         for rule in all {
-            let (shape, sources) = (rule.list_shape, rule.sources.clone());
+            let shape = rule.list_shape;
+            let sources = rule.sources.clone();
             let matcher = Matcher::compile(&rule.id, &rule.matches, shape, sources)?;
             if !seen.insert(&rule.id) {
                 return Err(SpecError {
@@ -355,7 +358,8 @@ impl FlowTable {
             passed.inspect_err(|_| rule.state.count_refusal(Reason::BreakerOpen))?;
             rule.check_ban(&input)?;
         }
-        let (source, agent) = (request.source, request.user_agent);
+        let source = request.source;
+        let agent = request.user_agent;
         let is_impersonating = request.impersonator.is_some();
         if request.is_unverified
             && self.could_refuse_as(source, request.info, agent, is_impersonating, now)
@@ -449,7 +453,8 @@ impl Rule {
 
     /// A client that has stored too much can still read, delete and keep its leadership.
     fn volumes_for(&self, input: &RuleInput<'_>) -> impl Iterator<Item = &Volume> {
-        let (info, is_essential) = (input.subject.info, input.is_essential);
+        let info = input.subject.info;
+        let is_essential = input.is_essential;
         self.volumes.iter().filter(move |volume| {
             volume.unit != Unit::StoredBytes || (cost::may_store(info) && !is_essential)
         })
@@ -562,12 +567,15 @@ fn volume_text(spec: &VolumeSpec, unit: Unit) -> String {
         Unit::Bytes => "bytes",
         Unit::StoredBytes => "stored bytes",
     };
-    let (rate, burst, by) = (spec.per_second, spec.burst, by(&spec.key, spec.client_key));
+    let rate = spec.per_second;
+    let burst = spec.burst;
+    let by = by(&spec.key, spec.client_key);
     format!("{rate} {unit} a second, {burst} in a burst{by}")
 }
 
 fn rate_text(rate: &RateSpec, client_key: ClientKey, wait: Duration) -> String {
-    let (burst, by) = (rate.quota.burst(), by(&rate.key, client_key));
+    let burst = rate.quota.burst();
+    let by = by(&rate.key, client_key);
     let mut text = format!("{}, {burst} in a burst{by}", refill_text(&rate.quota));
     if rate.is_global {
         text.push_str(", over all replicas");

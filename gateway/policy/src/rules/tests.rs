@@ -165,7 +165,8 @@ fn every_list_of_a_match_is_looked_at() {
         non_resource_paths: list(&["/teapot/*"]),
     };
     let gateway = Gateway::new(vec![rule("it", base())]);
-    let (name, groups) = ("system:serviceaccount:ci:bot", ["builders"]);
+    let name = "system:serviceaccount:ci:bot";
+    let groups = ["builders"];
     let check = |who: (&str, &[&str]), method: &str, uri: &str, agent: Option<&str>| {
         gateway.rule_of(&user(who.0, who.1), method, uri, agent) == "it"
     };
@@ -246,7 +247,8 @@ fn a_noisy_user_does_not_spend_anothers_quota() {
     let mut by_user = rule("default/by-user", MatchSpec::default());
     by_user.rate = rate(100, 100, &[KeyField::User]);
     let mut gateway = Gateway::new(vec![by_user]);
-    let (mut alice, mut bob) = (0, 0);
+    let mut alice = 0;
+    let mut bob = 0;
     for tick in 0..10_000 {
         alice += u32::from(gateway.ask("alice", "GET", PODS).is_ok());
         if tick % 20 == 0 {
@@ -546,7 +548,8 @@ fn a_stopped_client_does_not_get_by_as_somebody_else() {
     breakers
         .trip(Scope::Client, "ci", trip("runaway", None), gateway.now)
         .unwrap();
-    let (ci, bob) = (user("ci", &[]), user("bob", &[]));
+    let ci = user("ci", &[]);
+    let bob = user("bob", &[]);
     let info = request("GET", PODS);
     let acting = |user, by| {
         let table = &gateway.table;

@@ -57,7 +57,8 @@ struct Table {
 
 impl Table {
     fn new(rules: impl Into<Vec<RuleSpec>>) -> Self {
-        let (rules, now) = (rules.into(), clock::now());
+        let rules = rules.into();
+        let now = clock::now();
         let live = LiveState::new(now, 7);
         let table = FlowTable::compile(&FlowSpec { rules }, "c", &live).unwrap();
         Table { live, table, now }

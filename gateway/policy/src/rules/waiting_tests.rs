@@ -26,7 +26,8 @@ fn rate(id: &str, per_second: u32, burst: u32) -> RateRule {
     };
     let mut rule = RateRule::from(RuleSpec::new(id));
     rule.rate = Some((spec, ClientKey::default()));
-    (rule.rate_wait, rule.continues) = (SECOND, true);
+    rule.rate_wait = SECOND;
+    rule.continues = true;
     rule
 }
 
@@ -38,7 +39,8 @@ fn one_at_once(queue: Option<QueueSpec>) -> RateRule {
         queue,
     };
     rule.in_flight = Some((spec, ClientKey::default()));
-    (rule.long_running, rule.continues) = (rule.in_flight.clone(), true);
+    rule.long_running = rule.in_flight.clone();
+    rule.continues = true;
     rule
 }
 
@@ -69,7 +71,8 @@ fn delayed(table: &FlowTable, path: &str, delay: Duration) -> Waiting {
 #[tokio::test(start_paused = true)]
 async fn few_and_many_workers_get_exactly_the_rate() {
     for workers in [1, 50, 300] {
-        let (table, end) = (table(&[rate("all", 100, 10)]), clock::now() + 3 * SECOND);
+        let table = table(&[rate("all", 100, 10)]);
+        let end = clock::now() + 3 * SECOND;
         let work = async |_| {
             let mut served = 0;
             while clock::now() < end {
@@ -94,7 +97,8 @@ async fn few_and_many_workers_get_exactly_the_rate() {
 async fn explain_predicts_the_delay_and_the_rejection_beyond_it() {
     let table = table(&[rate("all", 2, 1)]);
     let predict = || {
-        let (info, user) = (test_request(Method::GET, PODS), UserInfo::default());
+        let info = test_request(Method::GET, PODS);
+        let user = UserInfo::default();
         let rule = table
             .explain(&info, &user, None, None, clock::now())
             .rules
@@ -119,7 +123,8 @@ async fn a_delayed_request_takes_its_permits_only_afterwards() {
     slow.matches.resources = vec!["pods".to_owned()];
     for rules in [[one_at_once(None), slow.clone()], [slow, one_at_once(None)]] {
         for query in ["", "?watch=1", "?watch=1&sendInitialEvents=true"] {
-            let (pods, other) = (format!("{PODS}{query}"), format!("/api/v1/secrets{query}"));
+            let pods = format!("{PODS}{query}");
+            let other = format!("/api/v1/secrets{query}");
             let table = table(&rules);
             admitted(&table, &pods);
             let waiting = delayed(&table, &pods, SECOND);
@@ -203,10 +208,8 @@ async fn a_token_that_is_due_after_the_timeout_is_not_taken() {
     let table = table(&[rate("fast", 4, 1), rate("slow", 2, 1)]);
     let within = |timeout| format!("{PODS}?timeout={timeout}");
     admitted(&table, &within("1ms"));
-    let (info, user) = (
-        test_request(Method::GET, &within("499ms")),
-        UserInfo::default(),
-    );
+    let info = test_request(Method::GET, &within("499ms"));
+    let user = UserInfo::default();
     for _ in 0..10 {
         let refusal = get(&table, &within("499ms")).unwrap_err();
         assert_eq!(refusal.rule.as_deref(), Some("slow"));
@@ -255,7 +258,8 @@ async fn a_second_check_obeys_trips_with_their_exemptions_but_no_ramp_or_rate() 
         (Scope::Client, "jane"),
         (Scope::Rule, "all"),
     ] {
-        let (now, terms) = (clock::now(), BreakerTerms::of_ramp("operator"));
+        let now = clock::now();
+        let terms = BreakerTerms::of_ramp("operator");
         let live = LiveState::new(now, 7);
         let table = FlowTable::new(&[rate("all", 2, 1)], "prod", &live).unwrap();
         live.breakers()
@@ -301,11 +305,13 @@ async fn a_second_check_obeys_enforced_bans_after_their_exemptions() {
 #[tokio::test(start_paused = true)]
 async fn a_second_check_stops_an_unverified_caller_whom_a_trip_may_concern() {
     let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
-    let (now, terms) = (clock::now(), BreakerTerms::of_ramp("operator"));
+    let now = clock::now();
+    let terms = BreakerTerms::of_ramp("operator");
     let live = LiveState::new(now, 7);
     let table = FlowTable::new(&[rate("all", 2, 1)], "prod", &live).unwrap();
     let refused = |method: Method, path: &str, is_unverified: bool| {
-        let (info, user) = (test_request(method, path), UserInfo::default());
+        let info = test_request(method, path);
+        let user = UserInfo::default();
         let mut request = ClientRequest::new(&info, &user);
         request.is_unverified = is_unverified;
         let refusal = table.recheck(&request, now).err();

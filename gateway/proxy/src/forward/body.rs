@@ -103,7 +103,8 @@ impl InFlight {
 
     fn observe_body_error(&self, error: &hyper::Error) {
         let endpoint = &self.ticket.endpoint;
-        let (request, trace_id) = (self.names.id, self.names.trace_id());
+        let request = self.names.id;
+        let trace_id = self.names.trace_id();
         tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body failed");
         endpoint.observe(
             attribution::of_body_error(self.pool_kind, error),
@@ -254,7 +255,8 @@ impl Plain {
             && !self.timeout.is_unlimited()
         {
             let endpoint = &in_flight.ticket.endpoint;
-            let (request, trace_id) = (in_flight.names.id, in_flight.names.trace_id());
+            let request = in_flight.names.id;
+            let trace_id = in_flight.names.trace_id();
             tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "response aborted");
             if in_flight.is_own {
                 endpoint.observe(AttemptOutcome::Failure, &in_flight.view.spec, clock::now());
@@ -361,6 +363,7 @@ impl Events {
 
     fn finish(&mut self) {
         self.is_finished = true;
-        (self.incoming, self.in_flight) = (WatchStream::Closed, None);
+        self.incoming = WatchStream::Closed;
+        self.in_flight = None;
     }
 }

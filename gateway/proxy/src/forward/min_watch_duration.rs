@@ -40,7 +40,8 @@ impl MinWatchDuration {
 
     /// Called with the events that are sent to the client.
     pub(super) fn observe(&mut self, events: &[u8]) {
-        (self.until, self.timer) = (None, None);
+        self.until = None;
+        self.timer = None;
         let mut last = events.windows(LIST_END.len()).rev().take(LIST_END_WITHIN);
         if self.is_listing && last.any(|it| it == LIST_END) {
             self.is_listing = false;

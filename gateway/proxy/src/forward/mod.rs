@@ -150,7 +150,8 @@ pub async fn forward_to(
     request: Request<Body>,
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
-    let (shape, access) = (Shape::of(info), AccessKind::of(info));
+    let shape = Shape::of(info);
+    let access = AccessKind::of(info);
     let estimate = || cluster.costs.estimate("", info, clock::now()).map(Box::new);
     let list = info.is_list().then(estimate).flatten();
     let hints = Hints {
@@ -356,7 +357,8 @@ impl Outgoing {
     ) -> Result<Response<Body>, Refusal> {
         loop {
             self.attempts += 1;
-            let (random, untried) = (cluster.random(), self.tried);
+            let random = cluster.random();
+            let untried = self.tried;
             let ticket = view
                 .pick(criteria, &mut self.tried, random, clock::now())
                 .ok_or_else(failure::no_endpoint)?;
@@ -438,7 +440,8 @@ impl Outgoing {
         };
         self.recorder.record_connected();
         let body = self.body().ok_or(Failure::BodyNotBuffered)?;
-        let (method, path) = (self.method.clone(), self.path.clone());
+        let method = self.method.clone();
+        let path = self.path.clone();
         let sending = lease.send(endpoint.address.request(
             method,
             path,

@@ -68,7 +68,8 @@ impl Tunnel {
         let joined = async { tokio::try_join!(client, upstream) };
         let joined = tokio::time::timeout(HANDOVER_TIMEOUT, joined).await;
         let traffic = guard.traffic();
-        let (request, trace_id) = (names.id, names.trace_id());
+        let request = names.id;
+        let trace_id = names.trace_id();
         let Ok(Ok((client, upstream))) = joined else {
             traffic.record_end("left before it stood");
             tracing::debug!(%request, trace_id, "one side disconnected before the tunnel was established");
@@ -99,7 +100,8 @@ impl Tunnel {
             // Runs beside the copies, so that a client cannot keep the tunnel open by not reading.
             () = end.then(|_| tokio::time::sleep(CLOSE_TIMEOUT)) => Ok(()),
         };
-        let (up, down) = (traffic.up(), traffic.down());
+        let up = traffic.up();
+        let down = traffic.down();
         match copied {
             Ok(()) => {
                 traffic.record_end("closed");
@@ -175,7 +177,8 @@ impl Direction<'_> {
         end: impl Future<Output = CloseReason>,
     ) -> io::Result<()> {
         let mut buffer = vec![0; COPY_BYTES];
-        let (mut end, mut reason) = (pin!(end), None);
+        let mut end = pin!(end);
+        let mut reason = None;
         loop {
             if let Some(cause) = reason.filter(|_| self.frame_tracker.is_at_frame_boundary()) {
                 to.write_all(&self.frame_tracker.close_frames(cause))

@@ -185,7 +185,8 @@ impl FrameTracker {
                 Some(length)
             }
             Framing::WebSocket { .. } => {
-                let (&first, &second) = (seen.first()?, seen.get(1)?);
+                let &first = seen.first()?;
+                let &second = seen.get(1)?;
                 let wide = match second & 0x7f {
                     126 => 2,
                     127 => 8,

@@ -40,7 +40,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_time_counts_from_the_last_activity() {
-        let (idle_timer, began) = (IdleTimer::default(), Instant::now());
+        let idle_timer = IdleTimer::default();
+        let began = Instant::now();
         tokio::join!(idle_timer.expired(Some(Duration::from_secs(80))), async {
             sleep(Duration::from_secs(75)).await;
             idle_timer.mark_active();

@@ -202,7 +202,8 @@ async fn connect(
                 recorder.record_connected();
                 tokio::spawn(async move {
                     if let Err(error) = driver.with_upgrades().await {
-                        let (request, trace_id) = (names.id, names.trace_id());
+                        let request = names.id;
+                        let trace_id = names.trace_id();
                         tracing::debug!(%request, trace_id, %error, "tunnel connection failed");
                     }
                 });

@@ -139,7 +139,8 @@ mod tests {
         for (level, expected) in [(Level::Calm, GRACE * 10), (Level::Tight, GRACE)] {
             let memory = Memory::of(1 << 30);
             memory.record_sample(0, level);
-            let (handshakes, began) = (Handshakes::new(1, memory), Instant::now());
+            let handshakes = Handshakes::new(1, memory);
+            let began = Instant::now();
             let waited = handshakes
                 .wait_for::<()>(std::future::pending(), began + GRACE * 10, || {
                     handshakes.lacks_memory()

@@ -64,7 +64,8 @@ impl HttpBody for Paced {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if self.burst_bytes >= BURST_BYTES && !self.body.is_end_stream() {
             let _ = ready!(Pin::new(self.resumed.get_or_insert_with(enqueue)).poll(cx));
-            (self.burst_bytes, self.resumed) = (0, None);
+            self.burst_bytes = 0;
+            self.resumed = None;
         }
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         self.burst_bytes = match &polled {
@@ -139,9 +140,11 @@ mod tests {
 
     /// Starts 200 lists of five frames, and returns when each has sent its first.
     async fn storm() -> (JoinSet<()>, impl Fn() -> usize) {
-        let (mut lists, sent) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));
+        let mut lists = JoinSet::new();
+        let sent = Arc::new(AtomicUsize::new(0));
         for _ in 0..200 {
-            let (mut list, sent) = (list(5), Arc::clone(&sent));
+            let mut list = list(5);
+            let sent = Arc::clone(&sent);
             lists.spawn(async move {
                 while list.frame().await.is_some() {
                     sent.fetch_add(1, Ordering::Relaxed);

@@ -282,7 +282,8 @@ struct ByName {
 
 impl ByName {
     fn compile(spec: &TlsSpec, provider: &CryptoProvider) -> Result<Self, TlsError> {
-        let (mut names, mut named) = (HashMap::new(), HashMap::new());
+        let mut names = HashMap::new();
+        let mut named = HashMap::new();
         let mut first = None;
         for identity in &spec.identities {
             let chain = chain(&identity.certificate_pem, "server certificate")?;

@@ -153,7 +153,8 @@ impl Cluster {
             BodyMode::Streamed => LoadClass::Long,
         });
         criteria.preferred = call.preferred.as_ref().map(|endpoint| &*endpoint.0);
-        let (mut tried, mut attempts) = (Tried::default(), 0);
+        let mut tried = Tried::default();
+        let mut attempts = 0;
         let mut pending = FuturesUnordered::new();
         let mut last = Err(CallError::Unavailable(String::new()));
         // An endpoint is tried twice only directly after a connection error.

@@ -349,7 +349,8 @@ impl Cluster {
     /// starting, and none is healthy.
     #[must_use]
     pub fn is_starting(&self) -> bool {
-        let (view, now) = (self.view.load(), sluice_core::runtime::clock::now());
+        let view = self.view.load();
+        let now = sluice_core::runtime::clock::now();
         view.endpoints().any(|it| it.is_starting()) && !view.endpoints().any(|it| it.is_good(now))
     }
 

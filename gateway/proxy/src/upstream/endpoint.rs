@@ -307,7 +307,8 @@ impl Endpoint {
 
 impl Ticket {
     pub(super) fn new(endpoint: Arc<Endpoint>, criteria: &PickCriteria<'_>) -> Self {
-        let (class, cost) = (criteria.class, criteria.cost);
+        let class = criteria.class;
+        let cost = criteria.cost;
         endpoint.counter(class).fetch_add(1, Ordering::Relaxed);
         if class == LoadClass::Short {
             endpoint.work.fetch_add(cost, Ordering::Relaxed);

@@ -134,7 +134,8 @@ impl RecentErrors {
     /// The errors, in no particular order.
     #[must_use]
     pub fn counts(&self) -> Vec<ErrorCount> {
-        let (causes, now) = (self.causes.lock(), clock::now());
+        let causes = self.causes.lock();
+        let now = clock::now();
         let counts = causes.iter().map(|((code, api, cause), steps)| ErrorCount {
             code: *code,
             api: api.clone(),
@@ -184,7 +185,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_frequent_cause_outlasts_many_rare_ones_and_then_expires() {
-        let (errors, code) = (RecentErrors::default(), StatusCode::INTERNAL_SERVER_ERROR);
+        let errors = RecentErrors::default();
+        let code = StatusCode::INTERNAL_SERVER_ERROR;
         for number in 0..200 {
             errors.count(code, None, "full");
             errors.count(code, None, &number.to_string());

@@ -18,7 +18,8 @@ impl Cluster {
     /// The endpoints that are ready, and neither ejected nor drained.
     #[must_use]
     pub fn usable_endpoints(&self) -> Vec<Arc<str>> {
-        let (view, now) = (self.view(), clock::now());
+        let view = self.view();
+        let now = clock::now();
         let usable = view.endpoints().filter(|it| it.is_good(now));
         usable.map(|it| Arc::clone(&it.id)).collect()
     }
@@ -43,7 +44,8 @@ impl Cluster {
     /// Endpoints in the order in which a request would try them.
     #[must_use]
     pub fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
-        let (view, mut tried) = (self.view(), Tried::default());
+        let view = self.view();
+        let mut tried = Tried::default();
         let criteria = PickCriteria::any(LoadClass::Long);
         let picks = (0..view.len().min(CHOICES_MAX))
             .map_while(|_| view.peek(&criteria, &mut tried, self.random(), clock::now()));

@@ -63,7 +63,8 @@ impl Quota {
     pub(crate) fn try_take(&'static self) -> Option<Permit> {
         let max = self.max();
         let more = |used| (used < max).then_some(used + 1);
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         self.used.fetch_update(set, fetch, more).ok()?;
         Some(Permit(self))
     }

@@ -44,7 +44,8 @@ async fn serve(socket: TcpStream, balancer: Arc<Mutex<Balancer>>) -> Option<()> 
         let mut state = balancer.lock();
         let mut is_served = is_watch || number >= state.first_healthy;
         if !is_served && request.uri().path() == "/readyz" && state.stale_checks > 0 {
-            (is_served, state.stale_checks) = (true, state.stale_checks - 1);
+            is_served = true;
+            state.stale_checks = state.stale_checks - 1;
         }
         if state.closes_anonymous && !request.headers().contains_key(AUTHORIZATION) {
             connection.graceful_shutdown();
@@ -91,7 +92,8 @@ async fn lease(cluster: &Cluster, class: LoadClass) -> Lease {
 }
 
 async fn status(cluster: &Cluster, lease: &Lease) -> u16 {
-    let (view, path) = (cluster.view(), PathAndQuery::from_static("/api"));
+    let view = cluster.view();
+    let path = PathAndQuery::from_static("/api");
     let address = &view.endpoints().next().unwrap().address;
     let headers = HeaderMap::from_iter([(AUTHORIZATION, "Bearer client".parse().unwrap())]);
     let request = address.request(Method::GET, path, headers, SendBody::Empty);
@@ -153,7 +155,8 @@ async fn no_request_waits_for_a_replacement_that_hangs() {
 
 /// The connection of a client whose token is passed on, which has no certificate.
 async fn token_lease(cluster: &Cluster) -> Lease {
-    let (view, mode) = (cluster.view(), IdentityMode::PassThrough);
+    let view = cluster.view();
+    let mode = IdentityMode::PassThrough;
     let endpoint = view.endpoints().next().unwrap();
     let leased = view.lease(mode, endpoint, LoadClass::Short, PoolKind::Ordinary);
     leased.await.unwrap()
@@ -239,7 +242,8 @@ async fn feeds_move_together_and_only_to_a_healthier_apiserver() {
     assert!(matches!(feeds[1].next().now_or_never(), Some(Ok(None))));
 
     let url = Arc::clone(&cluster.endpoints()[0].id);
-    let (mut resumed, transport) = (feed(&cluster).await, cluster.at(&url));
+    let mut resumed = feed(&cluster).await;
+    let transport = cluster.at(&url);
     let proof = sluice_kube::Request::get(Path::fixed("/api"));
     let proven = Client::new(&transport, Limits::SMALL).send(proof).await;
     assert_eq!(proven.unwrap().status, 200);

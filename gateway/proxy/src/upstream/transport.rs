@@ -69,7 +69,8 @@ impl Transport for Cluster {
                 Err(error) => return Err(Error::Unreachable(error.to_string())),
             };
             let mut response = Response::new(Body::from(body));
-            (*response.status_mut(), *response.headers_mut()) = (opened.status, opened.headers);
+            *response.status_mut() = opened.status;
+            *response.headers_mut() = opened.headers;
             Ok(response)
         })
     }
@@ -107,7 +108,8 @@ fn streamed(mut opened: Opened, options: SendOptions) -> Response<Body> {
         frame
     });
     let mut response = Response::new(Body::boxed(body));
-    (*response.status_mut(), *response.headers_mut()) = (opened.status, opened.headers);
+    *response.status_mut() = opened.status;
+    *response.headers_mut() = opened.headers;
     response.extensions_mut().insert(served_by);
     response
 }

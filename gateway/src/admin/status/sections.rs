@@ -199,7 +199,10 @@ pub(super) struct Cache {
 }
 
 pub(super) fn cache(cache: Cache) -> Vec<Line> {
-    let (mut lines, mut bytes, mut mismatches, all) = (Vec::new(), 0, 0, cache.items.len());
+    let mut lines = Vec::new();
+    let mut bytes = 0;
+    let mut mismatches = 0;
+    let all = cache.items.len();
     for feed in cache.items {
         bytes += feed.held_bytes + feed.history_bytes + feed.compressed_bytes;
         mismatches += feed.mismatches;
@@ -217,7 +220,8 @@ pub(super) fn cache(cache: Cache) -> Vec<Line> {
         }
     }
     if all > 0 {
-        let (ready, feeds) = (all - lines.len(), plural(all as u64, "feed"));
+        let ready = all - lines.len();
+        let feeds = plural(all as u64, "feed");
         let text = format!("{ready} of {feeds} ready, {}", BinaryBytes(bytes));
         let is_stuck = lines.iter().any(|line| line.needs_attention);
         lines.insert(0, Line::new(is_stuck, text));
@@ -327,10 +331,8 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
     let Some(store) = metastore.store else {
         return Vec::new();
     };
-    let (used, quota) = (
-        BinaryBytes(store.in_use_bytes),
-        BinaryBytes(store.quota_bytes),
-    );
+    let used = BinaryBytes(store.in_use_bytes);
+    let quota = BinaryBytes(store.quota_bytes);
     let size = format!("the metastore uses {used} of {quota}");
     let size = match store.full {
         true => Line::problem(
@@ -341,7 +343,8 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
     };
     let fix = "check its disk or engine, and read docs/troubleshooting.md before you restart it";
     let replica = store.replica.and_then(|replica| {
-        let (url, problem) = (replica.url, replica.problem?);
+        let url = replica.url;
+        let problem = replica.problem?;
         Some(format!("the replica at {url} cannot serve: {problem}"))
     });
     std::iter::once(size)

@@ -301,10 +301,8 @@ async fn deletions_note(problems: Value) -> Line {
 
 #[tokio::test]
 async fn a_mass_deletion_is_one_note_with_the_batches_of_all_replicas() {
-    let (a, b) = (
-        mass_deletion("argo", 26, "0a"),
-        mass_deletion("argo", 30, "0b"),
-    );
+    let a = mass_deletion("argo", 26, "0a");
+    let b = mass_deletion("argo", 30, "0b");
     let older = fleet::problems_of_older_release();
     let merged = fleet::merged("/admin/v1/problems", &[("c", &older), ("a", &a), ("b", &b)]);
     let mut merged = merged.unwrap();

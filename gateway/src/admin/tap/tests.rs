@@ -67,7 +67,8 @@ fn all_filters_must_match() {
 
 #[tokio::test]
 async fn a_large_response_appears_once_and_with_an_ipv4_address() {
-    let (mut tap, stop) = (Tap::default(), CancellationToken::new());
+    let mut tap = Tap::default();
+    let stop = CancellationToken::new();
     let mut body = tap.listen(Filter::default(), stop).unwrap();
     let mut list = event("jane", "/api/v1/pods", 200);
     list.source = "[::ffff:192.0.2.7]:1".parse().unwrap();
@@ -92,7 +93,8 @@ async fn a_listener_that_does_not_read_loses_entries_and_learns_how_many() {
     for _ in 0..SENT {
         tap.event(&event("jane", "/api/v1/pods", 200));
     }
-    let (mut received, mut lost) = (0, 0);
+    let mut received = 0;
+    let mut lost = 0;
     while received + lost < SENT {
         let line = body.frame().await.unwrap().unwrap().into_data().unwrap();
         match serde_json::from_slice(&line).unwrap() {
@@ -106,7 +108,8 @@ async fn a_listener_that_does_not_read_loses_entries_and_learns_how_many() {
 
 #[tokio::test]
 async fn listeners_are_limited_and_leave_nothing_behind() {
-    let (mut tap, stop) = (Tap::default(), CancellationToken::new());
+    let mut tap = Tap::default();
+    let stop = CancellationToken::new();
     let listen = || tap.listen(Filter::default(), stop.clone());
     let mut open: Vec<_> = (0..LISTENERS_MAX).map(|_| listen().unwrap()).collect();
     assert_eq!(listen().unwrap_err().code, StatusCode::TOO_MANY_REQUESTS);

@@ -38,7 +38,8 @@ pub(super) fn write_files(dir: &Path, apiservers: &[SocketAddr]) -> Result<(), D
         random.fill(&mut key).map_err(failed)?;
         write(&key_file, &STANDARD.encode(key), 0o600)?;
     }
-    let (dir, mut cluster) = (dir.join("upstream"), CLUSTER.to_owned());
+    let dir = dir.join("upstream");
+    let mut cluster = CLUSTER.to_owned();
     fs::create_dir_all(&dir).map_err(io_error(&dir))?;
     if !dir.join("cluster.yaml").exists() && !dir.join("policies.yaml").exists() {
         write(&dir.join("policies.yaml"), POLICIES, 0o644)?;

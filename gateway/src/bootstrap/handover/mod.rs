@@ -108,7 +108,8 @@ pub enum HandoverError {
 pub(super) fn require_all_clusters(snapshot: &RoutingSnapshot) -> Result<(), HandoverError> {
     for destination in snapshot.destinations() {
         if let Destination::Unavailable(cluster) = destination {
-            let (name, reason) = (cluster.name.to_string(), cluster.reason.clone());
+            let name = cluster.name.to_string();
+            let reason = cluster.reason.clone();
             return Err(HandoverError::UnavailableCluster(name, reason));
         }
     }

@@ -73,7 +73,8 @@ impl Bundle {
     }
 
     pub(super) fn report(&self) -> String {
-        let (path, mut report) = (self.path.display(), String::new());
+        let path = self.path.display();
+        let mut report = String::new();
         for root in without(&self.new, &self.old) {
             report += &format!("Added the CA {} to {path}.\n", describe(&root));
         }

@@ -138,7 +138,9 @@ impl Probes {
                 (new, pem.into())
             }
         };
-        let (mut pem, mut covered, mut issued) = (String::new(), Vec::new(), Vec::new());
+        let mut pem = String::new();
+        let mut covered = Vec::new();
+        let mut issued = Vec::new();
         for chain in chains(&old) {
             let leaf = chain.first().and_then(|leaf| parse_shallow(leaf));
             if leaf.is_some_and(|leaf| is_key_of(&key, &leaf))

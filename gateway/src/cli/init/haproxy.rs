@@ -18,7 +18,8 @@ pub(super) fn port(ports: Ports) -> u16 {
 
 /// The configuration without its servers.
 pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
-    let (port, admin) = (port(ports), ports.admin);
+    let port = port(ports);
+    let admin = ports.admin;
     // A host without IPv6 could not bind both families.
     let has_ipv6 =
         args.replica.iter().any(Host::is_ipv6) || args.san.iter().any(|name| name.contains(':'));

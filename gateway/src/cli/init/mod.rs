@@ -168,7 +168,8 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     if args.ca_cert.is_none() && args.client_cert.is_none() && args.token_file.is_none() {
         return Err(InitError::NoCredential);
     }
-    let (files, context) = (args.kubeconfig.as_deref(), args.context.as_deref());
+    let files = args.kubeconfig.as_deref();
+    let context = args.context.as_deref();
     let target = KubeconfigTarget::load(files, context, args.ca_cert.as_deref())?;
     let name = args.name.clone();
     let name = name.unwrap_or_else(|| cluster_name(&target.cluster));
@@ -218,7 +219,8 @@ async fn validate(
     mode: Mode,
 ) -> Result<String, InitError> {
     let invalid = |errors: String| {
-        let (staged, out) = (dir.display().to_string(), args.out.display().to_string());
+        let staged = dir.display().to_string();
+        let out = args.out.display().to_string();
         let errors = errors.replace(&staged, &out);
         InitError::InvalidConfiguration { errors }
     };
@@ -254,7 +256,8 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     let path = |file: &str| control::live::shell_word(&args.out.join(file));
     let manifest = |file: &str| kubectl_filename(&args.out.join(file));
     let config = path("sluice.yaml");
-    let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
+    let out = args.out.display();
+    let endpoints = survey.endpoints.join(", ");
     let mut notes = survey.notes.clone();
     notes.push(survey.size.note());
     if survey.size.is_large() {
@@ -263,7 +266,8 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
             path(render::AUDIT_POLICY)
         ));
     }
-    let (mut objects, policy) = (manifest("rbac.yaml"), path("admission.yaml"));
+    let mut objects = manifest("rbac.yaml");
+    let policy = path("admission.yaml");
     match survey.has_admission_policies {
         true => objects += &format!(" -f {}", manifest("admission.yaml")),
         false => notes.push(format!("apply {policy} once you have Kubernetes 1.30")),

@@ -145,10 +145,12 @@ impl Authorities {
 impl Authority {
     /// `flag` is the start of the two options that name the files.
     pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, PkiError> {
-        let (cert_flag, key_flag) = (format!("{flag}-cert"), format!("{flag}-key"));
+        let cert_flag = format!("{flag}-cert");
+        let key_flag = format!("{flag}-key");
         let all = certificates::parse(&read_file(&cert_flag, cert_file)?);
         let key = read_file(&key_flag, key_file)?;
-        let (cert_name, key_name) = (named(&cert_flag, cert_file), named(&key_flag, key_file));
+        let cert_name = named(&cert_flag, cert_file);
+        let key_name = named(&key_flag, key_file);
         if all.is_empty() {
             return Err(PkiError::NoCertificate(cert_name));
         }
@@ -386,7 +388,8 @@ pub(super) fn files(
     if let Some(authority) = &authorities.server {
         files.push(File::public(SEEN, certificates::to_pem(&authority.bundle)));
     }
-    let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
+    let cert = args.client_cert.as_ref();
+    let key = args.client_key.as_ref();
     if let Some(token) = &args.token_file {
         let token = read_file("--token-file", token)?;
         files.push(File::secret("tls/gateway.token", token));
@@ -398,7 +401,8 @@ pub(super) fn files(
         let pair = authority.issue_client(GATEWAY, args.days)?;
         files.extend(pair.files("gateway"));
     }
-    let (cert, key) = (args.server_cert.as_ref(), args.server_key.as_ref());
+    let cert = args.server_cert.as_ref();
+    let key = args.server_key.as_ref();
     match existing("--server", cert, key)? {
         Some(pair) => files.extend(pair.files("server")),
         None => files.extend(server_files(args, survey, authorities.server)?),

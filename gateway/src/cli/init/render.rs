@@ -71,7 +71,8 @@ fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => format!(", policyFile: {AUDIT_POLICY}"),
         false => String::new(),
     };
-    let (listen, admin) = (address(args.listen()), address(args.admin_listen()));
+    let listen = address(args.listen());
+    let admin = address(args.admin_listen());
     let off = if args.publish_service { "" } else { "# " };
     let (proxy, stop, service_delay) = if args.replica.is_empty() {
         let is_single = !args.publish_service;
@@ -148,7 +149,8 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
         None => "{clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key}",
     };
     let mode = identity.mode.to_possible_value().expect("none is skipped");
-    let (mode, headers) = (mode.get_name(), request_headers(identity.mode, survey));
+    let mode = mode.get_name();
+    let headers = request_headers(identity.mode, survey);
     let tokens = match identity.passes_tokens {
         true => "    passTokens: true    # clients with a bearer token are forwarded with it\n",
         false => "",

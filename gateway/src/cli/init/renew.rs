@@ -61,7 +61,8 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         let [cert, key] = ["crt", "key"].map(|it| tls.join(format!("{stem}.{it}")));
         Authority::read("--ca", &cert, &key).ok()
     }));
-    let (mut files, mut report) = (Vec::new(), servers.report() + &clients.report());
+    let mut files = Vec::new();
+    let mut report = servers.report() + &clients.report();
     for (stem, usage) in CERTIFICATES {
         let file = tls.join(format!("{stem}.crt"));
         // A gateway may have a token, and its host needs no operator certificate.
@@ -77,7 +78,8 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         if stem == "admin-server" && renewed.is_none() && !args.replica.is_empty() {
             return Err(ReplicaError::NoAdminCa.into());
         }
-        let (file, days) = (file.display(), args.days);
+        let file = file.display();
+        let days = args.days;
         report += &match renewed {
             Some(_) => format!("Renewed {file} for {days} days.\n"),
             None => format!("note: {file} was not renewed; get a new one from its issuer\n"),

@@ -240,8 +240,10 @@ pub(super) fn push_command(out: &Path) -> String {
 /// The last lines of the summary.
 pub(super) fn next_steps(args: &InitArgs, ports: Ports) -> String {
     let path = |name: &str| shell_word(&args.out.join(name));
-    let (copy, port) = (push_command(&args.out), haproxy::port(ports));
-    let (balancer, kubeconfig) = (path(haproxy::FILE), path(ADMIN_KUBECONFIG));
+    let copy = push_command(&args.out);
+    let port = haproxy::port(ports);
+    let balancer = path(haproxy::FILE);
+    let kubeconfig = path(ADMIN_KUBECONFIG);
     format!(
         "Copy the site to each replica. The admin CA's key and your own credential stay here:\n  \
          {copy} --allow-stopped\n\

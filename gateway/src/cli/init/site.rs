@@ -111,7 +111,8 @@ impl Staged {
             .filter(|it| it.symlink_metadata().is_ok())
             .collect();
         if let Some(first) = existing.first().filter(|_| !self.may_replace) {
-            let (first, others) = (first.clone(), existing.len() - 1);
+            let first = first.clone();
+            let others = existing.len() - 1;
             return Err(WriteError::Exists { first, others });
         }
         for target in targets() {

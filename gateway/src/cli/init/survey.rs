@@ -185,16 +185,15 @@ impl Survey {
         args: &InitArgs,
         target: KubeconfigTarget,
     ) -> Result<Survey, SurveyError> {
-        let (server, api) = (
-            as_endpoint(args, &target).await?,
-            Api::over(target.connect()?),
-        );
+        let server = as_endpoint(args, &target).await?;
+        let api = Api::over(target.connect()?);
         let response = api
             .client()
             .send(Request::get(Path::fixed("/version")))
             .await;
         response.map_err(|error| unusable(&target, error.to_string()))?;
-        let (mut survey, mut seed) = (Survey::default(), target.spec.clone());
+        let mut survey = Survey::default();
+        let mut seed = target.spec.clone();
         if target.has_path() {
             behind(args, &api, &mut seed).await?;
         }
@@ -363,7 +362,8 @@ impl Survey {
             spec.tls.server_name = Some(SERVICE_NAME.to_owned());
             cluster = probe(spec.clone()).await?;
         }
-        let (mut endpoints, mut reached) = (Vec::new(), Vec::new());
+        let mut endpoints = Vec::new();
+        let mut reached = Vec::new();
         for endpoint in cluster.endpoints() {
             let url = endpoint.id.to_string();
             if cluster.is_gateway(&url) {
@@ -379,7 +379,8 @@ impl Survey {
         if reached.is_empty() {
             return Ok(None);
         }
-        (self.endpoints, spec.endpoints) = (endpoints, reached);
+        self.endpoints = endpoints;
+        spec.endpoints = reached;
         self.server_name.clone_from(&spec.tls.server_name);
         Ok(Some(spec))
     }

@@ -356,7 +356,8 @@ fn history(compacted: Revision) -> String {
 /// A size as etcdutl prints it: thousands, and one digit after the point below ten.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let (mut unit, mut scale) = (0, 1_u64);
+    let mut unit = 0;
+    let mut scale = 1_u64;
     while bytes / scale >= 1000 {
         unit += 1;
         scale *= 1000;

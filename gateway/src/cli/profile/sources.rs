@@ -18,7 +18,8 @@ pub(super) async fn sample(admin: &Fleet, client: &str) -> Result<SourceCounts, 
     let user = Some(client).filter(|name| *name != UNAUTHENTICATED_CLIENT);
     let filter = user.map_or(("code", "401"), |name| ("user", name));
     let path = with_query("/admin/v1/tap", [filter]);
-    let (mut lines, mut sources) = (admin.tap(&path).await?, SourceCounts::default());
+    let mut lines = admin.tap(&path).await?;
+    let mut sources = SourceCounts::default();
     let collect = async {
         while let Ok(line) = lines.next().await {
             if let Some(notice) = line.get("notice").and_then(|it| it.as_str()) {

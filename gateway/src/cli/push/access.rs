@@ -12,7 +12,8 @@ pub(super) fn losses(old: &RuleSet, new: &RuleSet) -> Vec<Objection> {
         let Some(new) = new.clusters.iter().find(|new| *new.metadata.name == name) else {
             return Some(Objection::LostAccess(name, "its definition".to_owned()));
         };
-        let (mut lost, kept) = (settings(old), settings(new));
+        let mut lost = settings(old);
+        let kept = settings(new);
         lost.retain(|setting| !kept.contains(setting));
         (!lost.is_empty()).then(|| Objection::LostAccess(name, lost.join(", ")))
     };
@@ -21,7 +22,8 @@ pub(super) fn losses(old: &RuleSet, new: &RuleSet) -> Vec<Objection> {
 
 /// Those that select the cluster or authenticate a client, in words.
 fn settings(cluster: &Sourced<UpstreamCluster>) -> Vec<String> {
-    let (spec, clients) = (&cluster.spec, &cluster.spec.clients);
+    let spec = &cluster.spec;
+    let clients = &cluster.spec.clients;
     let mut found = Vec::new();
     for (is_set, setting) in [
         (*spec.default, "`default: true`"),
@@ -42,7 +44,8 @@ fn settings(cluster: &Sourced<UpstreamCluster>) -> Vec<String> {
         found.push(format!("the issuer {}", issuer.value));
     }
     if let Some(file) = &clients.client_ca_file {
-        let (path, dir) = (file.as_path(), cluster.file().with_file_name(""));
+        let path = file.as_path();
+        let dir = cluster.file().with_file_name("");
         let name = match file.as_inline() {
             Some(_) => "(inline)".into(),
             None => path.strip_prefix(dir).unwrap_or(path).to_string_lossy(),

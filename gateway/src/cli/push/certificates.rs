@@ -45,13 +45,15 @@ pub(super) fn without_expired(before: &Files, after: &Files) -> Files {
 
 /// Whether none of the CAs in `old` stays, which no stage of a rotation does.
 pub(super) fn replaces_all_cas(old: &[u8], new: &[u8]) -> bool {
-    let (old, new) = (parse(old), parse(new));
+    let old = parse(old);
+    let new = parse(new);
     !old.is_empty() && !old.iter().any(|ca| has_copy(&new, ca))
 }
 
 /// A name that a certificate for another key lacks, as that of another site would.
 pub(super) fn lost_name(old: &[u8], new: &[u8]) -> Option<String> {
-    let (old, new) = (parse(old), parse(new));
+    let old = parse(old);
+    let new = parse(new);
     let (_, old) = parse_x509_certificate(old.first()?).ok()?;
     let (_, new) = parse_x509_certificate(new.first()?).ok()?;
     let kept = names_in(&new);

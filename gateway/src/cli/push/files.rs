@@ -24,7 +24,8 @@ pub(in crate::cli) struct Files(pub(in crate::cli) BTreeMap<String, File>);
 
 impl Files {
     pub(in crate::cli) fn read(dir: &Path) -> io::Result<Self> {
-        let (mut files, mut prefixes) = (Files::default(), vec![String::new()]);
+        let mut files = Files::default();
+        let mut prefixes = vec![String::new()];
         while let Some(prefix) = prefixes.pop() {
             for entry in fs::read_dir(dir.join(&prefix))? {
                 let name = format!("{prefix}{}", entry?.file_name().display());

@@ -24,7 +24,8 @@ pub(super) fn check(dir: PathBuf, is_rules_only: bool) -> Result<LocalSite, Chec
     control::check_guards(&rules)?;
     let mut paths = for_host::process_paths(&process);
     paths.extend(for_host::rule_paths(&rules));
-    let (mut errors, mut has_all_files) = (Vec::new(), !is_rules_only);
+    let mut errors = Vec::new();
+    let mut has_all_files = !is_rules_only;
     for named in paths.iter().filter(|named| named.is_required) {
         let is_copied = name_in(&dir, &named.path)
             .is_some_and(|name| !is_rules_only || name.starts_with("rules/"));

@@ -146,7 +146,9 @@ async fn push(
     let mut record = Record::open(&site.dir)?;
     let files = Transfer::local(args, site.dir.clone()).read()?;
     let known = KnownReplicas::new(&site.dir, replicas);
-    let (mut plans, mut failures, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut failures = Vec::new();
+    let mut refusals = Vec::new();
     for replica in replicas {
         let planned = Plan::new(args, &files, replica, plan::host_of(replica, is_single)).await;
         let checked = planned.and_then(|plan| {

@@ -77,7 +77,8 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, PlanError> {
         let active = replica.get(CONFIG_ROUTE).await.ok();
         let transfer = Transfer::find(args, host)?;
-        let (before, dir) = (transfer.read()?, transfer.dir.display().to_string());
+        let before = transfer.read()?;
+        let dir = transfer.dir.display().to_string();
         let config = before.text(CONFIG);
         // A host may also run the gateway of another cluster.
         let cas = before.bytes(ADMIN_CA).zip(local.bytes(ADMIN_CA));

@@ -45,7 +45,8 @@ impl Metrics {
 
     /// The highest value among a gauge's series with this label.
     pub(super) fn max(&self, name: &str, label: &str, value: &str) -> Option<u64> {
-        let (start, label) = (format!("{name}{{"), format!("{label}=\"{value}\""));
+        let start = format!("{name}{{");
+        let label = format!("{label}=\"{value}\"");
         let lines = self.0.as_str()?.lines();
         let series = lines.filter(|line| line.starts_with(&start) && line.contains(&label));
         series
@@ -164,7 +165,8 @@ pub(super) fn required(before: &Served, old: &RuleSet, new: &RuleSet) -> Served 
                 .map(|cluster| cluster.metadata.name.value.clone()),
         )
     };
-    let (old, new) = (names(old), names(new));
+    let old = names(old);
+    let new = names(new);
     let mut required = before.clone();
     required.retain(|name, _| new.contains(name));
     if required.len() < before.len() {

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn version_1_is_read_and_a_later_one_is_refused() {
-        let (stale, current) = (known("a:1", "a:1"), known("a:1 b:1", "a:1"));
+        let stale = known("a:1", "a:1");
+        let current = known("a:1 b:1", "a:1");
         assert!(
             matches!(stale.objection(V1), Some(Objection::UnknownReplicas(names)) if names == "b:1")
         );

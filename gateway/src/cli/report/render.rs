@@ -118,10 +118,8 @@ fn shares(page: &mut Page, offload: &Offload, seconds: u64, is_observed: bool) {
         if offload.bytes.total > 0 {
             page.line("", &format!("bytes: {}", text(&offload.bytes, &bytes)));
         }
-        let (mean, last) = (
-            text(&offload.watch_seconds, &average),
-            text(&offload.open_watches, &count),
-        );
+        let mean = text(&offload.watch_seconds, &average);
+        let last = text(&offload.open_watches, &count);
         page.line(
             "",
             &format!("open watches: {mean} on average, {last} at the end"),

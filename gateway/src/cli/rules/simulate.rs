@@ -225,7 +225,8 @@ impl Simulation {
                     .insert((due, self.count), (request.clone(), waiting));
             }
             Err(refusal) => {
-                let (item, rule) = (self.client(request), refusal.rule.unwrap_or_default());
+                let item = self.client(request);
+                let rule = refusal.rule.unwrap_or_default();
                 item.rejected += 1;
                 item.first_rejected.get_or_insert(request.at.as_secs());
                 *item.rules.entry(rule).or_default() += 1;
@@ -273,7 +274,8 @@ fn render(log: &LogSummary, items: &[Item], rejected: u64) -> String {
     );
     let delayed = items.iter().filter(|item| item.delayed > 0);
     for item in delayed.take(TABLE_ROWS) {
-        let (client, count) = (printable(&item.client), plural(item.delayed, "request"));
+        let client = printable(&item.client);
+        let count = plural(item.delayed, "request");
         let mean = item.delay_seconds / item.delayed as f64;
         head += &format!("  {client}: {count} delayed by {mean:.3}s on average\n");
     }

@@ -138,10 +138,8 @@ fn peaks_by_client(list: ClientList) -> HashMap<String, Peaks> {
 }
 
 async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dyn Error>> {
-    let (admin, path) = (
-        connection.open_all()?,
-        format!("/admin/v1/clients?limit={CLIENTS_MAX}"),
-    );
+    let admin = connection.open_all()?;
+    let path = format!("/admin/v1/clients?limit={CLIENTS_MAX}");
     // In this order, a peak that grows between the calls does not look like a flood.
     let all: ClientList = from_value(admin.get(&path).await?)?;
     let unflagged: ClientList =
@@ -301,10 +299,8 @@ impl Class {
         let mut peaks: BTreeMap<String, (u64, &ClientSummary)> = BTreeMap::new();
         let mut notes = Vec::new();
         for client in clients {
-            let (name, peak) = (
-                client.client.as_str(),
-                u64::from((self.peak)(&client.peaks)),
-            );
+            let name = client.client.as_str();
+            let peak = u64::from((self.peak)(&client.peaks));
             let pattern = pattern_of(name).to_owned();
             if peak * headroom <= self.burst_min {
                 continue;
@@ -396,7 +392,8 @@ impl Class {
             .trim_start_matches("system:")
             .trim_start_matches("serviceaccount:");
         let base = slug(&format!("{}-of-{short}", self.name));
-        let (mut name, mut number) = (base.clone(), 1);
+        let mut name = base.clone();
+        let mut number = 1;
         while !taken.insert(name.clone()) {
             number += 1;
             name = format!("{base}-{number}");
@@ -410,7 +407,8 @@ fn accepted_flood(client: &ClientSummary) -> Vec<String> {
     let Some(second) = client.anomaly_accepted_at else {
         return Vec::new();
     };
-    let (name, time) = (quote(&client.client), timestamp(second));
+    let name = quote(&client.client);
+    let time = timestamp(second);
     vec![
         format!("{name} was flagged for a flood, which has counted as normal since {time}."),
         "This limit may allow that load. If it is not legitimate, lower the limit.".to_owned(),

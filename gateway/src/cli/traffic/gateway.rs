@@ -62,8 +62,10 @@ impl DevGateway {
         let read = |path: PathBuf| {
             std::fs::read_to_string(&path).map_err(|source| GatewayError::Read { path, source })
         };
-        let (pki, file) = (dir.join("pki"), dir.join("sluice.yaml"));
-        let (ca_cert, ca_key) = (read(pki.join("ca.crt"))?, read(pki.join("ca.key"))?);
+        let pki = dir.join("pki");
+        let file = dir.join("sluice.yaml");
+        let ca_cert = read(pki.join("ca.crt"))?;
+        let ca_key = read(pki.join("ca.key"))?;
         let config = sluice_config::load_process(&file)?;
         let address = config.listen.address.get();
         if !address.ip().is_loopback() || !config.api.is_some_and(|api| api.value.default.value) {

@@ -13,14 +13,17 @@ pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Setting
     let Some(bin) = bin.filter(|it| it.spec.mode != RecycleBinMode::Off) else {
         return Ok(None);
     };
-    let (spec, matches) = (&bin.spec, &bin.spec.matches);
+    let spec = &bin.spec;
+    let matches = &bin.spec.matches;
     let bounds = Bounds::new(spec.keep_for.get(), spec.max_size.bytes());
     let mut settings = Settings::new(bounds, spec.max_wait.get());
     settings.is_required = spec.required;
     settings.retains_volumes = spec.retain_volumes;
     let mut scope = ScopeSpec::default();
-    (scope.users, scope.groups) = (entries(&matches.users), entries(&matches.groups));
-    (scope.namespaces, scope.names) = (entries(&matches.namespaces), entries(&matches.names));
+    scope.users = entries(&matches.users);
+    scope.groups = entries(&matches.groups);
+    scope.namespaces = entries(&matches.namespaces);
+    scope.names = entries(&matches.names);
     scope.resources = entries(&matches.resources);
     settings.scope = Scope::compile(&scope).map_err(|(_, problem)| {
         bin.error_at(spec.cluster.at, format!("an entry of `match` {problem}"))

@@ -29,7 +29,8 @@ pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::G
 }
 
 fn scope(guard: &config::Guard) -> ScopeSpec {
-    let (matches, limit) = (&guard.matches, guard.deletion_limit.as_ref());
+    let matches = &guard.matches;
+    let limit = guard.deletion_limit.as_ref();
     let resources = limit
         .map(|it| it.resources.clone())
         .or_else(|| matches.resources.clone());

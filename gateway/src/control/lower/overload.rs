@@ -15,7 +15,8 @@ pub(in crate::control) fn lower_overload(
     let Some(policy) = policies.find(|it| it.spec.cluster.as_str() == cluster) else {
         return Ok(None);
     };
-    let (name, spec) = (policy.metadata.name.as_str(), &policy.spec);
+    let name = policy.metadata.name.as_str();
+    let spec = &policy.spec;
     let mut settings = Settings::new(name, spec.max_wait.get());
     settings.mode = lower_mode(spec.mode);
     settings.etcd = spec.etcd.as_ref().map(|etcd| {

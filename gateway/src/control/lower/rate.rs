@@ -187,7 +187,8 @@ fn lower_sources(terms: &config::Terms<config::SourceNetwork>) -> SourceMatch {
         Networks::new(terms.flat_map(|term| term.pattern.networks()).copied())
     };
     let mut sources = SourceMatch::default();
-    (sources.included, sources.excluded) = (networks(false), networks(true));
+    sources.included = networks(false);
+    sources.excluded = networks(true);
     sources
 }
 

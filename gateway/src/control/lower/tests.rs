@@ -209,7 +209,8 @@ fn documented_starting_rules_admit_a_healthy_cluster() {
         .nth(1)
         .unwrap()
         .trim_start_matches("yaml");
-    let (table, now) = (table_of_file(yaml), clock::now());
+    let table = table_of_file(yaml);
+    let now = clock::now();
     let enter = |(name, group): (&str, &str), node: u8, method: Method, path: &str| {
         let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new());
         let user = UserInfo {

@@ -54,7 +54,8 @@ pub(in crate::pipeline) async fn authenticate(
     // Only now, so that the audit log names the slow client.
     reject_overdue_body(&arrival.request)?;
     // The embedded API server authorizes impersonation by its own RBAC.
-    let (name, headers) = (&mut caller.name, arrival.request.headers());
+    let name = &mut caller.name;
+    let headers = arrival.request.headers();
     if let Target::Api(api) = &route.target
         && let Some(user) = api.acting(&name.user, headers).await?
     {
@@ -113,7 +114,8 @@ async fn identify(
     trace.set_impersonation(&name);
     // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
     if name.impersonator.is_some() && (credential == Credential::None || is_constrained) {
-        (features.cache, features.observing_cache) = (None, None);
+        features.cache = None;
+        features.observing_cache = None;
     }
     Ok(Caller { name, ..caller })
 }

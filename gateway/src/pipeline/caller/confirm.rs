@@ -71,7 +71,8 @@ async fn is_token_valid(exchange: &mut Exchange, digest: TokenDigest, is_outage:
         }
         Err(_) => false,
         _ => {
-            let (authenticator, wall) = (&evidence.route.authenticator, evidence.wall);
+            let authenticator = &evidence.route.authenticator;
+            let wall = evidence.wall;
             is_outage && authenticator.is_valid_in_outage(digest, wall).await
         }
     }
@@ -142,7 +143,9 @@ pub(in crate::pipeline) async fn by_reviews(
         };
         exchange.trace.set_impersonation(&name);
         let caller = &mut exchange.caller;
-        (caller.name, caller.is_unverified, caller.unconfirmed) = (name, false, None);
+        caller.name = name;
+        caller.is_unverified = false;
+        caller.unconfirmed = None;
     }
     Ok(Some(Confirmed::of(exchange)))
 }
@@ -159,7 +162,8 @@ async fn review(exchange: &mut Exchange) -> Result<Option<authn::Caller>, Refusa
         Some(_) => evidence.identify(passing(ReviewWait::Long)).await?.0,
         None => Arc::clone(exchange.caller.real_user()),
     };
-    let (info, headers) = (&exchange.info, exchange.request.headers());
+    let info = &exchange.info;
+    let headers = exchange.request.headers();
     exchange.trace.set_unreviewed_caller(&user, headers);
     let authenticator = &exchange.route.authenticator;
     let (name, _) = authenticator.impersonate(user, info, headers).await?;

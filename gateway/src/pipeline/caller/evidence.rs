@@ -31,7 +31,8 @@ impl Evidence<'_> {
         &self,
         options: IdentifyOptions,
     ) -> impl Future<Output = Result<(Arc<UserInfo>, Credential), Refusal>> {
-        let (authenticator, connection) = (&self.route.authenticator, self.connection);
+        let authenticator = &self.route.authenticator;
+        let connection = self.connection;
         authenticator.identify_with(self.source, connection, self.headers, self.wall, options)
     }
 

@@ -61,7 +61,8 @@ mod tests {
         let all: BTreeSet<Vec<u8>> = pods.chain(odd.map(<[u8]>::to_vec)).collect();
         for limit in [2, 50, 10_000] {
             let mut cursor = Cursor::new("/".into(), "0".into());
-            let (mut read, mut covered) = (Vec::new(), 0);
+            let mut read = Vec::new();
+            let mut covered = 0;
             while let Some((start, end)) = cursor.range() {
                 let range = all.range(start.to_vec()..end.to_vec());
                 covered += range.clone().count();

@@ -127,7 +127,8 @@ impl Driver {
             }),
             ..self.head.next()
         };
-        let (expected, stored) = (Some(self.stored.clone()), encode(&next));
+        let expected = Some(self.stored.clone());
+        let stored = encode(&next);
         let election = Election {
             previous_epoch_id: self.head.epoch_id,
             position: self.head.end.position,
@@ -178,7 +179,9 @@ impl Driver {
 
     async fn read_after(&mut self, from: Mark) -> Result<Tail, ReplicaError> {
         let tail = log::read(&mut self.journal, from, self.head.end).await?;
-        let (old, new, dir) = (&self.head, &tail.head, &self.node.options.data_dir);
+        let old = &self.head;
+        let new = &tail.head;
+        let dir = &self.node.options.data_dir;
         // One leader's log cannot fork. Under an earlier version, only the leader tells epochs apart.
         if (old.epoch, old.epoch_id, &old.leader) == (new.epoch, new.epoch_id, &new.leader) {
             self.seen.check(Some(new), dir)?;
@@ -215,7 +218,8 @@ impl Driver {
         let empty = Load::new(self.store.loader());
         let mut load = checkpoint::read(&mut self.journal, &checkpoint, empty).await?;
         // Compactions after the checkpoint must become visible together with it.
-        let (mut mark, target) = (checkpoint.at, self.head.end.position);
+        let mut mark = checkpoint.at;
+        let target = self.head.end.position;
         while mark.position < target {
             let tail = self.read_after(mark).await?;
             let Some((batches, end)) = tail.batches(&mut self.journal, mark).await? else {

@@ -189,7 +189,8 @@ impl Driver {
     /// Returns whether the engine acknowledged the swap, as opposed to showing it in a later read.
     async fn swap(&mut self, next: Head, row: Option<Row>, deadline: Instant) -> Result<bool, End> {
         let stored = encode(&next);
-        let (mut is_first, mut backoff) = (true, Backoff::default());
+        let mut is_first = true;
+        let mut backoff = Backoff::default();
         let is_acknowledged = loop {
             let expected = Some(self.stored.clone());
             let error = match self

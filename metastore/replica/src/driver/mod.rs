@@ -85,7 +85,8 @@ impl Driver {
             self.changed = Instant::now();
         }
         self.seen.advance(&head);
-        (self.head, self.stored) = (head, stored);
+        self.head = head;
+        self.stored = stored;
     }
 
     fn collect_barriers(&mut self) {

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_follower_is_ready_after_one_success_until_failures_outlast_the_lease() {
-        let (start, mut leader) = (Instant::now(), Reachability::default());
+        let start = Instant::now();
+        let mut leader = Reachability::default();
         let at = |seconds| start + Duration::from_secs(seconds);
         let unreachable_reason =
             |it: &Reachability, now| it.unreachable_reason("url", Duration::from_secs(3), at(now));

@@ -143,8 +143,10 @@ fn count(number: i64) -> u64 {
 }
 
 fn record(kv: mvccpb::KeyValue) -> Record {
-    let (created, modified) = (count(kv.create_revision), count(kv.mod_revision));
-    let (created, modified) = (Revision::new(created), Revision::new(modified));
+    let created = count(kv.create_revision);
+    let modified = count(kv.mod_revision);
+    let created = Revision::new(created);
+    let modified = Revision::new(modified);
     Record::new(
         &kv.key,
         &kv.value,

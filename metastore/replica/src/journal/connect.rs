@@ -61,8 +61,10 @@ pub(super) async fn connect(
     let mut untried: Vec<(usize, String)> = names.into_iter().enumerate().collect();
     untried.rotate_left(first % count);
     untried.reverse();
-    let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
-    let (mut read_only, mut standbys) = (None, 0);
+    let mut attempts = FuturesUnordered::new();
+    let mut errors = Vec::new();
+    let mut read_only = None;
+    let mut standbys = 0;
     while errors.len() < count {
         if let Some((index, name)) = untried.pop() {
             attempts.push(attempt(options, index, name, timeout));

@@ -253,7 +253,8 @@ impl Journal {
             Kind::Write => &mut self.writes,
             Kind::Inspection => &mut self.inspections,
         };
-        let (limit, started) = (timeout.get(), Instant::now());
+        let limit = timeout.get();
+        let started = Instant::now();
         let error = match tokio::time::timeout(limit, call(connected.session)).await {
             Ok(Ok(value)) => {
                 timeout.succeeded(started.elapsed());

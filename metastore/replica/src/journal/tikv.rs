@@ -97,7 +97,8 @@ impl Tikv {
         transaction: &mut Transaction,
         keys: Range<String>,
     ) -> JournalResult<Vec<Row>> {
-        let (mut rows, Range { mut start, end }) = (Vec::new(), keys);
+        let mut rows = Vec::new();
+        let Range { mut start, end } = keys;
         while start < end {
             let pairs = transaction.scan(self.key(&start)..self.key(&end), ROWS_PER_SCAN);
             let before = rows.len();
@@ -189,7 +190,8 @@ impl Session for Tikv {
 
     /// A long log takes many transactions, and they continue after a timeout.
     async fn delete(&self, keys: Range<String>) -> JournalResult<Option<String>> {
-        let (start, end) = (self.key(&keys.start), self.key(&keys.end));
+        let start = self.key(&keys.start);
+        let end = self.key(&keys.end);
         detached(self.clone().delete_all(start, end)).await?;
         Ok(None)
     }

@@ -265,7 +265,8 @@ impl Node {
         let mut saved = self.saved.lock().await;
         let marker = self.view.lock().marker.clone();
         if *saved != marker {
-            let (copy, dir) = (marker.clone(), self.options.data_dir.clone());
+            let copy = marker.clone();
+            let dir = self.options.data_dir.clone();
             let result = tokio::task::spawn_blocking(move || copy.save(&dir)).await;
             result.map_err(|error| ReplicaError::Fatal(error.to_string()))??;
             *saved = marker;

@@ -151,7 +151,8 @@ impl Replication for Node {
             Route::Unknown => {}
             Route::Local => status.leader = Some(self.options.url.clone()),
             Route::Remote(leader) => {
-                let (lease, now) = (self.options.lease, Instant::now());
+                let lease = self.options.lease;
+                let now = Instant::now();
                 status.forwarding_error = view.leader.unreachable_reason(&leader.url, lease, now);
                 status.leader_alarm = view.leader.alarm;
                 status.leader = Some(leader.url);

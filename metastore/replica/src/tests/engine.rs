@@ -108,7 +108,8 @@ impl Endpoint {
 #[tonic::async_trait]
 impl Session for Endpoint {
     async fn read(&self, keys: Option<Range<String>>) -> Result<Page, ReplicaError> {
-        let (fault, keys) = (self.reach().await?, keys.unwrap_or_default());
+        let fault = self.reach().await?;
+        let keys = keys.unwrap_or_default();
         let is_entry = |(key, _): (&String, _)| key.starts_with("log/");
         let has_entries = self.engine.0.borrow().range(keys.clone()).any(is_entry);
         if let (Fault::SlowLog(time), true) | (Fault::SlowReads(time), _) = (fault, has_entries) {

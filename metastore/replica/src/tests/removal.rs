@@ -18,7 +18,8 @@ async fn a_removal_waits_long_enough_for_a_follower_to_show_itself() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_cut_off_during_the_removal_does_not_revive_the_store() {
     let engine = Engine::default();
-    let (leader, options) = (leader(&engine).await, engine.options(&[Fault::None]));
+    let leader = leader(&engine).await;
+    let options = engine.options(&[Fault::None]);
     leader.set_fault(Fault::Silent);
     assert!(remove(&options).await.unwrap());
     leader.set_fault(Fault::None);
@@ -35,7 +36,8 @@ async fn members_do_not_expire_while_the_engine_is_full() {
     leader.set_fault(Fault::Full);
     until(|| leader.node.is_engine_full()).await;
     let mut journal = Journal::bulk(&engine.options(&[Fault::None]));
-    let (key, expired) = (member_key("other"), encode(&Member::default()));
+    let key = member_key("other");
+    let expired = encode(&Member::default());
     journal.put((key.clone(), expired)).await.unwrap();
     sleep(60 * SECOND).await;
     for (fault, expected) in [(Fault::Full, 1), (Fault::None, 0)] {

@@ -40,7 +40,8 @@ async fn behind(engine: &Engine, dir: &TempDir) -> (Replica, Starting, Arc<Endpo
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_serves_only_after_a_pass_of_under_a_second() {
-    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::default());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default();
     let (leader, starting, endpoint) = behind(&engine, &dir).await;
     *endpoint.fault.lock() = Fault::SlowReads(SECOND / 2);
     until(|| starting.is_finished()).await;
@@ -51,7 +52,8 @@ async fn a_replica_serves_only_after_a_pass_of_under_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_replica_serves_once_there_is_no_other_leader() {
-    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::default());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default();
     let (leader, starting, _) = behind(&engine, &dir).await;
     let revision = leader.store.revision();
     leader.crash();
@@ -62,7 +64,8 @@ async fn a_slow_replica_serves_once_there_is_no_other_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn each_outage_while_catching_up_has_the_whole_start_timeout() {
-    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::default());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default();
     let (leader, starting, endpoint) = behind(&engine, &dir).await;
     // The rest does not involve the stores' threads.
     sleep(5 * SECOND).await;

@@ -105,7 +105,8 @@ async fn a_start_waits_a_minute_for_the_engine() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_read_of_the_log_does_not_end_a_load() {
-    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::default());
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::default();
     leader(&engine).await.crash();
     let engine = engine.options(&[Fault::SlowLog(LEASE)]);
     let mut options = ReplicaOptions::new(engine, dir.path().into(), "http://127.0.0.1:1");

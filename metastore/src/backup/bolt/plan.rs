@@ -118,7 +118,8 @@ fn plan_leaves(bucket: &dyn Bucket, next: &mut u64) -> Vec<Leaf> {
         // A row larger than a page gets a leaf of its own, with overflow pages.
         if bytes + size > PAGE_BYTES {
             close(start..row, bytes);
-            (start, bytes) = (row, HEADER_BYTES);
+            start = row;
+            bytes = HEADER_BYTES;
         }
         bytes += size;
     }

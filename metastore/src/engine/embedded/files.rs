@@ -338,7 +338,8 @@ mod tests {
     #[test]
     fn a_lock_is_released_although_its_descriptor_is_shared() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, path) = (open(dir.path()).unwrap(), dir.path().join("lock"));
+        let files = open(dir.path()).unwrap();
+        let path = dir.path().join("lock");
         let file = fs::File::create(&path).unwrap();
         rustix::fs::flock(&file, FlockOperation::LockExclusive).unwrap();
         let _inherited = file.try_clone().unwrap();

@@ -397,7 +397,8 @@ impl Scan<'_> {
             offset += BLOCK;
         }
         if has_tail {
-            let (segment, offset) = (self.name, self.offset);
+            let segment = self.name;
+            let offset = self.offset;
             tracing::warn!(
                 segment,
                 offset,

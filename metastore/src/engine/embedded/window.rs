@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn reads_count_as_progress() {
-        let (file, before) = (tempfile::tempfile().unwrap(), loaded_bytes());
+        let file = tempfile::tempfile().unwrap();
+        let before = loaded_bytes();
         file.set_len(100).unwrap();
         Window::new(&file).unwrap().view(0, 1).unwrap();
         assert!(loaded_bytes() >= before + 100);

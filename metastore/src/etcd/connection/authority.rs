@@ -76,7 +76,8 @@ fn rename(payload: &mut [u8], flags: u8) -> Option<()> {
     let skipped = usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0);
     let mut rest = payload.get(skipped..)?;
     loop {
-        let (at, first) = (payload.len() - rest.len(), *rest.first()?);
+        let at = payload.len() - rest.len();
+        let first = *rest.first()?;
         let (mask, is_literal) = match first {
             0x80.. => (0x7f, false),     // indexed field
             0x40..0x80 => (0x3f, true),  // literal with indexing
@@ -152,7 +153,9 @@ mod tests {
 
     /// What comes out when `input` arrives `step` bytes at a time, and what is held back.
     fn filtered(input: &[u8], step: usize) -> (Vec<u8>, Vec<u8>) {
-        let (mut filter, mut out, mut unread) = (AuthorityFilter::new(), Vec::new(), Vec::new());
+        let mut filter = AuthorityFilter::new();
+        let mut out = Vec::new();
+        let mut unread = Vec::new();
         for piece in input.chunks(step) {
             unread.extend(piece);
             while let count @ 1.. = filter.release(&mut unread, 7) {

@@ -67,7 +67,8 @@ impl Active {
         batch: EventBatch,
         header: impl Fn(Revision) -> Option<pb::ResponseHeader>,
     ) -> Vec<pb::WatchResponse> {
-        let (puts, deletes) = (self.puts, self.deletes);
+        let puts = self.puts;
+        let deletes = self.deletes;
         let mut events = batch.events;
         events.retain(|event| match event.change {
             Change::Put(_) => puts,
@@ -103,7 +104,8 @@ impl Active {
 fn by_size(events: Vec<Event>, through: Revision, bytes: usize) -> Vec<(Vec<WireEvent>, Revision)> {
     let mut groups = Vec::new();
     let mut group = Vec::new();
-    let (mut size, mut last) = (0, Revision::ZERO);
+    let mut size = 0;
+    let mut last = Revision::ZERO;
     for event in events {
         let at = event.change.revision();
         let is_split = injected(Fault::RevisionSplit) && !group.is_empty();

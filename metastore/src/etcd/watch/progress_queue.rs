@@ -123,10 +123,8 @@ mod tests {
     #[test]
     fn point_read_notifies_only_the_watches_on_its_prefix() {
         let progress_pushes = ProgressPushes::default();
-        let (pods, configs) = (
-            Arc::new(ProgressQueue::default()),
-            Arc::new(ProgressQueue::default()),
-        );
+        let pods = Arc::new(ProgressQueue::default());
+        let configs = Arc::new(ProgressQueue::default());
         let key = progress_pushes
             .enter(&KeyRange::prefix(b"/registry/pods/"), 3, &pods)
             .expect("a prefix");

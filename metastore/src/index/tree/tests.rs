@@ -127,7 +127,8 @@ proptest! {
             let all: Vec<_> = tree.iter().map(|(k, v)| (k.to_vec(), v.clone())).collect();
             prop_assert_eq!(&all, &model.clone().into_iter().collect::<Vec<_>>());
             for (one, two) in &probes {
-                let (start, end) = (key(*one), key(*two));
+                let start = key(*one);
+                let end = key(*two);
                 let inside = |k: &Vec<u8>| k.as_slice() >= start.as_slice() && k.as_slice() < end.as_slice();
                 for at in [newest, newest / 2, 3] {
                     let live = model.iter().filter(|(k, v)| inside(k) && v.live && v.stamp <= at);

@@ -84,7 +84,8 @@ async fn content_is_not_trusted_for_its_checksum() {
     let file = dir.path().join("forged");
     let whole = snapshot(dir.path()).await;
     let mut rng = fastrand::Rng::with_seed(1);
-    let (mut refused, mut taken) = (0, 0);
+    let mut refused = 0;
+    let mut taken = 0;
     for round in 0..400 {
         let mut forged = whole[..whole.len() - 32].to_vec();
         for _ in 0..=rng.u8(..4) {

@@ -16,8 +16,10 @@ fn contents(store: &Store, at: u64) -> Vec<String> {
     let mut query = Range::of(KeyRange::All);
     query.at = At::Exactly(rev(at));
     let line = |it: &Record| {
-        let (key, value) = (it.key().escape_ascii(), it.value().escape_ascii());
-        let (create, modify) = (it.create_revision(), it.mod_revision());
+        let key = it.key().escape_ascii();
+        let value = it.value().escape_ascii();
+        let create = it.create_revision();
+        let modify = it.mod_revision();
         format!(
             "{key}={value} {create} {modify} {} {}",
             it.version(),
@@ -55,7 +57,9 @@ async fn assert_intact_and_writable(dir: &Path) {
         start: Some(rev(6)),
         want_previous: false,
     };
-    let (mut watcher, mut events, mut through) = (store.watch(watch).unwrap(), Vec::new(), rev(0));
+    let mut watcher = store.watch(watch).unwrap();
+    let mut events = Vec::new();
+    let mut through = rev(0);
     while through < rev(10) {
         let batch = watcher.next().await.unwrap();
         through = batch.through;

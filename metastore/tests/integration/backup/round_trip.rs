@@ -45,10 +45,8 @@ async fn a_restored_store_shows_what_the_first_one_did() {
     });
     assert!(matches!(below, Err(Error::Compacted { .. })));
     for id in [LeaseId(77), LeaseId(-5)] {
-        let (one, other) = (
-            store.lease_remaining(id).unwrap(),
-            restored.lease_remaining(id).unwrap(),
-        );
+        let one = store.lease_remaining(id).unwrap();
+        let other = restored.lease_remaining(id).unwrap();
         assert_eq!((one.granted, one.keys), (other.granted, other.keys));
     }
     let grant = |store| async move {
@@ -97,7 +95,8 @@ async fn a_snapshot_is_of_one_revision_while_writes_go_on() {
             // However slow the writer is, the snapshots differ and span a compaction.
             let target = rev(store.revision().get() + 4);
             newest.wait_for(|at| *at >= target).await.unwrap();
-            let (store, file) = (store.clone(), place.join(round.to_string()));
+            let store = store.clone();
+            let file = place.join(round.to_string());
             let task = tokio::task::spawn_blocking(move || save(&store, &file));
             task.await.unwrap();
         }
@@ -109,7 +108,8 @@ async fn a_snapshot_is_of_one_revision_while_writes_go_on() {
         let data = dir.path().join(format!("data-{round}"));
         let made = restore(&file, &data).unwrap();
         let restored = open(&data);
-        let (at, floor) = (made.revision.get(), made.compacted.get());
+        let at = made.revision.get();
+        let floor = made.compacted.get();
         if at >= store.compacted().get() {
             assert_eq!(records(&restored, at), records(&store, at));
         }

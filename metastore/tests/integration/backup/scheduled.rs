@@ -74,7 +74,8 @@ async fn snapshots_come_and_old_ones_go() {
 async fn a_restart_continues_the_schedule_from_the_newest_file() {
     const MINUTE: Duration = Duration::from_secs(60);
     let dir = tempfile::tempdir().unwrap();
-    let (store, stop) = (lived_in().await, CancellationToken::new());
+    let store = lived_in().await;
+    let stop = CancellationToken::new();
     let newest = std::fs::File::create(dir.path().join("sluice-20200101T000000Z-r1.db")).unwrap();
     let written = std::time::SystemTime::now() - 30 * MINUTE;
     newest.set_modified(written).unwrap();
@@ -120,7 +121,8 @@ async fn names_from_the_future_do_not_outlast_new_snapshots() {
         let file = std::fs::File::create(dir.path().join(name)).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
     }
-    let (store, stop) = (lived_in().await, CancellationToken::new());
+    let store = lived_in().await;
+    let stop = CancellationToken::new();
     let hourly = schedule(dir.path(), Duration::from_secs(3600));
     let task = tokio::spawn(run(store.clone(), hourly, stop.clone()));
     until("the first", &store, |store| store.stats().snapshots >= 1).await;

@@ -387,7 +387,8 @@ async fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
 /// A pong waits for the answer to a write, to go out with it, and not longer than a moment.
 #[tokio::test]
 async fn a_write_that_waits_for_the_disk_holds_up_neither_reads_nor_pings() {
-    let (engine, gate) = (Memory::new(), Gate::new());
+    let engine = Memory::new();
+    let gate = Gate::new();
     engine.script([Script::Slow(gate.clone()), Script::Durable]);
     let member = Member::with_engine(engine).await;
     let stream = TcpStream::connect(member.address).await.unwrap();

@@ -52,10 +52,8 @@ async fn answers_that_nobody_reads_give_their_room_to_those_who_do() {
     fill(&member, 8).await;
     member.put("/small", "v").await;
     let large = list("/large/");
-    let (one, other) = (
-        stalled(&member, &large).await,
-        stalled(&member, &large).await,
-    );
+    let one = stalled(&member, &large).await;
+    let other = stalled(&member, &large).await;
     // What is left does not take a third; small answers pass it.
     let begun = Instant::now();
     let mut kv = member.kv();

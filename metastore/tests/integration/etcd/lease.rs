@@ -47,7 +47,8 @@ async fn an_expired_lease_takes_its_keys_in_one_revision() {
     let expired = watching.next().await;
     assert_eq!(expired.events.len(), 3);
     for (event, key) in expired.events.iter().zip(["/l/a", "/l/b", "/l/c"]) {
-        let (kv, before) = (event.kv.as_ref().unwrap(), event.prev_kv.as_ref().unwrap());
+        let kv = event.kv.as_ref().unwrap();
+        let before = event.prev_kv.as_ref().unwrap();
         assert_eq!((event.r#type(), kv.mod_revision), (EventType::Delete, 5));
         assert_eq!((&kv.key, before.lease), (&text(key), lease.id));
     }
@@ -58,10 +59,8 @@ async fn an_expired_lease_takes_its_keys_in_one_revision() {
 async fn a_put_moves_its_key_to_the_new_lease() {
     let clock = Clock::new();
     let member = Member::with_clock(&clock).await;
-    let (short, long) = (
-        grant(member.lease(), 2, 0).await.id,
-        grant(member.lease(), 60, 0).await.id,
-    );
+    let short = grant(member.lease(), 2, 0).await.id;
+    let long = grant(member.lease(), 60, 0).await.id;
     member.kv().put(put("/l/moved", short)).await.unwrap();
     member.kv().put(put("/l/stays", short)).await.unwrap();
     member.kv().put(put("/l/moved", long)).await.unwrap();

@@ -275,7 +275,8 @@ async fn the_hash_of_all_follows_keys_and_leases() {
 
 #[tokio::test]
 async fn a_hash_is_of_the_content_at_a_revision() {
-    let (one, other) = (Member::start().await, Member::start().await);
+    let one = Member::start().await;
+    let other = Member::start().await;
     for member in [&one, &other] {
         for n in 0..50 {
             member.put(&format!("k{}", n % 7), &n.to_string()).await;

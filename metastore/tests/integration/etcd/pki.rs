@@ -69,7 +69,8 @@ impl Authority {
         let client = self.sign(name, ExtendedKeyUsagePurpose::ClientAuth);
         let ca = self.file("ca.crt");
         let connector = tower::service_fn(move |_| {
-            let (ca, client) = (ca.clone(), client.clone());
+            let ca = ca.clone();
+            let client = client.clone();
             async move {
                 let stream = connect_tls(address, &ca, Some(&client), b"h2").await?;
                 Ok::<_, std::io::Error>(TokioIo::new(stream))

@@ -75,7 +75,8 @@ async fn notices_under_writes_are_never_early_and_never_fall() {
     let done = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
         .map(|n| {
-            let (member, done) = (Arc::clone(&member), Arc::clone(&done));
+            let member = Arc::clone(&member);
+            let done = Arc::clone(&done);
             tokio::spawn(async move {
                 while !done.load(Ordering::Relaxed) {
                     member.put(&format!("/registry/r{n}/k"), "v").await;
@@ -83,7 +84,9 @@ async fn notices_under_writes_are_never_early_and_never_fall() {
             })
         })
         .collect();
-    let (mut told, mut heard, mut notices) = (0, 0, 0);
+    let mut told = 0;
+    let mut heard = 0;
+    let mut notices = 0;
     while notices < 200 {
         watching.ask_progress().await;
         loop {

@@ -31,7 +31,9 @@ async fn open(member: &Member) -> Result<Pieces, Status> {
 
 /// Reads to the end; answers the bytes and the revision told.
 async fn drain(mut pieces: Pieces) -> (Vec<u8>, i64) {
-    let (mut bytes, mut revision, mut last) = (Vec::new(), 0, None);
+    let mut bytes = Vec::new();
+    let mut revision = 0;
+    let mut last = None;
     while let Some(piece) = pieces.message().await.unwrap() {
         assert_eq!(piece.version, "3.6.0");
         bytes.extend_from_slice(&piece.blob);

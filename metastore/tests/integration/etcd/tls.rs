@@ -57,7 +57,8 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 #[tokio::test]
 async fn new_certificates_are_used_for_new_clients_and_old_ones_stay() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let serving = old.serving();
     let (address, shutdown) = serve(serving.clone()).await;
     let open = old.channel(address, "client").await;
@@ -188,7 +189,8 @@ async fn clients_without_a_certificate_come_in_only_by_an_explicit_setting() {
 
 #[tokio::test]
 async fn version_1_client_certificates_are_verified() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let ca = authority.file("ca.crt");
     let valid = authority.sign_v1("valid", |_| {});
     let invalid = [
@@ -230,19 +232,15 @@ async fn version_1_client_certificates_are_verified() {
 #[tokio::test]
 async fn certificate_errors_name_the_file() {
     let authority = Authority::new();
-    let (v3, v1) = (
-        authority.sign("v3", ServerAuth),
-        authority.sign_v1("v1", |_| {}),
-    );
+    let v3 = authority.sign("v3", ServerAuth);
+    let v1 = authority.sign_v1("v1", |_| {});
     let junk = |name: &str, label: &str| {
         let pem = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
         std::fs::write(authority.file(name), pem).unwrap();
         authority.file(name)
     };
-    let (bad_cert, bad_key) = (
-        junk("bad.pem", "CERTIFICATE"),
-        junk("bad.key", "PRIVATE KEY"),
-    );
+    let bad_cert = junk("bad.pem", "CERTIFICATE");
+    let bad_key = junk("bad.key", "PRIVATE KEY");
     for (cert, key, named) in [
         (&v3.0, &v1.1, &["v3.crt", "v1.key"][..]),
         (&v1.0, &v3.1, &["v1.crt", "v3.key"]),

@@ -48,7 +48,8 @@ async fn events_carry_what_kube_apiserver_reads() {
     let events = watching.events(4).await;
     assert_eq!(revisions(&events), [2, 3, 4, 5]);
 
-    let (put, kv) = (events[0].r#type(), events[0].kv.as_ref().unwrap());
+    let put = events[0].r#type();
+    let kv = events[0].kv.as_ref().unwrap();
     assert_eq!(
         (put, kv.create_revision, kv.version, &kv.value[..]),
         (EventType::Put, 2, 1, &b"1"[..])
@@ -58,10 +59,8 @@ async fn events_carry_what_kube_apiserver_reads() {
         "a created key had no value before"
     );
 
-    let (kv, before) = (
-        events[1].kv.as_ref().unwrap(),
-        events[1].prev_kv.as_ref().unwrap(),
-    );
+    let kv = events[1].kv.as_ref().unwrap();
+    let before = events[1].prev_kv.as_ref().unwrap();
     assert_eq!(
         (kv.create_revision, kv.version, &kv.value[..]),
         (2, 2, &b"2"[..])
@@ -72,10 +71,8 @@ async fn events_carry_what_kube_apiserver_reads() {
     );
 
     assert_eq!(events[2].r#type(), EventType::Delete);
-    let (kv, before) = (
-        events[2].kv.as_ref().unwrap(),
-        events[2].prev_kv.as_ref().unwrap(),
-    );
+    let kv = events[2].kv.as_ref().unwrap();
+    let before = events[2].prev_kv.as_ref().unwrap();
     assert_eq!(
         (&kv.key[..], kv.create_revision, kv.version),
         (KEY.as_bytes(), 0, 0)

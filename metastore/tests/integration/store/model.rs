@@ -119,7 +119,8 @@ impl Model {
         }
         let mut content = self.now().clone();
         let revision = self.revision() + 1;
-        let (mut answers, mut changes) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut changes = Vec::new();
         for op in ops {
             match op {
                 Op::Range(query) => {
@@ -405,7 +406,8 @@ impl Run {
     }
 
     fn between(&self, percent: u64) -> u64 {
-        let (least, newest) = (self.model.floor.max(1), self.model.revision());
+        let least = self.model.floor.max(1);
+        let newest = self.model.revision();
         least + (newest - least) * percent / 100
     }
 
@@ -510,7 +512,8 @@ impl Run {
         // Changes at the floor itself cannot be told from the model's copies below it when those
         // are gone for readers, but the model keeps them.
         for at in start.max(2)..=self.model.revision() {
-            let (old, new) = (self.model.at(at - 1), self.model.at(at));
+            let old = self.model.at(at - 1);
+            let new = self.model.at(at);
             let changed = &self.model.changes[usize::try_from(at - 1).unwrap()];
             for name in changed.iter().filter(|name| range.contains(name)) {
                 let was = old.get(name).filter(|_| at > self.model.floor);

@@ -89,7 +89,8 @@ async fn an_answer_waits_for_the_undecided_write_it_looked_at() {
 async fn an_uncertain_batch_holds_the_window_and_keeps_its_revision() {
     for first in [Script::UncertainApplied, Script::UncertainLost] {
         let (engine, store) = fresh();
-        let (one, two) = (Gate::new(), Gate::new());
+        let one = Gate::new();
+        let two = Gate::new();
         let again = Script::UncertainLost;
         engine.script([
             Script::Slow(one.clone()),
@@ -386,7 +387,9 @@ async fn a_panic_of_the_engine_stops_the_store_and_says_so() {
 
 #[tokio::test]
 async fn the_end_of_a_lease_spares_the_next_of_its_id() {
-    let (clock, id, ttl) = (Clock::new(), LeaseId(7), Duration::from_secs(100));
+    let clock = Clock::new();
+    let id = LeaseId(7);
+    let ttl = Duration::from_secs(100);
     let (engine, store) = fresh_with(clock.options());
     store.lease_grant(id, ttl).await.unwrap();
     let gate = Gate::new();

@@ -88,13 +88,15 @@ impl Checked {
     }
 
     async fn write(&mut self, cost: u64, success: Vec<Op>, failure: Vec<Op>) {
-        let (room, compare) = (self.room(), is("/k", Target::Version(0)));
+        let room = self.room();
+        let compare = is("/k", Target::Version(0));
         let answer = self.store.txn(txn(vec![compare], success, failure)).await;
         self.judge(cost, room, answer.map(drop));
     }
 
     async fn put(&mut self, bytes: u64) {
-        let (room, put) = (self.room(), txn(vec![], of(bytes), vec![]));
+        let room = self.room();
+        let put = txn(vec![], of(bytes), vec![]);
         let answer = self.store.txn(put).await;
         self.judge(PUT + bytes, room, answer.map(drop));
     }

@@ -239,10 +239,8 @@ fn check_event(
     truth: &Truth,
     expected: &mut BTreeMap<(u64, Bytes), Option<Bytes>>,
 ) {
-    let (name, revision) = (
-        Bytes::copy_from_slice(event.change.key()),
-        event.change.revision(),
-    );
+    let name = Bytes::copy_from_slice(event.change.key());
+    let revision = event.change.revision();
     let value = expected.remove(&(revision.get(), name.clone()));
     let before = truth.before(&name, revision.get());
     match (&event.change, value) {

@@ -147,7 +147,9 @@ impl Connection {
                 ));
             }
             merged.kvs.extend(part.kvs);
-            (merged.header, merged.more, merged.count) = (part.header, part.more, part.count);
+            merged.header = part.header;
+            merged.more = part.more;
+            merged.count = part.count;
         }
         Ok(merged.encode_to_vec().into())
     }

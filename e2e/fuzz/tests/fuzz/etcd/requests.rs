@@ -313,7 +313,8 @@ impl Generator<'_, '_> {
             let count = self.choices.below(4);
             (0..count).map(|_| self.op(depth)).collect::<Vec<_>>()
         };
-        let (success, failure) = (branch(), branch());
+        let success = branch();
+        let failure = branch();
         pb::TxnRequest {
             compare,
             success,

@@ -41,7 +41,8 @@ pub(super) async fn configure(cluster: &Cluster) {
 }
 
 pub(super) async fn the_manual_works_in_order(cluster: &Cluster) {
-    let (operator, dir) = (Operator::new(cluster, "reader"), cluster.dir.path());
+    let operator = Operator::new(cluster, "reader");
+    let dir = cluster.dir.path();
     for name in ["manual", "bystander"] {
         create_namespace(cluster, name).await;
         let deployments = format!("/apis/apps/v1/namespaces/{name}/deployments");
@@ -106,10 +107,8 @@ pub(super) async fn another_cluster_is_refused_and_format_one_restores(cluster: 
     let foreign = foreign.replace("{\"format\":1,", "{\"format\":1,\"clusterID\":\"other\",");
     fs::write(directory.join("00000000aa-0000000001.jsonl"), foreign).unwrap();
     fs::write(directory.join("00000000bb-0000000001.jsonl"), FIXTURE).unwrap();
-    let (foreign, old) = (
-        Operator::new(cluster, "foreign"),
-        Operator::new(cluster, "fixture"),
-    );
+    let foreign = Operator::new(cluster, "foreign");
+    let old = Operator::new(cluster, "fixture");
     eventually("a scan", LIMIT, || async {
         let list = old.bin(&["list"]).await;
         (list.contains("00000000aa") && list.contains("00000000bb"))
@@ -196,7 +195,8 @@ pub(super) async fn a_caller_without_a_name_has_a_batch(cluster: &Cluster) {
 /// Connects every CONNECT request to `target`, and counts them.
 async fn tunnel(listener: TcpListener, target: String, count: Arc<AtomicUsize>) {
     while let Ok((client, _)) = listener.accept().await {
-        let (mut client, mut head) = (BufReader::new(client), String::new());
+        let mut client = BufReader::new(client);
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") && client.read_line(&mut head).await.unwrap() > 0 {}
         // The login is `jane:p@ss`.
         assert_has(&head, &[&format!("CONNECT {target}"), "Basic amFuZTpwQHNz"]);
@@ -208,7 +208,8 @@ async fn tunnel(listener: TcpListener, target: String, count: Arc<AtomicUsize>) 
 }
 
 pub(super) async fn the_kubeconfigs_of_kubectl_work(cluster: &Cluster) {
-    let (operator, dir) = (Operator::new(cluster, "config-user"), cluster.dir.path());
+    let operator = Operator::new(cluster, "config-user");
+    let dir = cluster.dir.path();
     cluster
         .create(MAPS, &json!({"metadata": {"name": "gone"}}))
         .await;

@@ -52,7 +52,8 @@ pub(super) fn owned(name: &str, owner: &Value) -> Value {
 }
 
 async fn create(cluster: &Cluster, kind: &str, mut object: Value) -> Value {
-    (object["apiVersion"], object["kind"]) = (json!(format!("{GROUP}/v1")), json!(kind));
+    object["apiVersion"] = json!(format!("{GROUP}/v1"));
+    object["kind"] = json!(kind);
     cluster.create(&collection(kind), &object).await;
     read(cluster, kind, object["metadata"]["name"].as_str().unwrap()).await
 }
@@ -64,7 +65,8 @@ async fn read(cluster: &Cluster, kind: &str, name: &str) -> Value {
 /// Binds a claim to a `Delete` volume of the same name, and returns the volume's path.
 pub(super) async fn create_disk(cluster: &Cluster, namespace: &str, mut claim: Value) -> String {
     let name = claim["metadata"]["name"].as_str().unwrap().to_owned();
-    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let modes = ["ReadWriteOnce"];
+    let size = json!({"storage": "1Gi"});
     let volume = json!({"metadata": {"name": name}, "spec": {
         "accessModes": modes, "storageClassName": name, "capacity": size, RETAIN: "Delete",
         "csi": {"driver": "disk.example.com", "volumeHandle": name},

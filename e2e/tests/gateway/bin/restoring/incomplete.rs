@@ -8,7 +8,8 @@ use crate::bin::saving::FIXTURE;
 
 pub(super) async fn a_partly_saved_namespace_is_a_failure(cluster: &Cluster) {
     let entry = json!({"group": "", "version": "v1", "resource": "namespaces", "kind": "", "namespace": "", "name": "partial", "uid": ""});
-    let (mut namespace, mut gap) = (entry.clone(), entry);
+    let mut namespace = entry.clone();
+    let mut gap = entry;
     namespace["kind"] = json!("Namespace");
     namespace["object"] = json!({"metadata": {"name": "partial"}});
     gap["notSaved"] = json!("saving took longer than 20s; raise maxWait");

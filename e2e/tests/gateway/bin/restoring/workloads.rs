@@ -6,10 +6,8 @@ use super::*;
 pub(super) const RETAIN: &str = "persistentVolumeReclaimPolicy";
 
 pub(super) fn workload(name: &str, image: &str) -> Value {
-    let (labels, containers) = (
-        json!({"app": name}),
-        json!([{"name": "main", "image": image}]),
-    );
+    let labels = json!({"app": name});
+    let containers = json!([{"name": "main", "image": image}]);
     json!({"metadata": {"name": name}, "spec": {
         "selector": {"matchLabels": labels},
         "template": {"metadata": {"labels": labels}, "spec": {"containers": containers}},
@@ -26,7 +24,8 @@ pub(super) async fn until_gone(cluster: &Cluster, path: &str) {
 /// Returns the paths of the set, the claim and the volume.
 pub(super) async fn create_database(cluster: &Cluster, namespace: &str) -> [String; 3] {
     create_namespace(cluster, namespace).await;
-    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let modes = ["ReadWriteOnce"];
+    let size = json!({"storage": "1Gi"});
     let annotations = json!({"pv.kubernetes.io/provisioned-by": "disk.example.com"});
     let volume = json!({"metadata": {"name": namespace, "annotations": annotations}, "spec": {
         "accessModes": modes, "storageClassName": namespace, "capacity": size, RETAIN: "Delete",
@@ -54,7 +53,8 @@ pub(super) async fn a_retained_volume_is_bound_again(cluster: &Cluster) {
     operator.kubectl("delete namespace bank").await;
     assert_eq!(get(cluster, &volume).await["spec"][RETAIN], "Retain");
     operator.restore(&[]).await;
-    let (claim, volume) = (get(cluster, &claim).await, get(cluster, &volume).await);
+    let claim = get(cluster, &claim).await;
+    let volume = get(cluster, &volume).await;
     assert_eq!(volume["spec"]["claimRef"]["uid"], claim["metadata"]["uid"]);
     assert_eq!(volume["spec"][RETAIN], "Delete");
     assert!(volume["metadata"]["labels"].is_null(), "{volume}");
@@ -99,8 +99,10 @@ pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster, pod_manage
     create_namespace(cluster, namespace).await;
     let [deployments, sets] = ["deployments", "statefulsets"]
         .map(|it| format!("/apis/apps/v1/namespaces/{namespace}/{it}"));
-    let (mut web, mut db) = (workload("web", "app:1"), workload("db", "db:1"));
-    (web["spec"]["replicas"], db["spec"]["replicas"]) = (json!(2), json!(3));
+    let mut web = workload("web", "app:1");
+    let mut db = workload("db", "db:1");
+    web["spec"]["replicas"] = json!(2);
+    db["spec"]["replicas"] = json!(3);
     db["spec"]["podManagementPolicy"] = json!(pod_management);
     cluster.create(&deployments, &web).await;
     cluster.create(&sets, &db).await;
@@ -115,7 +117,8 @@ pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster, pod_manage
         cluster.until("the images", &pods, runs).await;
     };
     until_running(["db:1", "db:1", "db:1", "app:1", "app:1"]).await;
-    let (mut web, mut db) = (workload("web", "app:2"), workload("db", "db:2"));
+    let mut web = workload("web", "app:2");
+    let mut db = workload("db", "db:2");
     web["spec"]["paused"] = json!(true);
     db["spec"]["updateStrategy"] = json!({"rollingUpdate": {"partition": 2}});
     cluster.patch(&deployments, "web", &web).await;
@@ -134,10 +137,8 @@ pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster, pod_manage
     operator.restore(&[]).await;
     until_running(before).await;
 
-    let (set, operator) = (
-        format!("{sets}/db"),
-        Operator::new(cluster, &format!("{namespace}-orphaner")),
-    );
+    let set = format!("{sets}/db");
+    let operator = Operator::new(cluster, &format!("{namespace}-orphaner"));
     let is_settled = |set: &Value| {
         let status = &set["status"];
         status["observedGeneration"] == set["metadata"]["generation"]
@@ -145,10 +146,8 @@ pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster, pod_manage
             && status["updatedReplicas"] == 1
     };
     cluster.until("the status", &set, is_settled).await;
-    let (running, original) = (
-        Snapshot::take(cluster, &[&pods]).await,
-        Snapshot::take(cluster, &[&set]).await,
-    );
+    let running = Snapshot::take(cluster, &[&pods]).await;
+    let original = Snapshot::take(cluster, &[&set]).await;
     operator
         .kubectl(&format!(
             "-n {namespace} delete statefulset db --cascade=orphan"
@@ -164,7 +163,8 @@ pub(super) async fn a_service_has_its_endpoints_and_a_controller_is_named(cluste
     let operator = Operator::new(cluster, "system:serviceaccount:default:gitops");
     let [services, endpoints] =
         ["services", "endpoints"].map(|plural| format!("{NAMESPACES}/default/{plural}"));
-    let (metadata, ports) = (json!({"name": "external"}), json!([{"port": 5432}]));
+    let metadata = json!({"name": "external"});
+    let ports = json!([{"port": 5432}]);
     cluster
         .create(
             &services,
@@ -192,10 +192,8 @@ pub(super) async fn a_service_has_its_endpoints_and_a_controller_is_named(cluste
 /// A person stands in for the garbage collector, which bypasses the gateway here.
 pub(super) async fn the_claim_of_a_scale_down_comes_back(cluster: &Cluster) {
     let operator = Operator::new(cluster, "scaling-user");
-    let (pods, claims) = (
-        format!("{NAMESPACES}/default/pods"),
-        format!("{NAMESPACES}/default/persistentvolumeclaims"),
-    );
+    let pods = format!("{NAMESPACES}/default/pods");
+    let claims = format!("{NAMESPACES}/default/persistentvolumeclaims");
     let spec = &workload("queue", "queue:1")["spec"]["template"]["spec"];
     cluster
         .create(
@@ -250,10 +248,8 @@ pub(super) async fn a_webhook_does_not_hold_back_its_backend(cluster: &Cluster) 
 }
 
 pub(super) async fn a_lost_address_needs_attention(cluster: &Cluster) {
-    let (operator, services) = (
-        Operator::new(cluster, "lb-user"),
-        "/api/v1/namespaces/default/services",
-    );
+    let operator = Operator::new(cluster, "lb-user");
+    let services = "/api/v1/namespaces/default/services";
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 443}]});
     cluster
         .create(

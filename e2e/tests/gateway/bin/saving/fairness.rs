@@ -39,7 +39,8 @@ pub(super) async fn a_denied_deletion_is_never_read_or_listed(rig: &Rig) {
     }
     rig.create(SECRETS, json!({"metadata": {"name": "theirs"}}))
         .await;
-    let (tenant, theirs) = (rig.user("tenant", &[]), format!("{SECRETS}/theirs"));
+    let tenant = rig.user("tenant", &[]);
+    let theirs = format!("{SECRETS}/theirs");
     rig.config_map("mine", 1).await;
     eventually("the role to apply", LIMIT, || async {
         let status = send(&tenant, "DELETE", &format!("{MAPS}/mine"), "")
@@ -67,10 +68,8 @@ pub(super) async fn a_prune_shares_its_reads_and_can_be_searched(rig: &Rig) {
         rig.create(&format!("{NAMESPACES}/{name}/configmaps"), map)
             .await;
     }
-    let (lists, pruner) = (
-        rig.calls("LIST", "podtemplates").await,
-        rig.person("pruner"),
-    );
+    let lists = rig.calls("LIST", "podtemplates").await;
+    let pruner = rig.person("pruner");
     let connection = pruner.http2().await.unwrap();
     let paths: Vec<_> = names
         .iter()
@@ -162,13 +161,15 @@ pub(super) async fn one_user_does_not_push_out_another(rig: &Rig) {
 pub(super) async fn a_volume_is_retained_until_its_deadline(rig: &Rig) {
     rig.set("retainVolumes: true").await;
     let claims = format!("{NAMESPACES}/default/persistentvolumeclaims");
-    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let modes = ["ReadWriteOnce"];
+    let size = json!({"storage": "1Gi"});
     let claim = |name| {
         let spec =
             json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "disk"});
         rig.create(&claims, json!({"metadata": {"name": name}, "spec": spec}))
     };
-    let (bound, _) = (claim("bound").await, claim("pretender").await);
+    let bound = claim("bound").await;
+    claim("pretender").await;
     let volume = json!({"metadata": {"name": "disk"}, "spec": {
         "accessModes": modes, "capacity": size, "persistentVolumeReclaimPolicy": "Delete",
         "csi": {"driver": "disk.example.com", "volumeHandle": "1"},
@@ -176,14 +177,13 @@ pub(super) async fn a_volume_is_retained_until_its_deadline(rig: &Rig) {
     }});
     rig.create(VOLUMES, volume).await;
     let state = || volume_state(rig, "disk");
-    let (untouched, vera) = (("Delete".to_owned(), false), rig.person("vera"));
+    let untouched = ("Delete".to_owned(), false);
+    let vera = rig.person("vera");
     rig.apply_output_of("check --print-rbac main");
     assert_eq!(delete(&vera, &format!("{claims}/pretender")).await, None);
     assert_eq!(state().await, untouched);
-    let (path, stale) = (
-        format!("{claims}/bound"),
-        r#"{"preconditions": {"uid": "other"}}"#,
-    );
+    let path = format!("{claims}/bound");
+    let stale = r#"{"preconditions": {"uid": "other"}}"#;
     assert_eq!(send(&vera, "DELETE", &path, stale).await.status, 409);
     assert_eq!(state().await, untouched);
     assert_eq!(delete(&vera, &path).await, None);
@@ -268,7 +268,8 @@ pub(super) async fn many_dependents_are_read_in_one_list(rig: &Rig) {
     let pod = json!({"containers": [{"name": "main", "image": "app"}]});
     let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}});
     let apps = "/apis/apps/v1/namespaces/default";
-    let (deployments, sets) = (format!("{apps}/deployments"), format!("{apps}/replicasets"));
+    let deployments = format!("{apps}/deployments");
+    let sets = format!("{apps}/replicasets");
     let owner = json!({"metadata": {"name": "wide"}, "spec": spec});
     let owner = rig.create(&deployments, owner).await;
     for n in 0..40 {

@@ -74,13 +74,12 @@ fn store_old_templates(rig: &Rig) {
 }
 
 async fn uninstall_release(rig: &Rig) {
-    let (helm, name) = (rig.person("uninstaller"), "sh.helm.release.v1.old.v1");
+    let helm = rig.person("uninstaller");
+    let name = "sh.helm.release.v1.old.v1";
     let record = |status| json!({"metadata": {"name": name, "labels": {"owner": "helm", "name": "old", "status": status}}});
     rig.create(SECRETS, record("deployed")).await;
-    let (path, body) = (
-        format!("{SECRETS}/{name}"),
-        record("uninstalling").to_string(),
-    );
+    let path = format!("{SECRETS}/{name}");
+    let body = record("uninstalling").to_string();
     assert_eq!(send(&helm, "PUT", &path, &body).await.status, 200);
     for number in 0..RELEASED {
         delete(&helm, &format!("{TEMPLATES}/t{number}")).await;

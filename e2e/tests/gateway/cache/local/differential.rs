@@ -94,7 +94,8 @@ fn random_path(rng: &mut SeededRng) -> String {
     } else {
         ""
     };
-    let (path, name) = (collection(group, plural, namespace), pick(rng, &NAMES));
+    let path = collection(group, plural, namespace);
+    let name = pick(rng, &NAMES);
     if is_get {
         return format!("{path}/{name}?resourceVersion=0");
     }
@@ -184,10 +185,8 @@ impl Slot {
             "" => format!("{RBAC}/clusterrole{suffix}"),
             namespace => format!("{RBAC}/namespaces/{namespace}/role{suffix}"),
         };
-        let (path, object) = (
-            format!("{collection}/{}", self.name),
-            self.random_object(rng),
-        );
+        let path = format!("{collection}/{}", self.name);
+        let object = self.random_object(rng);
         match (self.object.is_some(), rng.below(5)) {
             (false, 1..) => _ = cluster.write("POST", &collection, &object).await,
             (true, 0) => {
@@ -289,7 +288,9 @@ impl Differential {
         for path in &paths {
             await_local(cluster, &cluster.reader.gateway, path).await;
         }
-        let (mut revoked, mut allowed, mut local) = (0, 0, 0);
+        let mut revoked = 0;
+        let mut allowed = 0;
+        let mut local = 0;
         for round in 0..sluice_e2e::scale(2, 4) {
             for slot in &mut self.slots {
                 slot.change(cluster, &mut self.rng).await;
@@ -303,7 +304,8 @@ impl Differential {
             assert_eq!(status["state"], "ready");
             assert!(tally.allowed > 70 && tally.denied > 70, "{tally:?}");
             local += count(cluster, "allowedLocally").await - before;
-            (revoked, allowed) = (revoked + tally.revoked, allowed + tally.allowed);
+            revoked = revoked + tally.revoked;
+            allowed = allowed + tally.allowed;
         }
         assert!(revoked > 0);
         assert!(local * 2 > allowed, "only {local} of {allowed} were local");
@@ -314,7 +316,8 @@ impl Differential {
     pub(super) async fn compare(&mut self, changed: Instant) -> Tally {
         let users = &self.users;
         let compared = futures_util::stream::iter(&mut self.reads).map(|read| async move {
-            let (user, path) = (&users[read.user], read.path.as_str());
+            let user = &users[read.user];
+            let path = read.path.as_str();
             let mut sent = changed.elapsed();
             let (mut ours, theirs) = tokio::join!(user.gateway.get(path), user.direct.get(path));
             let is_revoked = read.was_allowed && theirs.status == 403;

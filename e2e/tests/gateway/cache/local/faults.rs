@@ -27,10 +27,8 @@ pub(super) async fn outage(cluster: &mut Cluster) {
     cluster
         .grant(Some("a"), "Group", "night", pod_rules(&["list"]))
         .await;
-    let (known, unseen) = (
-        cluster.user("known", &["night"]).await,
-        cluster.user("unseen", &["night"]).await,
-    );
+    let known = cluster.user("known", &["night"]).await;
+    let unseen = cluster.user("unseen", &["night"]).await;
     await_local(cluster, &known.gateway, PODS_OF_A).await;
 
     cluster.stack.apiservers[0].kill();
@@ -59,7 +57,8 @@ pub(super) struct Webhook {
 impl Webhook {
     /// It applies from the apiserver's next start.
     pub(super) async fn configure(cluster: &mut Cluster) -> Webhook {
-        let (stack, denies) = (&mut cluster.stack, Arc::<AtomicBool>::default());
+        let stack = &mut cluster.stack;
+        let denies = Arc::<AtomicBool>::default();
         let shared = Arc::clone(&denies);
         let script = move |request: Request<Incoming>| {
             let denies = shared.load(Ordering::Relaxed);

@@ -64,7 +64,8 @@ async fn local_decisions_equal_the_apiservers() {
 
 fn grant_printed_rights(cluster: &Cluster) {
     let stack = &cluster.stack;
-    let (config, file) = (stack.dir.join("sluice.yaml"), stack.dir.join("rbac.yaml"));
+    let config = stack.dir.join("sluice.yaml");
+    let file = stack.dir.join("rbac.yaml");
     let args = [
         "check",
         "--config",
@@ -75,10 +76,8 @@ fn grant_printed_rights(cluster: &Cluster) {
     let printed = sluice_e2e::sluice::run(&args);
     assert!(printed.status.success(), "{printed:?}");
     std::fs::write(&file, printed.stdout).unwrap();
-    let (port, admin) = (
-        stack.apiservers[0].port,
-        Credential::Certificate(&stack.pki.admin),
-    );
+    let port = stack.apiservers[0].port;
+    let admin = Credential::Certificate(&stack.pki.admin);
     let kubectl = Kubectl::new(
         &cluster.parts,
         &stack.dir,

@@ -108,7 +108,8 @@ impl Front {
             namespace,
             created: Cell::new(0),
         };
-        let (person, pods) = (front.client(PERSON), front.collection("pods"));
+        let person = front.client(PERSON);
+        let pods = front.collection("pods");
         eventually("the rights to apply", LIMIT, || async {
             let status = person.once("GET", &pods, "").await.unwrap().status;
             (status == 200).then_some(()).ok_or(status.to_string())
@@ -393,7 +394,8 @@ async fn a_node_needs_no_uid(front: &Front) -> bool {
 
 async fn only_an_authorized_caller_learns_or_is_charged(front: &Front) {
     let leaf = front.site.users.issue("nobody", &[], &[]);
-    let (nobody, controller) = (front.site.client(Some(&leaf)), front.client(CONTROLLER));
+    let nobody = front.site.client(Some(&leaf));
+    let controller = front.client(CONTROLLER);
     let plain = front.create("pods", "any", false).await;
     let labelled = front.create("pods", "any", false).await;
     let counted = front.create("pods", "counted", false).await;

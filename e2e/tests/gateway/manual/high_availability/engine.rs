@@ -59,7 +59,8 @@ impl Engine {
     }
 
     pub(super) async fn postgres(dir: &Path) -> Engine {
-        let (server, mut postgres) = (write_credentials(dir), Postgres::create());
+        let server = write_credentials(dir);
+        let mut postgres = Postgres::create();
         postgres.write("server.crt", &fs::read(server.cert).unwrap());
         postgres.write("server.key", &fs::read(server.key).unwrap());
         let rules = b"local all all trust\nhostssl all all all scram-sha-256\n";

@@ -81,10 +81,8 @@ pub(super) async fn assert_fast_paths(hosts: &Hosts, names: &[String], stage: &s
         let node = format!("{stage}-{host}");
         let user = format!("system:node:{node}");
         let user = hosts.pki.authority.issue(&user, &["system:nodes"], &[]);
-        let (admin, kubelet) = (
-            hosts.gateway(host, &hosts.pki.admin),
-            hosts.gateway(host, &user),
-        );
+        let admin = hosts.gateway(host, &hosts.pki.admin);
+        let kubelet = hosts.gateway(host, &user);
         tokio::join!(list_locally(&admin, names), renew_locally(&kubelet, &node));
     };
     let [first, second, third] = ALL.map(check).map(Box::pin);

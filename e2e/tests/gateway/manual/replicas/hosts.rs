@@ -99,7 +99,8 @@ impl Hosts {
         for n in [1, 2, 3, 4, BALANCER_HOST] {
             sshds.insert(n, add_host(&reader, n).await);
         }
-        let (pki, mut store) = (ClusterPki::new(dir, &[]), Store::new(dir, None));
+        let pki = ClusterPki::new(dir, &[]);
+        let mut store = Store::new(dir, None);
         let _ = (pki.authority).issue("kube-apiserver", &[], &["kubernetes.default.svc"]);
         store.start(&[]).await;
         let storage = Storage {
@@ -202,7 +203,8 @@ impl Hosts {
     /// A connection that HAProxy has sent to this replica, as its audit log shows.
     pub(super) async fn until_connected(&self, n: usize) -> Http2 {
         let client = self.balanced(&self.pki.admin);
-        let (began, mut held) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut held = Vec::new();
         let log = format!("hosts/{}/site/state/audit.log", address(n));
         loop {
             assert!(began.elapsed() < LIMIT, "no connection to replica {n}");

@@ -43,7 +43,8 @@ async fn a_large_clusters_audit_log_omits_only_the_routine_of_nodes() {
 }
 
 async fn check_log(hosts: &Hosts, n: usize, log: &str) {
-    let (ca, admin) = (&hosts.pki.authority, &hosts.pki.admin);
+    let ca = &hosts.pki.authority;
+    let admin = &hosts.pki.admin;
     until_listed(&hosts.replica(n, admin), 200, "PodList").await;
     let node = ca.issue("system:node:n0", &["system:nodes"], &[]);
     let proxy = ca.issue("system:kube-proxy", &[], &[]);

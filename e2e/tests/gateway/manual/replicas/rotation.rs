@@ -53,7 +53,8 @@ async fn an_expired_site_is_repaired(site: &Running) {
 }
 
 async fn an_installed_gateway_gets_its_renewal(site: &Running) {
-    let (hosts, reader) = (&site.hosts, &site.hosts.reader);
+    let hosts = &site.hosts;
+    let reader = &site.hosts.reader;
     let init = RENEW.replace("--renew", "--out single");
     reader.output(&format!(
         "{init}; cp -r single hosts/10.0.0.4/etc/sluice; cp -r single elsewhere"

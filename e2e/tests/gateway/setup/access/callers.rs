@@ -88,7 +88,8 @@ fn objects() -> Value {
     };
     let core = |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
     let pod = json!({"serviceAccountName": "stays", "containers": [{"name": "a", "image": "a"}]});
-    let (labels, accounts) = (json!({"app": "a"}), ("Group", "system:serviceaccounts"));
+    let labels = json!({"app": "a"});
+    let accounts = ("Group", "system:serviceaccounts");
     let resources = [
         "secrets",
         "serviceaccounts",

@@ -117,7 +117,8 @@ fn write_certificates(plane: &K3sLikeCluster) {
     let crossed = params("root", true).signed_by(root.key(), &old).unwrap();
     replace(plane, "ca/crossed.crt", &crossed.pem());
     let issuing = issue("issuing", true, &root);
-    let (olga, nina) = (issue("olga", false, &old), issue("nina", false, &issuing));
+    let olga = issue("olga", false, &old);
+    let nina = issue("nina", false, &issuing);
     let names = ["old", "root", "issuing", "olga", "nina"];
     for (name, pair) in names.into_iter().zip([old, root, issuing, olga, nina]) {
         replace(plane, &format!("ca/{name}.crt"), &pair.pem());

@@ -53,10 +53,8 @@ async fn known_callers(callers: &[Caller]) {
         .iter()
         .flat_map(|caller| REQUESTS.map(|spec| (caller, spec)));
     join_all(requests.map(|(caller, spec)| async move {
-        let (through, direct) = (
-            caller.through_gateway(spec).await,
-            caller.directly(spec).await,
-        );
+        let through = caller.through_gateway(spec).await;
+        let direct = caller.directly(spec).await;
         let name = caller.name;
         assert_eq!(
             through.status, direct.status,

@@ -134,7 +134,8 @@ async fn compare_all(callers: &[Caller], rng: &mut SeededRng) -> Vec<&'static st
     let mut requests: Vec<_> = all.collect();
     // Cached reads come first, because a 401 to a forwarded request would end a token at once.
     requests.sort_by_cached_key(|(_, path)| (*path != CACHED, rng.draw()));
-    let (mut allowed, mut differences) = (Vec::new(), Vec::new());
+    let mut allowed = Vec::new();
+    let mut differences = Vec::new();
     for (caller, path) in requests {
         let through = caller.through_gateway(path).await;
         let direct = caller.directly(path).await;

@@ -73,7 +73,8 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     let open = client(site.port, "new", Some(&olga)).http2().await.unwrap();
     replace(plane, "client-ca.crt", &plane.read("ca/new.crt"));
     until(direct, "new", &olga, 401).await;
-    let (removed, mut sent_after) = (Instant::now(), Duration::ZERO);
+    let removed = Instant::now();
+    let mut sent_after = Duration::ZERO;
     while open.send("GET", CACHED.1, "").await.unwrap().status == 200 {
         assert!(sent_after < SETTLED_AFTER, "the old CA still works");
         tokio::time::sleep(PAUSE).await;

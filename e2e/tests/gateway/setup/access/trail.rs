@@ -19,7 +19,8 @@ pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers
     assert_eq!(event["user"]["username"], "portal");
     assert_eq!(event["impersonatedUser"]["username"], "dave");
 
-    let (client, log) = (plane.client(site.port, None), "site/state/audit.log");
+    let client = plane.client(site.port, None);
+    let log = "site/state/audit.log";
     for path in [CACHED.1.to_owned(), format!("{}&watch=1", CACHED.1)] {
         let request = client.request("GET", &path).body(Default::default());
         let connection = &named(callers, "certificate").connection;

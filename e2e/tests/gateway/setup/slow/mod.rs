@@ -184,7 +184,8 @@ async fn new_clients(cluster: &SlowCluster, name: &str, purpose: &str) -> [Vec<C
             .with_token(token)
     };
     let path = format!("{ACCOUNTS}/{name}/token");
-    let (mut pods, mut person) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut person = Vec::new();
     for number in 0..NEW_TOKENS {
         let issued = admin
             .send("POST", &path, r#"{"spec": {}}"#)
@@ -233,10 +234,8 @@ async fn the_rule_holds(clients: &[Client]) {
 /// A node's heartbeat, and the reads and writes of an administrator, a pod and a person.
 async fn both_ways_succeed(cluster: &SlowCluster, node: &Leaf, [pod, person]: [&Client; 2]) {
     let plane = &cluster.plane;
-    let (lease, any_version) = (
-        format!("{LEASES}/a"),
-        format!("{CONFIG_MAPS}?resourceVersion=0"),
-    );
+    let lease = format!("{LEASES}/a");
+    let any_version = format!("{CONFIG_MAPS}?resourceVersion=0");
     let [node, admin] =
         [node, &plane.admin].map(|leaf| plane.client(cluster.site.port, Some(leaf)));
     let renewal = json!({"spec": {"holderIdentity": format!("{:?}", Instant::now())}}).to_string();

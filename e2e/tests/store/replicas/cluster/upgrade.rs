@@ -86,7 +86,8 @@ async fn postgres_with_a_rolling_upgrade() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL and the last release; run by `make robustness`"]
 async fn postgres_table_of_this_version_serves_the_last_release() {
-    let (dir, engine) = (tempfile::tempdir().unwrap(), Engine::postgres().await);
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::postgres().await;
     let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
     // Large enough to be compressed, in the checkpoint and in the log.
     let value = |turn: usize| format!("value {turn}").repeat(10_000);

@@ -54,7 +54,8 @@ impl Local {
 
     /// `None` if there is no result, or it may be from an apiserver that has not loaded its roles.
     async fn review(&self, request: &Arc<AccessRequest>) -> Option<Verdict> {
-        let (client, action) = (Client::new(&*self.cluster, Limits::SMALL), request.action());
+        let client = Client::new(&*self.cluster, Limits::SMALL);
+        let action = request.action();
         let verdict = Box::pin(client.review(&request.user, &action)).await.ok()?;
         self.compare(request, verdict);
         (!self.cluster.is_starting()).then_some(verdict)
@@ -64,7 +65,8 @@ impl Local {
         let confirming = async {
             loop {
                 self.proposed.notified().await;
-                let (candidates, mut has_failed) = (self.trust.lock().take_candidates(), false);
+                let candidates = self.trust.lock().take_candidates();
+                let mut has_failed = false;
                 for request in candidates {
                     has_failed |= self.review(&request).await != Some(Verdict::Allowed);
                 }

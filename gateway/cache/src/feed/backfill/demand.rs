@@ -102,7 +102,8 @@ mod tests {
     fn the_oldest_available_revision_is_found_in_few_attempts() {
         let now = clock::now();
         for (oldest, attempts_max) in [(1, 1), (700, 12), (2001, 12)] {
-            let (demand, mut attempts) = (Demand::default(), 0);
+            let demand = Demand::default();
+            let mut attempts = 0;
             (1..=2000).for_each(|revision| demand.add(revision));
             while let Some(revision) = demand.choose() {
                 let result = (revision >= oldest).then_some(()).ok_or(Failure::Expired);
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_temporary_failure_is_forgotten() {
-        let (demand, now) = (Demand::default(), clock::now());
+        let demand = Demand::default();
+        let now = clock::now();
         demand.settle(5, Err(Failure::Temporary), now);
         assert_eq!(demand.failure(4, now), Some(Failure::Temporary));
         assert_eq!(demand.failure(4, now + RETRY_AFTER), None);

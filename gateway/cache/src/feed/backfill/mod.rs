@@ -105,7 +105,8 @@ impl Feed {
 
 /// Extends the history whenever watches request it.
 pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
-    let (demand, mut link) = (&feed.backfill.demand, feed.link.subscribe());
+    let demand = &feed.backfill.demand;
+    let mut link = feed.link.subscribe();
     let mut is_postponed = false;
     loop {
         let revision = match is_postponed {
@@ -134,12 +135,14 @@ pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
 
 /// Tries each apiserver, because one that has restarted lacks the history that others have.
 async fn fetch(feed: &Feed, contents: &Contents, revision: u64) -> Result<(), Failure> {
-    let (own, usable) = (feed.endpoint(), feed.shared.cluster.usable_endpoints());
+    let own = feed.endpoint();
+    let usable = feed.shared.cluster.usable_endpoints();
     let mut endpoints = feed.endpoints();
     endpoints.retain(|endpoint| own.as_ref() == Some(endpoint) || usable.contains(endpoint));
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        let (source, budget) = (feed.source(&endpoint), &feed.shared.budget);
+        let source = feed.source(&endpoint);
+        let budget = &feed.shared.budget;
         match replay::extend_history(source, contents, budget, revision).await {
             Ok(()) => return Ok(()),
             Err(failure) => failures.push(failure),

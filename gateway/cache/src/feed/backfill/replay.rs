@@ -112,7 +112,8 @@ impl Replay<'_> {
 
     /// Selectors need the object before each event. For an object's first, only etcd has that.
     async fn into_changes(mut self) -> Result<Vec<Change>, Failure> {
-        let (source, codec) = (self.source, &*self.contents.codec);
+        let source = self.source;
+        let codec = &*self.contents.codec;
         let mut latest: HashMap<Arc<str>, Option<Arc<Object>>> = HashMap::default();
         let mut firsts = Vec::new();
         for (object, event_type) in &self.events {
@@ -135,7 +136,8 @@ impl Replay<'_> {
             }
         }
         let changes = self.events.into_iter().map(|(object, event_type)| {
-            let (key, revision) = (Arc::clone(&object.key), object.resource_version());
+            let key = Arc::clone(&object.key);
+            let revision = object.resource_version();
             // The current version is in memory already.
             let current = self.contents.get(&key);
             let same = current.filter(|current| current.resource_version() == revision);

@@ -152,7 +152,8 @@ impl Observation {
     /// Counts the read, and returns `would_hit` or the reason for forwarding. The client gets the
     /// same response as without this.
     pub fn finish(self, info: &RequestInfo, response: &mut Response<Body>) -> &'static str {
-        let (cache, status) = (self.cache, response.status());
+        let cache = self.cache;
+        let status = response.status();
         let miss = self.miss.or(match status {
             StatusCode::OK => cache
                 .sampler

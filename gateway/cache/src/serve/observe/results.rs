@@ -92,7 +92,8 @@ impl Expected {
 
     pub(super) async fn compare(&self, copy: &mut ResponseCopy) -> Option<Result<(), Difference>> {
         let theirs = self.read(copy).await?;
-        let (contents, revision) = (&self.contents, theirs.revision);
+        let contents = &self.contents;
+        let revision = theirs.revision;
         if contents.revision() < revision {
             // A list has the cluster's version, which a quiet feed learns only through a proof.
             tokio::select! {
@@ -162,7 +163,8 @@ impl Expected {
         // An apiserver may end a page early. After a last page, one further item shows a surplus.
         let limit = theirs.items.len() as u64 + u64::from(!theirs.has_more);
         (limit > 0).then_some(())?;
-        let (contents, selector) = (&self.contents, &self.selector);
+        let contents = &self.contents;
+        let selector = &self.selector;
         let snapshot = contents.snapshot(selector, start, Some(theirs.revision))?;
         let source = (&self.feed.shared.responses, contents);
         let body = ListBody::new(source, snapshot, selector, Some(limit), false, None);
@@ -172,7 +174,8 @@ impl Expected {
     }
 
     async fn own_events(&self, theirs: &Objects) -> Option<Vec<Bytes>> {
-        let (contents, selector) = (&self.contents, &self.selector);
+        let contents = &self.contents;
+        let selector = &self.selector;
         let codec = contents.codec_for(selector);
         let snapshot = contents.snapshot(selector, "", Some(theirs.revision))?;
         let limit = theirs.items.len() as u64 + 1;

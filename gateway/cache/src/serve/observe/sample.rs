@@ -136,9 +136,11 @@ pub(super) fn compare_decision(
     let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
         return;
     };
-    let (owner, info) = (Arc::clone(cache), info.clone());
+    let owner = Arc::clone(cache);
+    let info = info.clone();
     cache.shared.runtime.spawn(async move {
-        let (cluster, sampler) = (&*owner.shared.cluster, &owner.sampler);
+        let cluster = &*owner.shared.cluster;
+        let sampler = &owner.sampler;
         let comparing =
             (owner.access).compare(cluster, &access_request, is_allowed, &sampler.suspects);
         let agreement = Box::pin(comparing).await;

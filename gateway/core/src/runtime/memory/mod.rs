@@ -212,7 +212,8 @@ impl Memory {
 
     fn passes(&self) -> bool {
         let take = |left: u32| left.checked_sub(1);
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         self.passing.fetch_update(set, fetch, take).is_ok()
     }
 }

@@ -113,7 +113,8 @@ fn sample_until(
 
 /// Logs a level change. Hysteresis limits how often that happens.
 fn log_change(before: Level, level: Level, used: u64, limit: u64) {
-    let (used_mib, limit_mib) = (used >> 20, limit >> 20);
+    let used_mib = used >> 20;
+    let limit_mib = limit >> 20;
     let name = level.as_str();
     match level {
         Level::Calm => tracing::info!(

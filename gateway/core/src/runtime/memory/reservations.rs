@@ -69,7 +69,8 @@ impl Reservations {
         }
         // A concurrent sample may have expired this slot. Do not subtract it twice.
         let decrement = |count: u32| count.checked_sub(1);
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         if self
             .slot(sample)
             .fetch_update(set, fetch, decrement)

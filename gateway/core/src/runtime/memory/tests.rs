@@ -375,7 +375,8 @@ fn the_control_plane_reads_heartbeats_at_every_level() {
         name: name.to_owned(),
         ..Default::default()
     };
-    let (manager, other) = (user("system:kube-controller-manager"), user("jane"));
+    let manager = user("system:kube-controller-manager");
+    let other = user("jane");
     for level in [Level::Tight, Level::Scarce, Level::Spent] {
         let memory = Memory::of(LIMIT);
         memory.record_sample(LIMIT, level);

@@ -164,7 +164,8 @@ impl Upload {
             bound.hit(limit);
             return self.rejected.cancel();
         }
-        (ledger.total, held.charged) = (total, bytes);
+        ledger.total = total;
+        held.charged = bytes;
         match own {
             0 => ledger.by_client.remove(&held.client),
             _ => ledger.by_client.insert(held.client, own),

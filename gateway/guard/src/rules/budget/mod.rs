@@ -59,7 +59,8 @@ impl Reservations {
     pub(super) fn check(&self, claim: &Claim<'_>) -> Option<String> {
         let budget = &claim.budget;
         let (new, reserved) = self.demand(claim);
-        let (name, desired) = (&budget.name, budget.desired_healthy);
+        let name = &budget.name;
+        let desired = budget.desired_healthy;
         // For a workload that is scaled to zero, the status allows no disruption and needs no pod.
         let needs_none = budget.is_observed && !budget.has_failed && desired == 0;
         if new == 0 || claim.is_exempt || needs_none {

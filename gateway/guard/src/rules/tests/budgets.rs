@@ -121,10 +121,8 @@ fn a_rollout_passes_an_exhausted_budget_and_a_scale_down_does_not() {
             json!(value),
         )
     };
-    let (desired, generation) = (
-        "deployment.kubernetes.io~desired-replicas",
-        "deprecated.daemonset.template.generation",
-    );
+    let desired = "deployment.kubernetes.io~desired-replicas";
+    let generation = "deprecated.daemonset.template.generation";
     for (kind, account, rolling, shrinking) in [
         ("StatefulSet", "statefulset-controller", sized(1), sized(0)),
         (

@@ -84,14 +84,16 @@ fn node(number: u32) -> Value {
 /// An enforcing guard of labelled objects, and a limit on all objects of a resource.
 fn beside_labels(mode: Mode, resource: Resource<'_>) -> Rig {
     let mut limit = limit(100, Some(80));
-    (limit.id, limit.mode) = ("all/limit".to_owned(), mode);
+    limit.id = "all/limit".to_owned();
+    limit.mode = mode;
     limit.scope.resources = vec![resource.plural.to_owned()];
     Rig::new(&[limit, spec(RuleSpec::CascadingDelete)])
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_shares_one_list_and_each_deletion_is_charged() {
-    let (rig, cluster) = (Rig::new(&[limit(100, Some(80))]), Uncached::with_nodes(100));
+    let rig = Rig::new(&[limit(100, Some(80))]);
+    let cluster = Uncached::with_nodes(100);
     let decisions = join_all((0..40).map(|it| cluster.delete(&rig, NODES, node(it)))).await;
     let denials = decisions.into_iter().filter_map(|it| it.unwrap().denial);
     assert_eq!(denials.count(), 20);
@@ -101,7 +103,8 @@ async fn a_burst_shares_one_list_and_each_deletion_is_charged() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_uses_no_list_that_began_before_it_arrived() {
-    let (rig, cluster) = (Rig::new(&[limit(100, Some(80))]), Uncached::with_nodes(100));
+    let rig = Rig::new(&[limit(100, Some(80))]);
+    let cluster = Uncached::with_nodes(100);
     let late = async {
         sleep(LIST_TIME / 2).await;
         cluster.nodes.lock().truncate(50);
@@ -114,7 +117,8 @@ async fn a_deletion_uses_no_list_that_began_before_it_arrived() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_leaves_during_its_list_fails_no_other() {
-    let (rig, cluster) = (Rig::new(&[limit(100, Some(80))]), Uncached::with_nodes(100));
+    let rig = Rig::new(&[limit(100, Some(80))]);
+    let cluster = Uncached::with_nodes(100);
     let leaving = timeout(LIST_TIME / 2, cluster.delete(&rig, NODES, node(0)));
     let others = join_all((1..10).map(|it| cluster.delete(&rig, NODES, node(it))));
     let (left, others) = tokio::join!(biased; leaving, others);
@@ -125,7 +129,8 @@ async fn a_client_that_leaves_during_its_list_fails_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_list_is_shared_and_rejects_only_for_an_enforcing_limit() {
-    let (rig, cluster) = (beside_labels(Mode::Observe, NODES), Uncached::overloaded());
+    let rig = beside_labels(Mode::Observe, NODES);
+    let cluster = Uncached::overloaded();
     for decision in join_all((0..40).map(|it| cluster.delete(&rig, NODES, node(it)))).await {
         let decision = decision.unwrap();
         assert!(decision.observed[0].message.contains("cannot be checked"));
@@ -142,7 +147,8 @@ async fn a_failed_list_is_shared_and_rejects_only_for_an_enforcing_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shed_read_of_the_namespace_rejects_only_what_an_enforcing_guard_protects() {
-    let (mut rig, cluster) = (beside_labels(Mode::Observe, MAPS), Uncached::overloaded());
+    let mut rig = beside_labels(Mode::Observe, MAPS);
+    let cluster = Uncached::overloaded();
     rig.user = user(COLLECTOR);
     let map = object("shop", "settings");
     allowed(cluster.delete(&rig, MAPS, map.clone()).await.unwrap());
@@ -158,7 +164,8 @@ async fn a_collection_is_read_without_the_list_that_only_an_observing_guard_need
         // Their pods can follow only if all of them are known.
         (Mode::Observe, DEPLOYMENTS, None),
     ] {
-        let (rig, cluster) = (beside_labels(mode, resource), Uncached::overloaded());
+        let rig = beside_labels(mode, resource);
+        let cluster = Uncached::overloaded();
         let all = object("shop", "");
         let op = operation(Action::Delete, resource, &all, &rig.user);
         let list = List::new(resource, "shop", "", "");

@@ -91,7 +91,8 @@ fn a_saved_ledger_keeps_deliberate_owners_stale_confirmations_and_abandoned_pods
         let mut rig = Rig::new(&[]);
         rig.guards = Guards::compile("prod", &specs, ledger.into()).unwrap();
         allowed(collect(&mut rig, CLAIMS, &claim()));
-        let (old, new) = (replicas::confirmed(3, 0), replicas::confirmed(0, 0));
+        let old = replicas::confirmed(3, 0);
+        let new = replicas::confirmed(0, 0);
         denied(rig.update(&old, &new), "left from an earlier change");
     }
 }

@@ -45,7 +45,9 @@ impl Crowded {
         resource: Resource<'_>,
         limit: Option<u64>,
     ) -> Result<Vec<Value>, ReadError> {
-        let (guards, all, admin) = (compile(&[guard]), object("shop", ""), user("admin"));
+        let guards = compile(&[guard]);
+        let all = object("shop", "");
+        let admin = user("admin");
         let op = operation(Action::Delete, resource, &all, &admin);
         let list = List::new(resource, "shop", "app=a", "").starting_at("", limit);
         let read = guards.read_collection(&op, &list, limit.is_some(), self, MONDAY);
@@ -81,7 +83,8 @@ fn workloads_are_remembered_as_owners_and_protected_ones_keep_their_contents() {
 #[test]
 fn only_an_enforcing_limit_fails_on_too_many_objects() {
     for mode in [Mode::Enforce, Mode::Observe] {
-        let (cluster, limit) = (Crowded::default(), limits::limit(10, None));
+        let cluster = Crowded::default();
+        let limit = limits::limit(10, None);
         let found = cluster.read(GuardSpec { mode, ..limit }, NODES, None);
         assert_eq!(found.is_err(), mode == Mode::Enforce);
         assert_eq!(*cluster.lists.lock(), [("app=a".to_owned(), false)]);

@@ -82,7 +82,8 @@ fn a_workload_is_never_a_copy() {
 
 #[test]
 fn a_copy_is_protected_from_others_and_data_from_everybody() {
-    let (mut rig, copy) = (rig(), written(workload(2), "backup", "Update", &["spec"]));
+    let mut rig = rig();
+    let copy = written(workload(2), "backup", "Update", &["spec"]);
     assert!(!passes(&rig, "janitor", MAPS, &copy));
     for resource in [CLAIMS, Resource::core("persistentvolumes"), NAMESPACES] {
         assert!(!passes(&rig, "backup", resource, &copy));
@@ -101,7 +102,8 @@ fn a_copy_is_protected_from_others_and_data_from_everybody() {
 
 #[test]
 fn without_a_field_manager_the_accounts_name_decides() {
-    let (rig, copy) = (rig(), |it| written(workload(2), it, "Update", &["owner"]));
+    let rig = rig();
+    let copy = |it| written(workload(2), it, "Update", &["owner"]);
     allowed(rig.delete(MAPS, &copy("acme-server")));
     for manager in ["backup", "ops-operator", "system-upgrade-controller"] {
         denied(rig.delete(MAPS, &copy(manager)), "is protected");

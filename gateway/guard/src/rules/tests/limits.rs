@@ -41,7 +41,8 @@ fn the_window_slides_but_a_latch_holds_until_it_is_reset() {
 #[test]
 fn repeats_failures_and_dry_runs_are_not_counted() {
     let rig = Rig::new(&[limit(1, None)]);
-    let (first, second) = (node(1), node(2));
+    let first = node(1);
+    let second = node(2);
     let dry_run = Operation {
         is_dry_run: true,
         ..operation(Action::Delete, NODES, &second, &rig.user)

@@ -87,7 +87,8 @@ fn a_controller_scales_the_replica_sets_that_it_owns() {
             false,
         ),
     ] {
-        let (caller, old) = (user(caller), workload(3));
+        let caller = user(caller);
+        let old = workload(3);
         let old = owner.map_or(old.clone(), |kind| owned(old, kind, "owner"));
         let op = operation(Action::Update, resource, &old, &caller);
         let decision = rig.guards.decide_update(&op, &old, &workload(0), rig.now);
@@ -119,7 +120,8 @@ fn a_confirmation_is_used_up_once_the_replicas_move_on() {
 #[test]
 fn a_confirmation_that_a_rollback_restores_does_not_count() {
     let image = |object, name: &str| with(object, "spec/template/image", json!(name));
-    let (current, restored) = (image(confirmed(3, 3), "new"), image(confirmed(3, 0), "old"));
+    let current = image(confirmed(3, 3), "new");
+    let restored = image(confirmed(3, 0), "old");
     let scaled = image(confirmed(0, 0), "old");
     let witness = rig();
     allowed(witness.update(&current, &restored));

@@ -20,7 +20,8 @@ fn discover_config_maps(cluster: &mut Cluster) {
 #[test]
 fn a_namespace_is_protected_by_its_contents_and_a_failed_search_denies() {
     let mut rig = Rig::new(&[spec(RuleSpec::CascadingDelete)]);
-    let (shop, path) = (object("", "shop"), "/api/v1/namespaces/shop/configmaps");
+    let shop = object("", "shop");
+    let path = "/api/v1/namespaces/shop/configmaps";
     discover_config_maps(&mut rig.cluster);
     rig.cluster.list(path, &[object("shop", "plain")]);
     allowed(rig.delete(NAMESPACES, &shop));
@@ -90,7 +91,8 @@ fn autoscalers_are_exempt_only_on_request() {
 #[test]
 fn an_override_covers_one_object_until_it_expires() {
     let mut rig = Rig::new(&[spec(RuleSpec::CascadingDelete)]);
-    let (a, b) = (critical(object("", "a")), critical(object("", "b")));
+    let a = critical(object("", "a"));
+    let b = critical(object("", "b"));
     rig.grant("nodes", "a");
     denied(
         rig.delete(NODES, &b),

@@ -58,7 +58,8 @@ impl Server {
 
 impl Transport for Server {
     fn request(&self, request: http::Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
-        let (path, mut failures) = (request.uri().path(), self.failures.lock());
+        let path = request.uri().path();
+        let mut failures = self.failures.lock();
         let failure = failures.iter().position(|(failing, _)| *failing == path);
         let (code, body) = match (failure, self.cluster.live.get(path)) {
             (Some(index), _) => (failures.remove(index).1, json!({})),

@@ -75,7 +75,8 @@ fn the_first_format_still_opens() {
 
 #[test]
 fn the_size_is_bounded_and_the_count_stays_exact() {
-    let (mut rig, stored) = (replica(&[limit(6000, None)]), &mut empty(1));
+    let mut rig = replica(&[limit(6000, None)]);
+    let stored = &mut empty(1);
     for batch in 0..3 {
         let nodes: Vec<Value> = (0..2000).map(|it| node(batch * 2000 + it)).collect();
         allowed(rig.delete_shared(stored, &nodes));
@@ -107,7 +108,9 @@ fn an_earlier_ledger_is_added_but_does_not_undo_a_later_reset() {
         rig.guards.ledger().set_shared(true);
         rig
     };
-    let (first, second, stored) = (alone(), alone(), &mut empty(1));
+    let first = alone();
+    let second = alone();
+    let stored = &mut empty(1);
     let mut new = replica(&[limit(1, None)]);
     first.round(stored, |_| ());
     denied(new.delete_shared(stored, &[node(3)]), "latched");
@@ -158,7 +161,8 @@ fn without_the_state_only_an_enforcing_limit_denies() {
     let mut observing = limit(5, None);
     observing.mode = Mode::Observe;
     for (spec, is_denied) in [(limit(5, None), true), (observing, false)] {
-        let (rig, nodes) = (replica(&[spec]), [node(1)]);
+        let rig = replica(&[spec]);
+        let nodes = [node(1)];
         let op = operation(Action::Delete, NODES, &nodes[0], &rig.user);
         let decide = |case: Case<'_>| rig.guards.decide_uncounted(case, "it is gone", rig.now);
         let decision = rig.with_case(&op, &nodes, decide);
@@ -209,7 +213,8 @@ fn observing(max: u32) -> GuardSpec {
 
 #[test]
 fn an_observing_limit_warns_and_resets_without_sharing_its_count() {
-    let (mut rig, stored) = (replica(&[observing(1)]), &mut empty(1));
+    let mut rig = replica(&[observing(1)]);
+    let stored = &mut empty(1);
     for first in [0, 10] {
         let mut delete = |number: u32| {
             rig.round(stored, |_| ());
@@ -231,7 +236,8 @@ fn an_observing_limit_warns_and_resets_without_sharing_its_count() {
 
 #[test]
 fn an_observing_limit_stays_out_of_the_draft_of_an_enforcing_one() {
-    let (rig, stored) = (replica(&[limit(5, None), observing(1)]), &mut empty(1));
+    let rig = replica(&[limit(5, None), observing(1)]);
+    let stored = &mut empty(1);
     assert!(rig.delete_shared(stored, &[node(1)]).observed.is_empty());
     assert_eq!(rig.delete_shared(stored, &[node(2)]).observed.len(), 1);
     assert!(!stored.contains("all/trial"), "{stored}");

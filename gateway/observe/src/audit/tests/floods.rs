@@ -31,7 +31,8 @@ fn send(recorder: &Recorder, event: &Event, count: u64) -> u64 {
 }
 
 fn admits(recorder: &Recorder, event: &Event) -> bool {
-    let (info, user) = (event.info.as_ref().unwrap(), event.user.as_ref().unwrap());
+    let info = event.info.as_ref().unwrap();
+    let user = event.user.as_ref().unwrap();
     recorder.admit_request(info, user, None).is_ok()
 }
 
@@ -125,7 +126,8 @@ fn profiles_flag_a_rejected_flood_and_see_a_watch_end_during_it() {
     for blocks in [false, true] {
         let profiles = Profiles::new();
         let (recorder, release) = stuck(blocks, vec![Box::new(profiles.sink())]);
-        let (watch, mut details) = (event("/api/v1/pods?watch=1"), Details::default());
+        let watch = event("/api/v1/pods?watch=1");
+        let mut details = Details::default();
         recorder.started(watch.clone(), &mut details);
         recorder.flush(TIMEOUT);
         let now = watch.received + Duration::from_secs(4);

@@ -122,7 +122,8 @@ impl Impersonation {
         };
         let applicable = Mode::applicable(caller, &target);
         let key = (caller.name.clone(), applicable);
-        let (last_mode, mut modes) = (last_modes.get(&key).await, applicable.to_vec());
+        let last_mode = last_modes.get(&key).await;
+        let mut modes = applicable.to_vec();
         // The sort is stable, so the other modes stay in kube-apiserver's order.
         modes.sort_by_key(|mode| Some(*mode) != last_mode);
         let mut refusals = Vec::new();

@@ -64,7 +64,8 @@ impl AccountNames {
     }
 
     fn verified_claims(&self, token: &str) -> Option<Claims> {
-        let (keys, jwt) = (self.keys.load_full()?, Compact::parse(token)?);
+        let keys = self.keys.load_full()?;
+        let jwt = Compact::parse(token)?;
         let algorithm = Algorithm::parse(&jwt.algorithm)?;
         let signature = keys.verify(jwt.key_id.as_deref(), algorithm, jwt.signed, jwt.signature);
         (signature == Signature::Valid).then(|| jwt.claims())

@@ -161,7 +161,8 @@ impl KeyRing {
                 .compare_exchange(refresh_due, next, order, order)
                 .is_ok()
             {
-                let (this, generation) = (Arc::clone(self), loaded.generation);
+                let this = Arc::clone(self);
+                let generation = loaded.generation;
                 tokio::spawn(async move { this.fetch_once(now, Some(generation)).await });
             }
         }

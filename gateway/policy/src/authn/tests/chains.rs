@@ -50,7 +50,9 @@ fn permit(params: &mut CertificateParams, domain: &str) {
 #[test]
 fn every_certificate_of_a_chain_follows_the_rules_of_go() {
     use ExtendedKeyUsagePurpose::{Any, ServerAuth};
-    let (always, never, as_leaf) = ([true; 3], [false; 3], [true, false, false]);
+    let always = [true; 3];
+    let never = [false; 3];
+    let as_leaf = [true, false, false];
     #[rustfmt::skip]
     let rows: [(Change, [bool; 3]); 12] = [
         (|params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), [true, true, false]),

@@ -25,7 +25,8 @@ async fn code(authn: &Authenticator, connection: &Connection) -> u16 {
 #[tokio::test(start_paused = true)]
 async fn retired_ca_is_rejected_on_open_connections_and_after_a_reload() {
     // Both have the same name, as the CAs of all kubeadm clusters do.
-    let (old, new) = (Ca::new(), Ca::new());
+    let old = Ca::new();
+    let new = Ca::new();
     let [olga, nina] = [&old, &new].map(|ca| connection(vec![ca.leaf("user", "")]));
     let authn = trusting(&[&old, &new]);
     let cas = authn.client_cas().unwrap();
@@ -51,7 +52,8 @@ async fn retired_ca_is_rejected_on_open_connections_and_after_a_reload() {
 #[tokio::test]
 async fn unauthenticated_certificate_does_not_get_the_authenticated_group() {
     let ca = Ca::new();
-    let (authn, headers) = (trusting(&[&ca]), HeaderMap::new());
+    let authn = trusting(&[&ca]);
+    let headers = HeaderMap::new();
     for (name, group) in [
         ("jane", "system:unauthenticated"),
         ("system:anonymous", "a"),
@@ -68,8 +70,10 @@ async fn certificate_expires_with_its_ca_on_an_open_connection() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(2027, 6, 1);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    let (short, long) = (Ca { issuer }, Ca::new());
-    let (authn, headers) = (trusting(&[&short, &long]), HeaderMap::new());
+    let short = Ca { issuer };
+    let long = Ca::new();
+    let authn = trusting(&[&short, &long]);
+    let headers = HeaderMap::new();
     let later = IN_2026 + Duration::from_secs(2 * 365 * 24 * 3600);
     for (ca, is_valid_later) in [(&short, false), (&long, true)] {
         let connection = connection(vec![ca.leaf("user", "")]);
@@ -89,7 +93,8 @@ fn prove(authn: &Authenticator, ca: &Ca) {
 
 #[tokio::test(start_paused = true)]
 async fn proof_expires_for_its_own_ca_only_and_a_reload_does_not_renew_it() {
-    let (probed, other) = (Ca::new(), Ca::new());
+    let probed = Ca::new();
+    let other = Ca::new();
     let [paula, otto] = [&probed, &other].map(|ca| connection(vec![ca.leaf("user", "")]));
     let authn = trusting(&[&probed, &other]);
     prove(&authn, &probed);
@@ -118,8 +123,11 @@ async fn proof_expires_for_its_own_ca_only_and_a_reload_does_not_renew_it() {
 #[tokio::test(start_paused = true)]
 async fn watch_is_served_as_soon_as_a_starting_apiserver_responds() {
     let ca = Ca::new();
-    let (authn, node) = (trusting(&[&ca]), connection(vec![ca.leaf("node", "")]));
-    let (cas, started, headers) = (authn.client_cas().unwrap(), clock::now(), HeaderMap::new());
+    let authn = trusting(&[&ca]);
+    let node = connection(vec![ca.leaf("node", "")]);
+    let cas = authn.client_cas().unwrap();
+    let started = clock::now();
+    let headers = HeaderMap::new();
     cas.require_probe();
     let request = async |outwaits_start| {
         let options = IdentifyOptions {
@@ -155,7 +163,8 @@ async fn shutdown_ends_the_wait_for_a_starting_apiserver() {
         outwaits_start: true,
         ..IdentifyOptions::default()
     };
-    let (began, headers) = (clock::now(), HeaderMap::new());
+    let began = clock::now();
+    let headers = HeaderMap::new();
     let watch = authn.identify_with(node.peer.ip(), &node, &headers, IN_2026, options);
     let (result, ()) = tokio::join!(watch, async {
         tokio::time::sleep(Duration::from_secs(2)).await;

@@ -36,7 +36,8 @@ const IDENTITY_HEADERS: [(&str, &str); 7] = [
 
 #[tokio::test]
 async fn allowed_proxy_sets_the_user_through_headers() {
-    let (proxies, clients) = (Ca::new(), Ca::new());
+    let proxies = Ca::new();
+    let clients = Ca::new();
     let authn = with_proxies(&proxies, &clients, &["front"]);
     let proxy = connection(vec![proxies.leaf("front", "")]);
     let sent = headers(&IDENTITY_HEADERS);
@@ -69,7 +70,8 @@ async fn allowed_proxy_sets_the_user_through_headers() {
 
 #[tokio::test]
 async fn identity_headers_of_other_clients_are_ignored() {
-    let (proxies, clients) = (Ca::new(), Ca::new());
+    let proxies = Ca::new();
+    let clients = Ca::new();
     let sent = headers(&IDENTITY_HEADERS);
     let authn = with_proxies(&proxies, &clients, &["front"]);
     let name = async |chain, authn: &Authenticator| {

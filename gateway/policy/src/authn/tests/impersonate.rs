@@ -262,7 +262,8 @@ async fn codes(is_constrained: bool, users: usize, decide: fn(&str) -> Value) ->
         impersonation: Some(Impersonation::new(reviewer).with_constrained(is_constrained)),
         ..AuthenticatorOptions::default()
     });
-    let (jane, mut codes) = (connection(vec![ca.leaf("jane", "")]), Vec::new());
+    let jane = connection(vec![ca.leaf("jane", "")]);
+    let mut codes = Vec::new();
     for n in 0..users {
         let fields = headers(&[("impersonate-user", &n.to_string())]);
         let result = authn.authenticate(&jane, &fields, IN_2026).await;

@@ -215,7 +215,8 @@ async fn credentials_are_tried_in_kube_apiserver_order() {
         let is_valid = spec["token"] == "good";
         Ok(json!({"authenticated": is_valid, "user": {"username": "bot"}}))
     });
-    let (ca, other_ca) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other_ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ca.authority()),
         tokens: Some(Arc::new(TokenReviews::new(reviewer, unthrottled()))),
@@ -274,7 +275,8 @@ async fn each_organization_becomes_a_group() {
 
 #[tokio::test]
 async fn foreign_or_nameless_certificate_gets_401_instead_of_anonymous() {
-    let (ours, theirs) = (Ca::new(), Ca::new());
+    let ours = Ca::new();
+    let theirs = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ours.authority()),
         anonymous: true,
@@ -323,7 +325,8 @@ fn with_tokens(reviewer: Arc<dyn Reviewer>) -> Authenticator {
 async fn token_over_one_mebibyte_is_rejected_without_review() {
     let reviewer =
         Scripted::new(|_: &Value| Ok(json!({"authenticated": true, "user": {"username": "bot"}})));
-    let (authn, connection) = (with_tokens(reviewer.clone()), connection(vec![]));
+    let authn = with_tokens(reviewer.clone());
+    let connection = connection(vec![]);
     for (bytes, expected) in [(1 << 20, Ok("bot".to_owned())), ((1 << 20) + 1, Err(401))] {
         let sent = headers(&[("authorization", &format!("Bearer {}", "t".repeat(bytes)))]);
         let result = authn.authenticate(&connection, &sent, IN_2026).await;

@@ -335,7 +335,8 @@ impl TokenReviews {
         self: &Arc<Self>,
         presented: PresentedToken<'_>,
     ) -> Result<ReviewResult, ReviewError> {
-        let (digest, source) = (presented.digest, Source::Address(presented.source));
+        let digest = presented.digest;
+        let source = Source::Address(presented.source);
         if let Some(rejection) = self.rejected.get(&digest).await {
             return Ok(Err(rejection));
         }
@@ -431,7 +432,8 @@ impl TokenReviews {
         (digest, purpose): (TokenDigest, Purpose),
         unix_now: Duration,
     ) -> impl Future<Output = Result<ReviewResult, ReviewError>> + Send + use<> {
-        let (this, token) = (Arc::clone(self), token.to_owned());
+        let this = Arc::clone(self);
+        let token = token.to_owned();
         Box::pin(async move {
             if let Some(result) = this.cached(digest, purpose).await {
                 return Ok(result);

@@ -39,7 +39,8 @@ impl TokenReviews {
         wait: ReviewWait,
     ) -> Result<ReviewResult, ReviewError> {
         let PresentedToken { token, digest, .. } = presented;
-        let (key, last) = ((digest, Purpose::Request), self.accepted.get(&digest).await);
+        let key = (digest, Purpose::Request);
+        let last = self.accepted.get(&digest).await;
         let is_fresh = last.as_ref().is_some_and(|last| last.is_fresh());
         let expiry = last.as_ref().and_then(|last| last.expiry);
         if signed.is_none() && last.is_none() && !self.is_reviewable(token) {
@@ -78,7 +79,9 @@ impl TokenReviews {
     ) -> Result<ReviewResult, ReviewError> {
         let PresentedToken { token, digest, .. } = presented;
         let unix_now = presented.unix_now;
-        let (this, token, purpose) = (Arc::clone(self), token.to_owned(), Purpose::Request);
+        let this = Arc::clone(self);
+        let token = token.to_owned();
+        let purpose = Purpose::Request;
         let review = Box::pin(async move {
             match this.cached(digest, purpose).await {
                 Some(result) => Ok(result),

@@ -230,7 +230,8 @@ async fn expired_token_is_not_accepted_during_an_outage() {
 async fn source_of_invalid_tokens_is_throttled() {
     let cluster = Arc::new(FakeCluster::default());
     let authn = authenticator(&cluster, no_rejection_cache());
-    let (bad, good) = (connection_from("2001:db8::1"), connection_from("192.0.2.1"));
+    let bad = connection_from("2001:db8::1");
+    let good = connection_from("192.0.2.1");
     let neighbour = connection_from("2001:db8::2");
     assert_eq!(status_of(&authn, &bad, "good-and-known").await, OK);
     let mut codes = Vec::new();
@@ -417,10 +418,8 @@ fn with_latency(latency: Duration) -> Arc<FakeCluster> {
 #[tokio::test(start_paused = true)]
 async fn shared_review_survives_cancelled_requests() {
     let cluster = with_latency(Duration::from_secs(4));
-    let (authn, client) = (
-        authenticator(&cluster, no_rejection_cache()),
-        connection_from("192.0.2.1"),
-    );
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let client = connection_from("192.0.2.1");
     let mut requests: Vec<_> = (0..300)
         .map(|_| Box::pin(status_of(&authn, &client, "good")))
         .collect();
@@ -437,10 +436,8 @@ async fn shared_review_survives_cancelled_requests() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_requests_count_against_their_source() {
     let cluster = with_latency(Duration::from_millis(5));
-    let (authn, bad) = (
-        authenticator(&cluster, no_rejection_cache()),
-        connection_from("192.0.2.1"),
-    );
+    let authn = authenticator(&cluster, no_rejection_cache());
+    let bad = connection_from("192.0.2.1");
     for n in 0..1_000 {
         advance(Duration::from_millis(1)).await;
         poll_immediate(status_of(&authn, &bad, &format!("bad-{n}"))).await;
@@ -514,7 +511,8 @@ fn with_recent_reviews(cluster: &Arc<FakeCluster>) -> Authenticator {
 }
 
 async fn confirm(authn: &Authenticator) -> Result<Confirmation, u16> {
-    let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
+    let digest = TokenDigest::of("good");
+    let headers = bearer("good");
     let confirming = authn.confirm_token(digest, &headers, UNIX_NOW, ReviewWait::Long);
     confirming.await.map_err(|it| it.code.as_u16())
 }
@@ -522,7 +520,8 @@ async fn confirm(authn: &Authenticator) -> Result<Confirmation, u16> {
 #[tokio::test(start_paused = true)]
 async fn confirmation_needs_a_newer_review_than_authentication() {
     let cluster = Arc::new(FakeCluster::default());
-    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    let authn = with_recent_reviews(&cluster);
+    let client = connection_from("192.0.2.1");
     assert_eq!(status_of(&authn, &client, "good").await, OK);
     assert_eq!(confirm(&authn).await, Ok(Confirmation::Recent));
     advance(Duration::from_secs(5)).await;
@@ -537,7 +536,8 @@ async fn confirmation_needs_a_newer_review_than_authentication() {
     assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
     FakeCluster::set(&cluster.is_down, false);
     FakeCluster::set(&cluster.revokes, true);
-    let (source, headers) = (client.peer.ip(), bearer("good"));
+    let source = client.peer.ip();
+    let headers = bearer("good");
     let for_the_admin_api = authn.bearer_user(source, &headers, UNIX_NOW).await;
     assert_eq!(for_the_admin_api.unwrap_err().code, 401);
     assert_eq!(confirm(&authn).await, Err(401));
@@ -547,11 +547,13 @@ async fn confirmation_needs_a_newer_review_than_authentication() {
 #[tokio::test(start_paused = true)]
 async fn hanging_reviewer_delays_only_the_first_confirmation() {
     let cluster = Arc::new(FakeCluster::default());
-    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    let authn = with_recent_reviews(&cluster);
+    let client = connection_from("192.0.2.1");
     assert_eq!(status_of(&authn, &client, "good").await, OK);
     advance(Duration::from_secs(5)).await;
     FakeCluster::set(&cluster.hangs, true);
-    let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
+    let digest = TokenDigest::of("good");
+    let headers = bearer("good");
     for wait in [REVIEW_WAIT, Duration::ZERO] {
         let started = Instant::now();
         let confirming = authn.confirm_token(digest, &headers, UNIX_NOW, ReviewWait::Short);
@@ -563,7 +565,8 @@ async fn hanging_reviewer_delays_only_the_first_confirmation() {
 #[tokio::test(start_paused = true)]
 async fn upstream_401_forces_a_new_review() {
     let cluster = Arc::new(FakeCluster::default());
-    let (authn, client) = (with_recent_reviews(&cluster), connection_from("192.0.2.1"));
+    let authn = with_recent_reviews(&cluster);
+    let client = connection_from("192.0.2.1");
     assert_eq!(status_of(&authn, &client, "good").await, OK);
     authn.expire_token(TokenDigest::of("good")).await;
     assert_eq!(

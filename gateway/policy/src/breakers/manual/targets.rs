@@ -27,7 +27,8 @@ impl Manual {
     /// The endpoints whose breaker is not closed.
     #[must_use]
     pub fn drained(&self) -> Vec<Drained> {
-        let (state, wall) = (self.state.lock(), clock::wall());
+        let state = self.state.lock();
+        let wall = clock::wall();
         let records = state.records.iter();
         let drained = records
             .filter(|it| it.scope == Target::Endpoint)
@@ -65,14 +66,16 @@ impl Manual {
     }
 
     pub(super) fn close_orphans(&self, now: Instant, mut exists: impl FnMut(Target, &str) -> bool) {
-        let (mut state, wall) = (self.state.lock(), clock::wall());
+        let mut state = self.state.lock();
+        let wall = clock::wall();
         let open = state.records.iter().filter(|it| {
             matches!(it.scope, Target::Rule | Target::Cluster) && it.phase(wall).is_some()
         });
         let open: Vec<_> = open.map(|it| (it.scope, it.name.clone())).collect();
         let known = std::mem::take(&mut state.orphan_after);
         for key in open {
-            let (scope, name) = (key.0, key.1.as_str());
+            let scope = key.0;
+            let name = key.1.as_str();
             if exists(scope, name) {
                 continue;
             }

@@ -51,7 +51,8 @@ fn format_1_is_read_and_time_runs_on_while_it_is_stored() {
 
 #[test]
 fn a_replica_that_missed_a_reset_does_not_undo_it() {
-    let (a, b) = (replica(None, true), replica(None, true));
+    let a = replica(None, true);
+    let b = replica(None, true);
     change(&a, Target::Client, "old", TRIP);
     b.merge(&records(&a));
     change(&a, Target::Client, "old", Action::Reset);
@@ -78,7 +79,8 @@ fn closed_records_are_bounded_and_open_ones_stay() {
 
 #[test]
 fn the_breaker_of_a_missing_rule_closes_after_ten_minutes() {
-    let (manual, now) = (replica(None, true), clock::now());
+    let manual = replica(None, true);
+    let now = clock::now();
     change(&manual, Target::Rule, "removed", TRIP);
     let ahead = replica(None, true);
     change(&ahead, Target::Rule, "elsewhere", TRIP);
@@ -115,10 +117,8 @@ async fn two_processes_on_one_file_lose_no_change() {
 #[tokio::test]
 async fn a_file_that_cannot_be_used_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (manual, file) = (
-        replica(Some(dir.path()), false),
-        dir.path().join("breakers.json"),
-    );
+    let manual = replica(Some(dir.path()), false);
+    let file = dir.path().join("breakers.json");
     std::fs::write(&file, "{").unwrap();
     let refused = Manual::open(Arc::clone(&manual.breakers), Some(dir.path()), false).err();
     assert!(refused.unwrap().to_string().contains("remove the file"));

@@ -51,7 +51,8 @@ impl Tripped {
         request: &str,
     ) -> Option<Refusal> {
         let (method, uri) = request.split_once(' ').unwrap_or(("GET", request));
-        let (method, uri): (Method, _) = (method.parse().unwrap(), uri.parse().unwrap());
+        let method: Method = method.parse().unwrap();
+        let uri = uri.parse().unwrap();
         let info = RequestInfo::parse(&method, &uri, &HeaderMap::new()).unwrap();
         let table = &self.table;
         table
@@ -73,10 +74,8 @@ fn a_filter_stops_only_what_matches_all_of_it() {
         user_agents: list(&["agent"]),
         ..BreakerFilter::default()
     };
-    let (gateway, bot) = (
-        tripped(Scope::Client, "bot", &terms(filter)),
-        user("bot", &[]),
-    );
+    let gateway = tripped(Scope::Client, "bot", &terms(filter));
+    let bot = user("bot", &[]);
     for (request, passes) in [
         (PODS, false),
         (&format!("{PODS}?watch=1&sendInitialEvents=true"), false),
@@ -202,7 +201,8 @@ fn the_control_plane_can_read_the_heartbeats_that_a_trip_spares() {
 
 #[test]
 fn operators_pass_a_cluster_trip_but_not_on_behalf_of_others() {
-    let (admin, jane) = (user("root", &["system:masters"]), user("jane", &[]));
+    let admin = user("root", &["system:masters"]);
+    let jane = user("jane", &[]);
     let mut filter = BreakerFilter {
         allow_users: list(&["oidc:*"]),
         allow_groups: list(&["sre"]),
@@ -241,7 +241,8 @@ fn a_breaker_from_before_the_start_continues_where_it_was() {
         from: Percent::NONE,
         over: Duration::from_secs(1000),
     };
-    let (breakers, began) = (live.breakers(), now - Duration::from_secs(400));
+    let breakers = live.breakers();
+    let began = now - Duration::from_secs(400);
     breakers
         .open_ramp(Scope::Client, "u", &terms, ramp, began)
         .unwrap();
@@ -272,7 +273,8 @@ fn health_checks_pass_unless_a_clients_heartbeats_are_stopped() {
         (Scope::Client, "probe", Heartbeats::Stop, false),
     ] {
         let terms = BreakerTerms::new("storm", "oncall", heartbeats, BreakerFilter::default());
-        let (gateway, probe) = (tripped(scope, name, &terms), user("probe", &[]));
+        let gateway = tripped(scope, name, &terms);
+        let probe = user("probe", &[]);
         for path in ["/readyz", "/livez/ping", "/healthz"] {
             assert_eq!(gateway.passes(&probe, path), passes, "{scope:?} {path}");
         }
@@ -300,7 +302,8 @@ fn a_trip_spares_the_leader_election_of_an_unverified_caller() {
 
 #[test]
 fn a_trip_is_narrowed_to_a_cluster_and_sources() {
-    let (info, bot) = (crate::test_request(Method::GET, PODS), user("bot", &[]));
+    let info = crate::test_request(Method::GET, PODS);
+    let bot = user("bot", &[]);
     for (cluster, source, is_stopped) in [
         ("prod", "10.0.0.7", true),
         ("prod", "::ffff:192.0.2.1", true),
@@ -335,7 +338,8 @@ fn a_trip_closes_watches_only_on_request_and_not_while_it_ramps() {
             table.closes_watch(&ClientRequest::new(&info, &manager), now)
         };
         assert!(!closes("/api/v1/pods?watch=1"));
-        let (trips, breakers) = (table.closing_trips(), live.breakers());
+        let trips = table.closing_trips();
+        let breakers = live.breakers();
         terms.filter.close_watches = true;
         breakers.open(scope, name, &terms, None, now).unwrap();
         assert!(trips.has_changed().unwrap() && closes("/api/v1/pods?watch=1"));

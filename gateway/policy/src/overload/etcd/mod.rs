@@ -239,7 +239,8 @@ fn log_changes(cluster: &str, before: &EtcdStatus, after: &EtcdStatus) {
         tracing::warn!(cluster, error, "cannot read the size of etcd");
     }
     if after.filling && !before.filling {
-        let (size_bytes, seconds_until_full) = (after.size_bytes, after.seconds_until_full);
+        let size_bytes = after.size_bytes;
+        let seconds_until_full = after.seconds_until_full;
         tracing::warn!(
             cluster,
             size_bytes,

@@ -136,7 +136,8 @@ impl Space {
     /// A change releases all clients, and the next reading decides anew.
     pub(in crate::overload) fn apply(&mut self, settings: Option<EtcdSettings>) {
         if settings != self.settings {
-            (self.settings, self.tried_at) = (settings, None);
+            self.settings = settings;
+            self.tried_at = None;
             self.held.clear();
         }
     }
@@ -205,9 +206,11 @@ impl Space {
     pub(super) fn finish_reading(&mut self, size: Result<u64, String>, now: Instant) {
         if self.read_at.is_some_and(|read| now >= read + READING_TTL) {
             let old = std::mem::replace(self, Space::new(self.settings));
-            (self.rejected, self.would_reject) = (old.rejected, old.would_reject);
+            self.rejected = old.rejected;
+            self.would_reject = old.would_reject;
         }
-        (self.is_reading, self.tried_at) = (false, Some(now));
+        self.is_reading = false;
+        self.tried_at = Some(now);
         self.early_pause = match size {
             // An apiserver that keeps failing must not be asked more often for it.
             Err(_) if self.error.is_some() => READ_EVERY_WHEN_ALERT,
@@ -276,7 +279,8 @@ impl Space {
             self.held.insert(name.clone(), hold);
         }
 
-        let (clients, reserve) = (self.held.len() as f64, quota * (1.0 - CEILING));
+        let clients = self.held.len() as f64;
+        let reserve = quota * (1.0 - CEILING);
         let strict = ((free - reserve) / HISTORY_SECONDS).max(free / DAY_SECONDS) / clients;
         let trial = (free / HISTORY_SECONDS / clients).max(2.0 * harmless);
         self.held.retain(|name, hold| {
@@ -285,7 +289,9 @@ impl Space {
             let mut periods = (now - hold.blamed_at).as_secs_f64() / HISTORY_SECONDS;
             if is_explained && rate.min(rise) > harmless.max(strict / 2.0) {
                 hold.has_failed_trial |= periods >= 1.0;
-                (hold.blamed_at, hold.renewed_at, periods) = (now, now, 0.0);
+                hold.blamed_at = now;
+                hold.renewed_at = now;
+                periods = 0.0;
             }
             hold.per_second = match periods < 1.0 {
                 true => strict,
@@ -314,7 +320,8 @@ impl Space {
 
     pub(super) fn status(&self) -> EtcdStatus {
         let settings = self.settings.unwrap_or(EtcdSettings::new(None, Mode::Off));
-        let (sizes, growth) = (settings.quota.zip(self.size), whole(self.growth.mean));
+        let sizes = settings.quota.zip(self.size);
+        let growth = whole(self.growth.mean);
         let seconds_until_full = sizes.and_then(|(quota, size)| match quota.saturating_sub(size) {
             0 => Some(0),
             free => free.checked_div(growth),

@@ -102,7 +102,8 @@ const FLOOD: [(&str, u64); 2] = [("flood", 10 * MB), ("other", 1000)];
 fn a_flood_of_two_hours_never_fills_etcd_and_is_released_after_it() {
     for (is_compacted, factor) in [(true, 1), (false, 1), (false, 4)] {
         let mut cluster = Cluster::new(Mode::Enforce);
-        (cluster.history, cluster.factor) = (is_compacted.then(VecDeque::new), factor);
+        cluster.history = is_compacted.then(VecDeque::new);
+        cluster.factor = factor;
         let status = cluster.run(7200, &FLOOD);
         assert_eq!(status.held_clients, ["flood"]);
         assert!(cluster.file < QUOTA / 100 * 95, "{status:?}");
@@ -115,7 +116,8 @@ fn a_client_that_was_fixed_is_released_although_the_file_stays_large() {
     let mut cluster = Cluster::new(Mode::Enforce);
     cluster.run(7200, &FLOOD);
     assert!(cluster.file > QUOTA / 100 * 80);
-    (cluster.in_use, cluster.history) = (100 * MB, Some(VecDeque::new()));
+    cluster.in_use = 100 * MB;
+    cluster.history = Some(VecDeque::new());
     assert!(!cluster.run(1800, &[("flood", 20_000)]).needs_attention());
 }
 
@@ -141,7 +143,8 @@ fn several_heavy_writers_are_held_in_turn() {
 #[test]
 fn a_large_file_that_does_not_grow_holds_nobody_back() {
     let mut cluster = Cluster::new(Mode::Enforce);
-    (cluster.file, cluster.history) = (QUOTA - 10 * MB, Some(VecDeque::new()));
+    cluster.file = QUOTA - 10 * MB;
+    cluster.history = Some(VecDeque::new());
     let status = cluster.run(1800, &[("busy", 2 * MB)]);
     assert_eq!((status.rejected, status.needs_attention()), (0, false));
 }
@@ -242,10 +245,8 @@ fn every_way_to_remove_a_finalizer_is_recognized() {
         FinalizerCheck::of(&info, &headers, body.as_bytes())
             .is_some_and(|check| check.may_remove_from(live.as_bytes()))
     };
-    let (with, without) = (
-        r#"{"metadata":{"finalizers":["a/b"]}}"#,
-        r#"{"metadata":{}}"#,
-    );
+    let with = r#"{"metadata":{"finalizers":["a/b"]}}"#;
+    let without = r#"{"metadata":{}}"#;
     let strategic = r#"{"metadata":{"$deleteFromPrimitiveList/finalizers":["a/b"]}}"#;
     let operations = r#"[{"op":"remove","path":"/metadata/finalizers/0"}]"#;
     for (kind, manager, body, expected) in [

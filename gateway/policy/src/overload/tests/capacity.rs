@@ -68,7 +68,8 @@ fn the_limit_rises_only_while_more_lists_bring_more_throughput() {
     for (cores, expected) in [(2, 2..=4), (16, 16..=32)] {
         let mut sim = Simulation::new(&["a"]);
         let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
-        let (mut running, mut most) = (flood[..2].to_vec(), 0);
+        let mut running = flood[..2].to_vec();
+        let mut most = 0;
         for _ in 0..200 {
             let lists = u32::try_from(running.len()).unwrap();
             let took = 4 * TICK * lists.max(cores) / cores;
@@ -241,8 +242,10 @@ async fn a_list_takes_its_seats_again_when_its_data_comes() {
         }
     }
 
-    let (overload, uri) = (overload(Settings::new("default", MAX_WAIT)), "/api/v1/pods");
-    let (mut now, (sender, chunks)) = (clock::now(), tokio::sync::mpsc::unbounded_channel());
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let uri = "/api/v1/pods";
+    let mut now = clock::now();
+    let (sender, chunks) = tokio::sync::mpsc::unbounded_channel();
     overload.costs.set_size("prod", "", "pods", 10_000_000, now);
     let permit = overload.wait(enter(&overload, uri, now)).await.unwrap();
     let response = Response::new(Body::boxed(Chunks(chunks)));
@@ -272,7 +275,8 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
         ("text/plain; charset=utf-8", LIMIT_INITIAL * 3 / 4),
         ("application/json", LIMIT_INITIAL),
     ] {
-        let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
+        let overload = overload(Settings::new("default", MAX_WAIT));
+        let now = clock::now();
         overload.costs.set_size("prod", "", "pods", 10_000_000, now);
         let _load = [(); 2].map(|()| enter(&overload, "/api/v1/pods", now));
         for tick in 1..=10 {
@@ -281,7 +285,8 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
                 .header("retry-after", "1")
                 .header("content-type", media_type);
             let response = response.body(Body::from(Bytes::new())).unwrap();
-            let (info, entry) = (request(Method::GET, "/api"), enter(&overload, "/api", now));
+            let info = request(Method::GET, "/api");
+            let entry = enter(&overload, "/api", now);
             drop(entry.permit.respond(&info, Some("a"), response, now));
             overload.tick(|_| vec!["a".into()], now + tick * TICK);
         }
@@ -291,7 +296,8 @@ fn only_the_apiservers_own_429s_lower_the_limit() {
 
 #[test]
 fn a_few_small_requests_need_no_fast_ticks() {
-    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let now = clock::now();
     overload.tick(|_| vec!["a".into()], now);
     for (uri, count) in [("/api/v1/pods", 1), ("/api", LIMIT_MIN / 2)] {
         let mut busy = Box::pin(overload.busy());

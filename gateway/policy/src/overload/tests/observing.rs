@@ -30,7 +30,8 @@ fn counts(overload: &Overload, now: Instant) -> [u64; 4] {
 
 #[test]
 fn a_storm_is_counted_and_nothing_waits() {
-    let (overload, start) = (overload(settings(Mode::Observe)), clock::now());
+    let overload = overload(settings(Mode::Observe));
+    let start = clock::now();
     let entries: Vec<_> = (0..50).map(|_| list(&overload, start)).collect();
     let queued: Vec<_> = entries
         .iter()

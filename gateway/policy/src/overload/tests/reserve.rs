@@ -132,7 +132,8 @@ fn a_flood_of_small_requests_shuts_out_neither_a_list_nor_a_busy_client() {
 
 #[test]
 fn underestimated_lists_are_bounded_and_delay_no_get() {
-    let (overload, now) = (overload(Settings::new("default", MAX_WAIT)), clock::now());
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let now = clock::now();
     let enter_as = |client: u32, uri: &str| {
         let client = user(&client.to_string(), &[]);
         let caller = Caller::new(&client, Ipv4Addr::LOCALHOST.into());

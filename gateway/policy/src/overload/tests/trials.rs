@@ -67,7 +67,8 @@ fn only_a_list_that_was_small_before_passes_a_standing_queue() {
     let now = start + 3600 * SECOND;
     complete(enter(&overload, PODS, now), 50 << 20, now);
     let lists: Vec<_> = (0..50).map(|_| enter(&overload, PODS, now)).collect();
-    let (timed_out, later) = (lists.last().unwrap().permit.id.unwrap(), now + MAX_WAIT);
+    let timed_out = lists.last().unwrap().permit.id.unwrap();
+    let later = now + MAX_WAIT;
     overload.main.lock().claim(timed_out, later);
     assert!(!enter(&overload, own_pod, later).is_queued());
     assert!(enter(&overload, "/api/v1/secrets", later).is_queued());

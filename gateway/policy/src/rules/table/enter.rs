@@ -84,7 +84,8 @@ impl<'a> Entering<'a> {
         request: &ClientRequest<'_>,
         input: &'a RuleInput<'a>,
     ) -> Result<(), Refusal> {
-        let (table, now) = (self.table, self.now);
+        let table = self.table;
+        let now = self.now;
         let breakers = table.live.breakers();
         let any_open = breakers.any_open();
         let who = Who::new(&table.cluster, &input.subject, request.impersonator);
@@ -155,7 +156,8 @@ impl<'a> Entering<'a> {
         let mut is_counted = false;
         for (earlier, counted) in &self.shares {
             if Arc::ptr_eq(&earlier.counts, &rule.counts) {
-                (is_counted, verbs) = (true, verbs.without(*counted));
+                is_counted = true;
+                verbs = verbs.without(*counted);
             }
         }
         let mut input = input.under(verbs);
@@ -172,7 +174,9 @@ impl<'a> Entering<'a> {
 
     /// Reserves the request's estimate under the rule's limits in cost and bytes.
     fn reserve_volumes(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Result<bool, Refusal> {
-        let (table, now, info) = (self.table, self.now, input.subject.info);
+        let table = self.table;
+        let now = self.now;
+        let info = input.subject.info;
         for Volume { spec, unit, id } in rule.volumes_for(input) {
             let key = key(*id, &spec.key, spec.client_key, input);
             let bucket = input.counters.debts.get(&key, input.at, Debt::default);
@@ -232,7 +236,8 @@ impl<'a> Entering<'a> {
         if limit.is_some() && self.turn.is_some() {
             self.put_off(rule, input)?;
         } else if let Some(limit) = limit.filter(|limit| limit.spec.queue.is_some()) {
-            let (table, refuse) = (self.table, |rejection| rule.refuse(input, &rejection));
+            let table = self.table;
+            let refuse = |rejection| rule.refuse(input, &rejection);
             let take_token = || self.take_token(rule, input).map_err(refuse);
             let source = rule.permit_source(limit, input);
             match source.acquire(&table.live, input.at, take_token)? {

@@ -304,7 +304,8 @@ mod tests {
                 "trial lists watches",
             ),
         ];
-        let (mut held, mut seen) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut seen = Vec::new();
         for round in 0..40 {
             now += Duration::from_millis(130);
             let user = UserInfo {

@@ -73,7 +73,8 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         }
         request.extensions_mut().insert(Arc::clone(&self.info));
         request.extensions_mut().insert(self.certificate_end);
-        let (handler, state) = (self.serving.handler.clone(), Arc::clone(&self.state));
+        let handler = self.serving.handler.clone();
+        let state = Arc::clone(&self.state);
         let body_timeout = self.serving.options.content_timeout;
         Box::pin(serve(request, handler, state, body_timeout))
     }

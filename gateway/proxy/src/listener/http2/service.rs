@@ -102,7 +102,8 @@ impl Http2Service {
 
     fn check_headers(&self, request: &Request<Incoming>) -> Result<Option<HeaderCharge>, Refusal> {
         // Inserting into a `HeaderMap` that thousands of names have filled would panic.
-        let (names, names_max) = (request.headers().keys_len(), self.header_names_max);
+        let names = request.headers().keys_len();
+        let names_max = self.header_names_max;
         if names > names_max {
             let message = format!("the request has {names} header names; the limit is {names_max}");
             return Err(header_size::too_large(Stage::Request, message));

@@ -44,7 +44,8 @@ pub(super) struct StreamExecutor {
 
 impl<F: Future<Output = ()> + Send + Unpin + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, mut stream: F) {
-        let (timeout, mut timer) = (self.unread_timeout, None);
+        let timeout = self.unread_timeout;
+        let mut timer = None;
         // An async block would hold the stream twice: as it was captured, and pinned.
         let serving = poll_fn(move |cx| match Pin::new(&mut stream).poll(cx) {
             Poll::Ready(()) => Poll::Ready(()),

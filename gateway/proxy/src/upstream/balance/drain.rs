@@ -123,7 +123,8 @@ mod tests {
         spec.slow_start = std::time::Duration::ZERO;
         let view = View::compile(spec, Default::default(), None).unwrap();
         let [a, b] = [0, 1].map(|at| view.endpoints().nth(at).unwrap());
-        let (now, criteria) = (clock::now(), PickCriteria::any(LoadClass::Short));
+        let now = clock::now();
+        let criteria = PickCriteria::any(LoadClass::Short);
         let allow = |percent| view.allow(&[("http://a:1".to_owned(), percent)].into(), now);
         let is_a = |tried: &mut Tried, n| {
             let ticket = view.pick(&criteria, tried, pick::mix(n), now).unwrap();

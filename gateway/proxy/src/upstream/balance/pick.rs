@@ -78,7 +78,8 @@ pub(in crate::upstream) fn choose(
     candidate: impl Fn(usize) -> Candidate,
 ) -> Option<(usize, u32)> {
     let (first, second) = draw(among.len(), random);
-    let (&first, &second) = (among.get(first)?, among.get(second)?);
+    let &first = among.get(first)?;
+    let &second = among.get(second)?;
     // The common case needs no scan of the other endpoints.
     if tier(first) == Tier::Good && tier(second) == Tier::Good {
         return Some(less_loaded(first, second, candidate));
@@ -146,16 +147,19 @@ fn less_loaded(
     second: usize,
     candidate: impl Fn(usize) -> Candidate,
 ) -> (usize, u32) {
-    let (a, b) = (candidate(first), candidate(second));
+    let a = candidate(first);
+    let b = candidate(second);
     let share = |mine: &Candidate, other: &Candidate| {
         (mine.share / slowness(mine.latency, other.latency)).max(1)
     };
-    let (share_a, share_b) = (share(&a, &b), share(&b, &a));
+    let share_a = share(&a, &b);
+    let share_b = share(&b, &a);
     let load = |mine: &Candidate, other: &Candidate| {
         let more = u64::from(is_behind(other.virtual_time, mine.virtual_time));
         u128::from(mine.load.saturating_add(more)) * u128::from(other.share)
     };
-    let (load_a, load_b) = (load(&a, &b), load(&b, &a));
+    let load_a = load(&a, &b);
+    let load_b = load(&b, &a);
     if (load_b, b.virtual_time) < (load_a, a.virtual_time) {
         (second, share_b)
     } else {
@@ -202,7 +206,8 @@ mod tests {
     #[test]
     fn what_was_missed_in_a_pause_is_made_up_for() {
         const TURN: u64 = 1 << 16;
-        let (mut served, mut load) = ([0, 250], [10u64, 10]);
+        let mut served = [0, 250];
+        let mut load = [10u64, 10];
         for n in 0..10_000 {
             let done = usize::from(mix(n) % 20 >= load[0]);
             load[done] -= 1;
@@ -297,7 +302,8 @@ mod tests {
     #[test]
     fn clients_stick_by_share_and_move_only_to_who_grows() {
         let home = |client, third: u32| {
-            let (seed, share) = (|at| mix(at as u64), |at| [100, 100, third][at]);
+            let seed = |at| mix(at as u64);
+            let share = |at| [100, 100, third][at];
             choose_sticky(&[0, 1, 2], client, |_| Tier::Good, seed, share, |_| 0).unwrap()
         };
         let clients = || (0..21_000).map(mix);

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn watches_move_to_a_returned_endpoint_once_it_can_resume_them() {
-        let ((view, [stayed, back]), start) = (two(), clock::now());
+        let (view, [stayed, back]) = two();
+        let start = clock::now();
         let mut handles: Vec<_> = (0..1_000).map(|_| stayed.watches.register()).collect();
         back.schedule.mark_returned(start);
         for tick in 0..400 {
@@ -175,7 +176,8 @@ mod tests {
     #[test]
     fn only_an_endpoint_both_slow_and_far_slower_is_ejected() {
         for (fast, slow, is_ejected) in [(10, 600, true), (10, 400, false), (100, 600, false)] {
-            let ((view, [first, second]), now) = (two(), clock::now());
+            let (view, [first, second]) = two();
+            let now = clock::now();
             first.measure(Duration::from_millis(fast), now);
             second.measure(Duration::from_millis(slow), now);
             view.tick(now);

@@ -159,7 +159,9 @@ mod tests {
     #[test]
     fn turns_follow_shares_and_lag_is_forgotten() {
         let now = clock::now();
-        let (a, b, newest) = (Schedule::new(now), Schedule::new(now), AtomicU64::new(0));
+        let a = Schedule::new(now);
+        let b = Schedule::new(now);
+        let newest = AtomicU64::new(0);
         let mut taken = [0; 2];
         let take = |count: usize, taken: &mut [usize; 2]| {
             for _ in 0..count {
@@ -185,7 +187,8 @@ mod tests {
     #[test]
     fn share_grows_from_a_tenth_to_all_of_it() {
         let start = clock::now();
-        let (schedule, span) = (Schedule::new(start), Duration::from_secs(10));
+        let schedule = Schedule::new(start);
+        let span = Duration::from_secs(10);
         let share = |now| schedule.ramp(1_000, span, now);
         assert_eq!(share(start), 1_000, "never away");
         schedule.mark_returned(start);

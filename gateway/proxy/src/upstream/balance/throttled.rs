@@ -84,7 +84,8 @@ mod tests {
     fn one_caller_stays_away_for_its_time_and_no_other() {
         let now = clock::now();
         let throttled = ThrottledCallers::new(now);
-        let (alice, bob) = (5 << 40 | 1, 6 << 40 | 1);
+        let alice = 5 << 40 | 1;
+        let bob = 6 << 40 | 1;
         assert!(!throttled.has_any(now) && !throttled.contains(alice, now));
         throttled.insert(alice, Duration::from_secs(2), now);
         assert!(throttled.has_any(now) && throttled.contains(alice, now));

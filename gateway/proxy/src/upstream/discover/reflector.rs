@@ -90,7 +90,8 @@ impl Reflector {
         let Some(cluster) = cluster.upgrade() else {
             return Duration::ZERO; // the task is about to be stopped
         };
-        let (name, random) = (cluster.name(), cluster.random());
+        let name = cluster.name();
+        let random = cluster.random();
         if let State::Poll(missing, until) = self.state
             && let left = until.saturating_duration_since(clock::now())
             && !left.is_zero()
@@ -136,7 +137,8 @@ impl Reflector {
 
     /// The first failure is no warning, because every watch ends at some time.
     fn failed(&mut self, cluster: &str, reason: &dyn ToString, random: u64) -> Duration {
-        let (pause, reason) = (self.backoff.fail(random), reason.to_string());
+        let pause = self.backoff.fail(random);
+        let reason = reason.to_string();
         if pause.is_zero() {
             tracing::debug!(cluster, reason, "restarting endpoint discovery");
         } else {
@@ -152,7 +154,8 @@ impl Reflector {
     /// Called only after another verb has worked, so a starting apiserver causes no warning.
     fn log_missing(&mut self, cluster: &str, missing: Verb, interval: Duration) {
         if self.logged.replace(missing) != Some(missing) {
-            let (verb, error) = (missing.as_str(), DiscoveryError::Forbidden(missing));
+            let verb = missing.as_str();
+            let error = DiscoveryError::Forbidden(missing);
             tracing::warn!(
                 cluster,
                 verb,
@@ -170,7 +173,8 @@ impl Reflector {
     ) -> Result<Interruption, DiscoveryError> {
         // The jitter keeps gateways from renewing their watches together.
         let seconds = add_jitter(watch_for, cluster.random()).as_secs().max(1);
-        let (client, slices) = (Client::new(&*cluster, LIMITS), collection());
+        let client = Client::new(&*cluster, LIMITS);
+        let slices = collection();
         let watch = match client.watch(&slices, version, seconds).await {
             Ok(watch) => watch,
             Err(error) => return watch_failed(error),
@@ -185,7 +189,8 @@ impl Reflector {
         };
         drop(cluster);
         // An apiserver that misses its own timeout may have stopped sending events too.
-        let (began, deadline) = (clock::now(), Duration::from_secs(seconds) * 5 / 4);
+        let began = clock::now();
+        let deadline = Duration::from_secs(seconds) * 5 / 4;
         let interruption = open.follow(version, deadline).await?;
         if open.has_events || clock::now().saturating_duration_since(began) >= HEALTHY_AFTER {
             self.backoff.reset();

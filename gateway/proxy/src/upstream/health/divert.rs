@@ -54,7 +54,8 @@ impl Access {
             }
             _ => return None,
         };
-        let (group, subresource) = (info.group(), info.subresource());
+        let group = info.group();
+        let subresource = info.subresource();
         let is_stored = info.is_resource()
             && matches!(subresource, "" | "status" | "scale" | "binding")
             && !matches!(group, "authentication.k8s.io" | "authorization.k8s.io");
@@ -127,7 +128,8 @@ impl Outcomes {
         }
         // Only the comparison ejects, so the detector sees only the outcomes of trials.
         if !self.outlier.is_admitting() {
-            let (ejection, breaker) = (&spec.ejection, &spec.breaker);
+            let ejection = &spec.ejection;
+            let breaker = &spec.breaker;
             self.outlier.observe(outcome, ejection, breaker, now);
         }
     }
@@ -236,7 +238,8 @@ mod tests {
             let view = View::compile(spec, Default::default(), None).unwrap();
             view.endpoints()
                 .for_each(|it| it.probe_status.set(ProbeState::Ready));
-            let (now, requests) = (clock::now(), 0);
+            let now = clock::now();
+            let requests = 0;
             Pair {
                 view,
                 now,

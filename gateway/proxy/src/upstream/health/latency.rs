@@ -27,7 +27,8 @@ pub(in crate::upstream) struct LatencyConnection(Mutex<Option<(u64, Arc<Http2>)>
 
 impl LatencyConnection {
     async fn get(&self, endpoint: &Endpoint, view: &View) -> Option<Arc<Http2>> {
-        let (mut slot, connector) = (self.0.lock().await, &view.own_connector);
+        let mut slot = self.0.lock().await;
+        let connector = &view.own_connector;
         if let Some((generation, sender)) = &*slot
             && *generation == connector.generation
             && !sender.is_closed()

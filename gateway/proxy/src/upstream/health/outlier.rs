@@ -269,7 +269,8 @@ mod tests {
 
     #[test]
     fn failures_in_a_row_eject_and_one_trial_readmits() {
-        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
         fail(&outlier, 4, start);
         succeed(&outlier, start);
         fail(&outlier, 4, start);
@@ -290,7 +291,8 @@ mod tests {
 
     #[test]
     fn failed_trial_doubles_the_time() {
-        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
         let base = EjectionSpec::default().base_time;
         fail(&outlier, 5, start);
         outlier.enter(start + base);
@@ -301,7 +303,8 @@ mod tests {
 
     #[test]
     fn half_of_twenty_in_a_second_trips() {
-        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
         for _ in 0..9 {
             fail(&outlier, 1, start);
             succeed(&outlier, start);
@@ -310,7 +313,8 @@ mod tests {
         assert!(outlier.is_available(start), "nine of nineteen");
         fail(&outlier, 1, start);
         assert!(!outlier.is_available(start), "ten of twenty");
-        let (outlier, spread) = (OutlierDetector::new(start), WINDOW / 4);
+        let outlier = OutlierDetector::new(start);
+        let spread = WINDOW / 4;
         for n in 0..40 {
             fail(&outlier, 1, start + spread * n);
             succeed(&outlier, start + spread * n);
@@ -323,11 +327,9 @@ mod tests {
 
     #[test]
     fn a_trial_that_says_nothing_is_followed_by_one_a_second() {
-        let (outlier, start, ejection) = (
-            OutlierDetector::new(clock::now()),
-            clock::now(),
-            EjectionSpec::default(),
-        );
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
+        let ejection = EjectionSpec::default();
         fail(&outlier, 5, start);
         let over = start + ejection.base_time;
         outlier.enter(over);
@@ -343,7 +345,8 @@ mod tests {
 
     #[test]
     fn lost_trial_is_made_again() {
-        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
         fail(&outlier, 5, start);
         let over = start + EjectionSpec::default().base_time;
         outlier.enter(over);
@@ -353,7 +356,8 @@ mod tests {
 
     #[test]
     fn a_trial_long_after_the_ejection_is_still_the_only_one() {
-        let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+        let outlier = OutlierDetector::new(clock::now());
+        let start = clock::now();
         fail(&outlier, 5, start);
         let late = start + EJECTION_MAX;
         assert!(outlier.is_available(late));
@@ -370,7 +374,8 @@ mod tests {
         let ejection = EjectionSpec::default();
         let base = ejection.base_time;
         for (healthy, next) in [(WINDOW, base * 2), (EJECTION_MAX, base)] {
-            let (outlier, start) = (OutlierDetector::new(clock::now()), clock::now());
+            let outlier = OutlierDetector::new(clock::now());
+            let start = clock::now();
             outlier.eject(&ejection, start);
             outlier.enter(start + base);
             assert!(succeed(&outlier, start + base));

@@ -203,7 +203,8 @@ impl ProbeCounter {
     /// Lets the next probe of a ready endpoint decide alone.
     fn forget_readiness(&mut self) {
         if self.state == ProbeState::Ready {
-            (self.state, self.contrary) = (ProbeState::Unprobed, 0);
+            self.state = ProbeState::Unprobed;
+            self.contrary = 0;
         }
     }
 
@@ -257,10 +258,8 @@ async fn connect(
     opening: &mut Opening,
 ) -> Result<(Http2, JoinHandle<()>), ProbeError> {
     let task = opening.get_or_insert_with(|| {
-        let (connector, address) = (
-            Arc::clone(&view.own_connector),
-            Arc::clone(&endpoint.address),
-        );
+        let connector = Arc::clone(&view.own_connector);
+        let address = Arc::clone(&endpoint.address);
         AbortOnDropHandle::new(tokio::spawn(async move {
             let (sender, driver) = connector.http2(&address, Window::Narrow).await?;
             Ok((sender, tokio::spawn(driver)))
@@ -290,7 +289,9 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         contrary: 0,
         refusals: 0,
     };
-    let (mut connection, mut opening, mut generation) = (None, None, 0);
+    let mut connection = None;
+    let mut opening = None;
+    let mut generation = 0;
     let mut was_hinted = false;
     // The last response, if its connection had carried several probes.
     let mut last_status = None;
@@ -301,10 +302,12 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         // Reconnect with a new certificate: the apiserver checks the old one's expiry on each
         // request.
         if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
-            (connection, opening) = (None, None);
+            connection = None;
+            opening = None;
         }
         let response = probe(&endpoint, &view, &mut connection, &mut opening).await;
-        let (probes, status) = (&endpoint.probe_status, response.as_ref().ok().copied());
+        let probes = &endpoint.probe_status;
+        let status = response.as_ref().ok().copied();
         // Another response on another connection may be from another process.
         let is_new = connection.as_ref().is_some_and(|it| !it.is_reused);
         if is_new && last_status.is_some() && last_status != status {
@@ -397,7 +400,8 @@ async fn send_probe(
         None => connect(endpoint, view, opening).await?,
     };
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
-    let (path, mut status) = (&view.spec.health.path, StatusCode::LOOP_DETECTED);
+    let path = &view.spec.health.path;
+    let mut status = StatusCode::LOOP_DETECTED;
     if is_new || !is_chained() {
         status = request(endpoint, view, &sender, path, true).await?;
     }

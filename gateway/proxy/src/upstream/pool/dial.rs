@@ -29,7 +29,8 @@ impl Dialer {
         connect: impl Fn(SocketAddr) -> F,
     ) -> io::Result<T> {
         self.sort(&mut addresses);
-        let (mut attempts, mut first_error) = (FuturesUnordered::new(), None);
+        let mut attempts = FuturesUnordered::new();
+        let mut first_error = None;
         for address in addresses {
             attempts.push(connect(address));
             match tokio::time::timeout(ATTEMPT_DELAY, attempts.next()).await {
@@ -85,7 +86,8 @@ mod tests {
     /// The port that was reached within two seconds, and the milliseconds spent.
     async fn dial(dialer: &Dialer, ports: &[u16]) -> (Option<u16>, u128) {
         let addresses = ports.iter().map(|&port| ([127, 0, 0, 1], port).into());
-        let (dialing, began) = (dialer.dial(addresses.collect(), connect), Instant::now());
+        let dialing = dialer.dial(addresses.collect(), connect);
+        let began = Instant::now();
         let dialed = timeout(Duration::from_secs(2), dialing).await;
         (
             dialed.ok().and_then(Result::ok),

@@ -289,12 +289,15 @@ impl Inner {
     /// Starts a background connect for the current worker.
     #[cold]
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
-        let (mut opening, here) = (self.opening.lock(), workers::here());
+        let mut opening = self.opening.lock();
+        let here = workers::here();
         let is_calm = opening.in_progress == 0 && !opening.lanes.contains(&here);
         // This connection only saves CPU, so it leaves the last descriptors to those that are needed.
         if is_calm && quota::CONNECTIONS.is_ample() {
             opening.lanes.push(here);
-            let (inner, to, connector) = (Arc::clone(self), Arc::clone(to), Arc::clone(connector));
+            let inner = Arc::clone(self);
+            let to = Arc::clone(to);
+            let connector = Arc::clone(connector);
             tokio::spawn(async move {
                 let proof = Proof::of(&to, &connector);
                 if inner.open_spare(&to, &connector, proof).await {
@@ -327,7 +330,8 @@ impl Inner {
                 is_healthy = proof.passes(&sender) => if !is_healthy { return false },
             }
         }
-        let (to, opened) = (Arc::clone(to), Ok((sender, driver)));
+        let to = Arc::clone(to);
+        let opened = Ok((sender, driver));
         self.finish_opening(&mut self.opening.lock(), opened, to, connector, socket);
         true
     }
@@ -346,7 +350,8 @@ impl Inner {
         };
         opening.in_progress += 1;
         let inner = Arc::clone(self);
-        let (to, connector) = (Arc::clone(to), Arc::clone(connector));
+        let to = Arc::clone(to);
+        let connector = Arc::clone(connector);
         // A separate task, so that the connection outlives the request that needed it.
         tokio::spawn(async move {
             let opened = connector.http2(&to, inner.window).await;

@@ -97,7 +97,8 @@ impl Resolver {
             is_idle
         });
         if is_new {
-            let (running, state) = (lookup(), self.state.clone());
+            let running = lookup();
+            let state = self.state.clone();
             tokio::spawn(async move {
                 let found = tokio::time::timeout(LOOKUP_TIMEOUT, running).await;
                 let timed_out = |_| Err(io::Error::other("the DNS lookup timed out"));

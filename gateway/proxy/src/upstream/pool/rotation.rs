@@ -36,7 +36,9 @@ pub(super) fn spawn(
     to: &Arc<Address>,
     connector: &Arc<Connector>,
 ) -> AbortOnDropHandle<()> {
-    let (pool, to, connector) = (Arc::clone(pool), Arc::clone(to), Arc::clone(connector));
+    let pool = Arc::clone(pool);
+    let to = Arc::clone(to);
+    let connector = Arc::clone(connector);
     let jitter = Duration::from_millis(RandomState::new().hash_one(number) % JITTER_MILLIS);
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut pause = ROTATE_AFTER + jitter;

@@ -71,7 +71,8 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
         tracing::warn!("{line}");
     }
     let idle = args.foreign.explain();
-    let (engine, replica) = (args.engine.clone(), args.replica.clone());
+    let engine = args.engine.clone();
+    let replica = args.replica.clone();
     let (mut spec, idle) = match idle.and_then(|idle| Ok((lower(args)?, idle))) {
         Ok(lowered) => lowered,
         Err(e) => return fail(e),

@@ -28,7 +28,8 @@ pub(super) fn verify(
         .get(..INTERMEDIATES_MAX)
         .unwrap_or(intermediates);
     x509_v1::verify_certificate(leaf, intermediates, now)?;
-    let (intermediates, roots) = (parse_all(intermediates), parse_all(roots));
+    let intermediates = parse_all(intermediates);
+    let roots = parse_all(roots);
     let mut subject = leaf;
     for (below, _) in (0..).zip(&intermediates) {
         let mut issuers = intermediates.iter().filter(|it| it.is_ca());

@@ -43,7 +43,8 @@ const GRANTEES: &str = "
 /// Revokes the default grants if that has not been done yet, and warns about those that remain.
 /// It is no error if the server refuses to revoke them.
 pub(super) async fn restrict(client: &Client) -> Result<(), Error> {
-    let (mut unused, mut remaining) = (Vec::<String>::new(), Vec::new());
+    let mut unused = Vec::<String>::new();
+    let mut remaining = Vec::new();
     // In this order: another replica that revokes in between must not cause a warning here.
     let table = client.query_opt(TABLE, &[]).await?;
     for row in client.query(DEFAULT_GRANTS, &[]).await? {

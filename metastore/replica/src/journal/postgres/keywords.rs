@@ -8,7 +8,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// `None` if the text is not of that form.
 pub(super) fn to_url(text: &str) -> Option<String> {
-    let (mut chars, mut parameters) = (text.chars().peekable(), Vec::<(String, String)>::new());
+    let mut chars = text.chars().peekable();
+    let mut parameters = Vec::<(String, String)>::new();
     loop {
         skip_spaces(&mut chars);
         if chars.peek().is_none() {
@@ -36,7 +37,8 @@ fn skip_spaces(chars: &mut Peekable<Chars<'_>>) {
 }
 
 fn value(chars: &mut Peekable<Chars<'_>>) -> Option<String> {
-    let (is_quoted, mut value) = (chars.next_if_eq(&'\'').is_some(), String::new());
+    let is_quoted = chars.next_if_eq(&'\'').is_some();
+    let mut value = String::new();
     loop {
         match chars.next() {
             None => return (!is_quoted).then_some(value),

@@ -83,11 +83,10 @@ pub(super) async fn connect(
 ) -> JournalResult<(Postgres, Role)> {
     let mut target = url::parse(options)?;
     let mut config = target.servers.swap_remove(index).config;
-    let (tls, mode) = (
-        MakeRustlsConnect::new(target.tls.client()?),
-        config.get_ssl_mode(),
-    );
-    let (store, events) = (options.store.clone(), Arc::<Events>::default());
+    let tls = MakeRustlsConnect::new(target.tls.client()?);
+    let mode = config.get_ssl_mode();
+    let store = options.store.clone();
+    let events = Arc::<Events>::default();
     let mut opened = open(&config, tls.clone(), &store, &events).await;
     // As psql does, for a server that offers TLS but does not accept it from this client.
     if (mode, target.tls.verify) == (SslMode::Prefer, Verify::Nothing)
@@ -159,7 +158,8 @@ async fn open(
     events: &Arc<Events>,
 ) -> Result<(Client, AbortOnDropHandle<()>), tokio_postgres::Error> {
     let (client, mut connection) = Box::pin(config.connect(tls)).await?;
-    let (store, events) = (store.to_owned(), Arc::clone(events));
+    let store = store.to_owned();
+    let events = Arc::clone(events);
     let task = tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
             match message {
@@ -253,7 +253,9 @@ impl Session for Postgres {
         row: Option<Row>,
     ) -> JournalResult<bool> {
         let (key, value) = row.unzip();
-        let (expected, head, value) = (expected.as_deref(), head.as_ref(), value.as_deref());
+        let expected = expected.as_deref();
+        let head = head.as_ref();
+        let value = value.as_deref();
         let address = self.head_address.lock().clone();
         let parameters: [&(dyn ToSql + Sync); 6] =
             [&self.store, &address, &expected, &head, &key, &value];

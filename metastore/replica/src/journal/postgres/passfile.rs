@@ -18,7 +18,8 @@ pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
 
 /// The first field without its escapes, and what follows its colon.
 fn field(text: &str) -> (String, Option<&str>) {
-    let (mut chars, mut field) = (text.chars(), String::new());
+    let mut chars = text.chars();
+    let mut field = String::new();
     loop {
         match chars.next() {
             None => return (field, None),

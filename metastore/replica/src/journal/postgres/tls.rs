@@ -127,7 +127,8 @@ impl ServerCertVerifier for Verifier {
         } else if let Some(leaf) = x509_v1::parse(der) {
             super::chain::verify(&leaf, intermediates, &self.roots, now)?;
         } else {
-            let (leaf, algorithms) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
+            let leaf = ParsedCertificate::try_from(der)?;
+            let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
                 &leaf,
                 &self.anchors,

@@ -113,7 +113,8 @@ fn split_query(url: &str) -> (&str, &str) {
 
 /// Returns the parameters that are left for tokio-postgres, and the others.
 fn take_parameters(query: &str) -> (String, Parameters) {
-    let (mut rest, mut own) = (Vec::new(), Parameters::default());
+    let mut rest = Vec::new();
+    let mut own = Parameters::default();
     for parameter in query.split('&').filter(|it| !it.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
@@ -190,11 +191,9 @@ fn tls(url: Parameters, flags: &TlsFiles) -> JournalResult<(SslMode, Tls)> {
 
 /// One configuration for each host, so that each attempt has its own timeout and error.
 fn servers(shared: &Config, port_count: usize, passwords: &str) -> JournalResult<Vec<Server>> {
-    let (hosts, addresses, ports) = (
-        shared.get_hosts(),
-        shared.get_hostaddrs(),
-        shared.get_ports(),
-    );
+    let hosts = shared.get_hosts();
+    let addresses = shared.get_hostaddrs();
+    let ports = shared.get_ports();
     let count = hosts.len().max(addresses.len());
     if count == 0 {
         return Err(invalid("no host"));

@@ -40,7 +40,8 @@ impl Kubelet {
 
     pub(super) async fn run(&self) {
         let mut session = Session::new(&self.client, PROTOBUF);
-        let (path, mut last) = (format!("{LEASES}/{}", self.name), None::<Envelope>);
+        let path = format!("{LEASES}/{}", self.name);
+        let mut last = None::<Envelope>;
         // No two attempts have the same time.
         for seconds in 1_800_000_000.. {
             tokio::time::sleep(PAUSE).await;
@@ -96,7 +97,8 @@ impl Kubelet {
                 Envelope::parse(&stored.value).lease.spec.renewed.seconds,
             )
         };
-        let (acknowledged, mut previous) = (self.acknowledged.lock().clone(), 0);
+        let acknowledged = self.acknowledged.lock().clone();
+        let mut previous = 0;
         for (revision, seconds) in acknowledged {
             assert_eq!(
                 stored_at(revision).await,

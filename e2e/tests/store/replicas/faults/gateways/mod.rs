@@ -142,7 +142,8 @@ async fn inject_all(hosts: &[Host], replicas: &mut [Replica], writes: &Count) {
     join_all(hosts.iter().map(Host::uses_fast_paths)).await;
     for seed in super::seeds() {
         for fault in [Fault::Kill, Fault::Pause, Fault::Partition] {
-            let (leader, began) = (leader(replicas, None).await, std::time::Instant::now());
+            let leader = leader(replicas, None).await;
+            let began = std::time::Instant::now();
             let at = (leader + usize::from(seed.is_multiple_of(2))) % 3;
             inject(fault, at, hosts, replicas, writes).await;
             // Two of the three are followers.
@@ -187,7 +188,8 @@ async fn scenario(dir: &Path) {
     }
     for (host, url) in hosts.iter().zip(urls.iter().cycle().skip(1)) {
         host.kubelet.assert_stored_in(url).await;
-        let (Reader { gets, lists, .. }, renewals) = (&host.reader, &host.kubelet.renewals);
+        let Reader { gets, lists, .. } = &host.reader;
+        let renewals = &host.kubelet.renewals;
         println!("gets {gets:?}, lists {lists:?}, renewals {renewals:?}");
     }
 }

@@ -57,7 +57,8 @@ const TOO_SOON: &str = "outage: its signing key is unknown, and the issuer's key
 
 #[tokio::test(start_paused = true)]
 async fn unknown_key_id_triggers_a_rate_limited_fetch() {
-    let (old, new) = (Signer::new("ES256", "old"), Signer::new("ES256", "new"));
+    let old = Signer::new("ES256", "old");
+    let new = Signer::new("ES256", "new");
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     assert_eq!(
@@ -106,7 +107,8 @@ async fn concurrent_requests_share_one_fetch() {
 
 #[tokio::test(start_paused = true)]
 async fn withdrawn_key_invalidates_its_cached_tokens() {
-    let (old, new) = (Signer::new("ES256", "old"), Signer::new("ES256", "new"));
+    let old = Signer::new("ES256", "old");
+    let new = Signer::new("ES256", "new");
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     let token = old.sign(&service_account_claims());
@@ -123,7 +125,8 @@ async fn withdrawn_key_invalidates_its_cached_tokens() {
 
 #[tokio::test(start_paused = true)]
 async fn key_without_an_id_is_rotated() {
-    let (old, new) = (Signer::new("ES256", ""), Signer::new("ES256", ""));
+    let old = Signer::new("ES256", "");
+    let new = Signer::new("ES256", "");
     let issuer = FakeIssuer::new(old.json_set());
     let tokens = verifier_for(&issuer);
     assert_eq!(

@@ -16,7 +16,9 @@ async fn name(authn: &Authenticator, token: &str, wait: ReviewWait) -> (String, 
         names_by_signature: true,
         ..IdentifyOptions::default()
     };
-    let (client, headers, started) = (connection_from("192.0.2.1"), bearer(token), Instant::now());
+    let client = connection_from("192.0.2.1");
+    let headers = bearer(token);
+    let started = Instant::now();
     let name = match authn
         .identify_with(client.peer.ip(), &client, &headers, UNIX_NOW, options)
         .await
@@ -201,7 +203,9 @@ fn claims(account: &str, audience: &str) -> Value {
 }
 
 async fn confirm(authn: &Authenticator, token: &str, wait: ReviewWait) -> (bool, Duration) {
-    let (digest, headers, started) = (TokenDigest::of(token), bearer(token), Instant::now());
+    let digest = TokenDigest::of(token);
+    let headers = bearer(token);
+    let started = Instant::now();
     let result = authn.confirm_token(digest, &headers, UNIX_NOW, wait).await;
     (
         result.unwrap() != Confirmation::Unavailable,
@@ -212,9 +216,11 @@ async fn confirm(authn: &Authenticator, token: &str, wait: ReviewWait) -> (bool,
 #[tokio::test(start_paused = true)]
 async fn signature_names_an_account_at_once_and_any_doubt_gets_a_review() {
     let (authn, signer) = with_account_keys().await;
-    let (valid, mut expired) = (claims("agent", "cluster"), claims("agent", "cluster"));
+    let valid = claims("agent", "cluster");
+    let mut expired = claims("agent", "cluster");
     expired["exp"] = 1.into();
-    let (named, reviewed) = ((AGENT, Duration::ZERO), ("reviewed", LATENCY));
+    let named = (AGENT, Duration::ZERO);
+    let reviewed = ("reviewed", LATENCY);
     for (token, (user, wait)) in [
         (signer.sign(&valid), named),
         (signer.sign(&expired), reviewed),

@@ -109,7 +109,8 @@ impl Model {
 /// Returns whether the flood was held back.
 fn run(seed: u64) -> bool {
     let mut model = Model::new(seed);
-    let (is_bypassed, is_creator) = (seed & 1 == 0, seed & 2 == 0);
+    let is_bypassed = seed & 1 == 0;
+    let is_creator = seed & 2 == 0;
     let flood = FLOOD_START..FLOOD_START + 600 + model.random.below(3000);
     let flood_bytes = MB / 2 + model.random.below(MB);
     let bypass_start = model.random.below(flood.end);
