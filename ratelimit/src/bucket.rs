@@ -110,9 +110,10 @@ impl Bucket {
             let at = at.map_or(0, Nanos::as_u64).max(now.as_nanos());
             let full_at = at.saturating_add(quota.interval_nanos());
             let delay = Moment::from_nanos(full_at.saturating_sub(quota.fill_nanos())).since(now);
-            match delay <= wait {
-                true => Ok((delay, Nanos::from(full_at))),
-                false => Err(delay.saturating_sub(wait)),
+            if delay <= wait {
+                Ok((delay, Nanos::from(full_at)))
+            } else {
+                Err(delay.saturating_sub(wait))
             }
         };
         self.decide(quota, now, random, |_| {

@@ -42,9 +42,10 @@ fn warning(earlier: &[RuleWithSource<'_>], ban: RuleWithSource<'_>) -> Option<Di
         *rule.name, *ban.1.name, *ban.0.metadata.name
     );
     let place = format!("{}:{}", ban.0.file().display(), ban.1.name.at.line);
-    let help = match *rule.exempt {
-        true => format!("put it after {place}, or exclude its requests there"),
-        false => format!("add `continue: true`, or exclude its requests at {place}"),
+    let help = if *rule.exempt {
+        format!("put it after {place}, or exclude its requests there")
+    } else {
+        format!("add `continue: true`, or exclude its requests at {place}")
     };
     Some(owner.source.diagnostic(rule.name.at, message, Some(help)))
 }

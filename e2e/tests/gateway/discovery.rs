@@ -142,9 +142,10 @@ async fn grant(direct: &Client, verbs: &[&str]) {
     eventually("the permission to apply", LIMIT, || async {
         let response = direct.once("POST", path, review.to_string()).await;
         let response = response.map_err(|e| e.to_string())?.json();
-        match response["status"]["allowed"] == true {
-            true => Ok(()),
-            false => Err(response.to_string()),
+        if response["status"]["allowed"] == true {
+            Ok(())
+        } else {
+            Err(response.to_string())
         }
     })
     .await;
@@ -172,9 +173,10 @@ async fn wait_for_slice(stack: &Stack, addresses: &[&str]) {
             .filter_map(|it| it["addresses"][0].as_str())
             .collect();
         listed.sort_unstable();
-        match listed == addresses {
-            true => Ok(()),
-            false => Err(slice.to_string()),
+        if listed == addresses {
+            Ok(())
+        } else {
+            Err(slice.to_string())
         }
     })
     .await;
@@ -208,9 +210,10 @@ async fn wait_for_discovery(stack: &Stack, addresses: &[&str]) -> Duration {
 async fn wait_for_watch(stack: &Stack) {
     eventually("the watch", LIMIT, || async {
         let all = endpoints(stack).await;
-        match all.iter().any(|(_, long)| *long > 0) {
-            true => Ok(()),
-            false => Err(format!("{all:?}")),
+        if all.iter().any(|(_, long)| *long > 0) {
+            Ok(())
+        } else {
+            Err(format!("{all:?}"))
         }
     })
     .await;

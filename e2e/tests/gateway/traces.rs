@@ -447,9 +447,10 @@ async fn tunnel_span_lasts_until_the_tunnel_closes() {
         LIMIT,
         || async {
             let spans = fixture.spans.lock();
-            match spans.iter().any(|it| it.name == "upstream") {
-                true => Ok(()),
-                false => Err(format!("{spans:?}")),
+            if spans.iter().any(|it| it.name == "upstream") {
+                Ok(())
+            } else {
+                Err(format!("{spans:?}"))
             }
         },
     )

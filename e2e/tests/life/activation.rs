@@ -97,9 +97,10 @@ async fn inherited_sockets_are_used_and_survive_an_upgrade() {
     // A third process, started by hand.
     let mut third = gateway.successor();
     eventually("the second process to exit", TIMEOUT, || async {
-        match std::path::Path::new(&format!("/proc/{number}/exe")).exists() {
-            true => Err("still running".to_owned()),
-            false => Ok(()),
+        if std::path::Path::new(&format!("/proc/{number}/exe")).exists() {
+            Err("still running".to_owned())
+        } else {
+            Ok(())
         }
     })
     .await;

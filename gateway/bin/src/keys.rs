@@ -30,9 +30,10 @@ impl Keys {
                 keys.push(key.ok_or(InvalidKey(index + 1))?);
             }
         }
-        match keys.is_empty() {
-            true => Err(InvalidKey(1)),
-            false => Ok(Keys(keys)),
+        if keys.is_empty() {
+            Err(InvalidKey(1))
+        } else {
+            Ok(Keys(keys))
         }
     }
 

@@ -58,9 +58,10 @@ impl<'a> Clause<'a> {
     }
 
     fn form(&self, is_list: bool) -> Option<Form> {
-        let kind = match is_list {
-            true => "PartialObjectMetadataList",
-            false => "PartialObjectMetadata",
+        let kind = if is_list {
+            "PartialObjectMetadataList"
+        } else {
+            "PartialObjectMetadata"
         };
         match self.target {
             _ if !self.is_plain => None,

@@ -252,9 +252,10 @@ impl Cache {
     #[must_use]
     pub fn mode(&self) -> Mode {
         let settings = self.shared.settings.load();
-        match settings.is_off() {
-            true => Mode::Off,
-            false => settings.mode,
+        if settings.is_off() {
+            Mode::Off
+        } else {
+            settings.mode
         }
     }
 

@@ -136,9 +136,12 @@ impl Round {
             match list {
                 Ok(list) => {
                     let revision = list.revision;
-                    let is_held_up = old.is_some_and(|old| match old.is_stuck {
-                        true => revision >= old.revision,
-                        false => revision == old.revision,
+                    let is_held_up = old.is_some_and(|old| {
+                        if old.is_stuck {
+                            revision >= old.revision
+                        } else {
+                            revision == old.revision
+                        }
                     });
                     let writes = list.items.iter().filter_map(|item| revision_of(item));
                     round.write = writes.fold(round.write, u64::max);

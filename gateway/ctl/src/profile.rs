@@ -133,9 +133,10 @@ fn bytes(count: u64) -> String {
 }
 
 pub(crate) fn object_table(rows: &[[String; 4]]) -> String {
-    match rows.is_empty() {
-        true => String::new(),
-        false => format!("\nMost written objects:\n{}", table(OBJECT_HEAD, rows)),
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\nMost written objects:\n{}", table(OBJECT_HEAD, rows))
     }
 }
 

@@ -286,9 +286,10 @@ pub async fn reset(clusters: &Clusters, body: ResetBody) -> Change {
         let Some(reset) = reset_limit(&guards, name, body.key.as_deref()).await? else {
             return Ok(format!("guard {name} is reset"));
         };
-        let message = match reset.was_latched {
-            true => format!("guard {name} is reset"),
-            false => format!("guard {name} was not latched; its count is reset"),
+        let message = if reset.was_latched {
+            format!("guard {name} is reset")
+        } else {
+            format!("guard {name} was not latched; its count is reset")
         };
         let message = save(&guards, message).await;
         let pods = remaining(&guards, reset.abandoned).await;
@@ -337,9 +338,10 @@ async fn remaining(guards: &ClusterGuards, pods: Vec<Abandoned>) -> Vec<String> 
         let path = Resource::core("pods")
             .api()
             .object(&pod.namespace, &pod.name);
-        let read = match Instant::now() < deadline {
-            true => timeout_at(deadline, reader.get(path)).await.ok(),
-            false => None,
+        let read = if Instant::now() < deadline {
+            timeout_at(deadline, reader.get(path)).await.ok()
+        } else {
+            None
         };
         let remains = match read {
             Some(Ok(live)) => live.is_some_and(|it| uid(&it) == pod.uid && !is_terminating(&it)),

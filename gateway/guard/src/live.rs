@@ -86,9 +86,10 @@ impl LiveReader<'_> {
 
 /// The cached metadata of a resource. Starts a feed, which holds whole objects, so Secrets have none.
 pub(crate) fn view(cache: &Cache, resource: Resource<'_>) -> Option<View> {
-    match resource.is("", "secrets") {
-        true => None,
-        false => cache.metadata_view(resource.group, resource.version, resource.plural),
+    if resource.is("", "secrets") {
+        None
+    } else {
+        cache.metadata_view(resource.group, resource.version, resource.plural)
     }
 }
 

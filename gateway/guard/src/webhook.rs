@@ -61,9 +61,10 @@ async fn review(guards: &ClusterGuards, bytes: &Bytes) -> Option<Value> {
     let request = review.get("request")?;
     let decision = decide(guards, request, &share).await;
     let status = decision.denial.as_ref().map(|denial| {
-        let (code, reason) = match denial.is_temporary {
-            true => (429, "TooManyRequests"),
-            false => (403, "Forbidden"),
+        let (code, reason) = if denial.is_temporary {
+            (429, "TooManyRequests")
+        } else {
+            (403, "Forbidden")
         };
         let cause = json!({"reason": CAUSE, "field": denial.guard, "message": denial.message});
         let retry_after = denial.retry_after(text(request, "/subResource"));

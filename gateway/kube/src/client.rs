@@ -53,9 +53,10 @@ impl Response {
     /// # Errors
     /// [`Error::Status`] for any other status.
     pub fn success(self) -> Result<Self, Error> {
-        match self.status.is_success() {
-            true => Ok(self),
-            false => Err(Error::of_status(self.status, Status::read(&self.body))),
+        if self.status.is_success() {
+            Ok(self)
+        } else {
+            Err(Error::of_status(self.status, Status::read(&self.body)))
         }
     }
 

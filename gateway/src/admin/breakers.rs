@@ -416,9 +416,10 @@ impl Context {
         let by = &*change.who.name;
         let reason = &*change.reason;
         tracing::info!(change = message.trim_end(), by, reason, "breaker updated");
-        let kept = match self.is_kept {
-            true => self.manual.keep().await,
-            false => PersistStatus::default(),
+        let kept = if self.is_kept {
+            self.manual.keep().await
+        } else {
+            PersistStatus::default()
         };
         warnings.extend(kept.warnings.iter().map(ToString::to_string));
         warnings.splice(..0, hint.iter().map(|it| it.text().to_owned()));

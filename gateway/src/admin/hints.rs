@@ -35,9 +35,10 @@ pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) ->
     let named: Vec<_> = named.map(|(_, profile)| profile).collect();
     if named.is_empty() {
         let similar = similar(name, clients().map(|(client, _)| client));
-        let hint = match similar.is_empty() {
-            true => String::new(),
-            false => format!("; did you mean {}?", quoted(similar).join(" or ")),
+        let hint = if similar.is_empty() {
+            String::new()
+        } else {
+            format!("; did you mean {}?", quoted(similar).join(" or "))
         };
         let text = format!("no recent client of this replica matches {name:?}{hint}");
         return Some(Hint::UnknownClient(text));

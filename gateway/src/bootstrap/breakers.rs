@@ -179,9 +179,10 @@ impl Targets for ActiveTargets {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         for cluster in gauges::clusters(&self.0.load()) {
             for (view, it) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
-                let of_all = match cluster.is_ejected_for_stalls(&it.id, now) {
-                    true => Ejection::Stalled,
-                    false => Ejection::All,
+                let of_all = if cluster.is_ejected_for_stalls(&it.id, now) {
+                    Ejection::Stalled
+                } else {
+                    Ejection::All
                 };
                 let gates = [
                     (of_all, view.gate),

@@ -52,9 +52,10 @@ impl Shares {
     fn of(limit: usize, workers: usize, serves_etcd: bool) -> Self {
         let reserve = FIXED + PER_WORKER * workers + RESERVE_MAX.min(limit / 8);
         let sockets = limit.saturating_sub(reserve);
-        let proxied = match serves_etcd {
-            true => sockets - ETCD_RESERVE_MAX.min(sockets / 2),
-            false => sockets,
+        let proxied = if serves_etcd {
+            sockets - ETCD_RESERVE_MAX.min(sockets / 2)
+        } else {
+            sockets
         };
         // An upgraded connection no longer counts as a client, so a tunnel pays for both its sockets.
         let pooled_connections = proxied / 16;

@@ -326,9 +326,10 @@ fn config_file(dir: &Path, options: &DevOptions, is_upstream: bool) -> String {
     let [cert, key, ca] = ["pki/server.crt", "pki/server.key", "pki/ca.crt"].map(path);
     let tls = format!("{{ certFile: {cert}, keyFile: {key}, clientCAFile: {ca} }}");
     let [data, rules, audit, state] = ["data", "rules", "audit.log", "state"].map(path);
-    let upstream = match is_upstream {
-        true => format!("  upstreamDir: {}\n", path("upstream")),
-        false => String::new(),
+    let upstream = if is_upstream {
+        format!("  upstreamDir: {}\n", path("upstream"))
+    } else {
+        String::new()
     };
     format!(
         "# Written by `sluice run --dev` at each start; copy it to change it.\n\
@@ -407,9 +408,10 @@ pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &
         afresh = "use another --dir";
     }
     let urls = Vec::from_iter(files.apiservers.iter().map(|it| format!("https://{it}")));
-    let apiservers = match urls.is_empty() {
-        true => String::new(),
-        false => format!("apiservers: {}\n", urls.join(" ")),
+    let apiservers = if urls.is_empty() {
+        String::new()
+    } else {
+        format!("apiservers: {}\n", urls.join(" "))
     };
     format!(
         "\n\

@@ -232,9 +232,10 @@ impl Components {
             found.add(Section::Host, text, fix);
         }
         if control::audit_policy::configured(&self.config).is_err() {
-            let text = match self.has_audit_policy {
-                true => "audit.policyFile is unusable, so the last good policy is active",
-                false => "audit.policyFile is unusable, so every request is logged",
+            let text = if self.has_audit_policy {
+                "audit.policyFile is unusable, so the last good policy is active"
+            } else {
+                "audit.policyFile is unusable, so every request is logged"
             };
             let fix = "correct it; `sluice check` on that host shows the error";
             found.add(Section::Host, text, fix);

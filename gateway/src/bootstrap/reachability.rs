@@ -49,9 +49,10 @@ impl Process {
         if is_replica {
             let reported = Arc::clone(&is_cut_off);
             self.health.register("reachability", Probe::Ready, move || {
-                match reported.load(Ordering::Relaxed) {
-                    true => Err("no apiserver responds to this replica".to_owned()),
-                    false => Ok(()),
+                if reported.load(Ordering::Relaxed) {
+                    Err("no apiserver responds to this replica".to_owned())
+                } else {
+                    Ok(())
                 }
             });
         }

@@ -81,9 +81,10 @@ impl WarmUp {
         if self.delays_readiness {
             let finished = self.finished;
             health.register("cache", Probe::Ready, move || {
-                match finished.is_cancelled() {
-                    true => Ok(()),
-                    false => Err("the watch cache is loading".to_owned()),
+                if finished.is_cancelled() {
+                    Ok(())
+                } else {
+                    Err("the watch cache is loading".to_owned())
                 }
             });
         }

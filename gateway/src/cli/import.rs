@@ -70,9 +70,10 @@ fn import(
 ) -> Result<(String, String), ImportError> {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     let folder = secrets.unwrap_or(Path::new("secrets"));
-    let imported = match is_global {
-        true => sluice_config::import_global(&files, folder),
-        false => sluice_config::import(&files, folder),
+    let imported = if is_global {
+        sluice_config::import_global(&files, folder)
+    } else {
+        sluice_config::import(&files, folder)
     };
     let imported = imported.map_err(ImportError::Invalid)?;
     let mut notes = differences(&imported.differences);

@@ -53,9 +53,10 @@ fn render(section: &Section) -> String {
     let mut rows = Vec::new();
     let mut lines = section.lines.iter().take(shown).peekable();
     while let Some(line) = lines.next() {
-        let (mut mark, mut text) = match line.needs_attention {
-            true => ('!', line.text.clone()),
-            false => (' ', elide(&line.text.replace('\n', " "), LINE_CHARS_MAX)),
+        let (mut mark, mut text) = if line.needs_attention {
+            ('!', line.text.clone())
+        } else {
+            (' ', elide(&line.text.replace('\n', " "), LINE_CHARS_MAX))
         };
         // Problems with the same fix share it.
         if lines.peek().is_none_or(|next| next.fix != line.fix) {
@@ -101,9 +102,10 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
     let failing: Vec<_> = failing
         .map(|section| printable(&section.name.to_string()))
         .collect();
-    match failing.is_empty() {
-        true => Ok(()),
-        false => Err(NeedsAttention(failing).into()),
+    if failing.is_empty() {
+        Ok(())
+    } else {
+        Err(NeedsAttention(failing).into())
     }
 }
 

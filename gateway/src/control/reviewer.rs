@@ -30,9 +30,10 @@ impl ClusterReviewer {
 
     /// A review may take longer where its request can go on without it.
     fn client(&self) -> Client<'_> {
-        let timeout = match self.passes_tokens() {
-            true => ADMISSION_TIMEOUT,
-            false => REVIEW_TIMEOUT,
+        let timeout = if self.passes_tokens() {
+            ADMISSION_TIMEOUT
+        } else {
+            REVIEW_TIMEOUT
         };
         Client::new(
             &*self.0,

@@ -72,9 +72,10 @@ impl Probe {
 
     /// At least one, so that an unusable file is reported.
     pub(super) fn read_all(file: &FileOrInline, key: &FileOrInline) -> Vec<Probe> {
-        let chains = match certificates::is_pair(file, key) {
-            true => chains(&file.read().unwrap_or_default()),
-            false => vec![Vec::new()],
+        let chains = if certificates::is_pair(file, key) {
+            chains(&file.read().unwrap_or_default())
+        } else {
+            vec![Vec::new()]
         };
         let probes = chains.into_iter().map(|chain| Probe::new(file, key, chain));
         probes.collect()

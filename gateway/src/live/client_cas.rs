@@ -109,12 +109,11 @@ impl<'a> Prober<'a> {
     /// delays no other. If clients are waiting, it does not wait for health checks either.
     fn start_round(&mut self, sent: Instant, is_urgent: bool) {
         let cluster = self.cluster;
-        self.endpoints = match is_urgent {
-            true => {
-                let all = cluster.endpoints().into_iter().map(|endpoint| endpoint.id);
-                all.filter(|id| !cluster.excludes(id)).collect()
-            }
-            false => cluster.endpoints_to_check(),
+        self.endpoints = if is_urgent {
+            let all = cluster.endpoints().into_iter().map(|endpoint| endpoint.id);
+            all.filter(|id| !cluster.excludes(id)).collect()
+        } else {
+            cluster.endpoints_to_check()
         };
         // An overloaded endpoint is unready now and then, and is slow to connect to again.
         let all = cluster.endpoints();

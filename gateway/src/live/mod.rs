@@ -105,9 +105,10 @@ impl Finding {
         let subject = &self.subject;
         let problem = &self.problem;
         let fix = self.fix.as_str();
-        match self.is_error {
-            true => tracing::error!(fix, "{subject}: {problem}"),
-            false => tracing::warn!(fix, "{subject}: {problem}"),
+        if self.is_error {
+            tracing::error!(fix, "{subject}: {problem}")
+        } else {
+            tracing::warn!(fix, "{subject}: {problem}")
         }
     }
 }

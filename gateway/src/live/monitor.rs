@@ -199,9 +199,10 @@ impl Monitor {
                 }
                 is_well &= serves_pods == Some(true);
             }
-            let pause = match is_well {
-                true => SETTINGS_EVERY,
-                false => self.settings_retry,
+            let pause = if is_well {
+                SETTINGS_EVERY
+            } else {
+                self.settings_retry
             };
             self.settings_retry = ERRORS_EVERY.min(self.settings_retry * 2);
             self.settings_due = clock::now() + pause;
@@ -239,9 +240,10 @@ pub(crate) fn readiness(
                 }
             }
         }
-        match reasons.is_empty() {
-            true => Ok(()),
-            false => Err(reasons.join("; ")),
+        if reasons.is_empty() {
+            Ok(())
+        } else {
+            Err(reasons.join("; "))
         }
     }
 }

@@ -312,9 +312,10 @@ impl Role {
         });
         let version = format!("{RBAC}/v1");
         let rules = rules.collect::<Value>();
-        let name = match has_own_rules(self) {
-            true => with_digest(self.name, &rules.to_string()),
-            false => self.name.to_owned(),
+        let name = if has_own_rules(self) {
+            with_digest(self.name, &rules.to_string())
+        } else {
+            self.name.to_owned()
         };
         let role = metadata(&name, &self.namespace);
         let binding = metadata(&for_user(&name, user), &self.namespace);

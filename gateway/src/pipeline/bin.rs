@@ -56,9 +56,10 @@ pub(super) fn applicable(exchange: &Exchange) -> Option<&Arc<Bin>> {
 /// The effective user, unless its reviews fail or are slow.
 async fn identify(exchange: &mut Exchange) -> Result<Option<Confirmed>, Refusal> {
     // A token can be authorized without its name, so the wait of a guard for that name counts too.
-    let start = match exchange.caller.passes_credential() {
-        true => exchange.trace.received(),
-        false => clock::now(),
+    let start = if exchange.caller.passes_credential() {
+        exchange.trace.received()
+    } else {
+        clock::now()
     };
     let deadline = (start + IDENTIFY_TIMEOUT).into();
     let confirmed = tokio::time::timeout_at(deadline, confirm::by_reviews(exchange)).await;

@@ -70,12 +70,13 @@ pub(super) fn route(
         }
     }
     let mut cache = snapshot.cache(&route.name).cloned();
-    let (guards, bin) = match request.method().is_safe() {
-        true => (None, None),
-        false => (
+    let (guards, bin) = if request.method().is_safe() {
+        (None, None)
+    } else {
+        (
             snapshot.guards(&route.name),
             snapshot.bins.get(&*route.name),
-        ),
+        )
     };
     let features = Features {
         observing_cache: cache.take_if(|cache| cache.mode() == Mode::Observe),

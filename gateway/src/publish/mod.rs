@@ -201,9 +201,10 @@ impl Task {
         };
         self.joined = Some(own);
         self.last_address = Some(own);
-        match is_ready {
-            true => self.renew(&api, own).await?,
-            false => self.leave(&api, own).await?,
+        if is_ready {
+            self.renew(&api, own).await?
+        } else {
+            self.leave(&api, own).await?
         }
         self.connector.keep(api);
         Ok(())

@@ -93,9 +93,10 @@ fn unhealthy_reason(shared: &Shared, excluded: &[&str], is_local: bool) -> Optio
             return Some(format!("ALARM {}", if is_known { name } else { "UNKNOWN" }));
         }
     }
-    let outcome = match is_local {
-        true => probes::local_read(shared),
-        false => probes::read(shared),
+    let outcome = if is_local {
+        probes::local_read(shared)
+    } else {
+        probes::read(shared)
     };
     outcome.err().map(|error| error.to_string())
 }

@@ -120,16 +120,18 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
             condition.remove("lastTransitionTime");
         }
     }
-    match first == second {
-        true => Ok(Verdict::Accepted),
-        false => Err(format!("{first}\nsubmitted again becomes {second}")),
+    if first == second {
+        Ok(Verdict::Accepted)
+    } else {
+        Err(format!("{first}\nsubmitted again becomes {second}"))
     }
 }
 
 pub(crate) fn verdict(code: StatusCode) -> Verdict {
-    match code.is_success() {
-        true => Verdict::Accepted,
-        false => Verdict::Rejected,
+    if code.is_success() {
+        Verdict::Accepted
+    } else {
+        Verdict::Rejected
     }
 }
 

@@ -96,9 +96,10 @@ fn frames(encoding: Encoding, stream: &[u8], chunk_size: usize) -> Vec<Bytes> {
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: T, expected: T) -> Result<(), String> {
-    match found == expected {
-        true => Ok(()),
-        false => Err(format!("{what} is\n{found:?}\ninstead of\n{expected:?}")),
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("{what} is\n{found:?}\ninstead of\n{expected:?}"))
     }
 }
 

@@ -90,9 +90,10 @@ fn prepare(from: &Path, dir: &Path, seeds: &mut Vec<Vec<u8>>) {
 
 fn check(dir: &Path, input: &[u8]) -> Result<Verdict, String> {
     let is_gateway_config = input.windows(13).any(|window| window == b"GatewayConfig");
-    let file = match is_gateway_config {
-        true => dir.join("gateway.yaml"),
-        false => dir.join("rules/rules.yaml"),
+    let file = if is_gateway_config {
+        dir.join("gateway.yaml")
+    } else {
+        dir.join("rules/rules.yaml")
     };
     let first = read(dir, &file, is_gateway_config, input)?;
     let utf8 = std::str::from_utf8(input);
@@ -152,8 +153,8 @@ fn read(
     text: &[u8],
 ) -> Result<Result<(), Vec<Diagnostic>>, String> {
     fs::write(file, text).unwrap();
-    let diagnostics = match is_gateway_config {
-        true => match load(file) {
+    let diagnostics = if is_gateway_config {
+        match load(file) {
             Ok(loaded) => {
                 // The certificate files are empty, so problems are expected. Each needs a message.
                 let problems = control::unusable(&loaded.process, &loaded.rules);
@@ -163,8 +164,9 @@ fn read(
                 Ok(())
             }
             Err(diagnostics) => Err(diagnostics),
-        },
-        false => load_rules(&dir.join("rules")).map(drop),
+        }
+    } else {
+        load_rules(&dir.join("rules")).map(drop)
     };
     let Err(diagnostics) = diagnostics else {
         return Ok(Ok(()));

@@ -118,9 +118,10 @@ fn parse_simple(text: &str) -> Option<Vec<(usize, bool, String)>> {
             Some(field) => (field, true),
             None => (left, false),
         };
-        let value = match is_negated {
-            true => right,
-            false => right.strip_prefix('=').unwrap_or(right),
+        let value = if is_negated {
+            right
+        } else {
+            right.strip_prefix('=').unwrap_or(right)
         };
         let is_simple = value
             .bytes()

@@ -271,11 +271,12 @@ async fn compare_deletions(
     let expected = was_deleted().await;
     let status = local.guarded(guards, guarded).await;
     let found = was_deleted().await;
-    match found == expected && status.as_ref().is_ok_and(StatusCode::is_success) {
-        true => Ok(()),
-        false => Err(format!(
+    if found == expected && status.as_ref().is_ok_and(StatusCode::is_success) {
+        Ok(())
+    } else {
+        Err(format!(
             "deleted without guards: {expected}; with them: {found}, and the result is {status:?}"
-        )),
+        ))
     }
 }
 

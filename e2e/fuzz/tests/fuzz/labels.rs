@@ -56,9 +56,10 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         (Err(_), None) => return Ok(Verdict::Rejected),
         (Err(why), Some(_)) => return Err(format!("rejected: {why}")),
     };
-    let joined = match selector.is_empty() {
-        true => "zz".to_owned(),
-        false => format!(" {text},zz"),
+    let joined = if selector.is_empty() {
+        "zz".to_owned()
+    } else {
+        format!(" {text},zz")
     };
     let joined = LabelSelector::parse(&joined).map_err(|why| format!("{joined:?}: {why}"))?;
     for labels in samples(text) {

@@ -43,9 +43,10 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
     if let Some(metadata) = found["metadata"].as_object_mut() {
         metadata.retain(|field, _| field != "uid" && field != "creationTimestamp");
     }
-    match found == model {
-        true => Ok(Verdict::Accepted),
-        false => Err(format!("sent {model}\nread {found}")),
+    if found == model {
+        Ok(Verdict::Accepted)
+    } else {
+        Err(format!("sent {model}\nread {found}"))
     }
 }
 

@@ -141,10 +141,13 @@ fn rule_matches(matches: &MatchSpec, info: &RequestInfo, user: &UserInfo, agent:
         matches.non_resource_paths.is_empty(),
     ) {
         (true, true) => true,
-        (no_resources, no_paths) => match info.is_resource() {
-            true => !no_resources && list_matches(&matches.resources, |e| is_resource(e, info)),
-            false => !no_paths && text(&matches.non_resource_paths, info.path()),
-        },
+        (no_resources, no_paths) => {
+            if info.is_resource() {
+                !no_resources && list_matches(&matches.resources, |e| is_resource(e, info))
+            } else {
+                !no_paths && text(&matches.non_resource_paths, info.path())
+            }
+        }
     };
     target
         && groups()

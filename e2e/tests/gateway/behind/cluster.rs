@@ -64,9 +64,10 @@ impl<'a> Cluster<'a> {
         home: &Path,
         setup: &ClusterOptions<'_>,
     ) -> Cluster<'a> {
-        let etcd = match setup.etcd {
-            true => Some(Etcd::start(parts, home).await),
-            false => None,
+        let etcd = if setup.etcd {
+            Some(Etcd::start(parts, home).await)
+        } else {
+            None
         };
         let options = StackOptions {
             store: etcd

@@ -95,9 +95,10 @@ impl Caller {
 
     /// On its own connection, so that unread events cannot use up the window of other requests.
     pub(super) async fn watch(&self, path: &str) -> Watch {
-        let connection = match self.watches_share_connection {
-            true => self.connection.clone(),
-            false => self.client.http2().await.unwrap(),
+        let connection = if self.watches_share_connection {
+            self.connection.clone()
+        } else {
+            self.client.http2().await.unwrap()
         };
         Watch::open(path, self.open(&connection, path).await).await
     }
@@ -115,9 +116,10 @@ impl Caller {
     pub(super) async fn cached(&self, path: &str) -> Reply {
         eventually("a response from the cache", LIMIT, || async {
             let reply = self.get(path).await;
-            match reply.is_cached() {
-                true => Ok(reply),
-                false => Err(format!("{reply:?}")),
+            if reply.is_cached() {
+                Ok(reply)
+            } else {
+                Err(format!("{reply:?}"))
             }
         })
         .await
@@ -134,9 +136,10 @@ impl Caller {
     pub(super) async fn await_status(&self, path: &str, status: u16) -> Reply {
         eventually(&format!("status {status}"), LIMIT, || async {
             let reply = self.get(path).await;
-            match reply.status == status {
-                true => Ok(reply),
-                false => Err(format!("{reply:?}")),
+            if reply.status == status {
+                Ok(reply)
+            } else {
+                Err(format!("{reply:?}"))
             }
         })
         .await

@@ -102,9 +102,10 @@ impl<'a> Faults<'a> {
                 .filter_map(|it| serde_json::from_str::<Value>(it).ok());
             let newest: BTreeMap<_, _> = lines.map(|it| (it["informer"].to_string(), it)).collect();
             let is_equal = |it: &Value| it["objects"] == direct[it["resource"].as_str().unwrap()];
-            match newest.len() == 6 && newest.values().all(is_equal) {
-                true => Ok(direct),
-                false => Err(format!("{direct}\n{}", self.informers.log_tail(12))),
+            if newest.len() == 6 && newest.values().all(is_equal) {
+                Ok(direct)
+            } else {
+                Err(format!("{direct}\n{}", self.informers.log_tail(12)))
             }
         })
         .await

@@ -29,11 +29,8 @@ pub(super) async fn aggregated(cluster: &Cluster) {
     let root = "/apis/usage.example.org/v1";
     let gateway = &cluster.reader.gateway;
     let extension = Fake::start(0, &cluster.stack.pki.serving, move |request| {
-        let body = match request.uri().path() == root {
-            true => json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "usage.example.org/v1",
-                "resources": [{"name": "pods", "kind": "Usage", "namespaced": false, "verbs": ["list", "watch"]}]}),
-            false => json!({"kind": "UsageList", "metadata": {"resourceVersion": "5"}, "items": []}),
-        };
+        let body = if request.uri().path() == root { json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "usage.example.org/v1",
+                "resources": [{"name": "pods", "kind": "Usage", "namespaced": false, "verbs": ["list", "watch"]}]}) } else { json!({"kind": "UsageList", "metadata": {"resourceVersion": "5"}, "items": []}) };
         async move { answer(200, body.to_string()) }
     })
     .await;

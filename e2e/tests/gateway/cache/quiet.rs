@@ -313,9 +313,10 @@ pub(super) async fn bookmarks_and_timeouts(reads: &Reads) {
         format!("watch=1&allowWatchBookmarks=true&timeoutSeconds=4&resourceVersion={start}");
     let path = reads.kind.select(None, "absent", "").with(&query);
     // Without the checks before this one, the cache's history begins after `start`.
-    let path = match reads.user.gateway.watch(&path).await.is_cached() {
-        true => path,
-        false => path.replace(&format!("={start}"), &format!("={current}")),
+    let path = if reads.user.gateway.watch(&path).await.is_cached() {
+        path
+    } else {
+        path.replace(&format!("={start}"), &format!("={current}"))
     };
     let began = Instant::now();
     let events = reads.user.gateway.cached_watch(&path).await.rest().await;

@@ -65,9 +65,12 @@ async fn relay(apiserver: TcpStream, etcd: TcpStream, loses: Arc<Mutex<Loses>>) 
         let response = sender.clone().send_request(request);
         let loses = Arc::clone(&loses);
         let filter = move |frame: Frame<Bytes>| {
-            frame.map_data(|data| match is_watch && is_lost(&loses, &data) {
-                true => Bytes::new(),
-                false => data,
+            frame.map_data(|data| {
+                if is_watch && is_lost(&loses, &data) {
+                    Bytes::new()
+                } else {
+                    data
+                }
             })
         };
         async move {

@@ -34,9 +34,10 @@ impl Encoding {
     }
 
     fn of(headers: &HeaderMap) -> Encoding {
-        match header(headers, "content-type").starts_with(PROTOBUF) {
-            true => Encoding::Protobuf,
-            false => Encoding::Json,
+        if header(headers, "content-type").starts_with(PROTOBUF) {
+            Encoding::Protobuf
+        } else {
+            Encoding::Json
         }
     }
 }

@@ -10,9 +10,12 @@ use super::{deploy, fails_with, read, repository, succeeds, tool};
 
 pub(super) fn yaml_files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
-    let found = paths.flat_map(|path| match path.is_dir() {
-        true => yaml_files(&path),
-        false => vec![path],
+    let found = paths.flat_map(|path| {
+        if path.is_dir() {
+            yaml_files(&path)
+        } else {
+            vec![path]
+        }
     });
     found
         .filter(|path| path.extension().is_some_and(|it| it == "yaml"))

@@ -301,9 +301,10 @@ impl Catalog {
             }
             let mut victims = Victims::new(self.oldest_first(class).filter_map(|(_, id)| {
                 let batch = self.batches.get(&id)?;
-                let size = match lacks_space {
-                    true => batch.bytes,
-                    false => batch.parts.len() as u64,
+                let size = if lacks_space {
+                    batch.bytes
+                } else {
+                    batch.parts.len() as u64
                 };
                 Some((batch.header.origin.caller(), id, size))
             }));

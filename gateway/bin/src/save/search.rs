@@ -280,9 +280,10 @@ impl Search<'_> {
     }
 
     async fn list(&self, mut resources: Vec<Resource>, found: &mut Found) {
-        let namespaces = match self.owners.is_cluster_wide() {
-            true => vec![String::new()],
-            false => self.owners.namespaces.iter().cloned().collect(),
+        let namespaces = if self.owners.is_cluster_wide() {
+            vec![String::new()]
+        } else {
+            self.owners.namespaces.iter().cloned().collect()
         };
         resources.retain(|resource| self.job.bin.settings.scope.has_resource(resource.id()));
         let first = found.lists.len();

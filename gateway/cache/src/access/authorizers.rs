@@ -39,9 +39,10 @@ pub async fn read_flagz(client: Client<'_>) -> Result<Value, Error> {
     }
     let response = response.success()?;
     let media = response.headers.get(CONTENT_TYPE);
-    match media.is_some_and(|it| it.as_bytes().starts_with(b"application/json")) {
-        true => response.json(),
-        false => Ok(Value::Null),
+    if media.is_some_and(|it| it.as_bytes().starts_with(b"application/json")) {
+        response.json()
+    } else {
+        Ok(Value::Null)
     }
 }
 
@@ -144,9 +145,10 @@ impl FlagMonitor {
                 let first = ineligible_reasons.min_by_key(|(id, _)| *id);
                 self.update(cluster, first.and_then(|(_, it)| it.clone()));
             }
-            let pause = match self.permits_local_decisions() {
-                true => READ_EVERY,
-                false => RETRY_EVERY,
+            let pause = if self.permits_local_decisions() {
+                READ_EVERY
+            } else {
+                RETRY_EVERY
             };
             tokio::time::sleep(pause).await;
         }

@@ -88,9 +88,10 @@ impl Access {
             // requests get. Only the latter happens twice.
             suspects.add(request, responded, clock::now())
         };
-        match differs {
-            true => Agreement::Differs,
-            false => Agreement::Unknown,
+        if differs {
+            Agreement::Differs
+        } else {
+            Agreement::Unknown
         }
     }
 }

@@ -223,9 +223,10 @@ impl<'a> Follower<'a> {
         // An apiserver that is starting has not read its roles yet.
         let is_forbidden = matches!(stop, Stop::Request(it) if it.status() == Some(StatusCode::FORBIDDEN))
             && !self.cluster.is_starting();
-        let error = match is_forbidden {
-            true => format!("the gateway's user may not read {resource}; grant it list and watch"),
-            false => format!("cannot follow {resource}: {stop}"),
+        let error = if is_forbidden {
+            format!("the gateway's user may not read {resource}; grant it list and watch")
+        } else {
+            format!("cannot follow {resource}: {stop}")
         };
         let old = self.kind.error.lock().replace(error.clone());
         // A proof on reconnecting clears the error, and is ready for the clients that return.
@@ -266,9 +267,10 @@ impl<'a> Follower<'a> {
     }
 
     fn decode(&self, json: &[u8]) -> Result<Object, Error> {
-        Ok(match self.kind.is_binding() {
-            true => Object::Binding(raw::typed(json)?),
-            false => Object::Role(raw::typed(json)?),
+        Ok(if self.kind.is_binding() {
+            Object::Binding(raw::typed(json)?)
+        } else {
+            Object::Role(raw::typed(json)?)
         })
     }
 
@@ -308,9 +310,10 @@ impl<'a> Follower<'a> {
         let bytes = objects.iter().map(Object::bytes).sum();
         self.bytes.store(bytes, Ordering::Relaxed);
         let mut policy = self.rbac.policy.write();
-        match self.kind.is_binding() {
-            true => policy.clear_bindings(self.kind.is_namespaced()),
-            false => policy.clear_roles(self.kind.is_namespaced()),
+        if self.kind.is_binding() {
+            policy.clear_bindings(self.kind.is_namespaced())
+        } else {
+            policy.clear_roles(self.kind.is_namespaced())
         }
         for object in objects {
             object.put(&mut policy);
@@ -357,9 +360,10 @@ impl<'a> Follower<'a> {
             return Ok(());
         }
         let mut policy = self.rbac.policy.write();
-        let (added, removed) = match exists {
-            true => (object.bytes(), object.put(&mut policy)),
-            false => (0, object.remove(&mut policy)),
+        let (added, removed) = if exists {
+            (object.bytes(), object.put(&mut policy))
+        } else {
+            (0, object.remove(&mut policy))
         };
         self.kind.progress.lock().revision = revision;
         let bytes = self.bytes.load(Ordering::Relaxed) + added;

@@ -34,9 +34,10 @@ impl Access {
         wait: impl Future<Output = T>,
     ) -> Option<T> {
         let deadline = || {
-            let least = match self.awaits_apiservers(request) {
-                true => since + STARTING_WAIT,
-                false => since + USUAL_WAIT,
+            let least = if self.awaits_apiservers(request) {
+                since + STARTING_WAIT
+            } else {
+                since + USUAL_WAIT
             };
             let loading = self.load_deadline(feed, since).unwrap_or(least);
             loading.clamp(least, since + LOAD_AWAITED_MAX)
@@ -72,9 +73,10 @@ impl Access {
     /// While the pods load, a few watches a second are reviewed at once, like first ones. Relists
     /// count apart, because a kubelet also sends one when a new pod needs a watch that it had stopped.
     pub(crate) fn skips_hold(&self, request: &AccessRequest, is_relist: bool) -> bool {
-        let arrivals = match is_relist {
-            true => &self.held_relists,
-            false => &self.held_resumes,
+        let arrivals = if is_relist {
+            &self.held_relists
+        } else {
+            &self.held_resumes
         };
         request.is_of_volume()
             && self.is_loading_pods()

@@ -324,9 +324,10 @@ impl Access {
             };
             let began = clock::now();
             // Another apiserver may not know a new pod yet.
-            let endpoint = match !is_resumed && request.is_of_volume() {
-                true => self.cache.upgrade().and_then(|cache| cache.pods_endpoint()),
-                false => None,
+            let endpoint = if !is_resumed && request.is_of_volume() {
+                self.cache.upgrade().and_then(|cache| cache.pods_endpoint())
+            } else {
+                None
             };
             tokio::select! {
                 biased;

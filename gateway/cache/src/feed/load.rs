@@ -30,9 +30,10 @@ pub(super) struct Loaded {
 
 pub(super) async fn load(feed: &Feed, has_failed: bool) -> Result<Loaded, Stop> {
     // Its group's apiserver may be the only one that cannot list it.
-    let endpoints = match has_failed {
-        true => feed.ranked_alone(),
-        false => feed.ranked_endpoints(),
+    let endpoints = if has_failed {
+        feed.ranked_alone()
+    } else {
+        feed.ranked_endpoints()
     };
     let endpoint = endpoints
         .first()

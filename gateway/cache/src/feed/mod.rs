@@ -347,9 +347,10 @@ impl Feed {
 
     fn working_endpoints(&self) -> Vec<Arc<str>> {
         let usable = self.shared.cluster.usable_endpoints();
-        match usable.is_empty() {
-            true => self.shared.cluster.serving_endpoints(),
-            false => usable,
+        if usable.is_empty() {
+            self.shared.cluster.serving_endpoints()
+        } else {
+            usable
         }
     }
 
@@ -640,9 +641,10 @@ impl Feed {
             Phase::TooLarge => (FeedStatus::TOO_LARGE, None),
             Phase::Unavailable => ("unavailable", None),
         };
-        let reason = match self.is_releasing() {
-            true => Reason::Draining,
-            false => self.reason(clock::now()),
+        let reason = if self.is_releasing() {
+            Reason::Draining
+        } else {
+            self.reason(clock::now())
         };
         let uses_metastore = barrier.is_some_and(|it| it.uses_metastore());
         let count = |it: &AtomicU64| it.load(Ordering::Relaxed);

@@ -66,9 +66,10 @@ impl FeedKey {
             group: group.to_owned(),
             version: version.to_owned(),
             resource: resource.to_owned(),
-            encoding: match is_built_in(group) {
-                true => Encoding::Protobuf,
-                false => Encoding::Json,
+            encoding: if is_built_in(group) {
+                Encoding::Protobuf
+            } else {
+                Encoding::Json
             },
         }
     }

@@ -173,9 +173,10 @@ impl Attempt<'_> {
         // Lone consistent lists are mostly forwarded, so they do not keep the feed's checks running.
         // With a metastore they do, since it serves them once a check has confirmed it.
         let has_metastore = || self.cache.shared.settings.load().metastore_prefix.is_some();
-        match self.wait == Wait::Never && !self.is_narrow && !has_metastore() {
-            true => feed.usage.note_request(clock::now()),
-            false => feed.usage.note_read(clock::now()),
+        if self.wait == Wait::Never && !self.is_narrow && !has_metastore() {
+            feed.usage.note_request(clock::now())
+        } else {
+            feed.usage.note_read(clock::now())
         }
         let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
         match self.serve_once(feed).await {

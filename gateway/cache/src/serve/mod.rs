@@ -227,9 +227,10 @@ impl Cache {
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
             && attempt.could_be_served()
         {
-            match self.is_named(group, info.resource()) {
-                true => forwarding.start = Some((Arc::clone(self), attempt.feed_key())),
-                false => forwarding.miss = Miss::Uncached,
+            if self.is_named(group, info.resource()) {
+                forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
+            } else {
+                forwarding.miss = Miss::Uncached;
             }
         }
         outcome

@@ -75,8 +75,9 @@ async fn decide(cache: Weak<Cache>, request: Option<Arc<AccessRequest>>) -> Opti
     let access = &cache.access;
     let is_paced = !access.skips_hold(&request, false);
     let deciding = Box::pin(access.decide(&*cache.shared.cluster, &request, is_paced));
-    match request.is_of_volume() {
-        true => access.hold(&request, None, clock::now(), deciding).await,
-        false => Some(deciding.await),
+    if request.is_of_volume() {
+        access.hold(&request, None, clock::now(), deciding).await
+    } else {
+        Some(deciding.await)
     }
 }

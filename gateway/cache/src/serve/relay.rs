@@ -285,9 +285,12 @@ impl Follower {
             return None;
         }
         let serving = cache.serving_feed(&key.group, &key.version, &key.resource, key.encoding);
-        serving.or_else(|| match cache.is_named(&key.group, &key.resource) {
-            true => cache.start_feed(key.clone()),
-            false => cache.meet_demand(key, &*cache.shared.demands.get(key)?),
+        serving.or_else(|| {
+            if cache.is_named(&key.group, &key.resource) {
+                cache.start_feed(key.clone())
+            } else {
+                cache.meet_demand(key, &*cache.shared.demands.get(key)?)
+            }
         })
     }
 

@@ -274,9 +274,10 @@ impl WatchBody {
             Ok(events) => Poll::Ready(Some(Ok(Frame::data(events)))),
             Err(_overtaken) => {
                 self.feed.counts.overtaken.fetch_add(1, Ordering::Relaxed);
-                match self.watcher.is_inside_transaction() {
-                    true => self.expire(TOO_SLOW),
-                    false => Poll::Ready(None),
+                if self.watcher.is_inside_transaction() {
+                    self.expire(TOO_SLOW)
+                } else {
+                    Poll::Ready(None)
                 }
             }
         }

@@ -136,9 +136,10 @@ async fn an_apiserver_that_comes_back_is_named_only_if_it_is_still_stuck() {
         assert_eq!(gateway.stuck(), ["1"]);
         other.set(|endpoint| endpoint.is_unready = true);
         sleep(SECOND).await;
-        match has_restarted {
-            true => other.restart(),
-            false => other.set(|endpoint| endpoint.is_unready = false),
+        if has_restarted {
+            other.restart()
+        } else {
+            other.set(|endpoint| endpoint.is_unready = false)
         }
         let found = gateway.stuck_within(31, |_| apiserver.renew_lease()).await;
         assert_eq!(found.is_empty(), has_restarted);

@@ -65,9 +65,10 @@ impl Budget {
 
     fn charge(&self, bytes: usize) -> Result<(), OverBudget> {
         self.used.set(self.used.get().saturating_add(bytes));
-        match self.is_exceeded() {
-            true => Err(OverBudget { limit: self.limit }),
-            false => Ok(()),
+        if self.is_exceeded() {
+            Err(OverBudget { limit: self.limit })
+        } else {
+            Ok(())
         }
     }
 

@@ -77,9 +77,12 @@ impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.kind)?;
         let mut parts = [&self.namespace, &self.name].into_iter();
-        parts.try_for_each(|it| match it.is_empty() {
-            true => Ok(()),
-            false => write!(f, "/{it}"),
+        parts.try_for_each(|it| {
+            if it.is_empty() {
+                Ok(())
+            } else {
+                write!(f, "/{it}")
+            }
         })
     }
 }

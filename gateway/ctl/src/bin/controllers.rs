@@ -41,11 +41,10 @@ pub(super) fn deletions(plan: &Plan) -> impl Iterator<Item = (&Step, &str)> {
 
 pub(super) fn announce(session: &Session<'_>, plan: &Plan) {
     for user in BTreeSet::from_iter(deletions(plan).map(|(_, user)| user)) {
-        let advice = match is_kubernetes_controller(user) {
-            true => {
-                "It is one of Kubernetes' controllers, so first remove its reason, such as an expired TTL"
-            }
-            false => "If that is a controller, stop it first or correct its source, such as Git",
+        let advice = if is_kubernetes_controller(user) {
+            "It is one of Kubernetes' controllers, so first remove its reason, such as an expired TTL"
+        } else {
+            "If that is a controller, stop it first or correct its source, such as Git"
         };
         session.say(&format!(
             "warning: {user} made this deletion, and may repeat it. {advice}."

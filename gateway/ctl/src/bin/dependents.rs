@@ -48,11 +48,14 @@ impl Dependents {
             .collect();
         let has_workload = starts_workload(plan, report);
         for (key, (plural, live)) in &found.objects {
-            let is_cause = |owner: &Key| match pending.contains_key(key) {
-                // A workload may be its operator, which is a stop of its own. Otherwise the flag
-                // must also work in a repetition, when the owner is already back.
-                true => !has_workload && plan.keys.contains(owner),
-                false => created.contains(owner),
+            let is_cause = |owner: &Key| {
+                if pending.contains_key(key) {
+                    // A workload may be its operator, which is a stop of its own. Otherwise the flag
+                    // must also work in a repetition, when the owner is already back.
+                    !has_workload && plan.keys.contains(owner)
+                } else {
+                    created.contains(owner)
+                }
             };
             if let Some(command) = removal_command(key, plural, live)
                 && let Some(owner) = self.find_owner(key, &found.objects, is_cause)

@@ -104,9 +104,10 @@ async fn uninstalled_revision(
 pub(super) fn reinstate(object: &mut Value, deployed: &HashSet<Release>) -> Option<Note> {
     let release = release(object, "uninstalling")?;
     // An older revision stays deployed only if the upgrades after it failed.
-    let status = match deployed.contains(&release) {
-        true => "failed",
-        false => "deployed",
+    let status = if deployed.contains(&release) {
+        "failed"
+    } else {
+        "deployed"
     };
     let data = text(object, "/data/release");
     let rewritten = match text(object, "/kind") {

@@ -38,9 +38,10 @@ struct Batch {
 pub(super) fn batches(list: Value, is_filtered: bool) -> Result<String, serde_json::Error> {
     let List { items } = serde_json::from_value(list)?;
     if items.is_empty() {
-        let text = match is_filtered {
-            true => "No batch matches.\n",
-            false => "The recycle bin is empty.\n",
+        let text = if is_filtered {
+            "No batch matches.\n"
+        } else {
+            "The recycle bin is empty.\n"
         };
         return Ok(text.to_owned());
     }

@@ -375,9 +375,10 @@ impl Report {
 
     pub(super) fn text(&self) -> String {
         let all = self.sections();
-        let [done, left, undone] = match self.is_dry_run {
-            true => ["Would restore", "Would skip", "Cannot restore"],
-            false => ["Restored", "Skipped", "Could not restore"],
+        let [done, left, undone] = if self.is_dry_run {
+            ["Would restore", "Would skip", "Cannot restore"]
+        } else {
+            ["Restored", "Skipped", "Could not restore"]
         };
         let mut out = format!("{done}: {}\n", self.count("restored"));
         if let Some(keys) = all.restored.get("") {

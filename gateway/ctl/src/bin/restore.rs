@@ -244,9 +244,10 @@ async fn pass(
         lookups,
         permissions,
     };
-    let adopted = match has_new && !report.is_dry_run {
-        true => Box::pin(run.adopt_survivors()).await,
-        false => Vec::new(),
+    let adopted = if has_new && !report.is_dry_run {
+        Box::pin(run.adopt_survivors()).await
+    } else {
+        Vec::new()
     };
     let resumed = unfinished.into_iter();
     let resumed = resumed.map(|(step, state)| async move {

@@ -84,14 +84,16 @@ impl Plugin {
         if mode == Some("Always") && !is_interactive {
             return Err(PluginError::NoTerminal);
         }
-        let spec = match self.provide_cluster_info {
-            true => json!({"interactive": is_interactive, "cluster": cluster}),
-            false => json!({"interactive": is_interactive}),
+        let spec = if self.provide_cluster_info {
+            json!({"interactive": is_interactive, "cluster": cluster})
+        } else {
+            json!({"interactive": is_interactive})
         };
         let info = json!({"apiVersion": self.api_version, "kind": "ExecCredential", "spec": spec});
-        let program = match self.command.contains('/') {
-            true => file.with_file_name("").join(&self.command),
-            false => PathBuf::from(&self.command),
+        let program = if self.command.contains('/') {
+            file.with_file_name("").join(&self.command)
+        } else {
+            PathBuf::from(&self.command)
         };
         let mut command = Command::new(program);
         command

@@ -161,9 +161,10 @@ impl KubeconfigTarget {
 
 /// The URL without a slash at its end. As in kubectl, the scheme is optional.
 fn server_url(written: &str) -> Option<String> {
-    let url: Uri = match written.contains("://") {
-        true => written.parse().ok()?,
-        false => format!("https://{written}").parse().ok()?,
+    let url: Uri = if written.contains("://") {
+        written.parse().ok()?
+    } else {
+        format!("https://{written}").parse().ok()?
     };
     let scheme = url
         .scheme_str()

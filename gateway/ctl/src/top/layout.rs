@@ -53,9 +53,10 @@ fn abbreviate(name: &str) -> String {
 }
 
 pub(super) fn shorten(name: &str, width: usize) -> String {
-    match name.chars().count() <= width {
-        true => name.to_owned(),
-        false => elide(&abbreviate(name), width),
+    if name.chars().count() <= width {
+        name.to_owned()
+    } else {
+        elide(&abbreviate(name), width)
     }
 }
 

@@ -205,9 +205,10 @@ impl<'a> Call<'a> {
             Some(query) => format!("{}{query}", self.info.uri().path()).parse(),
             None => Ok(self.info.uri().clone().into()),
         };
-        let mut request = Request::new(match variant.body.is_empty() {
-            true => Body::default(),
-            false => Body::from(variant.body.clone()),
+        let mut request = Request::new(if variant.body.is_empty() {
+            Body::default()
+        } else {
+            Body::from(variant.body.clone())
         });
         *request.uri_mut() =
             uri.map_err(|_| Refusal::bad_request(Stage::Request, "the URI is too long"))?;
@@ -314,9 +315,10 @@ impl<'a> Call<'a> {
 }
 
 fn refusal(op: &Operation<'_>, denial: Denial) -> Refusal {
-    let (code, reason) = match denial.is_temporary {
-        true => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
-        false => (StatusCode::FORBIDDEN, "Forbidden"),
+    let (code, reason) = if denial.is_temporary {
+        (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests")
+    } else {
+        (StatusCode::FORBIDDEN, "Forbidden")
     };
     let retry_after = denial.retry_after(op.subresource);
     let mut refusal = Refusal::new(Stage::Authz, code, reason, denial.message);

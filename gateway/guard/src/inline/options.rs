@@ -108,9 +108,10 @@ impl Options {
             return Some(envelope.into());
         }
         let open = self.body.trim_ascii_end().strip_suffix(b"}")?;
-        let comma = match open.trim_ascii_end().ends_with(b"{") {
-            true => "",
-            false => ",",
+        let comma = if open.trim_ascii_end().ends_with(b"{") {
+            ""
+        } else {
+            ","
         };
         let preconditions: Value = fields.map(|(_, key, it)| (key, it.as_str())).collect();
         let rest = format!(r#"{comma}"preconditions":{preconditions}}}"#);

@@ -68,9 +68,10 @@ fn for_pod(call: &Call<'_>, op: &Operation<'_>, pod: &FeedEntry) -> Option<Short
     }
     let uid = pod.uid()?;
     // The UID is enough then, and the feed often lacks the status that the node has just written.
-    let version = match is_final(&uid) {
-        true => String::new(),
-        false => pod.object().resource_version().to_string(),
+    let version = if is_final(&uid) {
+        String::new()
+    } else {
+        pod.object().resource_version().to_string()
     };
     let (request, is_pinned) = delete::pinned(call, op, &options, &Pin { uid, version });
     is_pinned.then_some(Shortcut::Pinned(request))

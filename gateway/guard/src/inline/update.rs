@@ -143,9 +143,10 @@ async fn decide_by_body(
         return Ok(None);
     };
     let case = examine(call, op, &old, &new);
-    match case.has_findings() {
-        true => Ok(None),
-        false => Ok(Some(call.decide(case).await?)),
+    if case.has_findings() {
+        Ok(None)
+    } else {
+        Ok(Some(call.decide(case).await?))
     }
 }
 

@@ -133,9 +133,10 @@ impl Guards {
             return;
         }
         for &(object, cause) in causes {
-            let next = match is_overridden || cause == Cause::Deliberate {
-                true => Cause::Deliberate,
-                false => self.cause_for_dependents(op, object),
+            let next = if is_overridden || cause == Cause::Deliberate {
+                Cause::Deliberate
+            } else {
+                self.cause_for_dependents(op, object)
             };
             book.allow_owner(uid(object), next, now, &mut decision.receipt);
         }

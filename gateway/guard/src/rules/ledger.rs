@@ -141,9 +141,10 @@ pub(super) fn check_version(bytes: &[u8], known: u32) -> Result<(), LoadError> {
         version: u32,
     }
     let Header { version } = serde_json::from_slice(bytes)?;
-    match version == known {
-        true => Ok(()),
-        false => Err(LoadError::Version(version)),
+    if version == known {
+        Ok(())
+    } else {
+        Err(LoadError::Version(version))
     }
 }
 
@@ -418,9 +419,10 @@ impl LedgerState {
     ) {
         self.revision += 1;
         let uids = self.limit_of(guard).charge(resource, objects, now);
-        match self.is_local(guard) {
-            true => receipt.local_deletions.push((Arc::clone(&guard.id), uids)),
-            false => receipt.deletions.push((Arc::clone(&guard.id), uids)),
+        if self.is_local(guard) {
+            receipt.local_deletions.push((Arc::clone(&guard.id), uids))
+        } else {
+            receipt.deletions.push((Arc::clone(&guard.id), uids))
         }
     }
 

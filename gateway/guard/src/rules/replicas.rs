@@ -106,8 +106,9 @@ pub(super) fn confirm_command(op: &Operation<'_>, object: &Value, replicas: i64)
     let arguments = op.arguments(object.name());
     let set = format!("kubectl annotate {arguments} {CONFIRM}={replicas} --overwrite");
     // Writing the same value again would change nothing, and leave a stale confirmation stale.
-    match confirmed(object) == Some(replicas) {
-        true => format!("kubectl annotate {arguments} {CONFIRM}- && {set}"),
-        false => set,
+    if confirmed(object) == Some(replicas) {
+        format!("kubectl annotate {arguments} {CONFIRM}- && {set}")
+    } else {
+        set
     }
 }

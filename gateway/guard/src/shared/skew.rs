@@ -22,9 +22,10 @@ impl Skew {
         // A date has whole seconds, so it only gives a range. A clock within it needs no correction.
         let least = millis(date) - millis(local);
         let most = least.saturating_add(1000).saturating_add(millis(took));
-        let skew = match (least..=most).contains(&0) {
-            true => 0,
-            false => self.0.load(Ordering::Relaxed).clamp(least, most),
+        let skew = if (least..=most).contains(&0) {
+            0
+        } else {
+            self.0.load(Ordering::Relaxed).clamp(least, most)
         };
         self.0.store(skew, Ordering::Relaxed);
     }

@@ -105,8 +105,9 @@ fn field_value(item: &[u8], field: &Field) -> Option<String> {
     for &number in field.numbers {
         content = wire::find(content.bytes().ok()?, number)?.1;
     }
-    Some(match field.is_boolean {
-        true => (content.number().ok()? != 0).to_string(),
-        false => String::from_utf8_lossy(content.bytes().ok()?).into_owned(),
+    Some(if field.is_boolean {
+        (content.number().ok()? != 0).to_string()
+    } else {
+        String::from_utf8_lossy(content.bytes().ok()?).into_owned()
     })
 }

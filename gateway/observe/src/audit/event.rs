@@ -158,9 +158,10 @@ pub struct AdminChange {
 impl Event {
     /// The user whom rules and profiles count it for.
     pub(crate) fn client(&self, details: &Details) -> Option<&Arc<UserInfo>> {
-        match details.is_target_unreviewed {
-            true => self.impersonator.as_ref(),
-            false => self.user.as_ref(),
+        if details.is_target_unreviewed {
+            self.impersonator.as_ref()
+        } else {
+            self.user.as_ref()
         }
     }
 

@@ -114,9 +114,10 @@ impl StoredMeter {
             Content::Gzip { trailer } => (trailer >> 32, u32::try_from(trailer & 0xffff_ffff).ok()),
         };
         let checksum = checksum.filter(|_| info.verb() != Verb::Create);
-        match checksum.is_some_and(|checksum| last.is_repeated(info, checksum)) {
-            true => 0,
-            false => length.min(OBJECT_BYTES_MAX),
+        if checksum.is_some_and(|checksum| last.is_repeated(info, checksum)) {
+            0
+        } else {
+            length.min(OBJECT_BYTES_MAX)
         }
     }
 }

@@ -235,9 +235,10 @@ impl Client {
             history.set_elevated(usual.is_some_and(|usual| load > usual * ELEVATED_FACTOR));
         }
         let is_early = self.is_initial && baseline.is_none() && settings.accepts_initial_load_early;
-        let accepted_after = match is_early {
-            true => INITIAL_ACCEPTED_AFTER,
-            false => ACCEPTED_AFTER,
+        let accepted_after = if is_early {
+            INITIAL_ACCEPTED_AFTER
+        } else {
+            ACCEPTED_AFTER
         };
         self.learn(second, accepted_after);
         change

@@ -94,8 +94,9 @@ pub(super) fn is_success(sample: &Sample<'_>) -> bool {
 
 /// Nodes count as one client, since each is small and together they are often the largest.
 pub(super) fn client<'a>(sample: &Sample<'a>) -> &'a str {
-    match sample.client.starts_with("system:node:") {
-        true => "system:node:*",
-        false => sample.client,
+    if sample.client.starts_with("system:node:") {
+        "system:node:*"
+    } else {
+        sample.client
     }
 }

@@ -32,9 +32,10 @@ impl Usage {
 
     /// The kernel's peak shows a spike between two readings, but only if it is a new record.
     pub(super) fn peak_since(&self, earlier: &Usage) -> u64 {
-        match self.peak_bytes > earlier.peak_bytes {
-            true => self.peak_bytes,
-            false => self.resident_bytes,
+        if self.peak_bytes > earlier.peak_bytes {
+            self.peak_bytes
+        } else {
+            self.resident_bytes
         }
     }
 }

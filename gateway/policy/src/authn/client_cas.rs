@@ -121,12 +121,12 @@ impl ClientCas {
     pub fn update(&self, retired: Vec<CertificateDer<'static>>, mut proofs: CaProofs) {
         let old = self.state.load();
         // A new bundle invalidates every connection's cached result, so build one only on a change.
-        let trusted = match old.retired == retired {
-            true => old.trusted.clone(),
-            false => self
-                .configured
+        let trusted = if old.retired == retired {
+            old.trusted.clone()
+        } else {
+            self.configured
                 .filtered(|root| !retired.contains(root))
-                .map(Arc::new),
+                .map(Arc::new)
         };
         proofs.retain(|root, _| !retired.contains(root));
         if old.retired != retired || old.proofs != proofs {

@@ -180,11 +180,12 @@ impl EndpointBreakers for Endpoints {
         if self.manual.terms(Target::Endpoint, &url).is_some() {
             return self.change(&url, Action::Reset, &plain_terms("", ""));
         }
-        Err(match self.ejected().iter().any(|it| it.name == url) {
-            true => BreakerError::Conflict(format!(
+        Err(if self.ejected().iter().any(|it| it.name == url) {
+            BreakerError::Conflict(format!(
                 "endpoint {url} was ejected automatically, and cannot be reset; it returns when its time in `sluice breaker list` is over and a trial request succeeds"
-            )),
-            false => BreakerError::NotFound(format!("no breaker of endpoint {url} is open")),
+            ))
+        } else {
+            BreakerError::NotFound(format!("no breaker of endpoint {url} is open"))
         })
     }
 

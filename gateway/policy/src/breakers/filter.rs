@@ -161,9 +161,12 @@ impl Selection {
         if filter.user_agents.iter().any(String::is_empty) {
             return Err(FilterError::EmptyUserAgent);
         }
-        let as_prefix = |agent: &String| match agent.contains('*') {
-            true => agent.clone(),
-            false => format!("{agent}*"),
+        let as_prefix = |agent: &String| {
+            if agent.contains('*') {
+                agent.clone()
+            } else {
+                format!("{agent}*")
+            }
         };
         let matches = MatchSpec {
             verbs: filter.verbs.clone(),

@@ -131,9 +131,10 @@ impl Record {
     }
 
     pub(super) fn terms(&self) -> BreakerTerms {
-        let heartbeats = match self.stop_heartbeats {
-            true => Heartbeats::Stop,
-            false => Heartbeats::Spare,
+        let heartbeats = if self.stop_heartbeats {
+            Heartbeats::Stop
+        } else {
+            Heartbeats::Spare
         };
         BreakerTerms::new(&self.reason, &self.by, heartbeats, self.filter.clone())
     }

@@ -141,9 +141,10 @@ impl Limit<RateSpec, Bucket> {
     ) -> Self {
         let (spec, client_key) = limit.clone();
         let map = &live.ordinary.buckets;
-        let id = match spec.is_global {
-            true => global::rule(&counts.cluster, &counts.id),
-            false => counts.short_id(),
+        let id = if spec.is_global {
+            global::rule(&counts.cluster, &counts.id)
+        } else {
+            counts.short_id()
         };
         let only = || map.get(&Key::new(id), Moment::ZERO, || Bucket::new(&spec.quota));
         Limit {
@@ -226,9 +227,10 @@ impl<'a> RuleInput<'a> {
         RuleInput {
             subject: request.subject(),
             is_essential,
-            counters: match is_essential {
-                true => &live.essential,
-                false => &live.ordinary,
+            counters: if is_essential {
+                &live.essential
+            } else {
+                &live.ordinary
             },
             verb: request.info.verb_name(),
             takes_token: true,
@@ -473,9 +475,10 @@ impl Rule {
     }
 
     fn concurrency_for(&self, input: &RuleInput<'_>) -> Option<&Concurrency> {
-        match input.is_long_running {
-            true => self.long_running.as_ref(),
-            false => self.in_flight.as_ref(),
+        if input.is_long_running {
+            self.long_running.as_ref()
+        } else {
+            self.in_flight.as_ref()
         }
     }
 

@@ -60,9 +60,10 @@ impl Pending {
                 Acquired::Now(permit) => permit,
                 Acquired::Queued(turn) => return Ok(self.wait_for(Wait::Permit(turn))),
             };
-            self.admission.add(match claim.is_second {
-                true => Ticket::uncounted(&claim.rule, claim.is_long_running, permit),
-                false => Ticket::new(&claim.rule, claim.is_long_running, permit),
+            self.admission.add(if claim.is_second {
+                Ticket::uncounted(&claim.rule, claim.is_long_running, permit)
+            } else {
+                Ticket::new(&claim.rule, claim.is_long_running, permit)
             });
         }
         Ok(Entry::Admitted(self.admission))

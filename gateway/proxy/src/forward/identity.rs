@@ -41,9 +41,10 @@ pub(super) fn mode(
                 && headers.contains_key(AUTHORIZATION)
         }
     };
-    match is_passed {
-        true => IdentityMode::PassThrough,
-        false => view.spec.identity,
+    if is_passed {
+        IdentityMode::PassThrough
+    } else {
+        view.spec.identity
     }
 }
 

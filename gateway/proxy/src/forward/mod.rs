@@ -552,9 +552,10 @@ impl Outgoing {
     /// Whether to retry an attempt that got no response.
     fn should_retry_failure(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
         let is_unprocessed = matches!(failure, Failure::NeverSent | Failure::Refused);
-        let attempts_max = match self.shape.is_anonymous && is_unprocessed {
-            true => ANONYMOUS_ATTEMPTS_MAX,
-            false => ATTEMPTS_MAX,
+        let attempts_max = if self.shape.is_anonymous && is_unprocessed {
+            ANONYMOUS_ATTEMPTS_MAX
+        } else {
+            ATTEMPTS_MAX
         };
         if self.attempts >= attempts_max {
             return false;

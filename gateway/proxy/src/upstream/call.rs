@@ -336,9 +336,10 @@ impl View {
             lease.record_storage(false);
         }
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
-        let mut headers = match call.has_client_token() {
-            true => common_headers(),
-            false => self.own_headers(),
+        let mut headers = if call.has_client_token() {
+            common_headers()
+        } else {
+            self.own_headers()
         };
         headers.extend(call.headers.clone());
         if call.json.is_some() && !headers.contains_key(CONTENT_TYPE) {

@@ -97,9 +97,10 @@ impl Direct {
         headers.extend(parts.headers);
         let path = parts.uri.path_and_query().cloned();
         let path = path.unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let body = match body.is_empty() {
-            true => SendBody::Empty,
-            false => SendBody::Full(body),
+        let body = if body.is_empty() {
+            SendBody::Empty
+        } else {
+            SendBody::Full(body)
         };
         let address = &self.endpoint.address;
         let request = address.request(parts.method, path, headers, body);

@@ -87,9 +87,10 @@ impl Transport for AtEndpoint<'_> {
 }
 
 fn call(request: Request<Bytes>, options: SendOptions, mode: BodyMode) -> Result<Call, Error> {
-    match options.is_repeatable {
-        true => Ok(Call::of_request(request, mode)),
-        false => Err(Error::InvalidRequest("a write needs a direct connection")),
+    if options.is_repeatable {
+        Ok(Call::of_request(request, mode))
+    } else {
+        Err(Error::InvalidRequest("a write needs a direct connection"))
     }
 }
 

@@ -112,9 +112,10 @@ impl View {
 
     /// The connector for a client's request whose identity is sent in this mode.
     pub(crate) fn connector_for(&self, mode: IdentityMode) -> &Arc<Connector> {
-        match mode == self.spec.identity {
-            true => &self.connector,
-            false => &self.token_connector,
+        if mode == self.spec.identity {
+            &self.connector
+        } else {
+            &self.token_connector
         }
     }
 
@@ -134,9 +135,10 @@ impl View {
             },
             _ => (kind, None),
         };
-        let pools = match mode == self.spec.identity {
-            true => &endpoint.pools,
-            false => &endpoint.token_pools,
+        let pools = if mode == self.spec.identity {
+            &endpoint.pools
+        } else {
+            &endpoint.token_pools
         };
         let pool = pools.get(class, kind);
         let lease = pool.lease(&endpoint.address, self.connector_for(mode));

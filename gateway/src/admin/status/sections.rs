@@ -334,12 +334,13 @@ pub(super) fn metastore(metastore: Metastore) -> Vec<Line> {
     let used = BinaryBytes(store.in_use_bytes);
     let quota = BinaryBytes(store.quota_bytes);
     let size = format!("the metastore uses {used} of {quota}");
-    let size = match store.full {
-        true => Line::problem(
+    let size = if store.full {
+        Line::problem(
             size + ", and is full",
             "delete objects, free its disk, or raise metastore.quotaBytes",
-        ),
-        false => Line::new(false, size),
+        )
+    } else {
+        Line::new(false, size)
     };
     let fix = "check its disk or engine, and read docs/troubleshooting.md before you restart it";
     let replica = store.replica.and_then(|replica| {

@@ -162,9 +162,10 @@ impl Probes {
             certificate: pem.into(),
             key: key_pem,
         };
-        let files = match covered.is_empty() {
-            true => Vec::new(),
-            false => pair.files(PROBE).into(),
+        let files = if covered.is_empty() {
+            Vec::new()
+        } else {
+            pair.files(PROBE).into()
         };
         Ok(Probes {
             files,

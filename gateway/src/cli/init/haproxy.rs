@@ -24,9 +24,10 @@ pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
     let has_ipv6 =
         args.replica.iter().any(Host::is_ipv6) || args.san.iter().any(|name| name.contains(':'));
     let has_ipv6 = has_ipv6 || args.balancer.iter().any(std::net::IpAddr::is_ipv6);
-    let bind = match has_ipv6 {
-        true => format!(":::{port} v4v6"),
-        false => format!(":{port}"),
+    let bind = if has_ipv6 {
+        format!(":::{port} v4v6")
+    } else {
+        format!(":{port}")
     };
     // A file that replaces a lost one must agree with the running replicas.
     let site = sluice_config::load_process(&args.out.join("sluice.yaml"));

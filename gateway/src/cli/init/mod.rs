@@ -268,9 +268,10 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     }
     let mut objects = manifest("rbac.yaml");
     let policy = path("admission.yaml");
-    match survey.has_admission_policies {
-        true => objects += &format!(" -f {}", manifest("admission.yaml")),
-        false => notes.push(format!("apply {policy} once you have Kubernetes 1.30")),
+    if survey.has_admission_policies {
+        objects += &format!(" -f {}", manifest("admission.yaml"));
+    } else {
+        notes.push(format!("apply {policy} once you have Kubernetes 1.30"))
     }
     if args.observe {
         notes.push(format!(

@@ -251,9 +251,10 @@ impl Pair {
     pub(super) fn files(self, stem: &str) -> [File; 2] {
         let is_secret = self.certificate.windows(11).any(|it| it == b"PRIVATE KEY");
         let name = format!("tls/{stem}.crt");
-        let certificate = match is_secret {
-            true => File::secret(&name, self.certificate),
-            false => File::public(&name, self.certificate),
+        let certificate = if is_secret {
+            File::secret(&name, self.certificate)
+        } else {
+            File::public(&name, self.certificate)
         };
         [
             certificate,

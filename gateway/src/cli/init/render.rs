@@ -60,16 +60,18 @@ fn with_modes(template: &str, args: &InitArgs) -> String {
 }
 
 fn address(address: ListenAddress) -> String {
-    match address.is_port_only() {
-        true => format!("\":{}\"", address.get().port()),
-        false => format!("\"{}\"", address.get()),
+    if address.is_port_only() {
+        format!("\":{}\"", address.get().port())
+    } else {
+        format!("\"{}\"", address.get())
     }
 }
 
 fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
-    let policy = match survey.size.is_large() {
-        true => format!(", policyFile: {AUDIT_POLICY}"),
-        false => String::new(),
+    let policy = if survey.size.is_large() {
+        format!(", policyFile: {AUDIT_POLICY}")
+    } else {
+        String::new()
     };
     let listen = address(args.listen());
     let admin = address(args.admin_listen());
@@ -135,11 +137,10 @@ fn tls_version(survey: &Survey) -> &'static str {
 fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) -> String {
     let endpoint = |url: &String| format!("  - url: {}\n", json!(url));
     let endpoints: String = survey.endpoints.iter().map(endpoint).collect();
-    let discovery = match survey.are_published && !args.publish_service {
-        true => {
-            "  # Follows apiservers that are added or removed.\n  discovery: {kubernetes: {}}\n"
-        }
-        false => "",
+    let discovery = if survey.are_published && !args.publish_service {
+        "  # Follows apiservers that are added or removed.\n  discovery: {kubernetes: {}}\n"
+    } else {
+        ""
     };
     let server_name = survey.server_name.as_ref();
     let server_name = server_name.map(|it| format!("    serverName: {}\n", json!(it)));
@@ -151,9 +152,10 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
     let mode = identity.mode.to_possible_value().expect("none is skipped");
     let mode = mode.get_name();
     let headers = request_headers(identity.mode, survey);
-    let tokens = match identity.passes_tokens {
-        true => "    passTokens: true    # clients with a bearer token are forwarded with it\n",
-        false => "",
+    let tokens = if identity.passes_tokens {
+        "    passTokens: true    # clients with a bearer token are forwarded with it\n"
+    } else {
+        ""
     };
     let (warning, client_ca) = match identity.mode {
         Mode::PassThrough => ("", ""),
@@ -162,9 +164,10 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
             "    clientCAFile: ../tls/client-ca.crt\n",
         ),
     };
-    let probe = match survey.has_ca_probe {
-        true => format!("    # Notices when the apiservers retire that CA.\n    {PROBE_SETTING}\n"),
-        false => String::new(),
+    let probe = if survey.has_ca_probe {
+        format!("    # Notices when the apiservers retire that CA.\n    {PROBE_SETTING}\n")
+    } else {
+        String::new()
     };
     let serving_ca = serving_ca(args);
     let timeouts = survey.request_timeout.map_or_else(String::new, |flag| {
@@ -249,17 +252,20 @@ users:
 
 fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
     let listed = "  - secrets    # held unencrypted in the gateway's memory\n";
-    let (secrets, exclude) = match args.no_cache_secrets {
-        true => ("", "  exclude: [secrets]\n"),
-        false => (listed, ""),
+    let (secrets, exclude) = if args.no_cache_secrets {
+        ("", "  exclude: [secrets]\n")
+    } else {
+        (listed, "")
     };
-    let cidrs = match survey.has_service_cidrs {
-        true => "  - servicecidrs.networking.k8s.io\n",
-        false => "",
+    let cidrs = if survey.has_service_cidrs {
+        "  - servicecidrs.networking.k8s.io\n"
+    } else {
+        ""
     };
-    let certificates = match survey.has_pod_certificates {
-        true => "  - podcertificaterequests.certificates.k8s.io\n",
-        false => "",
+    let certificates = if survey.has_pod_certificates {
+        "  - podcertificaterequests.certificates.k8s.io\n"
+    } else {
+        ""
     };
     let mode = match survey.no_cache {
         Some(reason) => format!("  mode: off    # {reason}\n"),

@@ -116,9 +116,10 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     }
     let mut staged = Staged::new(&args.out, true)?;
     // A running gateway may reload after any file, and must not see a CA without its probe.
-    let in_order = match args.prune_cas {
-        true => [changed_cas, probes.files, files],
-        false => [probes.files, changed_cas, files],
+    let in_order = if args.prune_cas {
+        [changed_cas, probes.files, files]
+    } else {
+        [probes.files, changed_cas, files]
     };
     staged.write(in_order.into_iter().flatten().collect())?;
     // Last, so that a run which was interrupted can be repeated.
@@ -176,9 +177,10 @@ fn reissue(
         return Ok(None);
     };
     let Some(authority) = issuer(&old, authorities, trusted) else {
-        return match [SERVER, GATEWAY].contains(&name) {
-            true => Err(RenewError::NoIssuer(file.to_owned())),
-            false => Ok(None),
+        return if [SERVER, GATEWAY].contains(&name) {
+            Err(RenewError::NoIssuer(file.to_owned()))
+        } else {
+            Ok(None)
         };
     };
     let key_file = file.with_extension("key");

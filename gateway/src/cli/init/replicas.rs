@@ -88,9 +88,10 @@ impl Host {
     }
 
     pub(super) fn with_port(&self, port: u16) -> String {
-        match self.is_ipv6() {
-            true => format!("[{self}]:{port}"),
-            false => format!("{self}:{port}"),
+        if self.is_ipv6() {
+            format!("[{self}]:{port}")
+        } else {
+            format!("{self}:{port}")
         }
     }
 }

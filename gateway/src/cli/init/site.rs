@@ -116,20 +116,21 @@ impl Staged {
             return Err(WriteError::Exists { first, others });
         }
         for target in targets() {
-            let checked = match target.is_dir() {
-                true => Err(io::ErrorKind::IsADirectory.into()),
-                false => create_parent(&target),
+            let checked = if target.is_dir() {
+                Err(io::ErrorKind::IsADirectory.into())
+            } else {
+                create_parent(&target)
             };
             checked.map_err(|error| cannot_write(&target, error))?;
         }
-        let record = match self.out.join("sluice.yaml").exists() {
-            true => Record::open(&self.out)?,
+        let record = if self.out.join("sluice.yaml").exists() {
+            Record::open(&self.out)?
+        } else {
             // Only a new site is known to have no other copy.
-            false => self
-                .names
+            self.names
                 .iter()
                 .any(|name| name == "sluice.yaml")
-                .then(|| Record::new(&self.out)),
+                .then(|| Record::new(&self.out))
         };
         for (name, target) in self.names.iter().zip(targets()) {
             let moved = fs::rename(self.dir.join(name), &target);

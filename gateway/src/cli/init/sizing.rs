@@ -107,9 +107,10 @@ async fn count_nodes(api: &Api) -> Option<u64> {
 
 /// In the form of a container's limit.
 fn quantity(bytes: u64) -> String {
-    match bytes.is_multiple_of(1 << 30) {
-        true => format!("{}Gi", bytes >> 30),
-        false => format!("{}Mi", bytes.div_ceil(1 << 20)),
+    if bytes.is_multiple_of(1 << 30) {
+        format!("{}Gi", bytes >> 30)
+    } else {
+        format!("{}Mi", bytes.div_ceil(1 << 20))
     }
 }
 

@@ -277,9 +277,10 @@ impl Survey {
             );
         }
         // This may be a load balancer, so its flags say nothing about every apiserver.
-        let found = match args.apiserver.is_empty() {
-            true => self.choose(seed, &[server.to_owned()]).await?,
-            false => None,
+        let found = if args.apiserver.is_empty() {
+            self.choose(seed, &[server.to_owned()]).await?
+        } else {
+            None
         };
         found.ok_or_else(|| SurveyError::NoApiserver {
             notes: std::mem::take(&mut self.notes),

@@ -253,9 +253,10 @@ async fn confirm(
         "key",
         expected.key,
     );
-    match expires == expected.expires() {
-        true => Ok(()),
-        false => Err(ReplicaError::OtherCertificate),
+    if expires == expected.expires() {
+        Ok(())
+    } else {
+        Err(ReplicaError::OtherCertificate)
     }
 }
 

@@ -112,9 +112,10 @@ fn check_and_push(args: &PushArgs) -> Result<ExitCode, Box<dyn Error>> {
             Some(gateway) => reload_local(args, &site, gateway).await?,
             None => Box::pin(push(args, &site, &replicas, is_single)).await?,
         };
-        match failures.is_empty() {
-            true => Ok::<_, Box<dyn Error>>(()),
-            false => Err(PushError::Incomplete(failures, replicas.len()).into()),
+        if failures.is_empty() {
+            Ok::<_, Box<dyn Error>>(())
+        } else {
+            Err(PushError::Incomplete(failures, replicas.len()).into())
         }
     })))
 }

@@ -127,9 +127,10 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn is_copied(&self, name: &str) -> bool {
-        match self.transfer.is_rules_only {
-            true => name.starts_with("rules/"),
-            false => name != CONFIG || self.copies_config,
+        if self.transfer.is_rules_only {
+            name.starts_with("rules/")
+        } else {
+            name != CONFIG || self.copies_config
         }
     }
 
@@ -145,13 +146,14 @@ impl<'a> Plan<'a> {
 
     /// Whether a cluster's definition changes, or a file that it could name.
     fn changes_connections(&self) -> bool {
-        self.changes()
-            .into_iter()
-            .any(|name| match is_rule_file(name) {
-                true => clusters(self.before.text(name)) != clusters(self.after.text(name)),
+        self.changes().into_iter().any(|name| {
+            if is_rule_file(name) {
+                clusters(self.before.text(name)) != clusters(self.after.text(name))
+            } else {
                 // A reload applies neither of these.
-                false => name != CONFIG && name != "rules/audit.policy",
-            })
+                name != CONFIG && name != "rules/audit.policy"
+            }
+        })
     }
 
     /// The directory on the host, and a line for each file that differs.

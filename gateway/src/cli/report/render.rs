@@ -165,13 +165,14 @@ fn protection(page: &mut Page, report: &Report) {
     }
     page.list("Clients stopped", &it.clients);
     page.list("Would have stopped", &it.would_stop_clients);
-    let bin = match report.has(Feature::Bin, Mode::Enforce) {
-        true => format!(
+    let bin = if report.has(Feature::Bin, Mode::Enforce) {
+        format!(
             "batches: {}, objects: {}",
             count(it.bin_batches),
             count(it.bin_objects)
-        ),
-        false => "off".to_owned(),
+        )
+    } else {
+        "off".to_owned()
     };
     page.line("Recycle bin", &bin);
 }

@@ -371,9 +371,10 @@ impl Class {
             key,
             ..
         } = self;
-        let (limit, burst, unit) = match self.is_stored {
-            true => ("storedBytes", burst.div_ceil(1024), "KiB"),
-            false => ("rate", burst.min(1_000_000), ""),
+        let (limit, burst, unit) = if self.is_stored {
+            ("storedBytes", burst.div_ceil(1024), "KiB")
+        } else {
+            ("rate", burst.min(1_000_000), "")
         };
         let per_second = burst.div_ceil(Peaks::SECONDS);
         let comments: String = comments.iter().map(|it| format!("  # {it}\n")).collect();

@@ -69,9 +69,10 @@ impl Writer {
 }
 
 fn served_locally(response: FullResponse) -> Result<FullResponse, String> {
-    match response.status == 200 && response.headers.contains_key("x-sluice-origin") {
-        true => Ok(response),
-        false => Err(format!("{response:?}")),
+    if response.status == 200 && response.headers.contains_key("x-sluice-origin") {
+        Ok(response)
+    } else {
+        Err(format!("{response:?}"))
     }
 }
 

@@ -60,9 +60,10 @@ impl Demand {
     /// thousands of expired ones take a dozen attempts.
     fn choose(&self) -> Option<u64> {
         let state = self.state.lock();
-        let skipped = match state.is_searching {
-            true => state.wanted.len() / 2,
-            false => 0,
+        let skipped = if state.is_searching {
+            state.wanted.len() / 2
+        } else {
+            0
         };
         state.wanted.iter().nth(skipped).copied()
     }

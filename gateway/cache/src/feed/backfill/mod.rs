@@ -109,9 +109,10 @@ pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
     let mut link = feed.link.subscribe();
     let mut is_postponed = false;
     loop {
-        let revision = match is_postponed {
-            true => timeout(RETRY_AFTER, demand.next()).await.ok(),
-            false => Some(demand.next().await),
+        let revision = if is_postponed {
+            timeout(RETRY_AFTER, demand.next()).await.ok()
+        } else {
+            Some(demand.next().await)
         };
         let Some(revision) = revision else {
             // A quiet relayed watch repeats its request only when it is woken.

@@ -156,8 +156,9 @@ impl Replay<'_> {
 
 fn reserve(charge: &mut Charge, object: &Object) -> Result<(), Failure> {
     charge.add(object.held_bytes());
-    match charge.budget().ring_is_too_large(charge.bytes()) {
-        true => Err(Failure::Permanent),
-        false => Ok(()),
+    if charge.budget().ring_is_too_large(charge.bytes()) {
+        Err(Failure::Permanent)
+    } else {
+        Ok(())
     }
 }

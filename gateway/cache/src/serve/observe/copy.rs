@@ -125,9 +125,10 @@ mod tests {
         let mut response = response.body(Body::from(body.clone())).unwrap();
         let mut copy = attach(&mut response, Encoding::Json).unwrap();
         let sent = response.into_body();
-        match is_read {
-            true => assert!(sent.collect_up_to(usize::MAX).await.unwrap() == body),
-            false => drop(sent),
+        if is_read {
+            assert!(sent.collect_up_to(usize::MAX).await.unwrap() == body)
+        } else {
+            drop(sent)
         }
         copy.collect().await.map(|it| it.len())
     }

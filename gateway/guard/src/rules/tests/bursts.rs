@@ -33,9 +33,10 @@ impl Reader for Uncached {
         self.lists.lock().push(list.is_shared);
         page.items = self.nodes.lock().clone();
         sleep(LIST_TIME).await;
-        match self.sheds_lists {
-            true => Err(shed()),
-            false => Ok(page),
+        if self.sheds_lists {
+            Err(shed())
+        } else {
+            Ok(page)
         }
     }
 

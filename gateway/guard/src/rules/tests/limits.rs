@@ -74,9 +74,10 @@ fn the_floor_holds_while_the_cache_or_the_list_still_shows_deleted_objects() {
     let nodes: Vec<Value> = (0..12).map(node).collect();
     for is_cached in [false, true] {
         let mut rig = Rig::new(&[limit(100, Some(80))]);
-        match is_cached {
-            true => nodes.iter().for_each(|it| rig.cluster.feed("nodes", it)),
-            false => rig.cluster.list("/api/v1/nodes", &nodes),
+        if is_cached {
+            nodes.iter().for_each(|it| rig.cluster.feed("nodes", it))
+        } else {
+            rig.cluster.list("/api/v1/nodes", &nodes)
         }
         allowed(rig.delete(NODES, &node(0)));
         allowed(rig.delete(NODES, &node(1)));

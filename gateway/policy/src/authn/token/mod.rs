@@ -271,9 +271,10 @@ impl TokenReviews {
         match self.accepted.get(&presented.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_usable_when_stale(&accepted, presented.unix_now) => {
-                let (wait, fallback) = match accepted.got_401 {
-                    true => (ReviewWait::Long, Err(UNAUTHORIZED_UPSTREAM)),
-                    false => (ReviewWait::Short, Ok(accepted.user)),
+                let (wait, fallback) = if accepted.got_401 {
+                    (ReviewWait::Long, Err(UNAUTHORIZED_UPSTREAM))
+                } else {
+                    (ReviewWait::Short, Ok(accepted.user))
                 };
                 Ok(self.review_known(presented, wait).await.unwrap_or(fallback))
             }

@@ -116,9 +116,10 @@ impl EtcdWrite {
     #[must_use]
     pub fn reject(&self, _now: Instant) -> Refusal {
         let client = self.writer.as_ref().map_or("", |user| &user.name);
-        match self.is_observed {
-            true => self.overload.space.lock().would_reject += 1,
-            false => self.overload.space.lock().rejected += 1,
+        if self.is_observed {
+            self.overload.space.lock().would_reject += 1;
+        } else {
+            self.overload.space.lock().rejected += 1;
         }
         let policy = &self.overload.settings().name;
         let message = format!(

@@ -263,9 +263,10 @@ async fn handle(cluster: &Arc<Cluster>, event: Event) -> Result<Option<String>, 
     let Some(slice) = Slice::read_if_named(&object)? else {
         return Ok(None);
     };
-    match is_deleted {
-        true => log_ignored(cluster, &DiscoveryError::Deleted),
-        false => update(cluster, &slice).await?,
+    if is_deleted {
+        log_ignored(cluster, &DiscoveryError::Deleted)
+    } else {
+        update(cluster, &slice).await?
     }
     Ok(Some(slice.into_version()))
 }

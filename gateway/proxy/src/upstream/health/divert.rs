@@ -294,9 +294,12 @@ mod tests {
     fn one_class_leaves_within_seconds_and_returns_after_a_trial() {
         for (broken, sound) in [(PODS, READ), (READ, PODS)] {
             let mut pair = Pair::new();
-            let status = |is_a, it: Access| match is_a && it.class == broken.class {
-                true => 500,
-                false => 200,
+            let status = |is_a, it: Access| {
+                if is_a && it.class == broken.class {
+                    500
+                } else {
+                    200
+                }
             };
             pair.run(3, [broken, broken, sound], status);
             let [first, second, others] = pair.run(20, [broken, broken, sound], status);

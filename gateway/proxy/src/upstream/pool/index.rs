@@ -54,9 +54,10 @@ impl<C: Clone> Index<C> {
         if let Some((worker, connection)) = self.all.get(&number)
             && let Some((_, free)) = self.free.iter_mut().find(|(known, _)| known == worker)
         {
-            match is_free {
-                true => free.insert(number, connection.clone()),
-                false => free.remove(&number),
+            if is_free {
+                free.insert(number, connection.clone())
+            } else {
+                free.remove(&number)
             };
         }
     }

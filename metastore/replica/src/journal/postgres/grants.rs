@@ -48,9 +48,10 @@ pub(super) async fn restrict(client: &Client) -> Result<(), Error> {
     // In this order: another replica that revokes in between must not cause a warning here.
     let table = client.query_opt(TABLE, &[]).await?;
     for row in client.query(DEFAULT_GRANTS, &[]).await? {
-        match row.try_get(1)? {
-            true => remaining.push(row.try_get(0)?),
-            false => unused.push(row.try_get(0)?),
+        if row.try_get(1)? {
+            remaining.push(row.try_get(0)?)
+        } else {
+            unused.push(row.try_get(0)?)
         }
     }
     if let Some(table) = table
@@ -80,9 +81,10 @@ pub(super) async fn restrict(client: &Client) -> Result<(), Error> {
 /// start repeats it. The lock serializes replicas that start together.
 async fn revoke(client: &Client, roles: &[String], primary_key: &str) -> Result<(), Error> {
     let roles = roles.join(", ");
-    let revoke = match roles.is_empty() {
-        true => String::new(),
-        false => format!("REVOKE ALL ON sluice_journal FROM {roles};"),
+    let revoke = if roles.is_empty() {
+        String::new()
+    } else {
+        format!("REVOKE ALL ON sluice_journal FROM {roles};")
     };
     let statements = format!(
         "SELECT set_config('synchronous_commit', 'local', true);

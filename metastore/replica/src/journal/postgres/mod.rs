@@ -105,9 +105,10 @@ pub(super) async fn connect(
         opened = open(&config, tls, &store, &events).await;
     }
     let (client, io) = opened.map_err(error)?;
-    let role = match is_writable {
-        true => Role::Writable,
-        false => read_only_role(&client).await.map_err(error)?,
+    let role = if is_writable {
+        Role::Writable
+    } else {
+        read_only_role(&client).await.map_err(error)?
     };
     let limit = sql::limit_statements((timeout + STATEMENT_GRACE).as_millis());
     let settings = format!("{}; {limit}", sql::SETTINGS);
@@ -138,9 +139,10 @@ pub(super) async fn connect(
 
 async fn read_only_role(client: &Client) -> Result<Role, tokio_postgres::Error> {
     let row = client.query_one("SELECT pg_is_in_recovery()", &[]).await?;
-    Ok(match row.try_get(0)? {
-        true => Role::Standby,
-        false => Role::ReadOnlyPrimary,
+    Ok(if row.try_get(0)? {
+        Role::Standby
+    } else {
+        Role::ReadOnlyPrimary
     })
 }
 

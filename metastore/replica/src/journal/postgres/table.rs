@@ -78,9 +78,10 @@ pub(super) async fn tune(client: &Client) -> Result<(), Error> {
 async fn raise_cost_limit(client: &Client, toast_inherits: bool) -> Result<(), Error> {
     let option = format!("autovacuum_vacuum_cost_limit = {COST_LIMIT}");
     // With any option of its own, the TOAST table would stop inheriting the operator's.
-    let statement = match toast_inherits {
-        true => format!("ALTER TABLE sluice_journal SET ({option})"),
-        false => format!("ALTER TABLE sluice_journal SET ({option}, toast.{option})"),
+    let statement = if toast_inherits {
+        format!("ALTER TABLE sluice_journal SET ({option})")
+    } else {
+        format!("ALTER TABLE sluice_journal SET ({option}, toast.{option})")
     };
     // It does not wait for a standby. If a failover loses it, the next start repeats it.
     let transaction = format!(

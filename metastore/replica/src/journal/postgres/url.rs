@@ -49,9 +49,10 @@ fn invalid(why: &str) -> ReplicaError {
 
 pub(super) fn parse(options: &EngineOptions) -> JournalResult<ConnectionTarget> {
     let text = &options.endpoints;
-    let url = match text.starts_with("postgres://") || text.starts_with("postgresql://") {
-        true => text.clone(),
-        false => keywords::to_url(text).ok_or_else(|| invalid("neither form"))?,
+    let url = if text.starts_with("postgres://") || text.starts_with("postgresql://") {
+        text.clone()
+    } else {
+        keywords::to_url(text).ok_or_else(|| invalid("neither form"))?
     };
     let (base, query) = split_query(&url);
     // Otherwise the rest of the password would be taken for a host, and shown in errors.

@@ -127,13 +127,15 @@ fn run(seed: u64) -> bool {
         if second.is_multiple_of(period) {
             model.history[0] += model.write("innocent", HARMLESS * period);
         }
-        let stored = match flood.contains(&second) {
-            true => (0..5).map(|_| model.write("flood", flood_bytes)).sum(),
-            false => model.write("flood", HARMLESS),
+        let stored = if flood.contains(&second) {
+            (0..5).map(|_| model.write("flood", flood_bytes)).sum()
+        } else {
+            model.write("flood", HARMLESS)
         };
-        match is_creator {
-            true => model.live += stored,
-            false => model.history[0] += stored,
+        if is_creator {
+            model.live += stored;
+        } else {
+            model.history[0] += stored;
         }
         let may_be_held = (flood.start..flood.end + RELEASE_SECONDS).contains(&second);
         for client in model.held() {
