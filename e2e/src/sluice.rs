@@ -242,7 +242,8 @@ impl Gateway {
         let response = self.admin.once("GET", "/admin/v1/status", "").await;
         let status = response.expect("the admin API responds").json();
         let list = |value: &Value, key| value[key].as_array().cloned().unwrap_or_default();
-        let is_named = (list(&status, "sections").iter())
+        let is_named = list(&status, "sections")
+            .iter()
             .flat_map(|section| list(section, "lines"))
             .filter(|line| line.get("needsAttention") == Some(&Value::Bool(true)))
             .any(|line| line.to_string().contains(text));

@@ -82,7 +82,9 @@ async fn gateway_survives_running_out_of_descriptors() {
 async fn connection_limit(gateway: &Process) -> usize {
     eventually("the limit in the log", TIMEOUT, || async {
         let log = std::fs::read_to_string(&gateway.log).unwrap();
-        let limit = (log.split(' ')).find_map(|word| word.strip_prefix("clients=")?.parse().ok());
+        let limit = log
+            .split(' ')
+            .find_map(|word| word.strip_prefix("clients=")?.parse().ok());
         limit.ok_or(log)
     })
     .await

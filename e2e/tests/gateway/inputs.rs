@@ -522,7 +522,8 @@ async fn untrusted_upstream_is_reported(site: &Site, admin: &Client, port: u16) 
             .unwrap()
             .json();
         let error = view["items"][0]["probeFault"].as_str().unwrap_or_default();
-        (error.contains("certificate"))
+        error
+            .contains("certificate")
             .then_some(())
             .ok_or(view.to_string())
     })

@@ -61,7 +61,7 @@ impl Reader {
         std::os::unix::fs::symlink(parts.path("kubectl"), bin.join("kubectl")).unwrap();
         Reader {
             dir: dir.to_owned(),
-            blocks: (pages.iter().copied()).flat_map(blocks).collect(),
+            blocks: pages.iter().copied().flat_map(blocks).collect(),
             replacements: vec![
                 ("/etc/kubernetes", dir.display().to_string()),
                 ("CLIENT_KUBECONFIG", "client.conf".to_owned()),

@@ -159,7 +159,11 @@ impl Replicas {
 
     /// One user at each replica.
     fn user(&self, name: &str) -> [Client; 2] {
-        let leaf = (self.stack.pki.authority).issue(name, &["system:masters"], &[]);
+        let leaf = self
+            .stack
+            .pki
+            .authority
+            .issue(name, &["system:masters"], &[]);
         let fronts = [self.stack.front, self.second_front];
         fronts.map(|port| Client::new(port, &self.stack.front_ca, Some(&leaf)))
     }

@@ -64,7 +64,9 @@ async fn each_request_counts_the_time_left_on_its_certificate() {
     let now = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
     let hours = Duration::from_secs(20 * 3600);
     for (end, status) in [(now + hours, 200), (now - hours, 401)] {
-        let leaf = (site.users).issue_with("agent", &[], &[], |params| params.not_after = end);
+        let leaf = site
+            .users
+            .issue_with("agent", &[], &[], |params| params.not_after = end);
         let client = site.client(Some(&leaf));
         for _ in 0..2 {
             assert_eq!(client.once("GET", QUICK, "").await.unwrap().status, status);

@@ -78,7 +78,9 @@ impl Filter {
         let first = batch.header.unix_micros;
         // The list shows whole seconds, and a time that is copied from it must match.
         (self.user.is_empty() || [&*origin.user, origin.caller()].contains(&&*self.user))
-            && (self.since).is_none_or(|it| second(batch.last_micros) >= it.as_second())
+            && self
+                .since
+                .is_none_or(|it| second(batch.last_micros) >= it.as_second())
             && self.until.is_none_or(|it| second(first) <= it.as_second())
     }
 }

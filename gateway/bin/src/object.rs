@@ -99,7 +99,9 @@ impl Metadata {
     /// `wall` is a time since the Unix epoch.
     pub(crate) fn is_created_before(&self, wall: std::time::Duration) -> bool {
         let created = self.creation_timestamp.as_deref().unwrap_or_default();
-        (created.parse()).is_ok_and(|it: jiff::Timestamp| it.as_duration().unsigned_abs() < wall)
+        created
+            .parse()
+            .is_ok_and(|it: jiff::Timestamp| it.as_duration().unsigned_abs() < wall)
     }
 
     pub(crate) fn is_terminating(&self) -> bool {

@@ -146,7 +146,9 @@ impl Transport for Reader<'_> {
         options: SendOptions,
     ) -> ResponseFuture<'_> {
         if self.is_metadata_only {
-            (request.headers_mut()).insert(ACCEPT, HeaderValue::from_static(METADATA_LIST));
+            request
+                .headers_mut()
+                .insert(ACCEPT, HeaderValue::from_static(METADATA_LIST));
         }
         Box::pin(async move {
             if self.remaining().is_zero() {

@@ -174,7 +174,9 @@ impl Scope {
     }
 
     fn lists(&self, id: Id<'_>) -> bool {
-        (self.resources.iter()).any(|it| it.plural.is_some() && it.matches(id))
+        self.resources
+            .iter()
+            .any(|it| it.plural.is_some() && it.matches(id))
     }
 
     fn excludes(&self, id: Id<'_>) -> bool {

@@ -89,7 +89,9 @@ impl Webhook for Bin {
 /// Returns what failed, and whether that denies the request.
 async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(SaveError, bool)> {
     let is_deletion = request.operation == "DELETE" && request.sub_resource.is_empty();
-    let json = (request.old_object).filter(|_| is_deletion && request.dry_run != Some(true))?;
+    let json = request
+        .old_object
+        .filter(|_| is_deletion && request.dry_run != Some(true))?;
     let json = body.slice_ref(json.get().as_bytes());
     let object = raw::typed::<Head>(&json).ok()?.metadata;
     let user = UserInfo {

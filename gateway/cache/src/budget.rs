@@ -54,7 +54,9 @@ impl Budget {
     /// is about to add; one that is serving passes `None`, and need not give way to any load.
     pub(crate) fn object_excess(&self, to_load: Option<u64>) -> u64 {
         let loading = to_load.map_or(0, |it| it.saturating_add(self.loading.load(Relaxed)));
-        (loading.saturating_add(self.objects.load(Relaxed))).saturating_sub(self.object_share())
+        loading
+            .saturating_add(self.objects.load(Relaxed))
+            .saturating_sub(self.object_share())
     }
 
     pub(crate) fn object_share(&self) -> u64 {

@@ -69,7 +69,9 @@ pub(crate) fn pays(uses: f64, bytes: u64, has_feed: bool) -> bool {
 fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Option<Vec<T>> {
     loaded.retain(|(other, bytes, _)| *other < rank && *bytes > 0);
     loaded.sort_by(|(a, ..), (b, ..)| {
-        (a.reason.cmp(&b.reason)).then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
+        a.reason
+            .cmp(&b.reason)
+            .then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
     });
     let mut lowest = loaded.into_iter();
     let mut chosen = Vec::new();
@@ -132,8 +134,9 @@ impl Cache {
             .filter(|it| it.key != feed.key && it.contents().is_some());
         let (leaving, staying): (Vec<_>, Vec<_>) = others.partition(|it| it.is_evicted());
         let freed: u64 = leaving.iter().map(|feed| feed.bytes()).sum();
-        let loaded =
-            (staying.into_iter()).map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let loaded = staying
+            .into_iter()
+            .map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
         let rank = Rank::of(feed, now);
         let loaded: Vec<_> = loaded.collect();
         let budget = &self.shared.budget;

@@ -80,7 +80,9 @@ impl Rotation {
         let is_granted = settings.may_list_all
             || settings.is_automatic
             || settings.names(&leases.key.group, &leases.key.resource);
-        let is_paused = (self.refused_at).is_some_and(|at| clock::since(at) < REFUSED_PAUSE);
+        let is_paused = self
+            .refused_at
+            .is_some_and(|at| clock::since(at) < REFUSED_PAUSE);
         let leases = (is_granted && !is_paused).then_some(leases);
         self.is_turn_of_leases = !self.is_turn_of_leases;
         if self.is_turn_of_leases && leases.is_some() {

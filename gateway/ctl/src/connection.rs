@@ -91,9 +91,10 @@ impl ConnectionArgs {
         let context = self.kubeconfig_context()?.unwrap_or_default();
         let dir = match (&self.certificate_authority, &context.authority) {
             _ if self.service.is_some() => None,
-            (Some(ca), _) | (None, Some(Source::File(_, ca))) => {
-                (ca.ancestors().nth(2)).filter(|_| ca.ends_with("tls/admin-ca.crt"))
-            }
+            (Some(ca), _) | (None, Some(Source::File(_, ca))) => ca
+                .ancestors()
+                .nth(2)
+                .filter(|_| ca.ends_with("tls/admin-ca.crt")),
             (None, Some(Source::Inline(_, file, _))) => {
                 file.parent().filter(|_| file.ends_with("admin.kubeconfig"))
             }
@@ -210,7 +211,8 @@ impl ConnectionArgs {
         AdminClient::connect(
             server.as_deref().unwrap_or(DEV_SERVER),
             &Credentials {
-                authority: (authority.or(context.authority))
+                authority: authority
+                    .or(context.authority)
                     .unwrap_or_else(|| dev("--certificate-authority", "ca.crt")),
                 server_name: self.tls_server_name.clone().or(context.server_name),
                 identity: needs_certificate.then(|| {

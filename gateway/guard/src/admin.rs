@@ -173,7 +173,8 @@ pub fn list(clusters: &Clusters) -> GuardList {
         list.items.extend(guards.table.status());
         list.shared
             .extend(guards.sharing().map(|_| cluster.clone()));
-        (list.shared_errors).extend(guards.shared_error().map(|it| (cluster.clone(), it)));
+        list.shared_errors
+            .extend(guards.shared_error().map(|it| (cluster.clone(), it)));
         for (grant, used) in guards.table.ledger().overrides(guards.now()) {
             let cluster = cluster.clone();
             list.overrides.push(OverrideRow {

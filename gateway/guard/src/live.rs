@@ -169,7 +169,9 @@ impl Reader for LiveReader<'_> {
     }
 
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
-        let view = (self.cache).view(resource.group, resource.version, resource.plural)?;
+        let view = self
+            .cache
+            .view(resource.group, resource.version, resource.plural)?;
         Some(Box::new(CachedResource(view)))
     }
 

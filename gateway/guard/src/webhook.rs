@@ -98,7 +98,7 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
     let field = |name: &str| request.get(name).unwrap_or(&Value::Null);
     let old = match op.subresource {
         // A Scale and an Eviction do not carry the labels of their object.
-        "scale" | "eviction" => (reader.get(op.object()).await).map(|it| it.map(Cow::Owned)),
+        "scale" | "eviction" => reader.get(op.object()).await.map(|it| it.map(Cow::Owned)),
         _ => Ok(Some(Cow::Borrowed(field("oldObject"))).filter(|it| it.is_object())),
     };
     let evicted_uid = text(request, "/object/deleteOptions/preconditions/uid");

@@ -28,7 +28,9 @@ impl Client<'_> {
         resource_version: &str,
         seconds: u64,
     ) -> Result<Watch, Error> {
-        let request = (collection.request.clone())
+        let request = collection
+            .request
+            .clone()
             .param("watch", true)
             .param("allowWatchBookmarks", true)
             .param("resourceVersion", resource_version)

@@ -199,7 +199,7 @@ fn find_route<'a>(snapshot: &'a RoutingSnapshot, name: Option<&str>) -> Result<&
 fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refusal> {
     let Input { user, info, .. } = &input;
     let route = find_route(snapshot, input.cluster.as_deref())?;
-    let flow = (route.flows).explain(
+    let flow = route.flows.explain(
         info,
         user,
         input.user_agent.as_deref(),

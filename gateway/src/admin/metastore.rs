@@ -99,7 +99,9 @@ fn status(store: &Store) -> StoreStatus {
             url: replica.url,
             leader: replica.leader,
             epoch: replica.epoch,
-            members: (replica.members.into_iter())
+            members: replica
+                .members
+                .into_iter()
                 .map(|(name, url)| Member { name, url })
                 .collect(),
         }),

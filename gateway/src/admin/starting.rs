@@ -60,7 +60,11 @@ async fn respond(mut api: watch::Receiver<Option<Router>>, request: Request) -> 
     if is_starting && let Some(response) = health::while_starting(request.uri()) {
         return response;
     }
-    let router = (api.wait_for(Option::is_some).await.ok()).and_then(|router| router.clone());
+    let router = api
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|router| router.clone());
     match router {
         Some(router) => router.oneshot(request).await.into_response(),
         // The start has failed, and the process is exiting.

@@ -169,7 +169,9 @@ impl Filter {
         // The duration of a watch says nothing about the server.
         let is_timed = !info.is_some_and(|it| it.is_long_running());
         (!self.only_rejected || event.facts.refused_by.is_some())
-            && (self.slower_than).is_none_or(|limit| is_timed && event.took > limit)
+            && self
+                .slower_than
+                .is_none_or(|limit| is_timed && event.took > limit)
             && (self.codes.is_empty() || self.codes.iter().any(|it| it.contains(&event.code)))
             && (self.clusters.is_empty() || self.clusters.iter().any(is_cluster))
             && self.request.as_ref().is_none_or(|filter| {
@@ -181,7 +183,11 @@ impl Filter {
 /// Reads `429` or `5xx`.
 fn codes(text: &str) -> Result<std::ops::RangeInclusive<u16>, Refusal> {
     let range = match text.strip_suffix("xx") {
-        Some(class) => (class.parse::<u8>().ok().map(u16::from)).map(|it| it * 100..=it * 100 + 99),
+        Some(class) => class
+            .parse::<u8>()
+            .ok()
+            .map(u16::from)
+            .map(|it| it * 100..=it * 100 + 99),
         None => text.parse().ok().map(|code| code..=code),
     };
     let range = range.filter(|it| (100..600).contains(it.start()));

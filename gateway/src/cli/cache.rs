@@ -81,7 +81,9 @@ fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 11] {
         it.cluster == feed.cluster && (it.resource == feed.resource || it.resource == plural)
     };
     // An earlier release reports only the reads of each feed.
-    let (hits, total) = (reads.iter().find(is_own))
+    let (hits, total) = reads
+        .iter()
+        .find(is_own)
         .map_or((feed.hits, feed.hits + feed.misses), |it| {
             (it.hits, it.total)
         });

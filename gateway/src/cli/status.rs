@@ -160,7 +160,9 @@ async fn read_replicas(fleet: &Fleet) -> Result<(Value, Vec<Readiness>), AdminCl
     let (config, problems) = tokio::join!(fleet.read("/admin/v1/config"), checks);
     // If this fails on every replica, its error says more than a page of unknown sections would.
     let config = config?;
-    let readiness = (replicas.iter().zip(problems))
+    let readiness = replicas
+        .iter()
+        .zip(problems)
         .map(|(replica, problem)| Readiness::new(replica.name.clone(), problem, &config))
         .collect();
     Ok((config, readiness))

@@ -216,7 +216,8 @@ impl Assembler {
             self.authenticators.insert(LOCAL_CLUSTER.to_owned(), authn);
             routes.push((route, hosts, is_default));
         }
-        self.bins = (bins.into_iter())
+        self.bins = bins
+            .into_iter()
             .filter_map(|(name, settings)| Some((name.clone(), self.bin(config, &name, settings)?)))
             .collect();
         let guards = tables.into_iter().filter_map(|(name, (table, store))| {

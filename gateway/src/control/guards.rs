@@ -38,7 +38,9 @@ impl GuardStores {
         let store = match self.0.get(cluster) {
             Some(store) => Ok(Arc::clone(store)),
             // A start waits for a slow disk. A reload fails, and is repeated.
-            None if is_reload => (DISK.run(|| Ok(open()))).unwrap_or_else(|hung| Err((path, hung))),
+            None if is_reload => DISK
+                .run(|| Ok(open()))
+                .unwrap_or_else(|hung| Err((path, hung))),
             None => open(),
         };
         let store = store.map_err(|(path, source)| AssembleError::File { path, source })?;

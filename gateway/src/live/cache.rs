@@ -87,7 +87,11 @@ pub(super) async fn check_support(
 pub(super) async fn check(api: &Api, needs: &Needs, subject: &str, report: &mut Report) {
     // Only a replica's own host knows its automatic feeds, and its clients' encodings.
     let read = |dir: &std::path::Path| saved_feeds::read(&dir.join(saved_feeds::FILE)).ok();
-    let mut saved = (needs.state_dir.as_deref().and_then(read)).unwrap_or_default();
+    let mut saved = needs
+        .state_dir
+        .as_deref()
+        .and_then(read)
+        .unwrap_or_default();
     let in_use = saved.remove(&needs.spec.name).unwrap_or_default();
     let settings = &needs.cache;
     if settings.resources.is_empty() && in_use.is_empty() {

@@ -207,7 +207,9 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
         let (Some((api, _)), endpoint) = (&visit.session, &visit.endpoint) else {
             continue;
         };
-        (report.findings).extend(request_timeout::check(api, endpoint, needs).await);
+        report
+            .findings
+            .extend(request_timeout::check(api, endpoint, needs).await);
         if needs.authorizes_locally {
             let finding = authorizers::check(api, endpoint).await;
             report.findings.extend(finding);

@@ -25,7 +25,10 @@ use super::{limit, span};
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
     service_fn(move |exchange: Box<Exchange>| {
         let features = &exchange.features;
-        let cache = (features.cache.as_ref()).or(features.observing_cache.as_ref());
+        let cache = features
+            .cache
+            .as_ref()
+            .or(features.observing_cache.as_ref());
         let is_covered = exchange.request.method() == Method::GET
             && cache.is_some_and(|it| it.covers(&exchange.info));
         if is_covered {
@@ -109,7 +112,9 @@ impl ReadAdmission<'_> {
         let route = self.exchange.route.clone();
         let headers = self.exchange.request.headers().clone();
         let wall = self.exchange.trace.wall();
-        let review = (route.authenticator).confirm_token(digest, &headers, wall, ReviewWait::Long);
+        let review = route
+            .authenticator
+            .confirm_token(digest, &headers, wall, ReviewWait::Long);
         tokio::select! {
             biased;
             () = self.wait_for_seats() => false,

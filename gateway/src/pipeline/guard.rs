@@ -105,6 +105,8 @@ impl<B: Backend> Upstream for Inner<'_, B> {
     }
 
     fn record(&mut self, observed: &[Arc<str>], overridden: &[Arc<str>]) {
-        (self.exchange.trace).set_guard_results(observed.iter(), overridden);
+        self.exchange
+            .trace
+            .set_guard_results(observed.iter(), overridden);
     }
 }

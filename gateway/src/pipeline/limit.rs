@@ -77,7 +77,10 @@ impl Limit {
 impl RequestStage for Limit {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let started = exchange.trace.start_span();
-        let entry = (exchange.route.flows).enter_request(&request_of(exchange), clock::now());
+        let entry = exchange
+            .route
+            .flows
+            .enter_request(&request_of(exchange), clock::now());
         exchange.trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {

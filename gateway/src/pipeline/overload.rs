@@ -92,7 +92,9 @@ impl<B: Backend> Backend for Queued<B> {
                 caller.bound_to = bound_to.as_deref();
                 let entry = overload.enter(&exchange.info, caller, arrived);
                 if let Some(would_queue) = entry.would_queue() {
-                    (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
+                    exchange
+                        .trace
+                        .set_would_queue(&overload.settings().name, would_queue);
                 }
                 let _wait = QueueWait {
                     trace: &mut exchange.trace,

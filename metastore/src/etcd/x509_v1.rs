@@ -87,7 +87,9 @@ pub fn verify_tls12_signature(
     };
     let key = &leaf.public_key().subject_public_key.data;
     // In TLS 1.2 a scheme does not fix the curve, so it stands for several algorithms.
-    let is_valid = (algorithms.mapping.iter())
+    let is_valid = algorithms
+        .mapping
+        .iter()
         .filter(|(scheme, _)| *scheme == signed.scheme)
         .flat_map(|(_, algorithms)| algorithms.iter())
         .any(|it| {

@@ -19,5 +19,8 @@ pub(super) fn is_compaction_claim(state: &State, txn: &Txn) -> bool {
     let value = put.value.as_ref();
     put.key == KEY
         && value.is_some_and(|value| value.len() <= VALUE_BYTES_MAX)
-        && (state.index.get(KEY)).is_none_or(|history| history.versions().count() < UNCOMPACTED_MAX)
+        && state
+            .index
+            .get(KEY)
+            .is_none_or(|history| history.versions().count() < UNCOMPACTED_MAX)
 }

@@ -140,10 +140,10 @@ async fn record(has_checkpoint: bool) -> Recorded {
     // store does not; without a head, the undamaged inputs would fail.
     rows.retain(|it| !it.value().windows(7).any(|it| it == b"http://"));
     Recorded {
-        rows: (rows
+        rows: rows
             .iter()
-            .map(|it| (it.key().to_vec(), it.value().to_vec())))
-        .collect(),
+            .map(|it| (it.key().to_vec(), it.value().to_vec()))
+            .collect(),
         marker: std::fs::read(dir.path().join(MARKER)).unwrap(),
         contents: recorded,
     }

@@ -154,7 +154,8 @@ impl Rig {
         let output = sluice::run(&args);
         assert!(output.status.success(), "{output:?}");
         let manifest = String::from_utf8(output.stdout).unwrap();
-        (self.direct).ok_with(&["apply", "--validate=false", "-f", "-"], &manifest);
+        self.direct
+            .ok_with(&["apply", "--validate=false", "-f", "-"], &manifest);
     }
 
     fn user(&self, name: &str, groups: &[&str]) -> Client {
@@ -235,7 +236,8 @@ impl Rig {
 }
 
 async fn send(client: &Client, method: &str, path: &str, body: &str) -> FullResponse {
-    let request = (client.request(method, path))
+    let request = client
+        .request(method, path)
         .header("content-type", "application/json")
         .header("user-agent", "scenario/1");
     let request = request.body(body.to_owned().into()).unwrap();

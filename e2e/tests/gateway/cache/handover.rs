@@ -161,7 +161,9 @@ pub(super) async fn older_than_the_feed(cluster: &Cluster) {
 
         let name = format!("{encoding:?}").to_lowercase();
         create(&name).await;
-        let marked = (cluster.write("PATCH", &format!("{SECRETS}/{name}"), &last_patch())).await;
+        let marked = cluster
+            .write("PATCH", &format!("{SECRETS}/{name}"), &last_patch())
+            .await;
         let is_marked = |it: &Event| it.object.version == marked;
         let expected = user.direct.watch(&path).await.until(is_marked).await;
         for watch in [&mut cold, &mut warm] {

@@ -26,7 +26,9 @@ struct Kubelet {
 impl Kubelet {
     async fn start(cluster: &Cluster, name: &str) -> Kubelet {
         let user = format!("system:node:{name}");
-        let user = (cluster.user(&user, &["system:nodes"]).await)
+        let user = cluster
+            .user(&user, &["system:nodes"])
+            .await
             .with("user-agent", "kubelet/v1.36.2")
             .with("accept", Encoding::Protobuf.accept());
         let spec = json!({"holderIdentity": name, "leaseDurationSeconds": 40,
@@ -91,7 +93,9 @@ impl Kubelet {
 
 pub(super) async fn compare_renewals(checks: &Checks, cluster: &Cluster) {
     let flags = json!([{"nonResourceURLs": ["/flagz"], "verbs": ["get"]}]);
-    (cluster.grant(None, "Group", "system:authenticated", flags)).await;
+    cluster
+        .grant(None, "Group", "system:authenticated", flags)
+        .await;
     let policy = format!("metastorePrefix: /registry, {LOCAL}");
     cluster.set_policy(RESOURCES, &policy).await;
     tokio::join!(

@@ -84,8 +84,11 @@ impl MountedPod {
                 (path.to_owned(), secret_key(kubectl, namespace, name, key))
             };
             return match items(secret, "/items") {
-                [] => (keys("secret", name).map(|(key, _)| read(&key, &key))).collect(),
-                listed => (listed.iter())
+                [] => keys("secret", name)
+                    .map(|(key, _)| read(&key, &key))
+                    .collect(),
+                listed => listed
+                    .iter()
                     .map(|item| read(text(item, "/key"), text(item, "/path")))
                     .collect(),
             };

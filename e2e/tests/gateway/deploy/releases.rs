@@ -54,7 +54,8 @@ async fn the_chart_equals_init_and_takes_the_usual_values() {
 
 impl Cluster {
     fn create(&self, object: &Value) {
-        (self.kubectl).ok_with(&["create", "-f", "-"], &object.to_string());
+        self.kubectl
+            .ok_with(&["create", "-f", "-"], &object.to_string());
     }
 
     fn init(&self, out: &str, options: &str) {
@@ -180,7 +181,9 @@ fn an_upgrade_keeps_the_defaults(cluster: &Cluster) {
     // A release of a chart that had no such annotation.
     cluster.helm("upgrade", &format!("{values},defaultsVersion=1"));
     let annotation = "sluice.io/defaults-version-";
-    (cluster.kubectl).ok(&["annotate", "configmap", "sluice-config", annotation]);
+    cluster
+        .kubectl
+        .ok(&["annotate", "configmap", "sluice-config", annotation]);
     let old = cluster.installed();
     assert!(old[0]["drainTimeout"].is_null() && old[1]["automatic"].is_null());
     upgrades_keep(&old);
@@ -230,7 +233,9 @@ fn secrets_of_cert_manager_are_mounted(cluster: &Cluster) {
 
     let files = cluster.stack.dir.join("single/tls");
     let files = format!("--from-file={}", files.display());
-    (cluster.kubectl).ok(&["create", "secret", "generic", "site", &files]);
+    cluster
+        .kubectl
+        .ok(&["create", "secret", "generic", "site", &files]);
     secrets["gateway"] = json!("for-gateway");
     let values = json!({"tlsSecret": "site", "certificateSecrets": secrets});
     let [pod, check] = cluster.upgrade("daemonset", &values);

@@ -355,7 +355,8 @@ impl Replica {
     async fn reset(&self, key: &str) -> FullResponse {
         let admin = &self.gateway.admin;
         let body = json!({"cluster": "main", "name": "default/nodes"}).to_string();
-        let request = (admin.request("POST", "/admin/v1/guards/reset"))
+        let request = admin
+            .request("POST", "/admin/v1/guards/reset")
             .header("content-type", "application/json")
             .header("idempotency-key", key);
         let request = request.body(body.into()).unwrap();

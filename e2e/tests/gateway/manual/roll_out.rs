@@ -62,20 +62,26 @@ pub(super) async fn follow(reader: &mut Reader, pki: &ClusterPki, apiserver: &Ap
 
     reader.run("cache.yaml", &["configmaps", "ready"]);
     let is_observing = |status: &Value| status["observing"].is_array();
-    (reader.until_json("sluice cache status", |it| !is_observing(it))).await;
+    reader
+        .until_json("sluice cache status", |it| !is_observing(it))
+        .await;
     let served = traffic.run().await;
     println!("would have served {would_serve}, and served {served}");
     assert!(served > 0 && served.abs_diff(would_serve) * 10 <= served);
 
     reader.run("overload.yaml", &["LANE"]);
-    (reader.until_json("sluice overload", |it| it["items"][0]["mode"] == "enforce")).await;
+    reader
+        .until_json("sluice overload", |it| it["items"][0]["mode"] == "enforce")
+        .await;
 
     reader.run("guards.yaml", &["default/nodes"]);
     let observing = |guards: &Value| {
         let guards = guards["items"].as_array().unwrap().iter();
         guards.filter(|it| it["mode"] == "observe").count()
     };
-    (reader.until_json("sluice guard list", |it| observing(it) == 1)).await;
+    reader
+        .until_json("sluice guard list", |it| observing(it) == 1)
+        .await;
     let denied = delete_protected_deployment(&admin, "enforced").await;
     assert!(denied.status == 403 && denied.headers.contains_key(ORIGIN));
 

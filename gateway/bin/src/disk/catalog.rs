@@ -188,7 +188,9 @@ impl Catalog {
     }
 
     pub(super) fn contains(&self, name: Name) -> bool {
-        (self.batches.get(&name.batch)).is_some_and(|it| it.parts.contains_key(&name.part))
+        self.batches
+            .get(&name.batch)
+            .is_some_and(|it| it.parts.contains_key(&name.part))
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = Name> {
@@ -320,7 +322,9 @@ impl Catalog {
 
     /// The batches of a class, each with the time of its last deletion.
     fn oldest_first(&self, class: Class) -> impl Iterator<Item = (u64, Id)> {
-        let all = (self.order).range((class, 0, Id(0))..=(class, u64::MAX, Id(u64::MAX)));
+        let all = self
+            .order
+            .range((class, 0, Id(0))..=(class, u64::MAX, Id(u64::MAX)));
         all.map(|it| (it.1, it.2))
     }
 

@@ -47,7 +47,10 @@ impl Output {
         options.write(true).create_new(true).mode(0o600);
         match options.open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                (DirBuilder::new().recursive(true).mode(0o700)).create(directory)?;
+                DirBuilder::new()
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(directory)?;
                 for parent in directory.ancestors().skip(1).take(2) {
                     File::open(parent)?.sync_all()?;
                 }
@@ -226,7 +229,9 @@ impl Saved {
         }
         let mut index = store.index.lock();
         index.hidden.remove(&name);
-        (index.catalog).insert(name, &self.header, self.summary, self.length);
+        index
+            .catalog
+            .insert(name, &self.header, self.summary, self.length);
         index.trim(now);
         (name, Arc::clone(ticket))
     }

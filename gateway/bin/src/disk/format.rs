@@ -171,7 +171,9 @@ impl Lines {
 
     fn line(&mut self) -> io::Result<&[u8]> {
         self.line.clear();
-        ((&mut self.file).take(LINE_BYTES_MAX)).read_until(b'\n', &mut self.line)?;
+        (&mut self.file)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut self.line)?;
         Ok(&self.line)
     }
 }

@@ -226,7 +226,10 @@ impl Store {
         let (header, mut lines) = Lines::open(&path)?;
         let length = std::fs::metadata(&path)?.len();
         let summary = lines.summary(length)?;
-        (self.index.lock().catalog).insert(name, &header, summary, length);
+        self.index
+            .lock()
+            .catalog
+            .insert(name, &header, summary, length);
         let time = Duration::from_micros(header.unix_micros);
         let now = clock::wall();
         if now.saturating_sub(time) > RELINK_FOR {

@@ -44,7 +44,10 @@ const USER_AGENT_CHARS_MAX: usize = 256;
 pub fn applies(bin: &Bin, info: &RequestInfo, user: &UserInfo) -> bool {
     let id = (info.group(), info.resource());
     applies_to_some_caller(bin, info)
-        && (bin.settings.scope).wants(user, id, info.namespace(), request::name(info))
+        && bin
+            .settings
+            .scope
+            .wants(user, id, info.namespace(), request::name(info))
 }
 
 /// As [`applies`], while the caller is not known.
@@ -62,7 +65,10 @@ pub fn applies_to_some_caller(bin: &Bin, info: &RequestInfo) -> bool {
     is_candidate
         && info.is_resource()
         && info.subresource().is_empty()
-        && (bin.settings.scope).has_target(id, info.namespace(), request::name(info))
+        && bin
+            .settings
+            .scope
+            .has_target(id, info.namespace(), request::name(info))
 }
 
 /// A request for which [`applies`] is true.
@@ -247,7 +253,11 @@ impl<'a> Call<'a> {
             Step::Nothing => return,
             Step::Uninstall { uid, record } => {
                 if status.is_success() {
-                    (self.bin.live.releases.lock()).insert(uid, record, clock::wall());
+                    self.bin
+                        .live
+                        .releases
+                        .lock()
+                        .insert(uid, record, clock::wall());
                 }
                 return;
             }
@@ -258,7 +268,8 @@ impl<'a> Call<'a> {
             }
         };
         if let (Some(error), Ok(response), true) = (failure, result, status.is_success()) {
-            (self.bin).record_failure(&self.user.name, self.info.path(), &error);
+            self.bin
+                .record_failure(&self.user.name, self.info.path(), &error);
             response
                 .headers_mut()
                 .extend(warning(&error).map(|it| (WARNING, it)));
@@ -361,7 +372,11 @@ impl<'a> Call<'a> {
         let object = raw::typed::<Head>(&record).ok()?.metadata;
         let release = object.records().filter(|it| !it.1.starts_with("uninstall"));
         let key = Key::of((&self.user.name, (&object.namespace, release?.0)));
-        (self.bin.live.uninstalls.lock()).insert(key, (), clock::wall());
+        self.bin
+            .live
+            .uninstalls
+            .lock()
+            .insert(key, (), clock::wall());
         let uid = Key::of(&object.uid);
         Some(Step::Uninstall { uid, record })
     }

@@ -92,7 +92,9 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
         }
     }
     let mut discovery = job.discover(namespace, |_| true, job.reader.part(2)).await;
-    (discovery.resources).retain(|it| !(has_claims && (&*it.group, &*it.plural) == CLAIMS));
+    discovery
+        .resources
+        .retain(|it| !(has_claims && (&*it.group, &*it.plural) == CLAIMS));
     for api in &discovery.unread {
         let group = Resource::new(&api.group, &api.version, "");
         let error = SaveError::unread(api);

@@ -216,7 +216,8 @@ impl<'a> Job<'a> {
             namespace: &object.namespace,
             name,
         });
-        let mut subjects = (namespace.into_iter())
+        let mut subjects = namespace
+            .into_iter()
             .chain(owners.map(Subject::Uid))
             .chain(release);
         // A batch of a lower class would be evicted sooner than the caller's own.
@@ -261,7 +262,11 @@ impl<'a> Job<'a> {
         };
         // All of a Secret is sealed or dropped, since an annotation of kubectl repeats its data.
         if resource.id() == SECRETS {
-            entry.sealed = (self.bin.settings.keys).seal(&object.uid, whole.get().as_bytes());
+            entry.sealed = self
+                .bin
+                .settings
+                .keys
+                .seal(&object.uid, whole.get().as_bytes());
             let reason = || "Secrets are saved only with secretsKeyFile".to_owned();
             entry.not_saved = entry.sealed.is_none().then(reason);
         } else {
@@ -362,7 +367,10 @@ impl<'a> Job<'a> {
         let keep_for = self.bin.settings.bounds.keep_for();
         match volumes::retain(reader, claim, batch, clock::wall(), keep_for).await {
             Ok(retained) => self.state.lock().await.retained.extend(retained),
-            Err(error) => (self.fail(&volumes::resource(), "", &claim.volume, error)).await,
+            Err(error) => {
+                self.fail(&volumes::resource(), "", &claim.volume, error)
+                    .await
+            }
         }
     }
 

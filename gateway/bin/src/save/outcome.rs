@@ -42,7 +42,9 @@ impl SaveOutcome {
     pub(crate) async fn keep(mut self) {
         if let Some(saved) = self.saved.take() {
             let (_, ticket) = saved.keep(clock::wall());
-            (self.live.tallies).record(std::mem::take(&mut self.loss), ticket.batch());
+            self.live
+                .tallies
+                .record(std::mem::take(&mut self.loss), ticket.batch());
             self.store.sweep().await;
         }
     }

@@ -274,7 +274,11 @@ impl Search<'_> {
     }
 
     async fn permit(&self) -> Result<impl Send, SaveError> {
-        let permit = (self.job.bin.live).search_permit(&self.job.deletion.user.name);
+        let permit = self
+            .job
+            .bin
+            .live
+            .search_permit(&self.job.deletion.user.name);
         let acquired = timeout_at(self.reader.deadline, permit).await;
         acquired.map_err(|_| self.reader.timed_out())
     }

@@ -272,7 +272,11 @@ async fn a_release_counts_unless_the_caller_uninstalls_it() {
         let rig = Rig::with_routes(20, &json!({"metadata": {"annotations": annotations}}));
         let others = (0..100).map(Key::of);
         for key in std::iter::once(Key::of((user, ("shop", release)))).chain(others) {
-            (rig.bin.live.uninstalls.lock()).insert(key, (), clock::wall());
+            rig.bin
+                .live
+                .uninstalls
+                .lock()
+                .insert(key, (), clock::wall());
         }
         rig.delete(ARGO, 0..20).await;
         assert_eq!(

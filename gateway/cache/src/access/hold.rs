@@ -62,7 +62,11 @@ impl Access {
 
     /// `None` unless `feed`, or the pods that will save the reviews, were loading at or after `since`.
     pub(crate) fn load_deadline(&self, feed: Option<&Feed>, since: Instant) -> Option<Instant> {
-        let pods = (self.local.load().as_ref()).and_then(|local| local.pod_load_deadline(since));
+        let pods = self
+            .local
+            .load()
+            .as_ref()
+            .and_then(|local| local.pod_load_deadline(since));
         pods.max(feed.and_then(|feed| feed.load_deadline(since)))
     }
 

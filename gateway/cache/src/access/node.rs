@@ -42,6 +42,7 @@ pub(super) fn allows(user: &UserInfo, action: &Attributes<'_>) -> bool {
 
 fn selects_node(selector: &str, node: &str) -> bool {
     let terms = FieldSelector::terms(selector).unwrap_or_default();
-    (terms.iter())
+    terms
+        .iter()
         .any(|(field, value, is_negated)| *field == "spec.nodeName" && value == node && !is_negated)
 }

@@ -389,7 +389,10 @@ impl Contents {
     /// Whether they have had an event since `time`.
     pub(crate) fn has_changed_since(&self, time: Instant) -> bool {
         let state = self.state.read();
-        (state.newest.as_ref()).is_some_and(|it| it.last_event_at >= time)
+        state
+            .newest
+            .as_ref()
+            .is_some_and(|it| it.last_event_at >= time)
     }
 
     /// What writes the objects that `selector` selects.

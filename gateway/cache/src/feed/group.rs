@@ -95,7 +95,9 @@ impl Feed {
             return;
         }
         let mut group = self.shared.group.lock();
-        let is_due = (group.followed_at).is_none_or(|at| clock::since(at) >= REJOIN_AFTER);
+        let is_due = group
+            .followed_at
+            .is_none_or(|at| clock::since(at) >= REJOIN_AFTER);
         if is_due && group.endpoint.as_ref() == Some(missed) {
             group.endpoint = Some(Arc::clone(endpoint));
             group.followed_at = Some(clock::now());

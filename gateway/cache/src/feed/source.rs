@@ -95,7 +95,8 @@ impl FeedKey {
     pub(crate) fn absent(&self, is_namespaced: bool) -> Collection {
         // Without a namespace the apiserver would scan the resource.
         let namespace = if is_namespaced { "default" } else { "" };
-        (self.collection(namespace)).fields("metadata.name=sluice-cache-probe")
+        self.collection(namespace)
+            .fields("metadata.name=sluice-cache-probe")
     }
 
     /// Events share resource versions when they expire, and their watches send no bookmarks.
@@ -268,8 +269,10 @@ impl<'a> Source<'a> {
             .replace('\\', "\\\\")
             .replace(',', "\\,")
             .replace('=', "\\=");
-        let one =
-            (self.key.collection(object.namespace())).fields(&format!("metadata.name={name}"));
+        let one = self
+            .key
+            .collection(object.namespace())
+            .fields(&format!("metadata.name={name}"));
         let transport = self.cluster.at(self.endpoint);
         let mut pages = sluice_kube::Pages::new(one).at_version(revision);
         let page = Box::pin(pages.next(Client::new(&*transport, SMALL_READ), 1)).await?;

@@ -90,7 +90,9 @@ impl Meter {
         let is_saved = matches!(read.version, Version::Any | Version::AtLeast(_))
             || is_servable_watch
             || settings.metastore_prefix.is_some()
-            || (overlap.as_ref()).is_some_and(|[all, _]| all.is_in_burst || is_short_of_capacity());
+            || overlap
+                .as_ref()
+                .is_some_and(|[all, _]| all.is_in_burst || is_short_of_capacity());
         Some(Box::new(Meter {
             cache: Arc::clone(cache),
             key,
@@ -110,7 +112,11 @@ impl Meter {
     /// A fleet's lists arrive before the first has a response, so they are authorized here to count
     /// as demand. Returns whether the read has waited for a feed, and that is ready now.
     pub(super) async fn wait_in_burst(&mut self, attempt: &Attempt<'_>) -> bool {
-        let is_cold = || (attempt.feed()).is_none_or(|feed| feed.link.borrow().is_loading());
+        let is_cold = || {
+            attempt
+                .feed()
+                .is_none_or(|feed| feed.link.borrow().is_loading())
+        };
         let found_small = match &self.overlap {
             Some([_, equal]) if equal.is_in_burst && is_cold() => equal.found_small.clone(),
             _ => return false,

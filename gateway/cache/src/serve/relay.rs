@@ -300,7 +300,11 @@ impl Follower {
         let feed = self.feed()?;
         feed.usage.note_read(clock::now());
         let contents = feed.current().filter(|_| !feed.is_displaced())?;
-        if (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it)) {
+        if relay
+            .options
+            .after
+            .is_some_and(|it| feed.is_wrong_at(&contents, it))
+        {
             return None;
         }
         let would_end = ends_on_resumption(&feed, relay.access_request.as_ref());

@@ -127,7 +127,9 @@ impl WatchBody {
         watcher.set_client(client_id(&context.user.name));
         watcher.set_connection(Arc::as_ptr(&context.connection).addr());
         if ends_on_resumption(feed, access_request) {
-            (watcher.resumptions_max).store(feed.resumptions(), Ordering::Relaxed);
+            watcher
+                .resumptions_max
+                .store(feed.resumptions(), Ordering::Relaxed);
         }
         let after = options.after.unwrap_or(0);
         let now = Instant::now();

@@ -112,7 +112,9 @@ impl State {
 
     pub(super) fn items(&self, info: &RequestInfo, revision: u64) -> Value {
         match (info.resource(), info.name()) {
-            ("configmaps" | "secrets", _) => (self.objects_at(revision).into_iter())
+            ("configmaps" | "secrets", _) => self
+                .objects_at(revision)
+                .into_iter()
                 .filter(|(name, (color, _))| selects(info, name, color))
                 .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
                 .collect(),

@@ -114,7 +114,9 @@ async fn observe_mode_counts_the_open_watches_that_it_would_have_taken_over() {
     ] {
         let context = gateway.context("ann");
         let info = request(query);
-        let observation = (gateway.cache).observe(&context, &info, &HeaderMap::new(), || false);
+        let observation = gateway
+            .cache
+            .observe(&context, &info, &HeaderMap::new(), || false);
         let mut response = apiserver.handle(info.clone(), Bytes::new()).await.unwrap();
         assert_eq!(observation.finish(&info, &mut response), result);
         open.push(response);

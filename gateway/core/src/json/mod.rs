@@ -179,7 +179,10 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         loop {
             let path = Path::Item(&self.path, list.len());
             match seq.next_element_seed(ValueBuilder { path, ..self })? {
-                Some(value) => (self.budget.push(&mut list, value)).map_err(A::Error::custom)?,
+                Some(value) => self
+                    .budget
+                    .push(&mut list, value)
+                    .map_err(A::Error::custom)?,
                 None => return Ok(Value::Array(list)),
             }
         }
@@ -204,7 +207,9 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
                     duplicates_seen.push(path.to_string());
                 }
             }
-            (self.budget.insert(&mut object, key, value)).map_err(A::Error::custom)?;
+            self.budget
+                .insert(&mut object, key, value)
+                .map_err(A::Error::custom)?;
         }
         Ok(Value::Object(object))
     }

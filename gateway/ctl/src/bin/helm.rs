@@ -111,7 +111,9 @@ pub(super) fn reinstate(object: &mut Value, deployed: &HashSet<Release>) -> Opti
     };
     let data = text(object, "/data/release");
     let rewritten = match text(object, "/kind") {
-        "Secret" => (STANDARD.decode(data).ok())
+        "Secret" => STANDARD
+            .decode(data)
+            .ok()
             .and_then(|it| with_status(&it, status))
             .map(|it| STANDARD.encode(it)),
         _ => with_status(data.as_bytes(), status),

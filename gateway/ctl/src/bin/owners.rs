@@ -97,7 +97,10 @@ impl Run<'_> {
         if let Some(found) = resources.iter().find(is_owner) {
             let namespace = if found.namespaced { namespace } else { "" };
             let resource = Resource::new(group, version, &found.name);
-            let owner = (self.session.get(resource.object(namespace, &key.name))).await?;
+            let owner = self
+                .session
+                .get(resource.object(namespace, &key.name))
+                .await?;
             uid = owner
                 .filter(|it| it.pointer("/metadata/deletionTimestamp").is_none())
                 .map(|it| text(&it, "/metadata/uid").to_owned());

@@ -183,7 +183,9 @@ impl Plan {
             let object = entry.object().unwrap_or_default();
             deployed.extend(helm::deployed(&object));
             if let Some(release) = helm::installer(&object).filter(|_| is_wanted(&entry)) {
-                (installed.entry(release)).or_insert_with(|| entry.key.clone());
+                installed
+                    .entry(release)
+                    .or_insert_with(|| entry.key.clone());
             }
             let needs = known.needed_by(&entry, &object);
             let is_named = only.iter().any(|it| it.matches(&entry));

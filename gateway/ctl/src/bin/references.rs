@@ -89,7 +89,9 @@ pub(super) fn of(key: &Key, object: &Value) -> Vec<Reference> {
 /// A pod's volumes, the parts of its projected volumes, and its environment variables.
 fn sources(spec: &Value) -> impl Iterator<Item = &Value> {
     let volumes = items(spec, "/volumes").iter();
-    let projected = (volumes.clone()).flat_map(|it| items(it, "/projected/sources"));
+    let projected = volumes
+        .clone()
+        .flat_map(|it| items(it, "/projected/sources"));
     let containers = items(spec, "/containers").iter();
     let containers = containers.chain(items(spec, "/initContainers"));
     let variables = containers.flat_map(|it| items(it, "/env").iter().chain(items(it, "/envFrom")));

@@ -182,7 +182,12 @@ async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
 
 /// Pauses and returns true if another pass may restore more.
 async fn wait_for_retry(session: &Session<'_>, report: &Report) -> bool {
-    let failures = || (report.items.iter()).filter_map(|(key, it)| Some((key, it.failure()?)));
+    let failures = || {
+        report
+            .items
+            .iter()
+            .filter_map(|(key, it)| Some((key, it.failure()?)))
+    };
     if let Some((key, failure)) = failures().find(|it| it.1.is_temporary()) {
         return session.wait(&format!("{key}: {failure}")).await;
     }

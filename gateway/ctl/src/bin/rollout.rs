@@ -131,7 +131,9 @@ impl Run<'_> {
     ) -> Result<Value, Failure> {
         let fields = ["template", "replicas", "updateStrategy", "minReadySeconds"]
             .map(|it| (it, format!("/spec/{it}")));
-        let is_final = (fields.iter()).all(|(_, at)| live.pointer(at) == saved.pointer(at));
+        let is_final = fields
+            .iter()
+            .all(|(_, at)| live.pointer(at) == saved.pointer(at));
         if is_final || !self.plan.held_templates.contains_key(&entry.key) {
             return Ok(live);
         }

@@ -227,7 +227,10 @@ impl Run<'_> {
         }
         match key.group_kind() {
             VOLUME => self.prepare_volume(&mut object, notes),
-            CLAIM => (self.prepare_claim((key, uid(saved)), &mut object, notes)).await?,
+            CLAIM => {
+                self.prepare_claim((key, uid(saved)), &mut object, notes)
+                    .await?
+            }
             _ => self.prepare_rollout(step, &mut object, notes).await?,
         }
         Ok(object)
@@ -351,7 +354,9 @@ impl Run<'_> {
                 state.notes.push(note);
             }
         }
-        Ok((self.restore_managers(entry, saved, &live, &owners.uids)).await?)
+        Ok(self
+            .restore_managers(entry, saved, &live, &owners.uids)
+            .await?)
     }
 
     /// A write of its own, because a creation makes its sender the manager of all fields.

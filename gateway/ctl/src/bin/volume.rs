@@ -122,7 +122,10 @@ impl Run<'_> {
         // With this annotation, the controller would declare the claim lost instead of binding it.
         remove(claim, ANNOTATIONS, &["pv.kubernetes.io/bind-completed"]);
         let name = text(claim, "/spec/volumeName").to_owned();
-        let planned = (self.report.items).get(&Key::new(VOLUME.0, VOLUME.1, "", &name));
+        let planned = self
+            .report
+            .items
+            .get(&Key::new(VOLUME.0, VOLUME.1, "", &name));
         let is_restored = planned.is_some_and(|it| matches!(it.outcome, RestoreOutcome::Restored));
         if name.is_empty()
             || (self.report.is_dry_run && is_restored)

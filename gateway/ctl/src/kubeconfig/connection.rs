@@ -88,7 +88,9 @@ impl Connection {
         let bundles = route.authorities.iter().map(read);
         let bundle = bundles.collect::<Result<Vec<_>, _>>()?.join(&b'\n');
         let roots = Pem {
-            file: (route.authorities.first())
+            file: route
+                .authorities
+                .first()
                 .map_or("certificate-authority".as_ref(), FileOrInline::location),
             text: &bundle,
         };

@@ -31,7 +31,9 @@ pub fn add_replicas(text: &str, added: &[String]) -> Option<(String, Vec<String>
     let cluster = admin_cluster(&mut config)?;
     let extensions = cluster.entry("extensions").or_insert(json!([]));
     let extensions = extensions.as_array_mut()?;
-    let old = (extensions.iter()).position(|entry| is_named(entry, EXTENSION));
+    let old = extensions
+        .iter()
+        .position(|entry| is_named(entry, EXTENSION));
     let mut all = match old {
         Some(index) => servers(extensions.remove(index).get("extension")?)?,
         None => Vec::new(),

@@ -152,7 +152,9 @@ impl<'a> Call<'a> {
 
     /// Sends a dry run with only what an authorizer sees. A body could cancel the dry run.
     pub(super) async fn empty_dry_run(&mut self) -> Result<Response<Body>, Refusal> {
-        let mut query = (self.query).only(&["labelSelector", "fieldSelector", "timeout"]);
+        let mut query = self
+            .query
+            .only(&["labelSelector", "fieldSelector", "timeout"]);
         query.set("dryRun", "All");
         let request = self.request(&Variant {
             query: Some(query),
@@ -231,7 +233,9 @@ impl<'a> Call<'a> {
         variant: &Variant,
     ) -> Result<Response<Body>, Refusal> {
         self.guards.record(op, &decision).await;
-        let observed: Vec<_> = (decision.observed.iter())
+        let observed: Vec<_> = decision
+            .observed
+            .iter()
             .map(|it| Arc::clone(&it.guard))
             .collect();
         self.upstream.record(&observed, &decision.overridden);

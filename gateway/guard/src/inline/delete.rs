@@ -88,7 +88,9 @@ async fn read(
     let mut list = List::new(op.resource, op.namespace, &labels, &fields)
         .starting_at(info.continue_token(), limit.map(u64::from));
     list.shard = selector("shardSelector").into_owned();
-    let read = (guards.table).read_collection(op, &list, limit.is_some(), &reader, guards.now());
+    let read = guards
+        .table
+        .read_collection(op, &list, limit.is_some(), &reader, guards.now());
     let (objects, resource_version) = read.await?;
     Ok(Targets {
         objects,

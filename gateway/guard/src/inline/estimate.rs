@@ -25,7 +25,10 @@ pub(super) fn result(media_type: &str, body: Value, old: &Value) -> Option<Value
             ];
             let mut new = old.clone();
             json_patch::merge(&mut new, &body);
-            (maps.iter().filter_map(|it| body.pointer(it)).all(is_plain)).then_some(new)
+            maps.iter()
+                .filter_map(|it| body.pointer(it))
+                .all(is_plain)
+                .then_some(new)
         }
         _ => None,
     }

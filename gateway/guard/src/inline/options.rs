@@ -83,7 +83,9 @@ impl Options {
             is_protobuf: media_type == protobuf::MEDIA_TYPE,
             takes_pin: !op.is_eviction()
                 && matches!(media_type, JSON | protobuf::MEDIA_TYPE)
-                && (options.as_object()).is_some_and(|it| !it.contains_key("preconditions")),
+                && options
+                    .as_object()
+                    .is_some_and(|it| !it.contains_key("preconditions")),
         }
     }
 

@@ -101,7 +101,9 @@ impl Guards {
         // The namespace is read only if that can change a decision.
         let open = || causes.iter().filter(|it| it.1 != Cause::Deliberate);
         let needs = |guard: &Guard| open().any(|(object, _)| guard.concerns(op, *object));
-        let is_enforced = (self.active()).any(|it| it.mode == Mode::Enforce && needs(it));
+        let is_enforced = self
+            .active()
+            .any(|it| it.mode == Mode::Enforce && needs(it));
         let read = self.is_in_deleted_namespace(op, reader, now);
         let skip = |shed| if is_enforced { Err(shed) } else { Ok(false) };
         if self.active().any(needs) && read.await.or_else(skip)? {
@@ -129,7 +131,11 @@ impl Guards {
         let is_overridden = !decision.overridden.is_empty()
             || book.use_override(op, &objects, false, now, &mut decision.receipt);
         // Too much can hang on a CRD to let it all go without an operator's override.
-        if (op.resource).is("apiextensions.k8s.io", "customresourcedefinitions") && !is_overridden {
+        if op
+            .resource
+            .is("apiextensions.k8s.io", "customresourcedefinitions")
+            && !is_overridden
+        {
             return;
         }
         for &(object, cause) in causes {

@@ -115,7 +115,9 @@ impl Guards {
             && case.charges.is_empty()
             && case.claims.is_empty()
             && !case.owners.iter().any(|(object, _)| is_protected(object))
-            && (case.tracked.as_ref())
+            && case
+                .tracked
+                .as_ref()
                 .is_none_or(|(old, new)| replicas::staleness(old, new).is_none())
             && !self.has_override(op, now)
     }

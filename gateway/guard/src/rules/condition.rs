@@ -209,9 +209,9 @@ fn convert(value: &Value, size: &mut i64) -> Cel {
     match value {
         Value::Null => Cel::Null,
         Value::Bool(it) => Cel::Bool(*it),
-        Value::Number(it) => {
-            (it.as_i64()).map_or_else(|| Cel::Float(it.as_f64().unwrap_or(f64::NAN)), Cel::Int)
-        }
+        Value::Number(it) => it
+            .as_i64()
+            .map_or_else(|| Cel::Float(it.as_f64().unwrap_or(f64::NAN)), Cel::Int),
         Value::String(it) => {
             *size += i64::try_from(it.len() / 256).unwrap_or(0);
             it.as_str().into()
@@ -285,7 +285,9 @@ fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid
 /// function that exists then fails in another way than one that does not.
 fn check_function(call: &CallExpr) -> Result<(), Invalid> {
     let name = &call.func_name;
-    let is_operator = !(name.chars()).all(|it| it.is_ascii_alphanumeric() || "_.".contains(it));
+    let is_operator = !name
+        .chars()
+        .all(|it| it.is_ascii_alphanumeric() || "_.".contains(it));
     if is_operator {
         return Ok(());
     }

@@ -201,7 +201,9 @@ async fn in_namespace(
     namespace: &str,
     reader: &impl Reader,
 ) -> Result<Option<String>, ReadError> {
-    let shared = (reader.resources_in(namespace, &|group| scope.has_group(group))).await;
+    let shared = reader
+        .resources_in(namespace, &|group| scope.has_group(group))
+        .await;
     let resources = match shared {
         Some(resources) => resources,
         None => discover(scope, reader).await?,

@@ -72,9 +72,13 @@ pub(super) fn copier<'a>(
     let fields = entry.get("fieldsV1")?.as_object()?;
     let has_owner = fields.get("f:metadata")?.get("f:ownerReferences").is_some();
     // Whoever only labels an object has not created it.
-    let has_contents = (fields.keys()).any(|it| it != "f:metadata" && it != "f:status");
+    let has_contents = fields
+        .keys()
+        .any(|it| it != "f:metadata" && it != "f:status");
     let is_applied = text(entry, "/operation") == "Apply"
-        || (MANIFEST_ANNOTATIONS.iter()).any(|it| annotation(object, it).is_some());
+        || MANIFEST_ANNOTATIONS
+            .iter()
+            .any(|it| annotation(object, it).is_some());
     let name = manager.to_ascii_lowercase();
     let is_copy = keys.iter().all(|key| has(entry, key))
         && (has_owner || (has_contents && !is_applied))

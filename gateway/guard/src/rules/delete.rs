@@ -97,7 +97,8 @@ impl Guards {
         let mut case = Case::new(op, objects.clone());
         if deletion.objects.iter().any(|it| self.concerns(op, it)) {
             for guard in self.covering(op) {
-                let checked: Vec<&Value> = (causes.iter())
+                let checked: Vec<&Value> = causes
+                    .iter()
                     .filter(|(_, cause)| !cause.passes(guard, op.resource))
                     .filter(|(object, cause)| !deletion.is_cleanup(guard, object, *cause))
                     .map(|(object, _)| *object)
@@ -110,7 +111,9 @@ impl Guards {
                     Err(ReadError::Shed(refusal)) if guard.mode == Mode::Enforce => {
                         return Err(*refusal);
                     }
-                    Err(why) => (case.findings).push(Finding::unverified(guard, &why.to_string())),
+                    Err(why) => case
+                        .findings
+                        .push(Finding::unverified(guard, &why.to_string())),
                 }
             }
         }

@@ -123,7 +123,8 @@ async fn on_deleted_node<'a>(
 pub(super) fn grace_period(options: &Value, pod: &Value) -> i64 {
     let requested = options.get("gracePeriodSeconds").and_then(Value::as_number);
     // Go reads `-0` as an integer, and serde as a float.
-    let seconds = (requested.map(|seconds| seconds.as_i64().unwrap_or(0)))
+    let seconds = requested
+        .map(|seconds| seconds.as_i64().unwrap_or(0))
         .or_else(|| number(pod, "/metadata/deletionGracePeriodSeconds"))
         .or_else(|| number(pod, "/spec/terminationGracePeriodSeconds"));
     match seconds.filter(|_| is_placed(pod)) {

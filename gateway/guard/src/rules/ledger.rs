@@ -259,7 +259,12 @@ impl Ledger {
     pub(crate) fn merged(&self, stored: &SharedState, now: Duration) -> SharedState {
         let mut merged = stored.clone();
         let book = self.lock();
-        if (book.saved.copy_of.as_ref()).is_none_or(|(id, _)| *id != stored.id) {
+        if book
+            .saved
+            .copy_of
+            .as_ref()
+            .is_none_or(|(id, _)| *id != stored.id)
+        {
             for (guard, own) in &book.saved.limits {
                 let limit = merged.limits.entry(guard.clone()).or_default();
                 limit.merge(own.clone());
@@ -497,7 +502,9 @@ impl LedgerState {
     /// that this replica did not see.
     pub(super) fn allows_cleanup(&mut self, namespace: &Value, now: u64) -> bool {
         self.cause(uid(namespace), now) != Cause::Direct
-            || (self.all_overrides()).any(|it| it.deletes_namespace(namespace.name(), now))
+            || self
+                .all_overrides()
+                .any(|it| it.deletes_namespace(namespace.name(), now))
     }
 
     pub(super) fn use_override(

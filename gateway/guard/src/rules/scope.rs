@@ -153,8 +153,13 @@ impl Scope {
         if op.has_unknown_caller() {
             return true;
         }
-        (self.users.as_ref()).is_none_or(|it| it.admits(&op.user.name))
-            && (self.groups.as_ref()).is_none_or(|it| it.admits_all(&op.user.groups))
+        self.users
+            .as_ref()
+            .is_none_or(|it| it.admits(&op.user.name))
+            && self
+                .groups
+                .as_ref()
+                .is_none_or(|it| it.admits_all(&op.user.groups))
     }
 
     /// Whether the operation deletes a container that can hold objects of this scope. The match
@@ -177,7 +182,9 @@ impl Scope {
     }
 
     pub(super) fn has_namespace(&self, namespace: &str) -> bool {
-        (self.namespaces.as_ref()).is_none_or(|it| it.admits(namespace))
+        self.namespaces
+            .as_ref()
+            .is_none_or(|it| it.admits(namespace))
     }
 
     /// Whether any resource of an API group can be in the scope.

@@ -385,7 +385,10 @@ impl Guards {
     /// Whether an update can matter only by removing a label.
     #[must_use]
     pub fn checks_only_labels(&self, op: &Operation<'_>) -> bool {
-        !(self.guards.iter()).any(|it| it.restricts_update(op) && it.covers(op))
+        !self
+            .guards
+            .iter()
+            .any(|it| it.restricts_update(op) && it.covers(op))
     }
 
     /// Whether an update can matter only by removing a label or changing the replicas.
@@ -469,7 +472,10 @@ impl Guards {
             _ => None,
         });
         self.ledger.lock().set_periods(periods.collect());
-        if (self.active()).any(|guard| matches!(guard.rule, Rule::DisruptionBudget)) {
+        if self
+            .active()
+            .any(|guard| matches!(guard.rule, Rule::DisruptionBudget))
+        {
             budget::refresh(&self.budgets, reader);
         }
         for (guard, spec, resource) in self.counted_early() {
@@ -525,7 +531,10 @@ impl Guards {
 
     /// The IDs of the deletion limits.
     pub(crate) fn limits(&self) -> Vec<String> {
-        let limits = (self.guards.iter()).filter(|it| matches!(it.rule, Rule::DeletionLimit(_)));
+        let limits = self
+            .guards
+            .iter()
+            .filter(|it| matches!(it.rule, Rule::DeletionLimit(_)));
         limits.map(|it| it.id.to_string()).collect()
     }
 

@@ -27,12 +27,14 @@ impl Guards {
         };
         let mut guards = self.covering(op);
         guards.retain(|guard| guard.scope.protects(op.resource, old));
-        let has_confirmations =
-            (guards.iter()).any(|it| matches!(it.rule, Rule::ExplicitReplicas(_)));
+        let has_confirmations = guards
+            .iter()
+            .any(|it| matches!(it.rule, Rule::ExplicitReplicas(_)));
         let stale = has_confirmations
             .then(|| self.ledger.lock().stale_confirmation(uid(old)))
             .flatten();
-        let findings: Vec<_> = (guards.into_iter())
+        let findings: Vec<_> = guards
+            .into_iter()
             .filter_map(|guard| check(guard, op, manager, options, (old, &new), stale, now))
             .collect();
         let mut case = Case::new(op, vec![old]);

@@ -44,7 +44,9 @@ impl Stored {
         let metadata = self.object.get_mut("metadata")?.as_object_mut()?;
         metadata.remove("managedFields");
         let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
-        (annotations.as_object_mut()?).insert(ANNOTATION.to_owned(), text.into());
+        annotations
+            .as_object_mut()?
+            .insert(ANNOTATION.to_owned(), text.into());
         Some(self.object)
     }
 }

@@ -141,7 +141,10 @@ impl Writer {
         let text = draft.encode(now).ok_or(Failure::Full);
         let bytes = text.as_ref().map_or(0, String::len);
         let outcome = match text {
-            Ok(text) => (self.lease.write(&cluster, stored, text).await)
+            Ok(text) => self
+                .lease
+                .write(&cluster, stored, text)
+                .await
                 .map_err(|error| classify(&self.cluster_name, error)),
             Err(failure) => Err(failure),
         };
@@ -162,7 +165,9 @@ impl Writer {
             .await
             .map_err(|error| classify(&self.cluster_name, error))?;
         if let Some(date) = stored.date {
-            (self.status.skew).observe(date, started.elapsed(), clock::wall());
+            self.status
+                .skew
+                .observe(date, started.elapsed(), clock::wall());
         }
         let state = stored.state()?;
         Ok((stored, state))

@@ -335,7 +335,9 @@ impl Reader<'_> {
             contents.add(group, version, &entries);
         }
         let is_wanted = self.search.wants_resource;
-        (contents.resources).retain(|found| is_wanted(&found.group, &found.plural));
+        contents
+            .resources
+            .retain(|found| is_wanted(&found.group, &found.plural));
         contents
     }
 

@@ -206,7 +206,8 @@ fn source(sample: &Sample<'_>, event: &Event, details: &Details) -> Option<Sourc
     if details.would_serve() {
         return Some(Source::WouldBeCache);
     }
-    let reason = (details.cache)
+    let reason = details
+        .cache
         .or_else(|| reads::obstacle(sample.info))
         .or(details.wants_table.then_some("format"));
     Some(Source::Apiserver(reason.unwrap_or(UNCACHED)))

@@ -51,7 +51,9 @@ pub(super) fn line() -> NonBlocking {
 }
 
 pub(super) fn dropped() -> usize {
-    (QUEUE.get()).map_or(0, |queue| queue.error_counter().dropped_lines())
+    QUEUE
+        .get()
+        .map_or(0, |queue| queue.error_counter().dropped_lines())
 }
 
 /// Waits up to a second for the queued lines to be written. Call it before the process exits.

@@ -338,7 +338,10 @@ impl Cluster {
     #[must_use]
     pub fn depends_on_discovered(&self) -> bool {
         let configured = self.parts.lock().configured.clone();
-        let mut listed = (configured.endpoints.iter()).map(|own| own.url.trim_end_matches('/'));
+        let mut listed = configured
+            .endpoints
+            .iter()
+            .map(|own| own.url.trim_end_matches('/'));
         let working = self.endpoints_to_check();
         configured.discovery.as_ref().map(Source::of) == Some(Source::Slice)
             && !working.is_empty()

@@ -154,7 +154,10 @@ fn example(document: &Value, schema: &Value) -> Value {
     match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
         Some("integer" | "number") => json!(1),
         Some("array") => json!([example(document, &schema["items"])]),
-        Some("object") => (schema["properties"].as_object().into_iter().flatten())
+        Some("object") => schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
             .map(|(name, field)| (name, example(document, field)))
             .collect(),
         _ => json!("text"),
@@ -165,10 +168,13 @@ fn example(document: &Value, schema: &Value) -> Value {
 fn numbers(value: &Value, at: &str) -> Vec<String> {
     match value {
         Value::Number(_) => vec![at.to_owned()],
-        Value::Array(items) => (items.iter().enumerate())
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
             .flat_map(|(index, item)| numbers(item, &format!("{at}/{index}")))
             .collect(),
-        Value::Object(fields) if !fields.contains_key("replica") => (fields.iter())
+        Value::Object(fields) if !fields.contains_key("replica") => fields
+            .iter()
             .flat_map(|(name, field)| numbers(field, &format!("{at}/{name}")))
             .collect(),
         _ => Vec::new(),
@@ -179,10 +185,12 @@ fn numbers(value: &Value, at: &str) -> Vec<String> {
 fn of_one_replica(value: &Value, at: &str) -> Vec<String> {
     match value {
         Value::Object(fields) if fields.contains_key("replica") => vec![at.to_owned()],
-        Value::Object(fields) => (fields.iter())
+        Value::Object(fields) => fields
+            .iter()
             .flat_map(|(name, field)| of_one_replica(field, &format!("{at}/{name}")))
             .collect(),
-        Value::Array(items) => (items.iter())
+        Value::Array(items) => items
+            .iter()
             .flat_map(|item| of_one_replica(item, &format!("{at}/*")))
             .collect(),
         _ => Vec::new(),

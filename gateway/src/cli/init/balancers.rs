@@ -57,7 +57,9 @@ pub(super) async fn refuse_nodes(args: &InitArgs) -> Result<(), InitError> {
 
 fn is_published(args: &InitArgs) -> Result<bool, ReplicaError> {
     let site = args.renew.then(|| load_process(&args.out.join(CONFIG)));
-    let site = (site.transpose()).map_err(|errors| ReplicaError::InvalidSite(errors.render()))?;
+    let site = site
+        .transpose()
+        .map_err(|errors| ReplicaError::InvalidSite(errors.render()))?;
     Ok(args.publish_service || site.is_some_and(|site| site.kubernetes_service.is_some()))
 }
 
@@ -96,11 +98,13 @@ pub(super) fn add(args: &InitArgs, files: &mut Vec<File>) -> Result<Option<Strin
         .ok_or_else(|| lacks(haproxy::FILE, "`bind :PORT` in `frontend kubernetes`"))?;
     let balancer = haproxy::with_proxy_protocol(&balancer)
         .ok_or_else(|| lacks(haproxy::FILE, "`default-server send-proxy-v2`"))?;
-    let config = (read(CONFIG).and_then(|text| with_addresses(&text, &args.balancer)))
+    let config = read(CONFIG)
+        .and_then(|text| with_addresses(&text, &args.balancer))
         .ok_or_else(|| lacks(CONFIG, "each balancer in listen.proxyProtocolFrom"))?;
     let mut named = verification(read).ok_or_else(|| lacks("tls/server.crt", "a host name"))?;
     named.addresses = Vec::from_iter(args.balancer.iter().map(|ip| SocketAddr::new(*ip, port)));
-    let kubeconfig = (read(ADMIN_KUBECONFIG).and_then(|text| named.add_to(&text)))
+    let kubeconfig = read(ADMIN_KUBECONFIG)
+        .and_then(|text| named.add_to(&text))
         .ok_or_else(|| lacks(ADMIN_KUBECONFIG, "a valid cluster named sluice-admin"))?;
     files.retain(|file| ![CONFIG, haproxy::FILE, ADMIN_KUBECONFIG].contains(&&*file.name));
     files.push(File::public(CONFIG, config));
@@ -131,7 +135,9 @@ fn with_addresses(config: &str, balancers: &[IpAddr]) -> Option<String> {
     let listen = expected.get_mut("listen")?.as_object_mut()?;
     let listed = listen.entry(KEY).or_insert(json!([])).as_array_mut()?;
     for address in balancers {
-        let mut networks = (listed.iter()).filter_map(|old| old.as_str()?.parse::<Network>().ok());
+        let mut networks = listed
+            .iter()
+            .filter_map(|old| old.as_str()?.parse::<Network>().ok());
         if !networks.any(|network| network.get().contains(address)) {
             listed.push(json!(address));
         }

@@ -14,7 +14,9 @@ pub(super) fn for_replicas(text: &str, admin: &str, needs_delay: bool) -> Option
     expected.as_object_mut()?.remove("singleGateway");
     if needs_delay {
         removed.extend(["shutdownDelay:", "# shutdownDelay:"]);
-        (expected.as_object_mut()?).insert("shutdownDelay".to_owned(), json!("5s"));
+        expected
+            .as_object_mut()?
+            .insert("shutdownDelay".to_owned(), json!("5s"));
     }
     let is_kept = |line: &&str| !removed.iter().any(|start| line.starts_with(start));
     let lines = text.lines().filter(is_kept);

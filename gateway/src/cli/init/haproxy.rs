@@ -107,7 +107,8 @@ pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<
         }
         let start = lines.iter().position(is_header)? + 1;
         let section = lines.get(start..)?.iter();
-        let section: Vec<_> = (section.take_while(|line| !line.starts_with(char::is_alphabetic)))
+        let section: Vec<_> = section
+            .take_while(|line| !line.starts_with(char::is_alphabetic))
             .map(|line| words(line).collect::<Vec<_>>())
             .collect();
         let last = section.iter().rposition(|words| !words.is_empty());
@@ -142,7 +143,10 @@ fn require_half(lines: &mut [String], replicas: usize) {
 /// Turns on the PROXY protocol. `None` if the line for that is gone.
 pub(super) fn with_proxy_protocol(config: &str) -> Option<String> {
     let config = config.replace("# default-server send-proxy", "default-server send-proxy");
-    let is_on = (config.lines().flat_map(words)).any(|word| word.starts_with("send-proxy"));
+    let is_on = config
+        .lines()
+        .flat_map(words)
+        .any(|word| word.starts_with("send-proxy"));
     is_on.then_some(config)
 }
 

@@ -214,7 +214,8 @@ impl Authority {
         let candidates = self.bundle.iter().chain(old_chain);
         let candidates: Vec<_> = candidates.filter(|ca| !is_issuer(ca, ca)).collect();
         let mut chain = vec![params.signed_by(key, &self.issuer)?.der().clone()];
-        while let Some(&next) = (candidates.iter())
+        while let Some(&next) = candidates
+            .iter()
             .find(|ca| !chain.contains(ca) && chain.iter().any(|link| is_issuer(ca, link)))
         {
             chain.push(next.clone());

@@ -215,8 +215,9 @@ fn issuer<'a>(
     let has_signed = |ca: &CertificateDer<'_>| pki::has_signed(ca, old);
     // One file can also hold the CAs of servers and clients, which do not replace each other.
     let was_trusted = trusted.old.iter().any(has_signed);
-    let mut usable =
-        (authorities.iter()).filter(|ca| !was_trusted || trusted.new.contains(&ca.certificate));
+    let mut usable = authorities
+        .iter()
+        .filter(|ca| !was_trusted || trusted.new.contains(&ca.certificate));
     let same = usable.clone().find(|ca| has_signed(&ca.certificate));
     same.or_else(|| usable.find(|ca| ca.bundle.iter().any(has_signed)))
 }

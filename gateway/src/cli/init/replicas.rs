@@ -77,7 +77,8 @@ impl Host {
         let host = match bare.unwrap_or(text).parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() => None,
             Ok(ip) => Some(ip.to_canonical().to_string()),
-            Err(_) => (DnsName::try_from(text).is_ok())
+            Err(_) => DnsName::try_from(text)
+                .is_ok()
                 .then(|| text.trim_end_matches('.').to_ascii_lowercase()),
         };
         host.map(Host).ok_or(ReplicaError::InvalidHost)
@@ -146,9 +147,16 @@ pub(super) fn files(
     ports: Ports,
     survey: &mut Survey,
 ) -> Result<Vec<File>, ReplicaError> {
-    for url in (survey.endpoints.iter()).filter_map(|url| url.parse::<EndpointUrl>().ok()) {
+    for url in survey
+        .endpoints
+        .iter()
+        .filter_map(|url| url.parse::<EndpointUrl>().ok())
+    {
         let is_local = url.host() == "localhost"
-            || (url.host().parse::<IpAddr>()).is_ok_and(|ip| ip.is_loopback());
+            || url
+                .host()
+                .parse::<IpAddr>()
+                .is_ok_and(|ip| ip.is_loopback());
         let shares_host = is_local || args.replica.iter().any(|host| host.0 == url.host());
         if shares_host && [ports.client, ports.admin].contains(&url.port()) {
             return Err(ReplicaError::PortOfApiserver(url));

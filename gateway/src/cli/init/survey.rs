@@ -170,7 +170,9 @@ async fn behind(args: &InitArgs, api: &Api, seed: &mut ClusterSpec) -> Result<()
     let published = Some(text(&published, "/data/ca.crt")).filter(|it| !it.is_empty());
     let published = published.map(|it| FileOrInline::inline(ROOT_CA.into(), it.as_bytes().into()));
     let file = |path: &Option<std::path::PathBuf>| path.clone().map(FileOrInline::from);
-    seed.tls.ca_file = (file(&args.ca_cert).or(published)).or(seed.tls.ca_file.take());
+    seed.tls.ca_file = file(&args.ca_cert)
+        .or(published)
+        .or(seed.tls.ca_file.take());
     seed.tls.server_name = None;
     seed.credentials = CredentialsSpec {
         client_cert_file: file(&args.client_cert),
@@ -208,7 +210,9 @@ impl Survey {
             return Err(SurveyError::ServiceIsNeeded);
         }
         let mut reached = survey.find(args, &api, &seed, server.as_deref()).await?;
-        (survey.names).extend(named_server(target.server()).map(|it| it.host().to_owned()));
+        survey
+            .names
+            .extend(named_server(target.server()).map(|it| it.host().to_owned()));
         survey.read_names(&reached).await;
         Box::pin(survey.read_cache_support(&reached)).await?;
         Box::pin(survey.read_hardening(&reached)).await?;
@@ -414,10 +418,12 @@ impl Survey {
         let mut resources = items(&networking, "/resources").iter();
         self.has_service_cidrs = resources.any(|it| text(it, "/name") == "servicecidrs");
         let certificates = read(api, "/apis/certificates.k8s.io/v1").await?;
-        self.has_pod_certificates = (items(&certificates, "/resources").iter())
+        self.has_pod_certificates = items(&certificates, "/resources")
+            .iter()
             .any(|resource| text(resource, "/name") == "podcertificaterequests");
         let admission = read(api, "/apis/admissionregistration.k8s.io/v1").await?;
-        self.has_admission_policies = (items(&admission, "/resources").iter())
+        self.has_admission_policies = items(&admission, "/resources")
+            .iter()
             .any(|resource| text(resource, "/name") == "validatingadmissionpolicies");
         let request = Request::get(Path::fixed("/metrics")).accept("text/plain");
         match api.client_with(METRICS).send(request).await {

@@ -167,7 +167,8 @@ pub(super) fn authn(
         crl_file: crl_file.as_ref().map(file_or_inline),
         front_proxies,
         tokens,
-        tokens_recent_for: (token_review.as_ref())
+        tokens_recent_for: token_review
+            .as_ref()
             .and_then(|it| it.configured_cache_ttl)
             .map_or(TOKENS_RECENT_FOR, |it| it.get()),
         issuers: accounts

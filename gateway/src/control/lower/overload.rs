@@ -11,7 +11,10 @@ pub(in crate::control) fn lower_overload(
     rules: &RuleSet,
     cluster: &str,
 ) -> Result<Option<Settings>, SpecError> {
-    let mut policies = (rules.overloads.iter()).filter(|it| it.spec.mode != Mode::Off);
+    let mut policies = rules
+        .overloads
+        .iter()
+        .filter(|it| it.spec.mode != Mode::Off);
     let Some(policy) = policies.find(|it| it.spec.cluster.as_str() == cluster) else {
         return Ok(None);
     };

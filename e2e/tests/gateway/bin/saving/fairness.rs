@@ -10,7 +10,8 @@ const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub(super) async fn the_real_caller_is_recorded(rig: &Rig) {
     rig.config_map("evidence", 1).await;
     let bob = rig.person("bob");
-    let request = (bob.request("DELETE", &format!("{MAPS}/evidence")))
+    let request = bob
+        .request("DELETE", &format!("{MAPS}/evidence"))
         .header("impersonate-user", "alice")
         .header("impersonate-group", "people");
     let connection = bob.http2().await.unwrap();

@@ -159,11 +159,11 @@ impl Front {
             let response = admin.once("GET", &list, "").await.unwrap();
             let version = at(&value, "/metadata/resourceVersion");
             let is_shown = response.headers.contains_key("x-sluice-origin")
-                && (at(&response.json(), "/items")
+                && at(&response.json(), "/items")
                     .as_array()
                     .into_iter()
-                    .flatten())
-                .any(|item| at(item, "/metadata/resourceVersion") == version);
+                    .flatten()
+                    .any(|item| at(item, "/metadata/resourceVersion") == version);
             is_shown.then_some(()).ok_or(format!("{response:?}"))
         })
         .await;

@@ -56,7 +56,9 @@ fn prepare_files(dir: &Path, parts: &Parts, apiserver_port: u16) -> ClusterPki {
         }
     }
     let mut pki = ClusterPki::new(dir, &[]);
-    pki.serving = (pki.authority).issue("serving", &[], &["kubernetes.default.svc"]);
+    pki.serving = pki
+        .authority
+        .issue("serving", &[], &["kubernetes.default.svc"]);
     let admin = Credential::Certificate(&pki.admin);
     let kubectl = Kubectl::new(
         parts,

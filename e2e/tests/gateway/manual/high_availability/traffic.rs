@@ -108,7 +108,8 @@ async fn renew_locally(kubelet: &Client, node: &str) {
     let lease = json!({"metadata": {"name": node}, "spec": spec}).to_string();
     let connection = kubelet.http2().await.unwrap();
     let send = async |method: &str, path: &str, content_type: &str, body: Bytes| {
-        let request = (kubelet.request(method, path))
+        let request = kubelet
+            .request(method, path)
             .header("user-agent", "kubelet")
             .header("accept", PROTOBUF)
             .header("content-type", content_type);

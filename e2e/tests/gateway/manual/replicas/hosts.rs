@@ -101,7 +101,9 @@ impl Hosts {
         }
         let pki = ClusterPki::new(dir, &[]);
         let mut store = Store::new(dir, None);
-        let _ = (pki.authority).issue("kube-apiserver", &[], &["kubernetes.default.svc"]);
+        let _ = pki
+            .authority
+            .issue("kube-apiserver", &[], &["kubernetes.default.svc"]);
         store.start(&[]).await;
         let storage = Storage {
             url: store.url(),

@@ -56,7 +56,9 @@ async fn getting_started(hosts: &mut Hosts) -> Process {
     reader.expect("sluice push", 0, &["nothing is copied", "runs rules"]);
     reader.output("sluice push --dir installed; diff -r site/rules installed/rules");
     for page in ["watch-cache.md", "guards.md"] {
-        let grant = (blocks(page).into_iter()).find(|block| block.contains("--print-rbac"));
+        let grant = blocks(page)
+            .into_iter()
+            .find(|block| block.contains("--print-rbac"));
         let applied = reader.output(&grant.unwrap().replace("kubernetes", "it"));
         assert!(applied.contains("unchanged"), "{applied}");
     }

@@ -133,7 +133,9 @@ pub(super) async fn create(
     site: &RunningGateway,
     old_ca: &Authority,
 ) -> Vec<Caller> {
-    (plane.kubectl).ok_with(&["create", "-f", "-"], &objects().to_string());
+    plane
+        .kubectl
+        .ok_with(&["create", "-f", "-"], &objects().to_string());
     let user = |name, groups: &[&str]| plane.client_ca.issue(name, groups, &[]);
     let [alice, carol] = ["alice", "carol"].map(|it| user(it, &["workers"]));
     let [portal, temporary] = ["portal", "temporary"].map(|it| user(it, &[]));

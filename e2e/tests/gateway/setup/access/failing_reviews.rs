@@ -34,7 +34,9 @@ pub(super) async fn check(plane: &K3sLikeCluster, site: &RunningGateway, callers
             "sideEffects": "None", "clientConfig": {"url": format!("https://{address}/")},
             "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
                 "resources": ["tokenreviews", "selfsubjectreviews", "subjectaccessreviews"]}]}]});
-    (plane.kubectl).ok_with(&["create", "-f", "-"], &webhook.to_string());
+    plane
+        .kubectl
+        .ok_with(&["create", "-f", "-"], &webhook.to_string());
     until_reviews_get(plane, 500).await;
     new_callers(plane, site).await;
     unverified_callers_are_reported(plane, site).await;

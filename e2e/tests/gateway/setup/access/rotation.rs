@@ -47,7 +47,9 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     let traffic = work("old", &[Some(&olga), None]);
     let roots = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"ca.crt": plane.read("ca/both.crt")},
         "metadata": {"name": "kube-root-ca.crt", "namespace": "kube-system"}});
-    (plane.kubectl).ok_with(&["create", "-f", "-"], &roots.to_string());
+    plane
+        .kubectl
+        .ok_with(&["create", "-f", "-"], &roots.to_string());
     replace(plane, "client-ca.crt", &plane.read("ca/both.crt"));
     until(direct, "old", &nina, 200).await;
     contains(&plane.check("rotated", 0).await, &["cluster-ca.crt lacks"]);

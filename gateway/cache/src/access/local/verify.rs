@@ -141,8 +141,11 @@ impl Local {
         let mut agreements = 0;
         while agreements < REPEATS {
             sleep(RECOVERY_CHECK_EVERY).await;
-            let is_loaded =
-                (self.rbac.kinds.iter()).all(|kind| kind.progress.lock().proven_at.is_some());
+            let is_loaded = self
+                .rbac
+                .kinds
+                .iter()
+                .all(|kind| kind.progress.lock().proven_at.is_some());
             let agrees = (is_loaded && self.basis(request, clock::now()).is_none())
                 || self.review(request).await == Some(Verdict::Allowed);
             agreements = if agrees { agreements + 1 } else { 0 };

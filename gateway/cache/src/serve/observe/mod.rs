@@ -93,7 +93,9 @@ impl Cache {
             takeover: None,
             expected: None,
         };
-        let is_local = (self.aggregation).is_local(&self.shared, info.group(), info.version());
+        let is_local = self
+            .aggregation
+            .is_local(&self.shared, info.group(), info.version());
         let attempt = match is_local.now_or_never() {
             Some(true) => self.attempt(context, info, headers),
             Some(false) | None => Err(Miss::Aggregated),
@@ -173,7 +175,9 @@ impl Observation {
             }
             // As when enforcing, only a successful read starts a feed.
             let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
-            let started = (self.start.zip(encoding))
+            let started = self
+                .start
+                .zip(encoding)
                 .and_then(|(key, encoding)| cache.start_feed(FeedKey { encoding, ..key }));
             if let Some(feed) = started.or(self.feed) {
                 feed.usage.note_use(info.is_watch());

@@ -142,10 +142,14 @@ pub(super) fn compare_decision(
         let cluster = &*owner.shared.cluster;
         let sampler = &owner.sampler;
         let comparing =
-            (owner.access).compare(cluster, &access_request, is_allowed, &sampler.suspects);
+            owner
+                .access
+                .compare(cluster, &access_request, is_allowed, &sampler.suspects);
         let agreement = Box::pin(comparing).await;
         let has_failed = agreement == Agreement::ReviewFailed;
-        (sampler.are_reviews_failing).store(has_failed, Ordering::Relaxed);
+        sampler
+            .are_reviews_failing
+            .store(has_failed, Ordering::Relaxed);
         if matches!(agreement, Agreement::Same | Agreement::Differs) {
             let mut totals = owner.comparisons.lock();
             totals.decisions += 1;

@@ -94,7 +94,8 @@ impl BudgetIndex {
             selector,
             buckets: rarest.unwrap_or_else(|| vec![UNINDEXED.to_owned()]),
             is_observed: status("/status/observedGeneration") >= status("/metadata/generation"),
-            has_failed: (items(object, "/status/conditions").iter())
+            has_failed: items(object, "/status/conditions")
+                .iter()
                 .any(|it| text(it, "/reason") == "SyncFailed"),
             allowed: status("/status/disruptionsAllowed"),
             current_healthy: status("/status/currentHealthy"),

@@ -170,7 +170,9 @@ async fn a_collection_is_read_without_the_list_that_only_an_observing_guard_need
         let all = object("shop", "");
         let op = operation(Action::Delete, resource, &all, &rig.user);
         let list = List::new(resource, "shop", "", "");
-        let read = (rig.guards).read_collection(&op, &list, false, &cluster, rig.now);
+        let read = rig
+            .guards
+            .read_collection(&op, &list, false, &cluster, rig.now);
         assert_eq!(read.await.ok().map(|it| it.1).as_deref(), version);
     }
 }

@@ -19,7 +19,9 @@ impl Reader for Crowded {
     }
 
     async fn page(&self, list: &List, _: &str) -> Result<Page, ReadError> {
-        (self.lists.lock()).push((list.labels.clone(), list.has_contents));
+        self.lists
+            .lock()
+            .push((list.labels.clone(), list.has_contents));
         let plain = (0..=COLLECTION_MAX).map(|number| object("shop", &number.to_string()));
         let items = match &list.labels {
             labels if labels.contains(KRUISE) => Vec::new(),

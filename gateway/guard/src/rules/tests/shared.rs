@@ -36,7 +36,9 @@ impl Rig {
         all: &[Value],
         then: impl FnOnce(Case<'_>) -> T,
     ) -> T {
-        let case = (self.guards).examine_deletion(Deletion::new(op, all), &self.cluster, self.now);
+        let case = self
+            .guards
+            .examine_deletion(Deletion::new(op, all), &self.cluster, self.now);
         then(case.now_or_never().unwrap().unwrap())
     }
 

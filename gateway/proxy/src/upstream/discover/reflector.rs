@@ -296,7 +296,9 @@ fn collection() -> Collection {
 /// Applies the current slice, and returns the resource version to watch from.
 async fn list(cluster: &Arc<Cluster>) -> Result<String, DiscoveryError> {
     let page = Client::new(&**cluster, LIMITS).list(&collection()).await;
-    let list = (page.map_err(|error| DiscoveryError::of_request(Verb::List, error))?).list;
+    let list = page
+        .map_err(|error| DiscoveryError::of_request(Verb::List, error))?
+        .list;
     if list.resource_version.is_empty() {
         return Err(DiscoveryError::NoVersion);
     }

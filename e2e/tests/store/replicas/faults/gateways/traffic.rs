@@ -93,7 +93,9 @@ impl<'a> Session<'a> {
         if self.connection.is_none() {
             self.connection = timeout(TIMEOUT, self.client.http2()).await.ok()?.ok();
         }
-        let request = (self.client.request(method, path))
+        let request = self
+            .client
+            .request(method, path)
             .header("user-agent", "test")
             .header("accept", self.accept)
             .header("content-type", content_type);
