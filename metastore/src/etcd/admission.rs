@@ -97,9 +97,9 @@ impl ResponseBudget {
 
 /// The limit for one connection's incomplete requests: about thirty of the largest, far more than a
 /// client sends at once.
-pub(crate) const BODIES_CONNECTION_BYTES: usize = 64 * 1024 * 1024;
+const BODIES_CONNECTION_BYTES: usize = 64 * 1024 * 1024;
 /// The same limit for all connections of a listener together.
-pub(crate) const BODIES_BYTES: usize = RESPONSE_BUDGET_BYTES;
+const BODIES_BYTES: usize = RESPONSE_BUDGET_BYTES;
 
 /// A byte budget that fails instead of waiting.
 pub(crate) struct Budget {
@@ -107,7 +107,17 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn of(bytes: usize) -> Self {
+    /// The budget that all connections of a listener share.
+    pub(crate) fn of_listener() -> Self {
+        Budget::of(BODIES_BYTES)
+    }
+
+    /// The budget of one connection.
+    pub(crate) fn of_connection() -> Self {
+        Budget::of(BODIES_CONNECTION_BYTES)
+    }
+
+    fn of(bytes: usize) -> Self {
         Budget {
             left: AtomicUsize::new(bytes),
         }
@@ -116,8 +126,9 @@ impl Budget {
     /// Takes `bytes`, or returns `false` if fewer are left.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let take = |left: usize| left.checked_sub(bytes);
-        let order = (Ordering::Relaxed, Ordering::Relaxed);
-        self.left.fetch_update(order.0, order.1, take).is_ok()
+        self.left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .is_ok()
     }
 
     pub(crate) fn give(&self, bytes: usize) {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::access::{self, AccessEvent, AccessLog, BreakGlass, Permission};
-use super::admission::{BODIES_BYTES, Budget, ResponseBudget};
+use super::admission::{Budget, ResponseBudget};
 use super::alarms::Alarms;
 use super::calls::Calls;
 use super::connection::{self, ConnectionContext, HANDSHAKE_TIMEOUT};
@@ -21,6 +21,7 @@ use super::options::{EtcdOptions, ListenError, PROGRESS_INTERVAL_MIN};
 use super::routes::routes;
 use super::session::ClientSession;
 use super::shared::{Member, Shared, replica_id};
+use super::snapshot::SnapshotSlots;
 use super::tls::Certificates;
 use super::watch::progress_queue::ProgressPushes;
 use crate::store::Store;
@@ -206,8 +207,8 @@ impl Listener {
             alarms: Alarms::default(),
             progress_pushes: ProgressPushes::default(),
             response_budget: ResponseBudget::new(options.answer_bytes_max),
-            snapshots: Arc::new(Semaphore::new(super::snapshot::SNAPSHOTS_MAX)),
-            bodies: Budget::of(BODIES_BYTES),
+            snapshots: SnapshotSlots::default(),
+            bodies: Budget::of_listener(),
             stopping,
             progress_interval: options.progress_interval.max(PROGRESS_INTERVAL_MIN),
             write_timeout: options.write_timeout,
@@ -340,7 +341,8 @@ async fn connection(
             let handshake = certificates.acceptor().accept(stream);
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
                 Ok(Ok(stream)) => {
-                    let name = name_of(stream.get_ref().1);
+                    let (_socket, session) = stream.get_ref();
+                    let name = name_of(session);
                     let context = port.context(name.as_deref(), peer);
                     connection::serve(stream, peer, context).await;
                 }

@@ -1,11 +1,9 @@
 //! The state that all of a listener's services share: the store, the member's identity and
 //! counters.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{Budget, ResponseBudget};
@@ -14,6 +12,7 @@ use super::calls::Calls;
 use super::counters::Counters;
 use super::errors;
 use super::proto::etcdserverpb::ResponseHeader;
+use super::snapshot::SnapshotSlots;
 use super::watch::progress_queue::ProgressPushes;
 use crate::store::Store;
 use crate::{Error, Revision};
@@ -75,8 +74,7 @@ pub(crate) struct Shared {
     pub(crate) alarms: Alarms,
     pub(crate) progress_pushes: ProgressPushes,
     pub(crate) response_budget: ResponseBudget,
-    /// Limits the number of concurrent snapshots.
-    pub(crate) snapshots: Arc<Semaphore>,
+    pub(crate) snapshots: SnapshotSlots,
     /// The budget for incomplete request bodies.
     pub(crate) bodies: Budget,
     /// Cancelled when the listener drains, which ends long-lived streams.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{OwnedPermit, Sender, channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -20,7 +20,7 @@ use crate::Error;
 use crate::backup::Snapshot;
 
 /// The limit on concurrent snapshots, each of which holds a thread and a revision.
-pub(super) const SNAPSHOTS_MAX: usize = 4;
+const SNAPSHOTS_MAX: usize = 4;
 /// Pieces buffered ahead of the connection.
 const PIECES_AHEAD: usize = 2;
 /// How long a client may read nothing before it is disconnected.
@@ -28,9 +28,18 @@ const STALL: Duration = Duration::from_secs(60);
 
 pub(crate) type Pieces = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
+/// Limits the number of concurrent snapshots.
+pub(crate) struct SnapshotSlots(Arc<Semaphore>);
+
+impl Default for SnapshotSlots {
+    fn default() -> Self {
+        SnapshotSlots(Arc::new(Semaphore::new(SNAPSHOTS_MAX)))
+    }
+}
+
 /// Starts a snapshot of the current revision.
 pub(crate) fn stream(shared: &Arc<Shared>) -> Result<Pieces, Status> {
-    let permit = Arc::clone(&shared.snapshots).try_acquire_owned();
+    let permit = Arc::clone(&shared.snapshots.0).try_acquire_owned();
     let permit = permit.map_err(|_none_left| errors::too_many_requests())?;
     let (pieces, stream) = channel(PIECES_AHEAD + 1);
     // Reserve a slot for an error, since a stream that simply ended would look complete.

@@ -42,7 +42,7 @@ use super::reply::{self, Caller};
 use super::unary::{self, WriteKind};
 use super::{ConnectionContext, ConnectionError, HANDSHAKE_TIMEOUT};
 use crate::etcd::access::ReadOnly;
-use crate::etcd::admission::{BODIES_CONNECTION_BYTES, Budget};
+use crate::etcd::admission::Budget;
 use crate::etcd::errors;
 use crate::etcd::forwarded;
 use crate::etcd::kv::KvService;
@@ -157,6 +157,13 @@ impl PendingWrite {
     }
 }
 
+/// When the write with this ticket times out.
+#[derive(Clone, Copy)]
+struct WriteDeadline {
+    at: Instant,
+    ticket: u64,
+}
+
 /// The state of a connection.
 struct Task<S> {
     http: Connection<BufferedSocket<S>, Bytes>,
@@ -174,7 +181,7 @@ struct Task<S> {
     /// Pending writes, by ticket.
     waiting: HashMap<u64, PendingWrite, FixedState>,
     /// Each ticket's deadline, oldest first. Completed tickets are skipped.
-    deadlines: VecDeque<(Instant, u64)>,
+    deadlines: VecDeque<WriteDeadline>,
     timer: Pin<Box<Sleep>>,
     /// Whether the timer is set, for the first deadline or an earlier one.
     is_timer_set: bool,
@@ -212,7 +219,7 @@ where
             keepalive,
             stopping: Some(Box::pin(stopping)),
             slow: FuturesUnordered::new(),
-            bodies: Arc::new(Budget::of(BODIES_CONNECTION_BYTES)),
+            bodies: Arc::new(Budget::of_connection()),
             waiting: HashMap::default(),
             deadlines: VecDeque::new(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
@@ -408,8 +415,8 @@ where
             Submitted::Queued(ticket) => {
                 self.waiting.insert(ticket, waiting);
                 let now = *self.now.get_or_insert_with(Instant::now);
-                let deadline = now + self.context.shared.write_timeout;
-                self.deadlines.push_back((deadline, ticket));
+                let at = now + self.context.shared.write_timeout;
+                self.deadlines.push_back(WriteDeadline { at, ticket });
             }
         }
     }
@@ -430,12 +437,12 @@ where
     /// Fails overdue writes with a timeout, which tells the client that the outcome is unknown.
     fn expire(&mut self, cx: &mut Context<'_>) {
         loop {
-            while let Some((_, ticket)) = self.deadlines.front()
-                && !self.waiting.contains_key(ticket)
+            while let Some(oldest) = self.deadlines.front()
+                && !self.waiting.contains_key(&oldest.ticket)
             {
                 self.deadlines.pop_front();
             }
-            let Some((at, ticket)) = self.deadlines.front().copied() else {
+            let Some(WriteDeadline { at, ticket }) = self.deadlines.front().copied() else {
                 return;
             };
             if !self.is_timer_set {
