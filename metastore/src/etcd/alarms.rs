@@ -21,13 +21,44 @@ use super::proto::etcdserverpb::alarm_request::AlarmAction;
 use super::shared::Shared;
 use crate::Error;
 
-/// The limit on manual alarms, each a type and a member ID. Real ones name few members.
+/// The limit on manual alarms. Real ones name few members.
 const RAISED_MAX: usize = 1024;
+
+/// An alarm on one member. Alarms are listed in the order of these fields.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Alarm {
+    /// An [`AlarmType`] as on the wire, where it may have an unknown value.
+    kind: i32,
+    member_id: u64,
+}
+
+impl Alarm {
+    fn of_request(request: &pb::AlarmRequest) -> Self {
+        Alarm {
+            kind: request.alarm,
+            member_id: request.member_id,
+        }
+    }
+
+    fn no_space(member_id: u64) -> Self {
+        Alarm {
+            kind: AlarmType::Nospace as i32,
+            member_id,
+        }
+    }
+
+    fn to_wire(self) -> pb::AlarmMember {
+        pb::AlarmMember {
+            member_id: self.member_id,
+            alarm: self.kind,
+        }
+    }
+}
 
 /// The alarms that operators have raised.
 #[derive(Default)]
 pub(crate) struct Alarms {
-    raised: Mutex<BTreeSet<(i32, u64)>>,
+    raised: Mutex<BTreeSet<Alarm>>,
 }
 
 /// Handles an alarm request, and returns the alarms that it concerns.
@@ -44,14 +75,14 @@ pub(crate) async fn handle(
         && replication.status().leader_alarm == Some(request.member_id)
         && replication.disarm(request.member_id).await? == Some(true)
     {
-        return Ok(vec![member((request.alarm, request.member_id))]);
+        return Ok(vec![Alarm::of_request(request).to_wire()]);
     }
     Ok(alarms)
 }
 
 fn handle_locally(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
     let wanted = request.alarm;
-    let one = (wanted, request.member_id);
+    let one = Alarm::of_request(request);
     match request.action() {
         AlarmAction::Get => {
             let mut all = list(shared);
@@ -65,7 +96,7 @@ fn handle_locally(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmM
                 raised.insert(one);
             }
             apply(shared, &raised);
-            vec![member(one)]
+            vec![one.to_wire()]
         }
         AlarmAction::Deactivate => {
             let mut raised = shared.alarms.raised.lock();
@@ -74,7 +105,7 @@ fn handle_locally(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmM
             if one == own(shared) {
                 was |= shared.store.forget_refused();
             }
-            was.then(|| member(one)).into_iter().collect()
+            was.then(|| one.to_wire()).into_iter().collect()
         }
     }
 }
@@ -84,27 +115,23 @@ pub(crate) fn list(shared: &Shared) -> Vec<pb::AlarmMember> {
     let mut all = shared.alarms.raised.lock().clone();
     let replica = shared.store.replica_status().unwrap_or_default();
     if let Some(member_id) = replica.leader_alarm {
-        all.insert((AlarmType::Nospace as i32, member_id));
+        all.insert(Alarm::no_space(member_id));
     } else if shared.store.shared().is_full() || replica.is_engine_full {
         all.insert(own(shared));
     }
-    all.into_iter().map(member).collect()
+    all.into_iter().map(Alarm::to_wire).collect()
 }
 
 /// The NOSPACE alarm that the store raises itself.
-fn own(shared: &Shared) -> (i32, u64) {
-    (AlarmType::Nospace as i32, shared.member.id)
+fn own(shared: &Shared) -> Alarm {
+    Alarm::no_space(shared.member.id)
 }
 
-fn apply(shared: &Shared, raised: &BTreeSet<(i32, u64)>) {
-    let is_active = |wanted: AlarmType| raised.iter().any(|(alarm, _)| *alarm == wanted as i32);
+fn apply(shared: &Shared, raised: &BTreeSet<Alarm>) {
+    let is_active = |wanted: AlarmType| raised.iter().any(|alarm| alarm.kind == wanted as i32);
     let is_corrupt = &shared.store.shared().has_corrupt_alarm;
     is_corrupt.store(is_active(AlarmType::Corrupt), Ordering::Relaxed);
     shared.store.refuse_puts(is_active(AlarmType::Nospace));
-}
-
-fn member((alarm, member_id): (i32, u64)) -> pb::AlarmMember {
-    pb::AlarmMember { member_id, alarm }
 }
 
 /// The alarm's name as etcd writes it.

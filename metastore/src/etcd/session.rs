@@ -26,8 +26,14 @@ const GRPC_STATUS: &str = "grpc-status";
 pub(crate) struct ClientSession {
     shared: Arc<Shared>,
     permission: Permission,
-    /// The client's last version header, and its counters.
-    version: Mutex<Option<(HeaderValue, Arc<Requests>)>>,
+    /// The version that the client declared last.
+    version: Mutex<Option<ClientVersion>>,
+}
+
+/// A version header, and the request counters of that version.
+struct ClientVersion {
+    header: HeaderValue,
+    requests: Arc<Requests>,
 }
 
 /// What to do with a request.
@@ -100,7 +106,7 @@ impl ClientSession {
         let declared = headers.get(CLIENT_VERSION);
         let mut last = self.version.lock();
         let requests = match (&*last, declared) {
-            (Some((version, requests)), Some(declared)) if version == declared => requests,
+            (Some(version), Some(declared)) if version.header == *declared => &version.requests,
             _ => {
                 let declared = declared.cloned();
                 let declared = declared.unwrap_or(HeaderValue::from_static("unknown"));
@@ -108,7 +114,11 @@ impl ClientSession {
                     return Err(errors::invalid_client_version());
                 };
                 let requests = self.shared.calls.requests_of(name);
-                &last.insert((declared, requests)).1
+                let version = last.insert(ClientVersion {
+                    header: declared,
+                    requests,
+                });
+                &version.requests
             }
         };
         match method.shape {

@@ -92,8 +92,9 @@ pub fn verify_tls12_signature(
         .iter()
         .filter(|(scheme, _)| *scheme == signed.scheme)
         .flat_map(|(_, algorithms)| algorithms.iter())
-        .any(|it| {
-            it.verify_signature(key, message, signed.signature())
+        .any(|algorithm| {
+            algorithm
+                .verify_signature(key, message, signed.signature())
                 .is_ok()
         });
     if !is_valid {

@@ -13,8 +13,9 @@ pub(super) struct Keepalive {
     interval: Duration,
     timeout: Duration,
     timer: Pin<Box<Sleep>>,
-    /// The number of bytes read, and when it last changed.
-    bytes_read: (u64, Instant),
+    bytes_read: u64,
+    /// When `bytes_read` last changed.
+    last_read: Instant,
     awaits_pong: bool,
 }
 
@@ -25,15 +26,17 @@ impl Keepalive {
             interval,
             timeout,
             timer: Box::pin(tokio::time::sleep(interval)),
-            bytes_read: (0, Instant::now()),
+            bytes_read: 0,
+            last_read: Instant::now(),
             awaits_pong: false,
         }
     }
 
     /// Ready when the peer is dead. `bytes_read` is the number of bytes read from it so far.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, bytes_read: u64) -> Poll<()> {
-        if bytes_read != self.bytes_read.0 {
-            self.bytes_read = (bytes_read, Instant::now());
+        if bytes_read != self.bytes_read {
+            self.bytes_read = bytes_read;
+            self.last_read = Instant::now();
         }
         loop {
             if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
@@ -41,7 +44,7 @@ impl Keepalive {
                 self.timer.as_mut().reset(Instant::now() + self.interval);
             }
             ready!(self.timer.as_mut().poll(cx));
-            let due = self.bytes_read.1 + self.interval;
+            let due = self.last_read + self.interval;
             if self.awaits_pong {
                 return Poll::Ready(());
             } else if due > Instant::now() {

@@ -23,13 +23,16 @@ use crate::KeyRange;
 /// A listener's watches by their prefix, without its trailing slash.
 #[derive(Default)]
 pub(crate) struct ProgressPushes {
-    by_key: Mutex<HashMap<Bytes, Vec<Entered>>>,
+    by_key: Mutex<HashMap<Bytes, Vec<RegisteredWatch>>>,
     /// Whether any client has requested progress.
     is_awaited: AtomicBool,
 }
 
-/// A watch's ID and its stream's queue.
-type Entered = (i64, Arc<ProgressQueue>);
+/// A watch in the table. Its ID is unique only within its stream, which the queue identifies.
+struct RegisteredWatch {
+    id: i64,
+    queue: Arc<ProgressQueue>,
+}
 
 /// The watches of one stream that are due a progress notification.
 #[derive(Default)]
@@ -53,8 +56,8 @@ impl ProgressPushes {
         let Some(watches) = by_key.get(without_slash(key)) else {
             return 0;
         };
-        for (id, progress_queue) in watches {
-            progress_queue.add(*id);
+        for watch in watches {
+            watch.queue.add(watch.id);
         }
         watches.len()
     }
@@ -75,7 +78,10 @@ impl ProgressPushes {
         by_key
             .entry(key.clone())
             .or_default()
-            .push((id, Arc::clone(progress_queue)));
+            .push(RegisteredWatch {
+                id,
+                queue: Arc::clone(progress_queue),
+            });
         Some(key)
     }
 
@@ -83,7 +89,7 @@ impl ProgressPushes {
     pub(crate) fn leave(&self, key: &Bytes, id: i64, progress_queue: &Arc<ProgressQueue>) {
         let mut by_key = self.by_key.lock();
         if let Some(watches) = by_key.get_mut(key) {
-            watches.retain(|(other, theirs)| *other != id || !Arc::ptr_eq(theirs, progress_queue));
+            watches.retain(|watch| watch.id != id || !Arc::ptr_eq(&watch.queue, progress_queue));
             if watches.is_empty() {
                 by_key.remove(key);
             }
