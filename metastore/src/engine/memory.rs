@@ -123,12 +123,19 @@ struct Gates {
 #[derive(Default)]
 struct Disk {
     epoch: u64,
-    checkpoint: Option<(Revision, Vec<Bytes>)>,
+    checkpoint: Option<Checkpoint>,
     batches: Vec<Batch>,
     /// How many batches the next checkpoint will cover.
     checkpointed: usize,
     /// How many batches the newest checkpoint covers, whatever their revisions.
     covered: usize,
+}
+
+/// The chunks of the state at a revision.
+#[derive(Clone)]
+struct Checkpoint {
+    at: Revision,
+    chunks: Vec<Bytes>,
 }
 
 enum Request {
@@ -217,8 +224,8 @@ impl Engine for Memory {
             check_epoch(&disk, epoch)?;
             (disk.checkpoint.clone(), disk.batches.clone())
         };
-        let at = checkpoint.as_ref().map(|(at, _)| *at);
-        if let Some((at, chunks)) = checkpoint {
+        let at = checkpoint.as_ref().map(|checkpoint| checkpoint.at);
+        if let Some(Checkpoint { at, chunks }) = checkpoint {
             sink(Recovered::Checkpoint(at), None)?;
             for chunk in chunks {
                 sink(Recovered::Chunk(chunk), None)?;
@@ -256,7 +263,7 @@ impl Engine for Memory {
         {
             return Err(misplaced_checkpoint(at));
         }
-        disk.checkpoint = Some((at, chunks));
+        disk.checkpoint = Some(Checkpoint { at, chunks });
         disk.covered = disk.checkpointed;
         disk.checkpointed = disk.batches.len();
         Ok(Vec::new())
@@ -277,7 +284,7 @@ impl Engine for Memory {
     fn size(&self) -> u64 {
         let disk = self.shared.disk.lock();
         let batches = disk.batches.iter().map(|batch| batch.payload.len());
-        let chunks = disk.checkpoint.iter().flat_map(|(_, chunks)| chunks);
+        let chunks = disk.checkpoint.iter().flat_map(|it| &it.chunks);
         let bytes: usize = batches.chain(chunks.map(Bytes::len)).sum();
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
@@ -315,7 +322,7 @@ fn check_epoch(disk: &Disk, epoch: Epoch) -> Result<(), Error> {
 
 impl Disk {
     fn checkpoint_revision(&self) -> Option<Revision> {
-        self.checkpoint.as_ref().map(|(at, _)| *at)
+        self.checkpoint.as_ref().map(|checkpoint| checkpoint.at)
     }
 
     fn tail(&self) -> Option<Revision> {
@@ -327,12 +334,23 @@ impl Disk {
 /// The thread's state, which a simulated restart loses.
 struct Worker {
     shared: Arc<Shared>,
-    /// `Failed` or `Fenced`, returned for this epoch and older ones.
-    stopped: Option<(Epoch, AppendOutcome)>,
+    stopped: Option<Stopped>,
     is_closed: bool,
-    /// The batch that was reported `Uncertain`, and whether it is in the log.
-    unsettled: Option<(Batch, bool)>,
+    unsettled: Option<Unsettled>,
     is_refusing: bool,
+}
+
+/// `Failed` or `Fenced`, which is returned for this epoch and older ones.
+struct Stopped {
+    epoch: Epoch,
+    outcome: AppendOutcome,
+}
+
+/// A batch that was reported `Uncertain`.
+struct Unsettled {
+    batch: Batch,
+    /// Whether it is in the log.
+    was_applied: bool,
 }
 
 impl Worker {
@@ -364,7 +382,7 @@ impl Worker {
         if epoch.0 != disk.epoch {
             return self.stop(epoch, AppendOutcome::Fenced);
         }
-        let was_applied = matches!(self.unsettled, Some((_, true)));
+        let was_applied = self.unsettled.as_ref().is_some_and(|it| it.was_applied);
         let fits = disk.tail().is_none_or(|tail| batch.previous == tail);
         if !was_applied && (!fits || batch.last < batch.previous) {
             return self.stop(epoch, failed("the batch does not follow the last one"));
@@ -381,11 +399,14 @@ impl Worker {
                 if !was_applied {
                     disk.batches.push(batch.clone());
                 }
-                self.unsettled = Some((batch, true));
+                self.unsettled = Some(Unsettled {
+                    batch,
+                    was_applied: true,
+                });
                 uncertain("no answer came")
             }
             Script::UncertainLost => {
-                self.unsettled = Some((batch, was_applied));
+                self.unsettled = Some(Unsettled { batch, was_applied });
                 uncertain("no answer came")
             }
             Script::Fenced => self.stop(epoch, AppendOutcome::Fenced),
@@ -401,8 +422,8 @@ impl Worker {
 
     /// Returns the outcome of a batch that is rejected up front.
     fn refusal(&self, epoch: Epoch, batch: &Batch) -> Option<AppendOutcome> {
-        if let Some((_, outcome)) = self.stopped.as_ref().filter(|(old, _)| epoch <= *old) {
-            return Some(outcome.clone());
+        if let Some(stopped) = self.stopped.as_ref().filter(|it| epoch <= it.epoch) {
+            return Some(stopped.outcome.clone());
         }
         if self.is_closed {
             return Some(failed("the engine is closed"));
@@ -410,7 +431,7 @@ impl Worker {
         if self.is_refusing {
             return Some(AppendOutcome::NoSpace);
         }
-        let (unsettled, _) = self.unsettled.as_ref()?;
+        let unsettled = &self.unsettled.as_ref()?.batch;
         let is_same = unsettled.previous == batch.previous
             && unsettled.last == batch.last
             && unsettled.payload == batch.payload;
@@ -438,7 +459,10 @@ impl Worker {
     }
 
     fn stop(&mut self, epoch: Epoch, outcome: AppendOutcome) -> AppendOutcome {
-        self.stopped = Some((epoch, outcome.clone()));
+        self.stopped = Some(Stopped {
+            epoch,
+            outcome: outcome.clone(),
+        });
         self.unsettled = None;
         self.is_refusing = false;
         outcome

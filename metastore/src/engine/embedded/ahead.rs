@@ -15,14 +15,13 @@ use super::files::Files;
 use super::recover::{self, RecoveredLog};
 use super::replay::{Progress, Replay};
 use super::{checkpoint, segment};
-use crate::{Error, Revision};
+use crate::Error;
 
 /// What was read before the lock was taken.
 #[derive(Debug)]
 pub(super) struct Ahead {
     base: Option<checkpoint::Header>,
-    /// The checkpoint's revision and size.
-    checkpoint: Option<(Revision, u64)>,
+    checkpoint: Option<checkpoint::Info>,
     headers: Vec<segment::Header>,
     progress: Progress,
 }
@@ -37,7 +36,7 @@ pub(super) fn read(files: &dyn Files, sink: Sink<'_>) -> Result<Ahead, Error> {
     let checkpoint = base
         .map(|header| recover::read_checkpoint(files, header.at, &mut progress.sources, sink))
         .transpose()?;
-    let at = checkpoint.map(|(at, _)| at);
+    let at = checkpoint.map(|info| info.at);
     let mut replay = Replay::new(files, at, progress, sink).ahead();
     replay.all(&headers)?;
     Ok(Ahead {
@@ -63,12 +62,13 @@ pub(super) fn read_rest(
     } = ahead;
     let names = recover::names(files)?;
     let (headers, stale) = recover::read_headers(files, &names)?;
-    let at = checkpoint.map(|(at, _)| at);
+    let at = checkpoint.map(|info| info.at);
     let base = newest(files, &names)?;
     // After a compaction, a different checkpoint can have the same revision and name.
-    let has_same_length = checkpoint.is_none_or(|(at, bytes)| {
-        let file = files.open(&checkpoint::name(at));
-        file.and_then(|file| file.len()).is_ok_and(|it| it == bytes)
+    let has_same_length = checkpoint.is_none_or(|info| {
+        let file = files.open(&checkpoint::name(info.at));
+        file.and_then(|file| file.len())
+            .is_ok_and(|bytes| bytes == info.bytes)
     });
     if base != earlier_base
         || !has_same_length

@@ -60,6 +60,14 @@ pub(super) struct Header {
     pub(super) needs_from: u64,
 }
 
+/// The metadata of a complete checkpoint, kept in memory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Info {
+    pub(super) at: Revision,
+    /// The size of its file.
+    pub(super) bytes: u64,
+}
+
 /// Why a checkpoint cannot be used.
 #[derive(Debug)]
 pub(super) enum ReadError {
@@ -303,8 +311,8 @@ pub(super) fn read(
         let bytes = fields.get_u32_le();
         let crc = fields.get_u32_le();
         if bytes == FOOTER_MARK {
-            let end = (seed, number, crc);
-            return read_footer(&mut window, offset, end).map(|bytes| (header, bytes));
+            return read_footer(&mut window, offset, seed, number, crc)
+                .map(|bytes| (header, bytes));
         }
         let count = usize::try_from(bytes).unwrap_or(usize::MAX);
         let Some(chunk) = window.view(offset + CHUNK_HEADER_BYTES as u64, count)? else {
@@ -323,19 +331,22 @@ pub(super) fn read(
     }
 }
 
+/// Verifies the footer at `offset`, whose stored checksum is `crc`, and returns the file size.
 fn read_footer(
     window: &mut Window<'_>,
     offset: u64,
-    (seed, number, crc): (u32, u64, u32),
+    seed: u32,
+    chunks: u64,
+    crc: u32,
 ) -> Result<u64, ReadError> {
     let damaged = ReadError::Damaged(offset, "the footer does not match the file");
     let is_end = window.bytes() == offset + FOOTER_BYTES as u64;
-    let expected = chunk_crc(seed, number, FOOTER_MARK, &offset.to_le_bytes());
+    let expected = chunk_crc(seed, chunks, FOOTER_MARK, &offset.to_le_bytes());
     let Some(fields) = window.view(offset, FOOTER_BYTES)? else {
         return Err(damaged);
     };
     let (_, mut counts) = fields.split_at(CHUNK_HEADER_BYTES);
-    let counts_match = counts.get_u64_le() == number && counts.get_u64_le() == offset;
+    let counts_match = counts.get_u64_le() == chunks && counts.get_u64_le() == offset;
     if is_end && counts_match && crc == expected {
         Ok(offset + FOOTER_BYTES as u64)
     } else {

@@ -68,7 +68,7 @@ struct Disk {
     /// Directory changes since the last directory sync.
     changes: Vec<Change>,
     faults: Vec<Fault>,
-    gates: Vec<(On, String, Gate)>,
+    holds: Vec<Hold>,
     /// The limit on the total size of all named files.
     capacity: Option<usize>,
     locked: BTreeSet<usize>,
@@ -106,6 +106,13 @@ struct Fault {
     kind: io::ErrorKind,
 }
 
+/// The next matching operation waits at this gate.
+struct Hold {
+    on: On,
+    name_has: String,
+    gate: Gate,
+}
+
 impl FaultyDisk {
     /// An empty directory.
     #[must_use]
@@ -126,8 +133,12 @@ impl FaultyDisk {
 
     /// Makes the next matching operation wait at `gate`.
     pub fn hold(&self, on: On, name_has: &str, gate: &Gate) {
-        let gate = (on, name_has.to_owned(), gate.clone());
-        self.0.lock().gates.push(gate);
+        let hold = Hold {
+            on,
+            name_has: name_has.to_owned(),
+            gate: gate.clone(),
+        };
+        self.0.lock().holds.push(hold);
     }
 
     /// Sets or removes the observer of changes.
@@ -229,10 +240,9 @@ impl FaultyDisk {
 
     fn check(&self, on: On, name: &str) -> io::Result<()> {
         let mut disk = self.0.lock();
-        let is_held =
-            |(kind, has, _): &(On, String, Gate)| *kind == on && name.contains(has.as_str());
-        if let Some(index) = disk.gates.iter().position(is_held) {
-            let (_, _, gate) = disk.gates.remove(index);
+        let is_held = |hold: &Hold| hold.on == on && name.contains(&hold.name_has);
+        if let Some(index) = disk.holds.iter().position(is_held) {
+            let Hold { gate, .. } = disk.holds.remove(index);
             drop(disk);
             // Wait without the lock, so that the test can use the disk meanwhile.
             gate.pass();

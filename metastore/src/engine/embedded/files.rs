@@ -197,7 +197,7 @@ impl Files for Directory {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
                 let metadata = file.metadata()?;
-                let identity = (metadata.dev(), metadata.ino());
+                let identity = FileIdentity::of(&metadata);
                 Ok(Some(Box::new(LockedFile {
                     file,
                     identity,
@@ -281,10 +281,25 @@ pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> io::Result
     Ok(())
 }
 
+/// Identifies a file, whatever its name is.
+#[derive(Default, PartialEq, Eq)]
+struct FileIdentity {
+    device: u64,
+    inode: u64,
+}
+
+impl FileIdentity {
+    fn of(metadata: &fs::Metadata) -> Self {
+        FileIdentity {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+        }
+    }
+}
+
 struct LockedFile {
     file: fs::File,
-    /// Device and inode.
-    identity: (u64, u64),
+    identity: FileIdentity,
     path: PathBuf,
 }
 
@@ -324,7 +339,7 @@ impl File for LockedFile {
 impl Lock for LockedFile {
     fn is_current(&self) -> io::Result<bool> {
         match fs::metadata(&self.path) {
-            Ok(named) => Ok((named.dev(), named.ino()) == self.identity),
+            Ok(named) => Ok(FileIdentity::of(&named) == self.identity),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
@@ -345,7 +360,7 @@ mod tests {
         let _inherited = file.try_clone().unwrap();
         let lock = LockedFile {
             file,
-            identity: (0, 0),
+            identity: FileIdentity::default(),
             path,
         };
         assert!(files.lock("lock").unwrap().is_none());

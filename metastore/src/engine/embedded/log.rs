@@ -22,7 +22,7 @@ use super::super::queue::Queue;
 use super::super::{AppendDoneWithLocation, AppendOutcome, Batch, Epoch, Location, Source, failed};
 use super::files::{File, Files, Lock};
 use super::frame::{self, Builder, Kind, Position};
-use super::segment::{self, Info};
+use super::segment::{self, BatchRevisions, Info};
 use super::{Shared, is_out_of_space, spare};
 use crate::Revision;
 use crate::faults::{self, Fault, injected};
@@ -50,8 +50,15 @@ pub(super) struct Log {
     shared: Arc<Shared>,
     state: State,
     frame: Builder,
-    /// The callback of each batch in the frame, with its payload's offset.
-    callbacks: VecDeque<(AppendDoneWithLocation, u64)>,
+    /// One for each batch in the frame.
+    callbacks: VecDeque<Callback>,
+}
+
+/// Receives the outcome of one batch.
+struct Callback {
+    done: AppendDoneWithLocation,
+    /// The offset of the batch's payload in the frame.
+    at: u64,
 }
 
 enum State {
@@ -100,7 +107,7 @@ pub(super) fn run(log: &Mutex<Log>, queue: &Queue<Request>) {
         let handle_next = catch_unwind(AssertUnwindSafe(|| log.handle_next(&mut work)));
         if handle_next.is_err() {
             let outcome = log.stop(failed(PANICKED));
-            while let Some((done, _)) = log.callbacks.pop_front() {
+            while let Some(Callback { done, .. }) = log.callbacks.pop_front() {
                 done(outcome.clone(), None);
             }
         }
@@ -134,7 +141,7 @@ impl Log {
         let written = catch_unwind(AssertUnwindSafe(|| {
             self.frame.begin();
             let at = self.frame.push(batch);
-            let (outcome, frame) = self.write((batch.previous, batch.last));
+            let (outcome, frame) = self.write(BatchRevisions::of(batch));
             (outcome, frame.map(|frame| frame.after(at)))
         }));
         Some(written.unwrap_or_else(|_panic| (self.stop(failed(PANICKED)), None)))
@@ -212,23 +219,24 @@ impl Log {
     fn commit(&mut self, first: Batch, done: AppendDoneWithLocation, work: &mut VecDeque<Request>) {
         self.frame.begin();
         let at = self.frame.push(&first);
-        self.callbacks.push_back((done, at));
-        let mut end = (first.previous, first.last);
+        self.callbacks.push_back(Callback { done, at });
+        let mut end = BatchRevisions::of(&first);
         drop(first);
         while let Some(Request::Append { epoch, batch, .. }) = work.front() {
             let bytes = self.frame.frame_bytes() + frame::batch_bytes(batch) as u64;
-            let follows = self.is_current(*epoch) && batch.previous == end.1 && batch.last >= end.1;
+            let follows =
+                self.is_current(*epoch) && batch.previous == end.last && batch.last >= end.last;
             if bytes > GROUP_BYTES || !follows {
                 break;
             }
             let at = self.frame.push(batch);
-            end = (batch.previous, batch.last);
+            end = BatchRevisions::of(batch);
             if let Some(Request::Append { done, .. }) = work.pop_front() {
-                self.callbacks.push_back((done, at));
+                self.callbacks.push_back(Callback { done, at });
             }
         }
         let (outcome, frame) = self.write(end);
-        while let Some((done, at)) = self.callbacks.pop_front() {
+        while let Some(Callback { done, at }) = self.callbacks.pop_front() {
             done(outcome.clone(), frame.as_ref().map(|frame| frame.after(at)));
         }
     }
@@ -239,17 +247,17 @@ impl Log {
 
     /// Writes and syncs the frame, and returns its location. `end` holds the revisions of its last
     /// batch.
-    fn write(&mut self, end: (Revision, Revision)) -> (AppendOutcome, Option<Location>) {
+    fn write(&mut self, end: BatchRevisions) -> (AppendOutcome, Option<Location>) {
         let State::Open(open) = &mut self.state else {
             return (failed("the log is not open"), None);
         };
         let outcome = match open.write(&self.shared, &mut self.frame, Kind::Batches) {
             Ok(frame) => {
-                open.tail = Some(end.1);
+                open.tail = Some(end.last);
                 if let Some(active) = &mut open.active {
                     active.info.last_batch = Some(end);
                 }
-                self.shared.durable.store(end.1.get(), Ordering::Release);
+                self.shared.durable.store(end.last.get(), Ordering::Release);
                 return (AppendOutcome::Durable, frame);
             }
             Err(WriteError::NoSpace) => {

@@ -137,8 +137,8 @@ struct Ownership {
 struct Catalog {
     /// Oldest first, without gaps. The last one may still grow.
     segments: VecDeque<Info>,
-    /// The revision and size of the newest complete checkpoint.
-    checkpoint: Option<(Revision, u64)>,
+    /// The newest complete checkpoint.
+    checkpoint: Option<checkpoint::Info>,
     /// The next checkpoint will cover all segments before this one, whatever their revisions.
     checkpointed_before: u64,
     /// Segments before this one can be trimmed. Zero until this process writes a checkpoint.
@@ -360,17 +360,16 @@ impl Engine for Embedded {
             let catalog = shared.catalog.lock();
             (catalog.checkpoint, catalog.next_checkpoint(epoch, at))
         };
-        if (durable > 0 && at.get() > durable) || newest.is_some_and(|(newest, _)| at < newest) {
+        if (durable > 0 && at.get() > durable) || newest.is_some_and(|newest| at < newest.at) {
             return Err(misplaced_checkpoint(at));
         }
         let files = &*shared.files;
         let (bytes, offsets) = checkpoint::write(files, &header, chunks)?;
         let name = checkpoint::name(at);
         // If the log is empty, it continues from this checkpoint.
-        let fresh = (0, at.get(), Ordering::AcqRel, Ordering::Relaxed);
         let _ = shared
             .durable
-            .compare_exchange(fresh.0, fresh.1, fresh.2, fresh.3);
+            .compare_exchange(0, at.get(), Ordering::AcqRel, Ordering::Relaxed);
         shared.catalog.lock().take_checkpoint(&header, bytes);
         let source = open_source(files, &name)?;
         let weak = Arc::downgrade(&source);
@@ -393,7 +392,7 @@ impl Engine for Embedded {
 
     fn size(&self) -> u64 {
         let checkpoint = self.shared.catalog.lock().checkpoint;
-        let checkpoint = checkpoint.map_or(0, |(_, bytes)| bytes);
+        let checkpoint = checkpoint.map_or(0, |info| info.bytes);
         self.shared.log_bytes.load(Ordering::Relaxed) + checkpoint
     }
 
@@ -478,12 +477,12 @@ impl Catalog {
 
     fn take_checkpoint(&mut self, header: &checkpoint::Header, bytes: u64) {
         let at = header.at;
-        if let Some((old, _)) = self.checkpoint.filter(|(old, _)| *old != at) {
-            self.stale.push(checkpoint::name(old));
+        if let Some(old) = self.checkpoint.filter(|old| old.at != at) {
+            self.stale.push(checkpoint::name(old.at));
         }
         let name = checkpoint::name(at);
         self.stale.retain(|stale| *stale != name);
-        self.checkpoint = Some((at, bytes));
+        self.checkpoint = Some(checkpoint::Info { at, bytes });
         self.needed_from = header.needs_from;
         self.checkpointed_before = self.segments.back().map_or(0, |info| info.sequence);
     }

@@ -24,7 +24,7 @@ pub(super) type Sources = BTreeMap<String, Weak<Source>>;
 /// The state of the directory after recovery.
 #[derive(Debug)]
 pub(super) struct RecoveredLog {
-    pub(super) checkpoint: Option<(Revision, u64)>,
+    pub(super) checkpoint: Option<checkpoint::Info>,
     /// Oldest first, without gaps.
     pub(super) segments: VecDeque<Info>,
     /// The files that were read, to check later whether values still refer to them.
@@ -45,7 +45,7 @@ pub(super) fn recover(files: &dyn Files, sink: Sink<'_>) -> Result<RecoveredLog,
     let checkpoint = base
         .map(|header| read_checkpoint(files, header.at, &mut progress.sources, sink))
         .transpose()?;
-    let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), progress, sink);
+    let mut replay = Replay::new(files, checkpoint.map(|info| info.at), progress, sink);
     replay.all(&headers)?;
     replay.make_durable()?;
     Ok(replay.found(checkpoint, stale, &names))
@@ -74,7 +74,7 @@ pub(super) fn read_checkpoint(
     at: Revision,
     sources: &mut Sources,
     sink: Sink<'_>,
-) -> Result<(Revision, u64), Error> {
+) -> Result<checkpoint::Info, Error> {
     let name = checkpoint::name(at);
     sink(Recovered::Checkpoint(at), None)?;
     let source = open_source(files, &name)?;
@@ -86,7 +86,7 @@ pub(super) fn read_checkpoint(
     // Use the same handle, because another process may replace the file meanwhile.
     let read = checkpoint::read(&*source.file, &name, chunk);
     let (_, bytes) = read.map_err(|error| unreadable(files, &name, error, ""))?;
-    Ok((at, bytes))
+    Ok(checkpoint::Info { at, bytes })
 }
 
 /// Opens a file for reading evicted values.

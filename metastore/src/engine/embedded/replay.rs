@@ -12,7 +12,7 @@ use super::super::{Batch, Location, Recovered, Sink};
 use super::files::Files;
 use super::frame::{self, Kind, Position};
 use super::recover::{RESTORE, RecoveredLog, Sources, open_source};
-use super::segment::{self, Info};
+use super::segment::{self, BatchRevisions, Info};
 use super::window::Window;
 use super::{checkpoint, corrupt, io_error};
 use crate::{Error, Revision};
@@ -31,8 +31,15 @@ pub(super) struct Progress {
     pub(super) sources: Sources,
     /// The position of the next frame in the newest segment.
     next: Position,
-    /// The offset and header of the last frame in that segment.
-    last: Option<(u64, frame::Header)>,
+    /// The last frame in that segment.
+    last: Option<FrameAt>,
+}
+
+/// A frame's header, and its offset in the segment.
+#[derive(Clone, Copy, Debug)]
+struct FrameAt {
+    offset: u64,
+    header: frame::Header,
 }
 
 /// A replay in progress.
@@ -97,7 +104,10 @@ impl<'a> Replay<'a> {
         let files = self.files;
         if let Some(info) = self.progress.segments.back() {
             let name = segment::name(info.sequence);
-            let from = self.progress.last.map_or(segment::FRAMES_AT, |(at, _)| at);
+            let from = self
+                .progress
+                .last
+                .map_or(segment::FRAMES_AT, |last| last.offset);
             let rewritten = files.open(&name).and_then(|file| {
                 let bytes = usize::try_from(info.end - from).map_err(std::io::Error::other)?;
                 let mut frames = vec![0; bytes];
@@ -117,7 +127,7 @@ impl<'a> Replay<'a> {
     /// Finishes the replay, and marks all other checkpoints as stale.
     pub(super) fn found(
         self,
-        checkpoint: Option<(Revision, u64)>,
+        checkpoint: Option<checkpoint::Info>,
         mut stale: Vec<String>,
         names: &[String],
     ) -> RecoveredLog {
@@ -181,9 +191,12 @@ impl<'a> Replay<'a> {
                 source: Arc::clone(&source),
                 offset: scan.offset - header.frame_bytes(),
             };
-            self.progress.last = Some((frame.offset, header));
+            self.progress.last = Some(FrameAt {
+                offset: frame.offset,
+                header,
+            });
             let each = |batch: Batch, at| {
-                info.last_batch = Some((batch.previous, batch.last));
+                info.last_batch = Some(BatchRevisions::of(&batch));
                 self.batch(batch, frame.after(at), &name, scan.offset)
             };
             match frame::read_batches(&header, body, each) {
@@ -278,7 +291,7 @@ impl Progress {
         {
             return Ok(false);
         }
-        let Some((offset, last)) = self.last else {
+        let Some(last) = self.last else {
             return Ok(true);
         };
         let name = segment::name(self.next.sequence);
@@ -289,15 +302,15 @@ impl Progress {
             name: &name,
             window: Window::new(&*file).map_err(read_error)?,
             position: Position {
-                ordinal: last.ordinal,
+                ordinal: last.header.ordinal,
                 ..self.next
             },
-            offset,
+            offset: last.offset,
             limit: None,
             is_ahead: true,
         };
         let frame = scan.frame().map_err(read_error)?;
-        Ok(frame.is_some_and(|(header, _)| header == last))
+        Ok(frame.is_some_and(|(header, _)| header == last.header))
     }
 }
 

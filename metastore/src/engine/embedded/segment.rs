@@ -17,6 +17,7 @@
 use bytes::{Buf, BufMut};
 use crc32c::crc32c;
 
+use super::super::Batch;
 use crate::Revision;
 
 /// The offset of the first frame.
@@ -92,6 +93,22 @@ pub(super) fn sequence(name: &str) -> Option<u64> {
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
+/// The revisions of a [`Batch`], without its payload.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchRevisions {
+    pub(super) previous: Revision,
+    pub(super) last: Revision,
+}
+
+impl BatchRevisions {
+    pub(super) fn of(batch: &Batch) -> Self {
+        BatchRevisions {
+            previous: batch.previous,
+            last: batch.last,
+        }
+    }
+}
+
 /// A segment's metadata, kept in memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Info {
@@ -99,8 +116,7 @@ pub(super) struct Info {
     pub(super) base: Revision,
     /// Where its data ends.
     pub(super) end: u64,
-    /// `previous` and `last` of its last batch.
-    pub(super) last_batch: Option<(Revision, Revision)>,
+    pub(super) last_batch: Option<BatchRevisions>,
 }
 
 impl Info {
@@ -113,7 +129,7 @@ impl Info {
     /// revision may be newer than the checkpoint, so it is not covered.
     pub(super) fn is_covered(&self, at: Revision) -> bool {
         match self.last_batch {
-            Some((previous, last)) => previous < at && last <= at,
+            Some(batch) => batch.previous < at && batch.last <= at,
             None => self.base <= at,
         }
     }
