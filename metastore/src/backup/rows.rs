@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::bolt::Bucket;
+use super::bolt::{Bucket, RowSizes};
 use super::layout::{self, RowKey};
 use crate::changelog::log::Log;
 use crate::changelog::order;
@@ -54,9 +54,12 @@ impl Bucket for Versions {
         self.rows.len()
     }
 
-    fn sizes(&self, row: usize) -> (usize, usize) {
+    fn sizes(&self, row: usize) -> RowSizes {
         let row = self.rows.get(row);
-        row.map_or((0, 0), |row| (row.at.bytes(), row.value_bytes()))
+        row.map_or(RowSizes::default(), |row| RowSizes {
+            key: row.at.bytes(),
+            value: row.value_bytes(),
+        })
     }
 
     fn put_key(&self, row: usize, out: &mut Vec<u8>) {
@@ -107,9 +110,12 @@ impl Bucket for MemoryBucket {
         self.rows.len()
     }
 
-    fn sizes(&self, row: usize) -> (usize, usize) {
+    fn sizes(&self, row: usize) -> RowSizes {
         let row = self.rows.get(row);
-        row.map_or((0, 0), |(key, value)| (key.len(), value.len()))
+        row.map_or(RowSizes::default(), |(key, value)| RowSizes {
+            key: key.len(),
+            value: value.len(),
+        })
     }
 
     fn put_key(&self, row: usize, out: &mut Vec<u8>) {

@@ -17,6 +17,7 @@ mod write;
 
 pub(super) mod page;
 
+pub(super) use page::RowSizes;
 pub(super) use plan::Bucket;
 pub(super) use read::{Entry, ReadError, Tree};
 pub(super) use write::Image;

@@ -129,6 +129,19 @@ pub(super) struct BranchElement {
     pub(super) page: u64,
 }
 
+/// The lengths of a row's key and value, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(in crate::backup) struct RowSizes {
+    pub(in crate::backup) key: usize,
+    pub(in crate::backup) value: usize,
+}
+
+impl RowSizes {
+    pub(super) fn total(self) -> usize {
+        self.key + self.value
+    }
+}
+
 fn element_at(index: usize) -> usize {
     HEADER_BYTES + index * ELEMENT_BYTES
 }
@@ -139,13 +152,13 @@ impl LeafElement {
         index: usize,
         flags: u32,
         data_at: usize,
-        sizes: (usize, usize),
+        sizes: RowSizes,
         out: &mut Vec<u8>,
     ) {
         out.put_u32_le(flags);
         out.put_u32_le(to_u32(data_at - element_at(index)));
-        out.put_u32_le(to_u32(sizes.0));
-        out.put_u32_le(to_u32(sizes.1));
+        out.put_u32_le(to_u32(sizes.key));
+        out.put_u32_le(to_u32(sizes.value));
     }
 
     pub(super) fn read(page: &[u8], index: usize) -> Option<Self> {

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::page::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
+use super::page::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES, RowSizes};
 use crate::Error;
 
 /// The rows of one bucket, in ascending key order. No key is empty.
@@ -17,8 +17,7 @@ pub(in crate::backup) trait Bucket {
 
     fn rows(&self) -> usize;
 
-    /// The lengths of a row's key and value.
-    fn sizes(&self, row: usize) -> (usize, usize);
+    fn sizes(&self, row: usize) -> RowSizes;
 
     fn put_key(&self, row: usize, out: &mut Vec<u8>);
 
@@ -113,8 +112,7 @@ fn plan_leaves(bucket: &dyn Bucket, next: &mut u64) -> Vec<Leaf> {
         }
     };
     for row in 0..bucket.rows() {
-        let (key, value) = bucket.sizes(row);
-        let size = ELEMENT_BYTES + key + value;
+        let size = ELEMENT_BYTES + bucket.sizes(row).total();
         // A row larger than a page gets a leaf of its own, with overflow pages.
         if bytes + size > PAGE_BYTES {
             close(start..row, bytes);
@@ -129,7 +127,7 @@ fn plan_leaves(bucket: &dyn Bucket, next: &mut u64) -> Vec<Leaf> {
 
 fn plan_branches(bucket: &dyn Bucket, below: &[Child], next: &mut u64) -> Vec<Branch> {
     let mut branches: Vec<Branch> = Vec::new();
-    let size_of = |child: &Child| ELEMENT_BYTES + bucket.sizes(child.row).0;
+    let size_of = |child: &Child| ELEMENT_BYTES + bucket.sizes(child.row).key;
     for (at, child) in below.iter().enumerate() {
         let size = size_of(child);
         // Every branch needs two children, so the last two stay together: bbolt panics when it

@@ -250,11 +250,11 @@ impl Tree {
     /// Returns the offset and length of the first block that fails its checksum. Returns `None` if
     /// all blocks match, or the file has no block checksums.
     pub(in crate::backup) fn first_bad_block(&self) -> Result<Option<(u64, u64)>, ReadError> {
-        let Some(sums) = self.sums()? else {
+        let Some((first_sum_page, checksums)) = self.sums()? else {
             return Ok(None);
         };
-        let end = sums.0 * u64::from(self.meta.page_bytes);
-        for (sum, block) in sums.1.into_iter().zip(0_u64..) {
+        let end = first_sum_page * u64::from(self.meta.page_bytes);
+        for (sum, block) in checksums.into_iter().zip(0_u64..) {
             let offset = block * sums::BLOCK_BYTES;
             let bytes = sums::BLOCK_BYTES.min(end.saturating_sub(offset));
             let block = self.read_at(offset, usize::try_from(bytes).unwrap_or(0))?;

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 
 use super::page::{
     BRANCH, BUCKET_BYTES, BranchElement, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, IS_BUCKET,
-    LEAF, LeafElement, META, Meta, PAGE_BYTES,
+    LEAF, LeafElement, META, Meta, PAGE_BYTES, RowSizes,
 };
 use super::plan::{Branch, Bucket, Leaf, Plan, pages_of};
 use super::sums::{self, Sums};
@@ -22,10 +22,16 @@ pub(in crate::backup) type Sink<'a> = dyn FnMut(Bytes) -> Result<(), Error> + 'a
 
 /// A planned file, ready to be written.
 pub(in crate::backup) struct Image {
-    buckets: Vec<(Box<dyn Bucket + Send + Sync>, Plan)>,
+    buckets: Vec<PlannedBucket>,
     root: u64,
     freelist: u64,
     sums: Range<u64>,
+}
+
+/// A bucket, and the pages that its rows will take.
+struct PlannedBucket {
+    bucket: Box<dyn Bucket + Send + Sync>,
+    plan: Plan,
 }
 
 impl std::fmt::Debug for Image {
@@ -43,13 +49,13 @@ impl Image {
         let mut next = 2;
         let plan = |bucket: Box<dyn Bucket + Send + Sync>| {
             let plan = Plan::of(&*bucket, &mut next);
-            (bucket, plan)
+            PlannedBucket { bucket, plan }
         };
         let buckets: Vec<_> = buckets.into_iter().map(plan).collect();
         let root = next;
-        let entries = buckets
-            .iter()
-            .map(|(bucket, plan)| ELEMENT_BYTES + bucket.name().len() + root_entry(plan).len());
+        let entries = buckets.iter().map(|PlannedBucket { bucket, plan }| {
+            ELEMENT_BYTES + bucket.name().len() + root_entry(plan).len()
+        });
         next += pages_of(HEADER_BYTES + entries.sum::<usize>());
         let freelist = next;
         // The free list names the checksum pages and is covered by them, so each size depends on
@@ -90,7 +96,7 @@ impl Image {
         for id in [0, 1] {
             put(self.meta(id))?;
         }
-        for (bucket, plan) in &self.buckets {
+        for PlannedBucket { bucket, plan } in &self.buckets {
             put_leaves(&**bucket, &plan.leaves, &mut put)?;
             for branch in &plan.branches {
                 put(branch_page(&**bucket, branch))?;
@@ -121,11 +127,12 @@ impl Image {
         let entries: Vec<_> = self
             .buckets
             .iter()
-            .map(|(bucket, plan)| (bucket.name(), root_entry(plan)))
+            .map(|PlannedBucket { bucket, plan }| (bucket.name(), root_entry(plan)))
             .collect();
-        let sizes = entries
-            .iter()
-            .map(|(name, entry)| (name.len(), entry.len()));
+        let sizes = entries.iter().map(|(name, entry)| RowSizes {
+            key: name.len(),
+            value: entry.len(),
+        });
         let mut page = start_leaf(self.root, IS_BUCKET, sizes);
         for (name, entry) in &entries {
             page.put_slice(name.as_bytes());
@@ -199,12 +206,12 @@ fn leaf_page(
     for row in leaf.rows.clone() {
         bucket.put_key(row, &mut page);
         let value = values.next().unwrap_or_default();
-        if value.len() != bucket.sizes(row).1 {
+        if value.len() != bucket.sizes(row).value {
             return Err(Error::Corrupt {
                 reason: format!(
                     "a value has {} bytes where its key says {}; restart the store",
                     value.len(),
-                    bucket.sizes(row).1
+                    bucket.sizes(row).value
                 ),
             });
         }
@@ -214,14 +221,14 @@ fn leaf_page(
 }
 
 /// Encodes the header and elements of a leaf. The caller appends the keys and values.
-fn start_leaf(id: u64, flags: u32, sizes: impl Iterator<Item = (usize, usize)> + Clone) -> Vec<u8> {
+fn start_leaf(id: u64, flags: u32, sizes: impl Iterator<Item = RowSizes> + Clone) -> Vec<u8> {
     let count = sizes.clone().count();
     let mut at = HEADER_BYTES + count * ELEMENT_BYTES;
-    let bytes = at + sizes.clone().map(|(key, value)| key + value).sum::<usize>();
+    let bytes = at + sizes.clone().map(RowSizes::total).sum::<usize>();
     let mut page = start_page(id, LEAF, count as u64, bytes);
-    for (index, (key, value)) in sizes.enumerate() {
-        LeafElement::put(index, flags, at, (key, value), &mut page);
-        at += key + value;
+    for (index, row) in sizes.enumerate() {
+        LeafElement::put(index, flags, at, row, &mut page);
+        at += row.total();
     }
     page
 }
@@ -231,7 +238,7 @@ fn branch_page(bucket: &dyn Bucket, branch: &Branch) -> Vec<u8> {
     let mut page = start_page(branch.id, BRANCH, count as u64, branch.bytes);
     let mut at = HEADER_BYTES + count * ELEMENT_BYTES;
     for (index, child) in branch.children.iter().enumerate() {
-        let key = bucket.sizes(child.row).0;
+        let key = bucket.sizes(child.row).key;
         BranchElement::put(index, at, key, child.id, &mut page);
         at += key;
     }
