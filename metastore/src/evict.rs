@@ -39,8 +39,8 @@ fn run(shared: &Shared) {
         let mut rounds_left = 2;
         while residence.excess() > 0 {
             let (freed, at) = step(shared, &hand, residence.excess());
-            add(&residence.evicted, freed.0);
-            freed_in_round += freed.1;
+            add(&residence.evicted, freed.values);
+            freed_in_round += freed.bytes;
             if at.is_empty() {
                 rounds_left -= 1;
                 if freed_in_round > 0 {
@@ -56,26 +56,32 @@ fn run(shared: &Shared) {
     }
 }
 
-/// Evicts from key `hand` on. Returns the numbers of values and bytes freed, and the next key,
-/// which is empty at the end of the index.
-fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) {
+/// What one step has evicted.
+#[derive(Default)]
+struct Freed {
+    values: usize,
+    bytes: usize,
+}
+
+/// Evicts from key `hand` on. Returns what it freed and the next key, which is empty at the end of
+/// the index.
+fn step(shared: &Shared, hand: &[u8], wanted: usize) -> (Freed, Bytes) {
     let state = shared.view();
-    let mut count = 0;
-    let mut bytes = 0;
+    let mut freed = Freed::default();
     let mut walk = state.index.iter_from(hand);
     for (key, history) in walk.by_ref().take(STEP_KEYS) {
         let cells = history.versions().filter_map(Version::stored_record);
         for cell in cells.filter_map(cell_of) {
-            let freed = cell.evict();
-            count += usize::from(freed > 0);
-            bytes += freed;
-            if bytes >= wanted {
-                return ((count, bytes), Bytes::copy_from_slice(key));
+            let bytes = cell.evict();
+            freed.values += usize::from(bytes > 0);
+            freed.bytes += bytes;
+            if freed.bytes >= wanted {
+                return (freed, Bytes::copy_from_slice(key));
             }
         }
     }
     let next = walk.next().map(|(key, _)| Bytes::copy_from_slice(key));
-    ((count, bytes), next.unwrap_or_default())
+    (freed, next.unwrap_or_default())
 }
 
 fn cell_of(stored_record: &StoredRecord) -> Option<&Cell> {

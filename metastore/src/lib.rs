@@ -20,7 +20,8 @@
 //! use sluice_metastore::{engine::memory::Memory, read::Range, txn::Put};
 //!
 //! let store = Store::open(Memory::new(), StoreOptions::default())?;
-//! let (key, value) = ("/pods/web".into(), Some("running".into()));
+//! let key = "/pods/web".into();
+//! let value = Some("running".into());
 //! let put = Put { key, value, lease: Some(LeaseId::NONE), want_previous: false };
 //! let written = tokio::runtime::Runtime::new()?.block_on(store.put(put))?;
 //!

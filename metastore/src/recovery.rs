@@ -329,9 +329,18 @@ pub(crate) struct Checkpoint<'a> {
     /// The next revision whose order must be checked.
     next: Revision,
     last: Revision,
-    /// With a memory limit, each version with its chunk and its offset there.
-    puts: Option<Vec<(StoredRecord, u32, u32)>>,
+    /// With a memory limit, the values written so far.
+    puts: Option<Vec<CheckpointedPut>>,
     chunks: u32,
+}
+
+/// A value, and where a checkpoint has it.
+struct CheckpointedPut {
+    record: StoredRecord,
+    /// The index of its chunk.
+    chunk: u32,
+    /// The offset of the encoded record in that chunk.
+    offset: u32,
 }
 
 impl<'a> Checkpoint<'a> {
@@ -357,9 +366,9 @@ impl<'a> Checkpoint<'a> {
     /// Once the checkpoint is durable, points the values to it, so that older files can be
     /// released.
     pub(crate) fn relocate_values(self, chunks: &[Location]) {
-        for (stored_record, chunk, at) in self.puts.into_iter().flatten() {
-            if let Some(chunk) = chunks.get(chunk as usize) {
-                stored_record.move_to(chunk.after(u64::from(at)));
+        for put in self.puts.into_iter().flatten() {
+            if let Some(chunk) = chunks.get(put.chunk as usize) {
+                put.record.move_to(chunk.after(u64::from(put.offset)));
             }
         }
     }
@@ -391,11 +400,11 @@ impl<'a> Checkpoint<'a> {
                         let at = out.len() - record.encoded().len();
                         if let Some(puts) = &mut self.puts {
                             // A chunk ends with the version that fills it, far below 4 GiB.
-                            puts.push((
-                                stored_record,
-                                self.chunks,
-                                u32::try_from(at).unwrap_or(u32::MAX),
-                            ));
+                            puts.push(CheckpointedPut {
+                                record: stored_record,
+                                chunk: self.chunks,
+                                offset: u32::try_from(at).unwrap_or(u32::MAX),
+                            });
                         }
                     }
                 }

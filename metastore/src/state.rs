@@ -37,18 +37,21 @@ pub(crate) struct Lease {
 
 /// A tree value that has no history, with its key.
 #[derive(Clone, Debug)]
-pub(crate) struct Plain<T>(Bytes, T);
+pub(crate) struct Plain<T> {
+    key: Bytes,
+    value: T,
+}
 
 impl<T> Keyed for Plain<T> {
     fn key(&self) -> &[u8] {
-        &self.0
+        &self.key
     }
 }
 
 /// An attached key's weight is the size of its delete in the log.
 impl Weigh for Plain<()> {
     fn weight(&self) -> u64 {
-        delete_bytes(self.0.get(size_of::<LeaseId>()..).unwrap_or_default()) as u64
+        delete_bytes(self.key.get(size_of::<LeaseId>()..).unwrap_or_default()) as u64
     }
     fn weight_at(&self, _at: u64) -> u64 {
         self.weight()
@@ -180,7 +183,10 @@ impl State {
             let path = lease_path(lease, key);
             self.attached.upsert(&path, |present| match present {
                 Some(_) => None,
-                None => Some(Plain(path.clone(), ())),
+                None => Some(Plain {
+                    key: path.clone(),
+                    value: (),
+                }),
             });
         }
     }
@@ -229,13 +235,15 @@ impl State {
     }
 
     pub(crate) fn lease(&self, id: LeaseId) -> Option<Lease> {
-        self.leases.get(&id.0.to_be_bytes()).map(|found| found.1)
+        self.leases
+            .get(&id.0.to_be_bytes())
+            .map(|found| found.value)
     }
 
     pub(crate) fn leases(&self) -> impl Iterator<Item = (LeaseId, Lease)> {
         self.leases.iter().filter_map(|(key, found)| {
             let bytes = <[u8; 8]>::try_from(key).ok()?;
-            Some((LeaseId(i64::from_be_bytes(bytes)), found.1))
+            Some((LeaseId(i64::from_be_bytes(bytes)), found.value))
         })
     }
 
@@ -291,7 +299,10 @@ impl State {
         let path = Bytes::copy_from_slice(&id.0.to_be_bytes());
         self.grants += 1;
         let serial = self.grants;
-        let lease = Plain(path.clone(), Lease { ttl, serial });
+        let lease = Plain {
+            key: path.clone(),
+            value: Lease { ttl, serial },
+        };
         self.leases.upsert(&path, |present| match present {
             Some(held) => {
                 *held = lease;

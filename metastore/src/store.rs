@@ -67,6 +67,12 @@ impl Drop for Handle {
     }
 }
 
+/// What a store needs in addition to be one of several replicas.
+struct ReplicaParts {
+    replication: Arc<dyn Replication>,
+    role: Role,
+}
+
 impl Store {
     /// Takes the engine's lock and recovers its data. Blocks.
     ///
@@ -80,9 +86,9 @@ impl Store {
         engine: Arc<dyn Engine>,
         options: StoreOptions,
         ahead: Option<Box<Loading>>,
-        replica: Option<(Arc<dyn Replication>, Role)>,
+        replica: Option<ReplicaParts>,
     ) -> Result<Store, Error> {
-        let (replication, role) = replica.unzip();
+        let (replication, role) = replica.map(|parts| (parts.replication, parts.role)).unzip();
         let epoch = engine.acquire(&options.holder)?;
         let limit = options.memory_limit_bytes;
         let mut found = recovery::recover(engine.as_ref(), epoch, &options, ahead)?;

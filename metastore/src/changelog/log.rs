@@ -186,7 +186,7 @@ impl Chunks {
         self.bytes -= oldest.bytes;
         if let Changes::Whole(changes) = &oldest.changes {
             let changes = changes.iter().map(|change| (change.revision, change.key()));
-            self.pack((oldest.last, oldest.mask), changes);
+            self.pack(oldest.last, oldest.mask, changes);
         }
         true
     }
@@ -194,7 +194,8 @@ impl Chunks {
     /// Appends complete revisions up to `last` to the keys-only chunks.
     fn pack<'a>(
         &mut self,
-        (last, mask): (Revision, Mask),
+        last: Revision,
+        mask: Mask,
         changes: impl ExactSizeIterator<Item = (Revision, &'a [u8])>,
     ) {
         // A chunk that a reader holds must not change, so `get_mut` fails and a new one starts.
@@ -255,13 +256,13 @@ impl Log {
         &self,
         changes: impl ExactSizeIterator<Item = (Revision, &'a [u8])> + Clone,
     ) {
-        let Some(last) = changes.clone().last() else {
+        let Some((last, _key)) = changes.clone().last() else {
             return;
         };
         let slots = changes.clone().map(|(_, key)| Family::of(key).mask());
         let mask = slots.fold(0, |mask, one| mask | one);
-        self.note_newest(mask, last.0);
-        self.chunks.write().pack((last.0, mask), changes);
+        self.note_newest(mask, last);
+        self.chunks.write().pack(last, mask, changes);
     }
 
     fn note_newest(&self, mask: Mask, last: Revision) {

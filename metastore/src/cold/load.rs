@@ -38,18 +38,22 @@ pub(crate) fn load(versions: &[StoredRecord], should_cache: bool) -> Result<Vec<
                     reason: "a value is neither in memory nor on the disk; restart the store"
                         .to_owned(),
                 })?;
-                cold.push((at, Arc::clone(cell), on_disk));
+                cold.push(PendingRead {
+                    at,
+                    cell: Arc::clone(cell),
+                    on_disk,
+                });
                 found.push(None);
             }
         }
     }
     // Sort by file and offset, so that neighbors can share a read.
-    cold.sort_unstable_by_key(|(_, _, on_disk)| {
+    cold.sort_unstable_by_key(|PendingRead { on_disk, .. }| {
         (Arc::as_ptr(&on_disk.place.source), on_disk.place.offset)
     });
     let mut rest = cold.as_slice();
-    while let Some((_, _, first)) = rest.first() {
-        let (count, end) = merge_reads(rest, first);
+    while let Some(first) = rest.first() {
+        let (count, end) = merge_reads(rest, &first.on_disk);
         let (run, later) = rest.split_at(count);
         read(run, end, should_cache, &mut found)?;
         rest = later;
@@ -58,14 +62,20 @@ pub(crate) fn load(versions: &[StoredRecord], should_cache: bool) -> Result<Vec<
     Ok(found.into_iter().flatten().collect())
 }
 
-type PendingRead = (usize, Arc<Cell>, DiskRecord);
+/// An evicted value that is still to be read.
+struct PendingRead {
+    /// Its index among the requested versions.
+    at: usize,
+    cell: Arc<Cell>,
+    on_disk: DiskRecord,
+}
 
 /// Returns how many leading records one read covers, and its end offset.
 fn merge_reads(cold: &[PendingRead], first: &DiskRecord) -> (usize, u64) {
     let begin = first.place.offset;
     let mut end = begin;
     let mut count = 0;
-    for (_, _, on_disk) in cold {
+    for PendingRead { on_disk, .. } in cold {
         let is_near = Arc::ptr_eq(&on_disk.place.source, &first.place.source)
             && on_disk.place.offset <= end + GAP_BYTES
             && on_disk.place.offset + on_disk.bytes as u64 <= begin + READ_BYTES;
@@ -84,13 +94,13 @@ fn read(
     should_cache: bool,
     found: &mut [Option<Record>],
 ) -> Result<(), Error> {
-    let Some((_, _, first)) = run.first() else {
+    let Some(PendingRead { on_disk: first, .. }) = run.first() else {
         return Ok(());
     };
     let begin = first.place.offset;
     let bytes = usize::try_from(end - begin).unwrap_or(usize::MAX);
     let buffer = first.place.source.read(begin, bytes)?;
-    for (at, cell, on_disk) in run {
+    for PendingRead { at, cell, on_disk } in run {
         let start = usize::try_from(on_disk.place.offset - begin).unwrap_or(usize::MAX);
         let record = buffer
             .get(start..)

@@ -54,8 +54,14 @@ static PLAN: OnceLock<Plan> = OnceLock::new();
 /// Where to crash, and the progress towards it.
 struct Plan {
     path: Vec<String>,
-    /// The steps of the path reached so far, and how often the last one may still be passed.
-    progress: Mutex<(usize, u64)>,
+    progress: Mutex<Progress>,
+}
+
+/// How far the process has come along the path.
+struct Progress {
+    reached_steps: usize,
+    /// How often the last step may still be passed.
+    passes_left: u64,
 }
 
 /// Kills this process at the last step of `path`, after passing it `passes` times. Only the first
@@ -70,7 +76,10 @@ pub fn die_at(path: &str, passes: u64) -> Result<(), String> {
     }
     let _earlier = PLAN.set(Plan {
         path,
-        progress: Mutex::new((0, passes)),
+        progress: Mutex::new(Progress {
+            reached_steps: 0,
+            passes_left: passes,
+        }),
     });
     Ok(())
 }
@@ -106,18 +115,17 @@ pub(crate) fn changing(change: &str, file: &str, time: &str) {
 fn pass(is_match: impl Fn(&str) -> bool) {
     let Some(plan) = PLAN.get() else { return };
     let mut progress = plan.progress.lock();
-    let (reached_steps, passes) = *progress;
     if !plan
         .path
-        .get(reached_steps)
+        .get(progress.reached_steps)
         .is_some_and(|wanted| is_match(wanted))
     {
         return;
     }
-    if reached_steps + 1 < plan.path.len() {
-        progress.0 += 1;
-    } else if passes > 0 {
-        progress.1 -= 1;
+    if progress.reached_steps + 1 < plan.path.len() {
+        progress.reached_steps += 1;
+    } else if progress.passes_left > 0 {
+        progress.passes_left -= 1;
     } else {
         // Keep the lock, so that no other thread passes a later step meanwhile.
         loop {

@@ -211,13 +211,15 @@ mod tests {
         assert_eq!(tickets, [0, 1, 2, 3, 4]);
     }
 
-    /// Counts its calls, and returns the flag.
-    struct FakeDelivery(AtomicUsize, bool);
+    struct FakeDelivery {
+        calls: AtomicUsize,
+        can_deliver: bool,
+    }
 
     impl InlineDelivery for FakeDelivery {
         fn deliver_inline(&self) -> bool {
-            self.0.fetch_add(1, Ordering::Relaxed);
-            self.1
+            self.calls.fetch_add(1, Ordering::Relaxed);
+            self.can_deliver
         }
     }
 
@@ -225,7 +227,10 @@ mod tests {
     fn inline_delivery_falls_back_to_waking_the_reader() {
         for can in [true, false] {
             let wakes = Arc::new(WakeCounter::default());
-            let fake = Arc::new(FakeDelivery(0.into(), can));
+            let fake = Arc::new(FakeDelivery {
+                calls: 0.into(),
+                can_deliver: can,
+            });
             let waker = Waker::from(Arc::clone(&wakes));
             let one = Arc::new(Mailbox::default());
             let two = Arc::new(Mailbox::default());
@@ -237,7 +242,7 @@ mod tests {
             let mut wake_list = WakeList::default();
             wake_list.add(CompletionSender::new(&one, 1), answer(1));
             wake_list.deliver_inline();
-            assert_eq!(fake.0.load(Ordering::Relaxed), 1);
+            assert_eq!(fake.calls.load(Ordering::Relaxed), 1);
             assert_eq!(wakes.0.load(Ordering::Relaxed), usize::from(!can));
             let both = [&one, &two];
             for mailbox in both {
@@ -245,7 +250,11 @@ mod tests {
                 wake_list.add(CompletionSender::new(mailbox, 2), answer(2));
             }
             wake_list.deliver_inline();
-            assert_eq!(fake.0.load(Ordering::Relaxed), 1, "two readers are woken");
+            assert_eq!(
+                fake.calls.load(Ordering::Relaxed),
+                1,
+                "two readers are woken"
+            );
             assert_eq!(wakes.0.load(Ordering::Relaxed), 2 + usize::from(!can));
             // If the inline delivery has been dropped, the reader is woken.
             drop(fake);

@@ -18,12 +18,19 @@ struct Term {
     is_due: bool,
 }
 
+/// When to check whether a lease has expired. Entries are ordered by time first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct HeapEntry {
+    at: Instant,
+    id: LeaseId,
+}
+
 /// Deadlines of all durable leases.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     terms: HashMap<LeaseId, Term>,
     /// Invariant: each lease that is not due has an entry, no later than its deadline.
-    heap: BinaryHeap<Reverse<(Instant, LeaseId)>>,
+    heap: BinaryHeap<Reverse<HeapEntry>>,
 }
 
 impl Expiry {
@@ -36,7 +43,7 @@ impl Expiry {
             is_due: false,
         };
         self.terms.insert(id, term);
-        self.heap.push(Reverse((deadline, id)));
+        self.heap.push(Reverse(HeapEntry { at: deadline, id }));
     }
 
     /// Restarts the TTL, or returns `None` if the lease is unknown or has expired.
@@ -62,7 +69,7 @@ impl Expiry {
     pub(crate) fn due(&mut self, now: Instant, limit: usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         while due.len() < limit {
-            let Some(Reverse((at, id))) = self.heap.peek().copied() else {
+            let Some(Reverse(HeapEntry { at, id })) = self.heap.peek().copied() else {
                 break;
             };
             if at > now {
@@ -71,7 +78,10 @@ impl Expiry {
             self.heap.pop();
             match self.terms.get_mut(&id) {
                 Some(term) if term.is_due => {}
-                Some(term) if term.deadline > now => self.heap.push(Reverse((term.deadline, id))),
+                Some(term) if term.deadline > now => {
+                    let at = term.deadline;
+                    self.heap.push(Reverse(HeapEntry { at, id }));
+                }
                 Some(term) => {
                     term.is_due = true;
                     due.push(id);
@@ -86,13 +96,13 @@ impl Expiry {
     pub(crate) fn postpone(&mut self, id: LeaseId, until: Instant) {
         if let Some(term) = self.terms.get_mut(&id).filter(|term| term.is_due) {
             term.is_due = false;
-            self.heap.push(Reverse((until, id)));
+            self.heap.push(Reverse(HeapEntry { at: until, id }));
         }
     }
 
     /// The next time at which a lease may expire, or `None` without leases.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse((at, _))| *at)
+        self.heap.peek().map(|Reverse(entry)| entry.at)
     }
 }
 

@@ -12,13 +12,23 @@ use crate::varint::{Reader, put_varint};
 pub(super) struct Changes {
     /// Length-prefixed keys.
     keys: Vec<u8>,
-    /// Each change's revision, and the offset of its key.
-    list: Vec<(Revision, usize)>,
+    list: Vec<KeyChange>,
+}
+
+/// The change of one key at one revision.
+#[derive(Debug)]
+struct KeyChange {
+    revision: Revision,
+    /// The offset of the key in [`Changes::keys`].
+    key_at: usize,
 }
 
 impl Changes {
     pub(super) fn note(&mut self, revision: Revision, key: &[u8]) {
-        self.list.push((revision, self.keys.len()));
+        self.list.push(KeyChange {
+            revision,
+            key_at: self.keys.len(),
+        });
         put_varint(&mut self.keys, key.len() as u64);
         self.keys.extend_from_slice(key);
     }
@@ -30,24 +40,24 @@ impl Changes {
     /// Drops the changes below `compact_revision`, and sorts the rest by revision.
     pub(super) fn trim_and_sort(&mut self, compact_revision: Revision) {
         self.list
-            .retain(|(revision, _)| *revision >= compact_revision);
+            .retain(|change| change.revision >= compact_revision);
         // A stable sort keeps the order within each revision.
-        self.list.sort_by_key(|(revision, _)| *revision);
+        self.list.sort_by_key(|change| change.revision);
     }
 
     /// Calls `sweep` for the key of each change from the `old` compact revision through the `new`
     /// one. The changes must be sorted.
     pub(super) fn compact(&mut self, old: Revision, new: Revision, mut sweep: impl FnMut(&[u8])) {
-        let below = |limit| self.list.partition_point(|(revision, _)| *revision < limit);
-        let end = self.list.partition_point(|(revision, _)| *revision <= new);
-        for (_, at) in self.list.iter().take(end).skip(below(old)) {
-            sweep(self.key(*at));
+        let below = |limit| self.list.partition_point(|change| change.revision < limit);
+        let end = self.list.partition_point(|change| change.revision <= new);
+        for change in self.list.iter().take(end).skip(below(old)) {
+            sweep(self.key(change.key_at));
         }
         // Copying only when half can be dropped keeps the cost per change constant.
         if below(new) > self.list.len() / 2 {
             let mut rest = Changes::default();
-            for (revision, at) in self.list.iter().skip(below(new)) {
-                rest.note(*revision, self.key(*at));
+            for change in self.list.iter().skip(below(new)) {
+                rest.note(change.revision, self.key(change.key_at));
             }
             *self = rest;
         }
@@ -57,10 +67,10 @@ impl Changes {
     pub(super) fn by_revision(
         &self,
     ) -> impl Iterator<Item = (Revision, impl ExactSizeIterator<Item = &[u8]> + Clone)> {
-        let revisions = self.list.chunk_by(|one, two| one.0 == two.0);
+        let revisions = self.list.chunk_by(|one, two| one.revision == two.revision);
         revisions.map(|group| {
-            let revision = group.first().map_or(Revision::ZERO, |first| first.0);
-            (revision, group.iter().map(|(_, at)| self.key(*at)))
+            let revision = group.first().map_or(Revision::ZERO, |first| first.revision);
+            (revision, group.iter().map(|change| self.key(change.key_at)))
         })
     }
 

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 
 use super::Sequencer;
 use super::claim::is_compaction_claim;
+use super::window::BatchedPut;
 use crate::change::{Change, ChangeEvent};
 use crate::changelog::log::{Chunk, Stored};
 use crate::codec::{self, Entry, encode_delete, encode_put};
@@ -41,8 +42,7 @@ pub(super) struct OpenBatch {
     previous: Revision,
     payload: BytesMut,
     changes: Vec<Stored>,
-    /// Values that become evictable once the batch is durable, with their offsets in the payload.
-    puts: Vec<(StoredRecord, u64)>,
+    puts: Vec<BatchedPut>,
     decided: Vec<Decided>,
 }
 
@@ -63,8 +63,7 @@ impl OpenBatch {
 
     /// The size of its entries, which the engine has not counted yet.
     fn taken(&self) -> u64 {
-        let is_blank = codec::is_blank(&self.payload);
-        if is_blank {
+        if codec::is_blank(&self.payload) {
             0
         } else {
             self.payload.len() as u64
@@ -79,8 +78,9 @@ impl OpenBatch {
                 _ if index > 0 && injected(Fault::HalfOfTransaction) => {}
                 Change::Put(record) => {
                     encode_put(&mut self.payload, record);
-                    let at = self.payload.len() - record.encoded().len();
-                    self.puts.extend(puts.next().map(|put| (put, at as u64)));
+                    let offset = (self.payload.len() - record.encoded().len()) as u64;
+                    self.puts
+                        .extend(puts.next().map(|record| BatchedPut { record, offset }));
                 }
                 Change::Delete { key, revision } => {
                     encode_delete(&mut self.payload, key, *revision);

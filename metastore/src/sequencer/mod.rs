@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 
 use self::delay::Delay;
 use self::pace::Pace;
-pub(crate) use self::replica::{Command, Role};
+pub(crate) use self::replica::{Command, QueuedCommand, Role};
 use self::room::{ROOM_TICK, Room};
 use self::spares::Spares;
 use self::window::Window;
@@ -87,8 +87,10 @@ pub(crate) struct Sequencer {
     /// When the last checkpoint ended, even if it failed.
     checkpointed_at: Option<Instant>,
     disk: Option<DiskSpace>,
-    /// When `disk` was measured, and `bytes_since_checkpoint` then.
-    measured: (Instant, u64),
+    /// When `disk` was measured.
+    measured_at: Instant,
+    /// The value of `bytes_since_checkpoint` at that time.
+    measured_log_bytes: u64,
     room: Room,
     /// Callers that wait for the next checkpoint. `defragment_now` has those of the current one.
     defragment_next: Vec<oneshot::Sender<Result<(), Error>>>,
@@ -143,7 +145,8 @@ impl Sequencer {
             is_checkpointing: false,
             checkpointed_at: None,
             disk: None,
-            measured: (Instant::now(), 0),
+            measured_at: Instant::now(),
+            measured_log_bytes: 0,
             room: Room::Unmeasured,
             defragment_next: Vec::new(),
             defragment_now: Vec::new(),

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::batch::{BATCH_BYTES, BATCH_REQUESTS};
 use super::delay::Delay;
-use super::window::{InFlight, NextStep, Phase};
+use super::window::{BatchedPut, InFlight, NextStep, Phase};
 use super::{Resend, Sequencer};
 use crate::changelog::log::Chunk;
-use crate::cold::StoredRecord;
 use crate::engine::{AppendOutcome, Batch, Location};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
@@ -59,7 +58,7 @@ impl Sequencer {
         &mut self,
         batch: Batch,
         chunk: Option<Chunk>,
-        puts: Vec<(StoredRecord, u64)>,
+        puts: Vec<BatchedPut>,
         decided: Vec<Decided>,
     ) {
         self.bytes_since_checkpoint += batch.payload.len() as u64;
@@ -175,8 +174,8 @@ impl Sequencer {
         reached(Step::Durable);
         add(&self.shared.counters.batches, 1);
         if let Some(payload) = oldest.place {
-            for (put, at) in &oldest.puts {
-                put.move_to(payload.after(*at));
+            for put in &oldest.puts {
+                put.record.move_to(payload.after(put.offset));
             }
         }
         self.spares.give(oldest.batch.payload);

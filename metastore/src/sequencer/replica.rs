@@ -38,9 +38,15 @@ pub(crate) enum Command {
     Fail(String),
 }
 
+/// A command, and the channel for its result.
+pub(crate) struct QueuedCommand {
+    pub(crate) command: Command,
+    pub(crate) reply: Reply<()>,
+}
+
 /// The sequencer's state as a replica.
 pub(crate) struct Role {
-    commands: Receiver<(Command, Reply<()>)>,
+    commands: Receiver<QueuedCommand>,
     /// Commands announced through the inbox, which orders them with the outcomes of appends.
     pub(super) announced: usize,
     is_leading: bool,
@@ -48,7 +54,7 @@ pub(crate) struct Role {
 }
 
 impl Role {
-    pub(crate) fn follower(commands: Receiver<(Command, Reply<()>)>) -> Self {
+    pub(crate) fn follower(commands: Receiver<QueuedCommand>) -> Self {
         Role {
             commands,
             announced: 0,
@@ -57,7 +63,7 @@ impl Role {
         }
     }
 
-    fn next(&mut self) -> Option<(Command, Reply<()>)> {
+    fn next(&mut self) -> Option<QueuedCommand> {
         self.announced = self.announced.checked_sub(1)?;
         self.commands.try_recv().ok()
     }
@@ -77,7 +83,7 @@ impl Sequencer {
     /// Runs the announced commands.
     pub(super) fn run_commands(&mut self) {
         while !self.shared.has_failed()
-            && let Some((command, reply)) = self.role.as_mut().and_then(Role::next)
+            && let Some(QueuedCommand { command, reply }) = self.role.as_mut().and_then(Role::next)
         {
             let result = match command {
                 Command::Apply(batches) => batches.into_iter().try_for_each(|it| self.apply(it)),

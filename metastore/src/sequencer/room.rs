@@ -32,12 +32,14 @@ pub(super) enum Room {
 impl Sequencer {
     /// Decides whether the next batch may start, and may have puts.
     pub(super) fn check_room(&mut self) {
-        let (at, log) = self.measured;
-        let has_grown = |it: DiskSpace| self.bytes_since_checkpoint > log + it.segment_bytes / 16;
-        let is_stale = self.disk.is_none_or(has_grown) || at.elapsed() >= ROOM_TICK;
+        let has_grown = |disk: DiskSpace| {
+            self.bytes_since_checkpoint > self.measured_log_bytes + disk.segment_bytes / 16
+        };
+        let is_stale = self.disk.is_none_or(has_grown) || self.measured_at.elapsed() >= ROOM_TICK;
         // A running checkpoint is using the room, so the earlier measurement stands.
         if !self.is_checkpointing && is_stale {
-            self.measured = (Instant::now(), self.bytes_since_checkpoint);
+            self.measured_at = Instant::now();
+            self.measured_log_bytes = self.bytes_since_checkpoint;
             self.disk = self.shared.engine.disk_space();
         }
         let room = self.disk.map_or(Room::Unmeasured, |it| self.room_on(it));

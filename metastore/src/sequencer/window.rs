@@ -32,14 +32,20 @@ pub(crate) struct InFlight {
     /// What readers see once it is durable.
     pub(crate) state: State,
     pub(crate) chunk: Option<Chunk>,
-    /// Values that become evictable once the batch is durable, with their offsets in the payload.
-    pub(crate) puts: Vec<(StoredRecord, u64)>,
+    pub(crate) puts: Vec<BatchedPut>,
     /// The payload's location, once the engine has reported it.
     pub(crate) place: Option<Location>,
     pub(crate) decided: Vec<Decided>,
     pub(crate) phase: Phase,
     /// An append of it was uncertain, so it may be in the log whatever a later one reports.
     pub(crate) was_uncertain: bool,
+}
+
+/// A value that becomes evictable once its batch is durable.
+pub(crate) struct BatchedPut {
+    pub(crate) record: StoredRecord,
+    /// The offset of the encoded record in the batch's payload.
+    pub(crate) offset: u64,
 }
 
 /// The state of a batch in flight.

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Sender, channel};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{Store, StoreOptions};
+use super::{ReplicaParts, Store, StoreOptions};
 use crate::engine::{Batch, Epoch, Recovered, progress};
 use crate::inbox::Message;
 use crate::inbox::request::{Reply, Request};
@@ -17,7 +17,7 @@ use crate::lease::expiry::Expiry;
 use crate::recovery::Loading;
 use crate::recovery::memory::LoadingMemory;
 use crate::replication::{Forwarded, IS_FORWARDED, ReplicaStatus, Replication, SharedLog};
-use crate::sequencer::{Command, Role};
+use crate::sequencer::{Command, QueuedCommand, Role};
 use crate::shared::Shared;
 use crate::{Error, LeaseId};
 
@@ -40,7 +40,10 @@ impl Store {
         };
         let (commands, received) = channel();
         let engine = Arc::new(SharedLog(Arc::clone(&replication)));
-        let replica = Some((replication, Role::follower(received)));
+        let replica = Some(ReplicaParts {
+            replication,
+            role: Role::follower(received),
+        });
         let store = Store::open_from(engine, options, None, replica)?;
         let shared = Arc::clone(store.shared());
         Ok((store, Replicator { shared, commands }))
@@ -175,7 +178,7 @@ fn leader_changed() -> Error {
 #[derive(Clone, Debug)]
 pub struct Replicator {
     shared: Arc<Shared>,
-    commands: Sender<(Command, Reply<()>)>,
+    commands: Sender<QueuedCommand>,
 }
 
 impl Replicator {
@@ -252,7 +255,7 @@ impl Replicator {
 
     async fn run(&self, command: Command) -> Result<(), Error> {
         let (reply, result) = oneshot::channel();
-        if self.commands.send((command, reply)).is_ok()
+        if self.commands.send(QueuedCommand { command, reply }).is_ok()
             && self.shared.inbox.send(Message::Command)
             && let Ok(result) = result.await
         {

@@ -15,15 +15,15 @@ const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/format-1");
 fn contents(store: &Store, at: u64) -> Vec<String> {
     let mut query = Range::of(KeyRange::All);
     query.at = At::Exactly(rev(at));
-    let line = |it: &Record| {
-        let key = it.key().escape_ascii();
-        let value = it.value().escape_ascii();
-        let create = it.create_revision();
-        let modify = it.mod_revision();
+    let line = |record: &Record| {
+        let key = record.key().escape_ascii();
+        let value = record.value().escape_ascii();
+        let create = record.create_revision();
+        let modify = record.mod_revision();
         format!(
             "{key}={value} {create} {modify} {} {}",
-            it.version(),
-            it.lease().0
+            record.version(),
+            record.lease().0
         )
     };
     store

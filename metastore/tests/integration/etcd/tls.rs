@@ -196,11 +196,11 @@ async fn version_1_client_certificates_are_verified() {
     let invalid = [
         // The same issuer name, but another key.
         other.sign_v1("foreign", |_| {}),
-        authority.sign_v1("expired", |it| {
-            it.not_after = rcgen::date_time_ymd(2001, 1, 1)
+        authority.sign_v1("expired", |params| {
+            params.not_after = rcgen::date_time_ymd(2001, 1, 1)
         }),
-        authority.sign_v1("early", |it| {
-            it.not_before = rcgen::date_time_ymd(2999, 1, 1)
+        authority.sign_v1("early", |params| {
+            params.not_before = rcgen::date_time_ymd(2999, 1, 1)
         }),
         authority.sign_v1("revoked", |it| it.serial_number = Some(7.into())),
     ];
