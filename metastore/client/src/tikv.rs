@@ -79,7 +79,7 @@ mod client {
             Error::RegionError(region) if !region.message.is_empty() => region.message.clone(),
             Error::InternalError { message } => {
                 let text = message.split_once("]: ");
-                text.map_or(message.as_str(), |it| it.1).to_owned()
+                text.map_or(message.as_str(), |(_, rest)| rest).to_owned()
             }
             other => other.to_string(),
         }

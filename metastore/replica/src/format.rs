@@ -209,7 +209,8 @@ impl Mark {
 
 /// Never zero.
 pub(crate) fn new_epoch_id() -> u64 {
-    uuid::Uuid::new_v4().as_u64_pair().1 | 1
+    let (_high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    low | 1
 }
 
 pub(crate) fn encode(record: &impl Message) -> Bytes {

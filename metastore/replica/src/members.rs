@@ -26,7 +26,15 @@ const HEARTBEATS_KEPT_MAX: u64 = 1024;
 const TABLE_CHECK_EVERY: Duration = Duration::from_secs(300);
 
 /// When each URL's current heartbeat was first read. Its own time is from another host's clock.
-type FirstRead = HashMap<(String, u64), Instant>;
+type FirstRead = HashMap<Heartbeat, Instant>;
+
+/// One version of a member's record.
+#[derive(PartialEq, Eq, Hash)]
+struct Heartbeat {
+    url: String,
+    /// The time in the record, which changes with every refresh.
+    seen: u64,
+}
 
 pub(crate) async fn run(node: Arc<Node>) {
     let mut journal = Journal::bulk(&node.options.engine);
@@ -122,7 +130,10 @@ async fn refresh(
     let mut listed = FirstRead::new();
     for (key, value) in journal.read(Some(member_keys())).await?.rows {
         let member: Member = decode(&key, value)?;
-        let heartbeat = (member.url.clone(), member.seen);
+        let heartbeat = Heartbeat {
+            url: member.url.clone(),
+            seen: member.seen,
+        };
         let since = first_read.get(&heartbeat).copied();
         let age = since.map_or(Duration::ZERO, |since| since.elapsed());
         listed.insert(heartbeat, since.unwrap_or_else(Instant::now));

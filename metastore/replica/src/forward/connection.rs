@@ -97,8 +97,9 @@ fn modified(tls: &TlsFiles) -> [Option<SystemTime>; 3] {
 
 pub(super) async fn link(node: &Node, leader: &Remote) -> Result<Link, Undelivered> {
     let mut last = node.connection.0.lock().await;
-    let is_current = |it: &&Dialed| {
-        it.epoch == leader.epoch && (it.channel.is_ok() || it.at.elapsed() < RETRY_PAUSE)
+    let is_current = |dialed: &&Dialed| {
+        dialed.epoch == leader.epoch
+            && (dialed.channel.is_ok() || dialed.at.elapsed() < RETRY_PAUSE)
     };
     let channel = if let Some(dialed) = last.as_ref().filter(is_current) {
         dialed.channel.clone()

@@ -210,9 +210,9 @@ pub(crate) async fn lease_remaining(node: &Node, id: LeaseId) -> Forwarded<Lease
     };
     match forward(node, call).await? {
         Some(response) if response.ttl < 0 => Err(Error::LeaseNotFound),
-        response => Ok(response.map(|it| LeaseView {
-            granted: seconds(it.granted_ttl),
-            remaining: seconds(it.ttl),
+        response => Ok(response.map(|lease| LeaseView {
+            granted: seconds(lease.granted_ttl),
+            remaining: seconds(lease.ttl),
             keys: Vec::new(),
         })),
     }

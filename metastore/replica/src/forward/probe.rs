@@ -21,10 +21,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Reachability {
     /// Whether this process has ever led, or reached a leader.
     was_reached: bool,
-    /// When the current series of failures began, and its last error.
-    failing: Option<(Instant, String)>,
+    failing: Option<Failures>,
     /// The member ID in the leader's NOSPACE alarm.
     pub(crate) alarm: Option<u64>,
+}
+
+/// A series of failed probes that no success has ended yet.
+struct Failures {
+    since: Instant,
+    last_error: String,
 }
 
 impl Reachability {
@@ -39,8 +44,8 @@ impl Reachability {
         let reason = match &self.failing {
             None if self.was_reached => return None,
             None => "it has not responded yet",
-            Some((since, _)) if self.was_reached && now - *since <= lease => return None,
-            Some((_, error)) => error,
+            Some(failures) if self.was_reached && now - failures.since <= lease => return None,
+            Some(failures) => &failures.last_error,
         };
         Some(format!(
             "cannot forward writes to the leader at {url}: {reason}"
@@ -49,15 +54,18 @@ impl Reachability {
 
     /// The last error, if the probes have been failing for longer than `time`.
     pub(super) fn failing_for(&self, time: Duration) -> Option<String> {
-        let (since, error) = self.failing.as_ref()?;
-        (since.elapsed() > time).then(|| error.clone())
+        let failures = self.failing.as_ref()?;
+        (failures.since.elapsed() > time).then(|| failures.last_error.clone())
     }
 
     /// Returns whether this starts a series of failures.
     fn record(&mut self, error: Option<String>, now: Instant) -> bool {
-        let since = self.failing.take().map(|it| it.0);
+        let since = self.failing.take().map(|failures| failures.since);
         self.was_reached |= error.is_none();
-        self.failing = error.map(|error| (since.unwrap_or(now), error));
+        self.failing = error.map(|last_error| Failures {
+            since: since.unwrap_or(now),
+            last_error,
+        });
         since.is_none() && self.failing.is_some()
     }
 }

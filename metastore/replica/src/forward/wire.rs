@@ -112,6 +112,8 @@ fn range(query: &Range) -> pb::RangeRequest {
             least(bound)
         }
     };
+    let (min_mod, max_mod) = query.mod_bounds;
+    let (min_create, max_create) = query.create_bounds;
     pb::RangeRequest {
         key,
         range_end,
@@ -127,10 +129,10 @@ fn range(query: &Range) -> pb::RangeRequest {
         serializable: false,
         keys_only: query.projection == Projection::KeysOnly,
         count_only: query.projection == Projection::CountOnly,
-        min_mod_revision: least(query.mod_bounds.0),
-        max_mod_revision: greatest(query.mod_bounds.1),
-        min_create_revision: least(query.create_bounds.0),
-        max_create_revision: greatest(query.create_bounds.1),
+        min_mod_revision: least(min_mod),
+        max_mod_revision: greatest(max_mod),
+        min_create_revision: least(min_create),
+        max_create_revision: greatest(max_create),
     }
 }
 

@@ -79,10 +79,12 @@ pub(crate) struct View {
     pub(crate) heartbeats: u64,
     pub(crate) epoch: u64,
     pub(crate) marker: Marker,
+    /// The name and URL of every running replica, as `ReplicaStatus` has them.
     pub(crate) members: Vec<(String, String)>,
     /// False until the member list has been read.
     pub(crate) is_only_member: bool,
     pub(crate) counts: ReplicaCounts,
+    /// The size of PostgreSQL's table and of the values in it, as `ReplicaStatus` has them.
     pub(crate) table_bytes: Option<(u64, u64)>,
     pub(crate) leader: Reachability,
     slow_warning: Option<Instant>,
@@ -240,7 +242,7 @@ impl Node {
     pub(crate) fn set_route(&self, route: Route) {
         self.route.send_if_modified(|current| {
             let is_new = *current != route;
-            if let (true, Route::Remote(Remote { url, epoch, .. })) = (is_new, &route) {
+            if is_new && let Route::Remote(Remote { url, epoch, .. }) = &route {
                 tracing::info!(leader = url, epoch, "following a leader");
             }
             *current = route;

@@ -49,7 +49,7 @@ pub(super) fn verify(
 
 fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
     let parsed = all.iter().filter_map(|it| parse_x509_certificate(it).ok());
-    parsed.map(|it| it.1).collect()
+    parsed.map(|(_rest, certificate)| certificate).collect()
 }
 
 /// `below` counts the CAs between `issuer` and the leaf. A constraint that is not evaluated here

@@ -49,9 +49,9 @@ pub(super) async fn restrict(client: &Client) -> Result<(), Error> {
     let table = client.query_opt(TABLE, &[]).await?;
     for row in client.query(DEFAULT_GRANTS, &[]).await? {
         if row.try_get(1)? {
-            remaining.push(row.try_get(0)?)
+            remaining.push(row.try_get(0)?);
         } else {
-            unused.push(row.try_get(0)?)
+            unused.push(row.try_get(0)?);
         }
     }
     if let Some(table) = table

@@ -21,11 +21,11 @@ pub(super) fn to_url(text: &str) -> Option<String> {
         chars.next_if_eq(&'=').filter(|_| !name.is_empty())?;
         skip_spaces(&mut chars);
         // The last value of a name counts.
-        parameters.retain(|it| it.0 != name);
+        parameters.retain(|(earlier, _)| *earlier != name);
         parameters.push((name, value(&mut chars)?));
     }
     let mut query = Vec::new();
-    for (name, value) in parameters.iter().filter(|it| !it.1.is_empty()) {
+    for (name, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
         let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
         query.push(format!("{name}={value}"));
     }

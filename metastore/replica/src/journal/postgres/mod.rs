@@ -139,11 +139,12 @@ pub(super) async fn connect(
 
 async fn read_only_role(client: &Client) -> Result<Role, tokio_postgres::Error> {
     let row = client.query_one("SELECT pg_is_in_recovery()", &[]).await?;
-    Ok(if row.try_get(0)? {
-        Role::Standby
+    let is_in_recovery: bool = row.try_get(0)?;
+    if is_in_recovery {
+        Ok(Role::Standby)
     } else {
-        Role::ReadOnlyPrimary
-    })
+        Ok(Role::ReadOnlyPrimary)
+    }
 }
 
 /// How tokio-postgres reports a server that does not meet `TargetSessionAttrs::ReadWrite`.
