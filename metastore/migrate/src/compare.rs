@@ -49,10 +49,21 @@ pub(super) struct Compare<'a> {
     bytes: u64,
     leased: u64,
     differing: u64,
-    /// The first key that differs, and how.
-    first: Option<(String, String)>,
-    /// Keys on a lease that only the source has: key and lease.
-    missing: Vec<(Vec<u8>, i64)>,
+    first: Option<Difference>,
+    /// Keys on a lease that only the source has.
+    missing: Vec<LeasedKey>,
+}
+
+/// A key that differs and how, in the words of the error message.
+struct Difference {
+    key: String,
+    how: String,
+}
+
+/// A key, and the ID of the lease that it is attached to.
+struct LeasedKey {
+    key: Vec<u8>,
+    lease: i64,
 }
 
 impl<'a> Compare<'a> {
@@ -79,7 +90,7 @@ impl<'a> Compare<'a> {
             self.compare_key(source.as_ref(), target.as_ref());
         }
         self.report.at(self.keys + self.leased, self.bytes);
-        Ok(self.missing.iter().map(|(_, lease)| *lease).collect())
+        Ok(self.missing.iter().map(|missing| missing.lease).collect())
     }
 
     fn compare_key(&mut self, source: Option<&Item>, target: Option<&Item>) {
@@ -94,7 +105,10 @@ impl<'a> Compare<'a> {
             self.leased += 1;
             match (source, target) {
                 (Some(source), None) if self.missing.len() < MISSING_LEASED_MAX => {
-                    self.missing.push((source.key.to_vec(), source.lease));
+                    self.missing.push(LeasedKey {
+                        key: source.key.to_vec(),
+                        lease: source.lease,
+                    });
                     return;
                 }
                 // It expired at the source after the copy, and will expire in the target too.
@@ -117,7 +131,10 @@ impl<'a> Compare<'a> {
 
     fn add_difference(&mut self, key: &[u8], how: String) {
         self.differing += 1;
-        self.first.get_or_insert_with(|| (shown(key), how));
+        self.first.get_or_insert_with(|| Difference {
+            key: shown(key),
+            how,
+        });
     }
 
     /// The result. `is_live` returns whether a lease still exists in the target.
@@ -125,7 +142,7 @@ impl<'a> Compare<'a> {
     /// # Errors
     /// `Differs` with the first key.
     pub(super) fn verdict(mut self, is_live: impl Fn(i64) -> bool) -> Result<Equal, MigrateError> {
-        for (key, lease) in std::mem::take(&mut self.missing) {
+        for LeasedKey { key, lease } in std::mem::take(&mut self.missing) {
             if is_live(lease) {
                 let how = "it is missing although its lease has not expired";
                 self.add_difference(&key, how.to_owned());
@@ -139,7 +156,7 @@ impl<'a> Compare<'a> {
                 bytes: self.bytes,
                 leased: self.leased,
             }),
-            Some((key, how)) => Err(MigrateError::Differs {
+            Some(Difference { key, how }) => Err(MigrateError::Differs {
                 count: self.differing,
                 key,
                 how,

@@ -50,8 +50,8 @@ pub(super) struct Tail<'a> {
     group: Group,
     /// Leases whose TTL has already been read.
     known: HashSet<i64>,
-    /// Revisions and bytes applied.
-    done: (u64, u64),
+    applied_revisions: u64,
+    applied_bytes: u64,
     last_write: Instant,
     is_caught_up: bool,
     goal: Option<i64>,
@@ -69,7 +69,8 @@ impl<'a> Tail<'a> {
             report,
             group: Group::default(),
             known: HashSet::new(),
-            done: (0, 0),
+            applied_revisions: 0,
+            applied_bytes: 0,
             last_write: Instant::now(),
             is_caught_up: false,
             goal: None,
@@ -165,11 +166,11 @@ impl<'a> Tail<'a> {
         let unknown = leases_of(&changes).filter(|id| self.known.insert(*id));
         let unknown: Vec<i64> = unknown.collect();
         let leases = lease::some(self.source, unknown).await?;
-        self.done.0 += last.get() - self.follower.revision().get();
-        self.done.1 += changes.iter().map(weight).sum::<u64>();
+        self.applied_revisions += last.get() - self.follower.revision().get();
+        self.applied_bytes += changes.iter().map(weight).sum::<u64>();
         self.follower.append(&leases, &changes).await?;
         self.last_write = Instant::now();
-        self.report.at(self.done.0, self.done.1);
+        self.report.at(self.applied_revisions, self.applied_bytes);
         Ok(true)
     }
 }
