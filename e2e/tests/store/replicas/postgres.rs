@@ -40,6 +40,8 @@ async fn sessions(postgres: &Postgres, condition: &str, count: u32) {
     .await;
 }
 
+/// The scenarios share one server, so their order matters. Each documents what it needs from the
+/// earlier ones.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn postgres_statements_stay_bounded() {
@@ -54,12 +56,15 @@ async fn postgres_statements_stay_bounded() {
     a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(&postgres).await;
 }
 
+/// Runs first, because it counts the pages read in the whole database, which must have no other
+/// table or row. Its first connection creates `sluice_journal`, which the next two scenarios need.
 async fn a_long_transaction_does_not_slow_down_the_head(postgres: &Postgres) {
     let created = journal(postgres, "old", LIMIT)
         .swap(None, head(0), None)
         .await;
     assert!(created.unwrap());
-    // It keeps every version alive, as the snapshot of pg_dump does. These fill 170 pages.
+    // A prepared transaction keeps every version of the head alive, as the snapshot of pg_dump
+    // does. The 3,000 versions fill 170 pages.
     postgres.sql("BEGIN; SELECT txid_current(); PREPARE TRANSACTION 'dump'");
     postgres.sql(
         "DO 'BEGIN FOR n IN 1..3000 LOOP UPDATE sluice_journal SET value = value; END LOOP; END'",
@@ -82,7 +87,8 @@ async fn a_long_transaction_does_not_slow_down_the_head(postgres: &Postgres) {
     postgres.sql("ROLLBACK PREPARED 'dump'");
 }
 
-/// The trigger stands for a `statement_timeout`, without depending on the machine's speed.
+/// Needs `sluice_journal` to exist. The trigger stands for a `statement_timeout`, without depending
+/// on the machine's speed.
 async fn a_trim_deletes_in_small_statements(postgres: &Postgres) {
     postgres.sql(
         "INSERT INTO sluice_journal SELECT 'trim', 'log/' || n, repeat('x', CASE WHEN n <= 12 THEN 1048576 ELSE 1 END)::bytea
@@ -105,6 +111,8 @@ fn configure(postgres: &Postgres, setting: &str) {
     postgres.sql("SELECT pg_reload_conf()");
 }
 
+/// Needs `sluice_journal` to exist, and leaves the server at `synchronous_commit = local`.
+///
 /// A deferred trigger records the server's value, and the one with which each write commits.
 async fn a_reload_makes_commits_stricter_but_never_weaker(postgres: &Postgres) {
     postgres.sql(
@@ -141,11 +149,14 @@ async fn a_reload_makes_commits_stricter_but_never_weaker(postgres: &Postgres) {
         let seen = write().await.unwrap();
         assert_eq!(seen, used, "the server has {server}");
     }
-    // The server stays at `local`, with which the next scenario's commits would not wait.
     configure(postgres, "search_path = public");
     postgres.sql("DROP TRIGGER note ON public.sluice_journal");
 }
 
+/// Needs the server at `synchronous_commit = local`, as the previous scenario leaves it. A commit
+/// then waits for the standby only because the journal overrides that setting.
+///
+/// Runs last, because it leaves the server waiting for a standby that does not exist.
 async fn a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(postgres: &Postgres) {
     let mut leader = journal(postgres, "away", LIMIT);
     assert!(leader.swap(None, head(0), None).await.unwrap());
@@ -244,15 +255,10 @@ async fn postgres_copies_stay_separate_and_a_read_only_one_serves_reads() {
     set_read_only("on");
     unready(&original.url, "no leader").await;
     assert!(try_put(&original.url, "key", "lost").await.is_err());
-    // Each failed election counts as an error. A read must not wait for the next one.
-    let errors_before = engine_errors(&original.url).await;
-    for _ in 0..20 {
-        assert_eq!(get(&original.url, "key").await, "original");
-    }
-    let elections = engine_errors(&original.url).await - errors_before;
-    assert!(elections < 19, "{elections} elections during 20 reads");
+    assert_reads_do_not_wait_for_elections(&original.url, "original", 20).await;
 
-    // Only if the other host cannot have been promoted.
+    // A read-only primary is used only while the other host responds as a standby. Once that host
+    // is down, it may have been promoted, and the primary may be out of date.
     let ports = format!("{},{}", standby.port, postgres.port);
     let both = format!("host=127.0.0.1,127.0.0.1 port={ports} user=sluice dbname=postgres");
     let both = EngineOptions::new(EngineKind::Postgres, both);
@@ -266,15 +272,28 @@ async fn postgres_copies_stay_separate_and_a_read_only_one_serves_reads() {
     reads_pass_the_commits_that_wait_for_a_standby(postgres, &original.url).await;
 }
 
+/// Needs a writable server, and a replica at `url` that has stored "again" under "key".
 async fn reads_pass_the_commits_that_wait_for_a_standby(postgres: &Postgres, url: &str) {
     configure(postgres, "synchronous_standby_names = 'away'");
     unready(url, "no leader").await;
-    let errors_before = engine_errors(url).await;
-    for _ in 0..10 {
-        assert_eq!(get(url, "key").await, "again");
-    }
-    let elections = engine_errors(url).await - errors_before;
-    assert!(elections < 9, "{elections} elections during 10 reads");
+    assert_reads_do_not_wait_for_elections(url, "again", 10).await;
     configure(postgres, "synchronous_standby_names = ''");
     put(url, "key", "back").await;
+}
+
+/// Reads "key" repeatedly from a replica whose elections all fail, each with one engine error.
+///
+/// If every read waited for the next election, there would be at least `reads - 1` errors: the last
+/// read can return before its election has failed. Any smaller count rules that out. The bound is
+/// no tighter because the replica retries on a timer, so a slow machine sees more elections.
+async fn assert_reads_do_not_wait_for_elections(url: &str, value: &str, reads: u64) {
+    let errors_before = engine_errors(url).await;
+    for _ in 0..reads {
+        assert_eq!(get(url, "key").await, value);
+    }
+    let elections = engine_errors(url).await - errors_before;
+    assert!(
+        elections < reads - 1,
+        "{elections} elections during {reads} reads"
+    );
 }
