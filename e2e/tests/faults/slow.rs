@@ -226,8 +226,8 @@ async fn an_idle_watch_holds_little_memory() {
 async fn unread_401_responses_cost_bounded_memory() {
     let mut front = Front::for_memory_test().await;
     let purpose = rcgen::ExtendedKeyUsagePurpose::Other([vec![1, 2], vec![127; 11_000]].concat());
-    let leaf = front.site.own.issue_with("stranger", &[], &[], |it| {
-        it.extended_key_usages = vec![purpose]
+    let leaf = front.site.own.issue_with("stranger", &[], &[], |params| {
+        params.extended_key_usages = vec![purpose]
     });
     let unauthenticated = front.site.client(Some(&leaf));
     let before = front.resident();

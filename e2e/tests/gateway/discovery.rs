@@ -193,9 +193,9 @@ async fn wait_for_discovery(stack: &Stack, addresses: &[&str]) -> Duration {
             .collect();
         let expected: Vec<String> = addresses
             .iter()
-            .map(|it| {
+            .map(|address| {
                 let port = stack.apiservers[0].port;
-                format!("{}:{port}", it.strip_prefix("192.0.2").unwrap())
+                format!("{}:{port}", address.strip_prefix("192.0.2").unwrap())
             })
             .collect();
         if found == expected {
@@ -223,9 +223,9 @@ async fn endpoints(stack: &Stack) -> Vec<(String, u64)> {
     let admin = &stack.gateway.admin;
     let response = admin.once("GET", "/admin/v1/endpoints", "").await.unwrap();
     let all = response.json()["items"].as_array().cloned().unwrap();
-    let one = |it: &serde_json::Value| {
-        let url = it["endpoint"].as_str().unwrap().to_owned();
-        (url, it["longRunning"].as_u64().unwrap())
+    let one = |endpoint: &serde_json::Value| {
+        let url = endpoint["endpoint"].as_str().unwrap().to_owned();
+        (url, endpoint["longRunning"].as_u64().unwrap())
     };
     all.iter().map(one).collect()
 }

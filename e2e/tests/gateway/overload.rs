@@ -48,7 +48,7 @@ async fn audited(stack: &Stack, words: &[&str]) {
         let log = std::fs::read_to_string(&stack.audit).unwrap();
         let is_found = log
             .lines()
-            .any(|line| words.iter().all(|it| line.contains(it)));
+            .any(|line| words.iter().all(|word| line.contains(word)));
         is_found
             .then_some(())
             .ok_or(format!("no line has {words:?}"))

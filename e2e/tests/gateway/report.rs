@@ -198,8 +198,8 @@ impl Replicas {
         ]);
         eventually(&format!("the counts {expected}"), LIMIT, || async {
             let report: Value = self.text("report -o json").parse().unwrap();
-            let it = &report["offload"];
-            let found = json!([it["reads"], it["bytes"], it["openWatches"]]);
+            let offload = &report["offload"];
+            let found = json!([offload["reads"], offload["bytes"], offload["openWatches"]]);
             (found == expected)
                 .then_some(report)
                 .ok_or(found.to_string())
@@ -229,38 +229,38 @@ async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
         apiserver_flags: &["--etcd-count-metric-poll-period=3s"],
         ..StackOptions::default()
     };
-    let mut it = Replicas::start(Stack::new(&parts, dir.path(), &options)).await;
+    let mut replicas = Replicas::start(Stack::new(&parts, dir.path(), &options)).await;
     let mut seen = Seen::default();
-    send_traffic(&it, &mut seen).await;
-    let before = it.report_of(&seen, 0).await;
-    check_counts(&it, &seen, &before);
+    send_traffic(&replicas, &mut seen).await;
+    let before = replicas.report_of(&seen, 0).await;
+    check_counts(&replicas, &seen, &before);
 
-    it.stack.stop_gateway(LIMIT);
-    it.stack.gateway.start();
-    it.stack.gateway.ready().await;
-    it.second.hand_over(LIMIT).await;
-    let after = it.report_of(&seen, 0).await;
+    replicas.stack.stop_gateway(LIMIT);
+    replicas.stack.gateway.start();
+    replicas.stack.gateway.ready().await;
+    replicas.second.hand_over(LIMIT).await;
+    let after = replicas.report_of(&seen, 0).await;
     assert_eq!(after["protection"], before["protection"]);
     assert_eq!(after["from"], before["from"]);
     let own = |report: &Value| report["cost"]["ownRequests"].as_u64().unwrap();
     assert!(own(&after) > own(&before));
 
-    let jane = it.user("jane");
+    let jane = replicas.user("jane");
     for client in &jane {
         seen.warm(client).await;
     }
-    it.report_of(&seen, 0).await;
-    check_watch(&it, &mut seen, &jane[1]).await;
-    check_errors(&it);
-    etcd_space::a_patcher_and_a_creator_are_named_and_held_back(&it).await;
-    etcd_space::an_unverified_impersonation_is_held_back(&it.stack).await;
-    etcd_space::a_slow_leak_is_named_among_busier_writers(&it).await;
+    replicas.report_of(&seen, 0).await;
+    check_watch(&replicas, &mut seen, &jane[1]).await;
+    check_errors(&replicas);
+    etcd_space::a_patcher_and_a_creator_are_named_and_held_back(&replicas).await;
+    etcd_space::an_unverified_impersonation_is_held_back(&replicas.stack).await;
+    etcd_space::a_slow_leak_is_named_among_busier_writers(&replicas).await;
 }
 
-async fn send_traffic(it: &Replicas, seen: &mut Seen) {
-    let jane = it.user("jane");
-    let joe = it.user("joe");
-    let direct = &it.stack.apiservers[0].direct;
+async fn send_traffic(replicas: &Replicas, seen: &mut Seen) {
+    let jane = replicas.user("jane");
+    let joe = replicas.user("joe");
+    let direct = &replicas.stack.apiservers[0].direct;
     for name in ["a", "b"] {
         let body = json!({"metadata": {"name": name}}).to_string();
         eventually("the default namespace", LIMIT, || async {
@@ -296,7 +296,7 @@ async fn send_traffic(it: &Replicas, seen: &mut Seen) {
     }
 }
 
-fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
+fn check_counts(replicas: &Replicas, seen: &Seen, report: &Value) {
     let offload = &report["offload"];
     let protection = &report["protection"];
     let roles = "clusterroles.rbac.authorization.k8s.io";
@@ -328,7 +328,7 @@ fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
     }
     assert_eq!(report["warnings"], json!([]));
 
-    let text = it.text("report --since 7d");
+    let text = replicas.text("report --since 7d");
     println!("{text}");
     let reads = format!("reads: 2 of {} ({}%)", seen.reads, 200 / seen.reads);
     for part in [
@@ -341,32 +341,35 @@ fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
     }
     // All reads but those of other resources.
     let rate = format!("  {}%  ", 200 / (seen.reads - 12));
-    let status = it.text("cache status");
+    let status = replicas.text("cache status");
     assert!(status.contains(&rate), "{rate} is not in {status}");
 }
 
-async fn check_watch(it: &Replicas, seen: &mut Seen, client: &Client) {
+async fn check_watch(replicas: &Replicas, seen: &mut Seen, client: &Client) {
     let request = client.request("GET", &format!("{CACHED}&watch=1"));
     let connection = client.http2().await.unwrap();
     let watch = connection.open(request.body(Full::default()).unwrap());
     let watch = watch.await.unwrap();
     seen.reads += 1;
     seen.served += usize::from(watch.headers().contains_key("x-sluice-origin"));
-    it.report_of(seen, 1).await;
+    replicas.report_of(seen, 1).await;
 }
 
-fn check_errors(it: &Replicas) {
+fn check_errors(replicas: &Replicas) {
     let stderr = |output: Output| String::from_utf8(output.stderr).unwrap();
-    let invalid = it.run("report --since 90d");
+    let invalid = replicas.run("report --since 90d");
     assert_eq!(invalid.status.code(), Some(2));
     assert!(stderr(invalid).contains("at most 31 days"));
-    let files = fs::read_dir(it.stack.dir.join("b/report")).unwrap();
+    let files = fs::read_dir(replicas.stack.dir.join("b/report")).unwrap();
     let mut files = files.map(|file| file.unwrap().path());
-    let file = files.find(|it| it.extension().is_some_and(|it| it == "json"));
+    let file = files.find(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "json")
+    });
     let newer = file.unwrap().display().to_string().replace(".v2.", ".v3.");
     fs::write(newer, "").unwrap();
-    let warning = stderr(it.run("report"));
-    let replica = format!("warning: replica {}: ", it.second.admin.address());
+    let warning = stderr(replicas.run("report"));
+    let replica = format!("warning: replica {}: ", replicas.second.admin.address());
     assert!(
         warning.contains(&replica) && warning.contains("format version 3"),
         "{warning}"

@@ -202,7 +202,7 @@ async fn impersonation_is_authorized_as_by_the_apiserver() {
         let mut count = 0;
         for (target, path) in TARGETS
             .iter()
-            .flat_map(|it| REQUESTS.map(|path| (it, path)))
+            .flat_map(|target| REQUESTS.map(|path| (target, path)))
         {
             let expected = outcome(direct, target, path).await;
             let seen = outcome(through, target, path).await;

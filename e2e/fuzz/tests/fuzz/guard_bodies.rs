@@ -233,10 +233,12 @@ async fn check(local: Local<'_>, guards: &ClusterGuards, input: &[u8]) -> Result
         compare_deletions(local, guards, requests).await?;
     }
     let status = result.unwrap_or_else(|refusal| refusal.code);
-    match status.is_success() || status == StatusCode::FORBIDDEN {
-        true => Ok(Verdict::Accepted),
-        false if status.is_server_error() => Err(format!("the response is {status}")),
-        false => Ok(Verdict::Rejected),
+    if status.is_success() || status == StatusCode::FORBIDDEN {
+        Ok(Verdict::Accepted)
+    } else if status.is_server_error() {
+        Err(format!("the response is {status}"))
+    } else {
+        Ok(Verdict::Rejected)
     }
 }
 

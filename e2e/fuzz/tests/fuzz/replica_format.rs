@@ -138,7 +138,7 @@ async fn record(has_checkpoint: bool) -> Recorded {
     engine.stop().await;
     // A damaged URL could name another host. Member records have one, and the head of a closed
     // store does not; without a head, the undamaged inputs would fail.
-    rows.retain(|it| !it.value().windows(7).any(|it| it == b"http://"));
+    rows.retain(|row| !row.value().windows(7).any(|bytes| bytes == b"http://"));
     Recorded {
         rows: rows
             .iter()

@@ -149,8 +149,8 @@ async fn until_ready(cluster: &Cluster, deployment: &str) {
 
 async fn until_bound(cluster: &Cluster, claim: &str) {
     cluster
-        .until("a bound claim", claim, |it| {
-            it["status"]["phase"] == "Bound"
+        .until("a bound claim", claim, |object| {
+            object["status"]["phase"] == "Bound"
         })
         .await;
 }

@@ -82,9 +82,12 @@ impl<'a> Faults<'a> {
     async fn listed(&self, path: &str, apiserver: usize) -> Value {
         let direct = &self.cluster.stack.apiservers[apiserver].direct;
         let list = direct.once("GET", path, "").await.unwrap().json();
-        let items = list["items"].as_array().into_iter().flatten().map(|it| {
-            let name = it["metadata"]["name"].as_str().unwrap().to_owned();
-            (name, json!([it["metadata"]["resourceVersion"], it["spec"]]))
+        let items = list["items"].as_array().into_iter().flatten().map(|item| {
+            let name = item["metadata"]["name"].as_str().unwrap().to_owned();
+            (
+                name,
+                json!([item["metadata"]["resourceVersion"], item["spec"]]),
+            )
         });
         Value::Object(items.collect())
     }

@@ -44,8 +44,8 @@ pub(super) async fn restarts(cluster: &mut Cluster, program: &Parts) {
         apiserver.ready().await;
         cluster.reconnect().await;
         cluster
-            .await_feed("configmaps", Encoding::Protobuf, |it| {
-                it["state"] == "ready"
+            .await_feed("configmaps", Encoding::Protobuf, |feed| {
+                feed["state"] == "ready"
             })
             .await;
         assert_relists_follow_410(cluster, &requests(cluster)[seen..]).await;

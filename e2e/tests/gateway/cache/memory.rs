@@ -48,8 +48,8 @@ pub(super) async fn use_per_byte(cluster: &Cluster) {
         .await_feed("configmaps", Json, |it| it["state"] == "tooLarge")
         .await;
     let log = cluster.gateway_log();
-    let names_largest = |it: &str| {
-        it.contains("make room for secrets") && it.contains("largest feed is configmaps (json")
+    let names_largest = |line: &str| {
+        line.contains("make room for secrets") && line.contains("largest feed is configmaps (json")
     };
     assert!(log.lines().any(names_largest), "{log}");
 

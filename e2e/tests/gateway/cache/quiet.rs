@@ -60,12 +60,12 @@ pub(super) async fn assert_pages(
             None => selection.with(&format!("limit={limit}")),
             Some(_) => selection.with(&format!("limit={limit}&continue={token}")),
         };
-        let reply = match at_gateway {
-            true if version.is_none() && selection.breaks_apiserver_tokens() => {
-                gateway.cached(&path).await
-            }
-            true => gateway.get(&path).await,
-            false => direct.get(&path).await,
+        let reply = if at_gateway && version.is_none() && selection.breaks_apiserver_tokens() {
+            gateway.cached(&path).await
+        } else if at_gateway {
+            gateway.get(&path).await
+        } else {
+            direct.get(&path).await
         };
         let page = reply.list();
         if at_gateway {

@@ -76,7 +76,7 @@ async fn relay(apiserver: TcpStream, etcd: TcpStream, loses: Arc<Mutex<Loses>>) 
         async move {
             response
                 .await
-                .map(|it| it.map(|body| body.map_frame(filter)))
+                .map(|response| response.map(|body| body.map_frame(filter)))
         }
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -18,7 +18,10 @@ pub(super) fn yaml_files(dir: &Path) -> Vec<PathBuf> {
         }
     });
     found
-        .filter(|path| path.extension().is_some_and(|it| it == "yaml"))
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "yaml")
+        })
         .collect()
 }
 

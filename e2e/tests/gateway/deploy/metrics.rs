@@ -107,7 +107,7 @@ async fn scrape(stack: &Stack) -> String {
 /// The metric, label and function names in a sample or a query.
 fn names(text: &str) -> Vec<String> {
     let unquoted = text.split('"').step_by(2);
-    let words = unquoted.flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    let words = unquoted.flat_map(|part| part.split(|c: char| !c.is_alphanumeric() && c != '_'));
     words
         .filter(|word| word.starts_with(char::is_alphabetic))
         .map(str::to_owned)

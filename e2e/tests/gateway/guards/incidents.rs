@@ -196,7 +196,7 @@ async fn concurrent_deletions_keep_a_budget(rig: &Rig) {
         .into_iter()
         .map(|it| it.unwrap().status.as_u16())
         .collect();
-    let count = |code| codes.iter().filter(|it| **it == code).count();
+    let count = |code| codes.iter().filter(|seen| **seen == code).count();
     assert!(
         (1..=3).contains(&count(200)) && count(200) + count(403) == 8,
         "{codes:?}"

@@ -70,7 +70,7 @@ async fn max_holds_for_the_cluster(fleet: &Fleet) {
     let nodes = fleet.nodes("storm", 30).await;
     let spread = nodes.iter().zip(fleet.replicas.iter().cycle());
     let codes = join_all(spread.map(|(node, replica)| delete(&replica.client, node))).await;
-    let count = |code| codes.iter().filter(|it| **it == code).count();
+    let count = |code| codes.iter().filter(|seen| **seen == code).count();
     assert_eq!((count(200), count(403)), (5, 25), "{codes:?}");
     let left = send(&fleet.direct, "GET", NODES, "").await.json();
     assert_eq!(at(&left, "/items").as_array().unwrap().len(), 25);

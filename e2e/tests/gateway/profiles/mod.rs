@@ -57,10 +57,10 @@ fn requests(
 /// The clients of a simulation that had requests rejected, and how many.
 fn rejected(result: &Value) -> Vec<(&str, u64)> {
     let items = result["items"].as_array().unwrap().iter();
-    let all = items.map(|it| {
+    let all = items.map(|item| {
         (
-            it["client"].as_str().unwrap(),
-            it["rejected"].as_u64().unwrap(),
+            item["client"].as_str().unwrap(),
+            item["rejected"].as_u64().unwrap(),
         )
     });
     all.filter(|(_, count)| *count > 0).collect()

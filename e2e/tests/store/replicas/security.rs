@@ -77,8 +77,8 @@ async fn postgres_urls_and_certificates_work_as_in_psql() {
     own.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let own = own.self_signed(&key).unwrap().pem();
     let self_signed = (own.into_bytes(), key.serialize_pem().into_bytes());
-    let expired = ca.issue_with("old", &[], &[], |it| {
-        it.not_after = rcgen::date_time_ymd(2001, 1, 1)
+    let expired = ca.issue_with("old", &[], &[], |params| {
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1)
     });
     // A certificate without extensions, sent with the chain of its issuers.
     let chained = |issuers: &[&Authority]| {

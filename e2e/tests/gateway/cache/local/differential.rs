@@ -304,8 +304,8 @@ impl Differential {
             assert_eq!(status["state"], "ready");
             assert!(tally.allowed > 70 && tally.denied > 70, "{tally:?}");
             local += count(cluster, "allowedLocally").await - before;
-            revoked = revoked + tally.revoked;
-            allowed = allowed + tally.allowed;
+            revoked += tally.revoked;
+            allowed += tally.allowed;
         }
         assert!(revoked > 0);
         assert!(local * 2 > allowed, "only {local} of {allowed} were local");

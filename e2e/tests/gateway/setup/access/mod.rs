@@ -130,7 +130,7 @@ async fn cache_status(site: &RunningGateway) -> serde_json::Value {
 async fn compare_all(callers: &[Caller], rng: &mut SeededRng) -> Vec<&'static str> {
     let all = callers
         .iter()
-        .flat_map(|it| REQUESTS.map(|path| (it, path)));
+        .flat_map(|caller| REQUESTS.map(|path| (caller, path)));
     let mut requests: Vec<_> = all.collect();
     // Cached reads come first, because a 401 to a forwarded request would end a token at once.
     requests.sort_by_cached_key(|(_, path)| (*path != CACHED, rng.draw()));
