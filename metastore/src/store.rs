@@ -67,7 +67,7 @@ impl Drop for Handle {
     }
 }
 
-/// What a store needs in addition to be one of several replicas.
+/// The parts that only a replicated store has.
 struct ReplicaParts {
     replication: Arc<dyn Replication>,
     role: Role,

@@ -174,6 +174,9 @@ impl Watcher {
         if self.next > state.revision {
             return Ok(None);
         }
+        // The log records a change before its revision becomes visible, and `state` was loaded
+        // first, so this skips no event. A watcher with no changes left to deliver has lost nothing
+        // to compaction either, so this check comes first.
         if self.shared.log.is_quiet(self.family, self.next) {
             self.next = state.revision.next();
             return Ok(None);
@@ -241,6 +244,8 @@ impl Watcher {
             .family
             .is_some_and(|family| family.mask() & chunk.mask == 0)
         {
+            // The chunk has no key with this watcher's prefix. Skipping it still counts as work, so
+            // that one call stays bounded.
             self.next = chunk.last.min(state.revision).next();
             return Ok(1);
         }
@@ -250,6 +255,8 @@ impl Watcher {
             if stored.revision > state.revision {
                 break;
             }
+            // After a change, the cursor is one past its revision, so this is false for the other
+            // changes of that revision. A batch therefore never ends inside a revision.
             let is_new = stored.revision != self.next.prev();
             if is_new && (events.len() >= BATCH_EVENTS || missing.is_full_read()) {
                 self.next = stored.revision;
@@ -294,6 +301,8 @@ impl Watcher {
                 (delete.change.clone(), previous)
             }
             ChangeContent::Key(key) => {
+                // The older part of the log has only keys, so the versions come from the index. One
+                // that is missing there has been compacted.
                 let swept = || compacted(stored.revision, &self.shared.view());
                 let history = state.index.get(key.bytes()).ok_or_else(swept)?;
                 let change = match history.exactly(stored.revision).ok_or_else(swept)? {

@@ -78,6 +78,7 @@ impl OpenBatch {
                 _ if index > 0 && injected(Fault::HalfOfTransaction) => {}
                 Change::Put(record) => {
                     encode_put(&mut self.payload, record);
+                    // The encoded record is the last part of the entry just written.
                     let offset = (self.payload.len() - record.encoded().len()) as u64;
                     self.puts
                         .extend(puts.next().map(|record| BatchedPut { record, offset }));
@@ -157,6 +158,7 @@ impl Sequencer {
             Request::Txn(txn, _) => decide_txn(&mut self.state, txn, open),
             Request::Compact(at, _) => self.decide_compact(*at, open),
             Request::Grant(id, ttl, _) => decide_grant(&mut self.state, *id, *ttl, open),
+            // The lease was revoked, and perhaps granted again, after this expiry was queued.
             Request::Expire(id, lease) if self.state.lease(*id) != *lease => {
                 Evaluation::after_batch(Answer::Refused(Error::LeaseNotFound))
             }
@@ -201,6 +203,8 @@ impl Sequencer {
     /// instead.
     fn submit_batch(&mut self, open: OpenBatch) {
         if self.role.is_some() {
+            // A replica appends even a blank batch, because its responses need the proof that it
+            // still leads.
             self.state.position += 1;
         } else if codec::is_blank(&open.payload) {
             match self.window.batches.back_mut() {

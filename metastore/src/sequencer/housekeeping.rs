@@ -144,6 +144,7 @@ impl Sequencer {
     fn has_log_grown(&self) -> bool {
         let log = self.bytes_since_checkpoint;
         let spare = self.spare_disk_bytes();
+        // The engine's size is that of the last checkpoint plus the log.
         let checkpoint = self.shared.engine.size().saturating_sub(log);
         let threshold = |bytes| self.shared.options.checkpoint_threshold(bytes, spare);
         // A store that has shrunk since its last checkpoint need not wait as long.
@@ -230,8 +231,10 @@ impl Sequencer {
 
     pub(super) fn checkpointed(&mut self, result: Result<(), Error>) {
         self.is_checkpointing = false;
+        // The next checkpoint must wait for the batches in flight now; see `checkpoint`.
         self.window.mark();
         self.checkpointed_at = Some(Instant::now());
+        // This makes `check_room` measure the disk again.
         self.disk = None;
         let failure = result.as_ref().err().filter(|_| !self.is_follower());
         *self.shared.counters.checkpoint_error.lock() = failure.map(ToString::to_string);

@@ -296,7 +296,7 @@ impl Sequencer {
     }
 
     fn refuse_queued(&mut self) {
-        // Dropping the senders tells their callers.
+        // Dropping a sender wakes its caller with an error.
         self.defragment_next.clear();
         if let Some(role) = &mut self.role {
             role.abandon();
@@ -310,7 +310,8 @@ impl Sequencer {
 
     /// Shuts down, once nothing is in flight.
     fn finish(mut self) {
-        // Readers must know before another process can write. An earlier reason stands.
+        // Readers must see that the store has stopped before another process can write. If it has
+        // failed already, that reason is kept.
         let _earlier = self.shared.failure.set("the store was closed".to_owned());
         self.shared.engine.close();
         for message in self.shared.inbox.close() {

@@ -119,11 +119,14 @@ impl Sequencer {
                     self.resend = None;
                 }
                 NextStep::Undo => self.undo(),
+                // A replica only gives up the lead. If the batch was written after all, the replica
+                // reads it back as a follower.
                 NextStep::Stop(reason) if self.role.is_some() => {
                     self.set_leading(false);
                     self.abandon_window(&reason);
                 }
                 NextStep::Stop(reason) => self.stop(reason),
+                // Closing waits for the batches in flight, so resending could delay it forever.
                 NextStep::Unknown(reason) if self.closing.is_some() => self.stop(reason),
                 NextStep::Unknown(reason) => {
                     tracing::warn!(reason, "outcome of a batch is unknown; retrying");
@@ -244,6 +247,7 @@ impl Sequencer {
                         add(&self.shared.counters.expired, 1);
                     }
                     let expiry = expiry.get_or_insert_with(|| self.shared.expiry.lock());
+                    // The ID may belong to a newer lease by now, whose deadline must stay.
                     if self.shared.view.load().lease(*id).is_none() {
                         expiry.forget(*id);
                     }
@@ -257,6 +261,7 @@ impl Sequencer {
     /// Requests that add data fail, and the others are retried once.
     fn undo(&mut self) {
         self.state = State::clone(&self.shared.view());
+        // The discarded state may have been swept further than the visible one.
         self.swept_for = Revision::ZERO;
         self.was_short_of_space = true;
         let undone = self.window.drain();
@@ -265,6 +270,7 @@ impl Sequencer {
         let mut again = Vec::new();
         for decided in undone.into_iter().flat_map(|batch| batch.decided) {
             let mut waiting = decided.waiting;
+            // An expiry has no caller who could retry it, so it is scheduled again.
             if let Request::Expire(id, _) = waiting.request {
                 let until = self.shared.now() + EXPIRE_PAUSE;
                 self.shared.expiry.lock().postpone(id, until);

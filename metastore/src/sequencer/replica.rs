@@ -151,6 +151,8 @@ impl Sequencer {
         self.defragment_next.clear();
         for waiting in self.queue.drain(..) {
             let answer = match waiting.request {
+                // `Cold` returns the transaction unexecuted. With no values to load, the caller
+                // routes it again at once.
                 Request::Txn(..) => Answer::Cold(Vec::new()),
                 _ => Answer::Refused(Error::Stopped {
                     reason: "this replica is not the leader".to_owned(),
@@ -210,6 +212,8 @@ impl Sequencer {
         log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
         if compact_revision > self.visible.next() {
+            // Changes that this replica never saw have been compacted. Their keys are unknown, so
+            // any watcher may have missed one.
             log.mark_all_compacted(compact_revision.prev());
         } else {
             log.mark_compacted(self.shared.view.load().compact_revision, compact_revision);

@@ -68,6 +68,8 @@ impl Sequencer {
         match self.room {
             Room::Unmeasured | Room::Missing if is_tight => Room::Missing,
             _ if spare > 0 => Room::Enough,
+            // Once puts are rejected, writes do not go back to waiting. Only spare bytes end that
+            // state.
             room if room != Room::Exhausted && self.may_regain_room() => Room::Awaited,
             _ => Room::Exhausted,
         }
@@ -86,6 +88,8 @@ impl Sequencer {
         self.disk.map_or(u64::MAX, |disk| {
             let mut needed = self.state.checkpoint_bytes() + MARGIN_SEGMENTS * disk.segment_bytes;
             if self.is_checkpointing {
+                // The disk is not measured during a checkpoint, so count the log written since its
+                // start.
                 needed += self.bytes_since_checkpoint;
             }
             disk.free_bytes.saturating_sub(needed)

@@ -151,8 +151,10 @@ impl Window {
             AppendOutcome::Durable => NextStep::Publish,
             AppendOutcome::Fenced => NextStep::Stop("another holder took the lock".to_owned()),
             AppendOutcome::Failed { reason } => NextStep::Stop(reason.clone()),
+            // Undoing and resending include the later batches, so their outcomes come first.
             _ if !all_known => NextStep::Wait,
             AppendOutcome::NoSpace if !oldest.was_uncertain => NextStep::Undo,
+            // An earlier attempt may be in the log, so its revisions must not be assigned again.
             AppendOutcome::NoSpace => NextStep::Unknown("no room to settle it".to_owned()),
             AppendOutcome::Uncertain { reason } => NextStep::Unknown(reason.clone()),
         }

@@ -99,7 +99,7 @@ struct Active {
 const PANICKED: &str = "the log's thread panicked";
 
 /// Serves the queue until it is stopped. A panic is handled like a failed write: the log stops and
-/// the callbacks are told. In a release build, it aborts the process instead.
+/// the callbacks get the failure. In a release build, it aborts the process instead.
 pub(super) fn run(log: &Mutex<Log>, queue: &Queue<Request>) {
     let mut work = VecDeque::new();
     while queue.take(&mut work) {
@@ -226,6 +226,7 @@ impl Log {
             let bytes = self.frame.frame_bytes() + frame::batch_bytes(batch) as u64;
             let follows =
                 self.is_current(*epoch) && batch.previous == end.last && batch.last >= end.last;
+            // A batch that does not follow stays queued, and `validate` decides its outcome.
             if bytes > GROUP_BYTES || !follows {
                 break;
             }

@@ -477,6 +477,8 @@ impl Catalog {
 
     fn take_checkpoint(&mut self, header: &checkpoint::Header, bytes: u64) {
         let at = header.at;
+        // A checkpoint at the same revision has the same name, so the file under that name is the
+        // new one and must not be removed.
         if let Some(old) = self.checkpoint.filter(|old| old.at != at) {
             self.stale.push(checkpoint::name(old.at));
         }

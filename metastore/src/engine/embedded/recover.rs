@@ -200,6 +200,7 @@ pub(super) fn check_continuity(
     let newest = log.last().map_or(0, |last| last.sequence);
     let (is_reached, needed) = match (base, log.first()) {
         (Some(base), Some(first)) => {
+            // The range starts at 1, because a `needs_from` of 0 means unknown.
             let lacks_needed_segments = (1..first.sequence).contains(&base.needs_from);
             (
                 first.base <= base.at && !lacks_needed_segments,

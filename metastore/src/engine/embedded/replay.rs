@@ -84,6 +84,8 @@ impl<'a> Replay<'a> {
             if number >= segments_read {
                 self.begin(header)?;
             } else if number + 1 < segments_read {
+                // An earlier pass has read this segment to its end. Only the last one that it read
+                // can have grown.
                 continue;
             }
             self.segment(header, next)?;
@@ -259,6 +261,8 @@ impl<'a> Replay<'a> {
                 );
                 Err(corrupt(self.files, name, &what, RESTORE))
             }
+            // The checkpoint already has this batch. One that starts at the checkpoint's revision
+            // is replayed even if it uses no revision, because it may be newer.
             Some(at) if batch.previous < at => Ok(()),
             _ => (self.sink)(Recovered::Batch(batch), Some(place)),
         }

@@ -445,6 +445,9 @@ where
             let Some(WriteDeadline { at, ticket }) = self.deadlines.front().copied() else {
                 return;
             };
+            // All writes have the same timeout, so a timer that is already set is never too late.
+            // Leaving it alone saves a reset for each write, and is why the time is checked again
+            // below.
             if !self.is_timer_set {
                 self.timer.as_mut().reset(at);
                 self.is_timer_set = true;

@@ -95,6 +95,7 @@ impl Sender {
                 return Err(Some(errors::stopped()));
             }
             self.take_requests().await?;
+            // This takes only the wakeups that are ready, and never waits.
             while let Some(Some(woken)) = self.wakeups.next().now_or_never() {
                 self.woken(woken)?;
             }
@@ -181,6 +182,8 @@ impl Sender {
             None => self.requests = None,
             Some(request) => match request.request_union {
                 Some(RequestUnion::CreateRequest(create)) => {
+                    // A replica must catch up first, because a watch without a start revision
+                    // begins after the current one.
                     self.shared.barrier(false).await.map_err(Some)?;
                     self.create(create);
                 }
@@ -258,6 +261,7 @@ impl Sender {
         if self.watches.len() >= WATCHES_MAX {
             return Err(errors::WATCHES_TOO_MANY);
         }
+        // A client may choose the ID. Zero leaves the choice to the server.
         if request.watch_id != 0 {
             let is_taken = self.watches.contains_key(&request.watch_id);
             return if is_taken {
@@ -406,6 +410,7 @@ impl Sender {
                 self.advance(id)?;
             }
         }
+        // The request stays pending, so `next` tries again.
         Ok(())
     }
 
@@ -494,6 +499,7 @@ impl Drop for Sender {
 /// Lengthens the interval by up to 10 %, so that streams opened together do not tick together.
 /// Multiplying the ordinal by the golden ratio spreads them evenly without randomness.
 fn jittered(interval: Duration, ordinal: u64) -> Duration {
+    // The top 16 bits are the fractional part of that product, in units of 1/65,536.
     let spread = ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     interval + interval.mul_f64(spread as f64 / f64::from(1_u32 << 16) / 10.0)
 }
