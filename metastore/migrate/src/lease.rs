@@ -12,7 +12,7 @@ use sluice_metastore::LeaseId;
 use super::MigrateError;
 use super::remote::Remote;
 
-/// Concurrent requests. They are cheap, because the source answers from memory.
+/// Concurrent requests. They are cheap, because the source responds from memory.
 const AT_ONCE: usize = 32;
 /// The TTL for a lease that expired while its keys were being copied.
 pub(super) const ENDED: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! One etcd, reached through whichever of its endpoints answers.
+//! One etcd, reached through whichever of its endpoints responds.
 //!
 //! After a transient failure (no connection, no leader, too many requests), a call is retried at
 //! the next endpoint for two minutes, and each retry is reported. So all calls must be idempotent:
@@ -48,7 +48,7 @@ enum ChannelError {
 /// A cluster's identity and current revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemoteStatus {
-    /// Which cluster answered.
+    /// Which cluster responded.
     pub(super) cluster: u64,
     /// Its newest revision.
     pub(super) revision: i64,

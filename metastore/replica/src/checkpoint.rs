@@ -58,6 +58,7 @@ pub(crate) async fn take(
     let at = mark_at(&mut journal, &head, position).await?;
     let checkpoint = write(&mut journal, id, at, chunks, paced(&node)).await?;
     let bytes = checkpoint.bytes;
+    // The trim will delete the previous checkpoint, and the log between the two.
     let replaced = previous.bytes + at.bytes - previous.at.bytes;
     node.swap_as_leader(epoch, Some(checkpoint)).await?;
     // The quota must not count on space that the engine has not freed yet.
@@ -86,6 +87,8 @@ async fn clean_up(
     next: &str,
 ) -> Result<(), ReplicaError> {
     let mut trim = Trim::new(journal, paced(node));
+    // An ID starts with the head's version, so pieces are sorted by the age of their attempt. The
+    // two ranges are those before and after the current checkpoint.
     trim.range("checkpoint/".to_owned()..piece_key(&current.id, 0))
         .await?;
     trim.range(piece_key(&current.id, u64::MAX)..piece_key(next, 0))

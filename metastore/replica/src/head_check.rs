@@ -37,6 +37,7 @@ pub(crate) async fn wait(node: &Node) -> Result<(), Error> {
         tokio::time::sleep(DELAY).await;
     }
     let mut passed = node.head_check.passed.subscribe();
+    // Before the first check, the value is `None`, which is less than any time.
     while *passed.borrow_and_update() <= arrived {
         if let Some(reason) = node.cut_off() {
             return Err(stopped(reason));

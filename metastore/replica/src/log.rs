@@ -66,6 +66,7 @@ pub(crate) async fn read(
 ) -> Result<Tail, ReplicaError> {
     let entries = end.position.saturating_sub(from.position);
     let average = end.bytes.saturating_sub(from.bytes).checked_div(entries);
+    // If no entries are known to follow, there is no average, and the page has the minimum size.
     let count = PAGE_BYTES.checked_div(average.unwrap_or(0)).unwrap_or(0);
     let first = from.position + 1;
     let keys = entry_key(first)..entry_key(first + count.clamp(PAGE_MIN, PAGE_MAX));
@@ -98,6 +99,7 @@ impl Tail {
                     "{key} lies beyond the end of the log"
                 )));
             }
+            // A missing entry or part may have been trimmed. The batches before it are still valid.
             if entry.end.position != mark.position + 1 {
                 break;
             }
@@ -105,6 +107,8 @@ impl Tail {
                 break;
             };
             mark = mark.after(&payload);
+            // A mark has the checksum of the whole log up to it, so this also compares all earlier
+            // entries.
             if mark != entry.end {
                 return Err(diverged(mark.position));
             }

@@ -32,6 +32,7 @@ impl Driver {
         let mut backoff = Backoff::default();
         loop {
             if self.node.leaving.is_cancelled() {
+                // A follower has no lead to hand over, so it has left at once.
                 self.node.left.cancel();
             }
             let result = self.step(false).await;
@@ -82,6 +83,10 @@ impl Driver {
                 .filter(|it| it.url == own.options.url);
             self.predecessor = leader.map(|it| it.instance.clone());
         }
+        // A head that names this process is left over from an epoch that it gave up, or from an
+        // election whose response was lost. The lease runs on this replica's clock, from when it
+        // saw the head change. An early election is safe, because the old leader's next swap then
+        // fails.
         let is_gone = |leader: &Leader| {
             leader.instance == own.instance
                 || self.predecessor.as_ref() == Some(&leader.instance)
@@ -108,6 +113,7 @@ impl Driver {
             return Ok(false);
         }
         own.set_route(Route::Unknown);
+        // A candidate must have applied the whole log, since it will append to it.
         if own.leaving.is_cancelled() || self.applied != self.head.end {
             return Ok(false);
         }
@@ -171,6 +177,7 @@ impl Driver {
                 }
                 None => self.reload().await?,
             }
+            // The first head fixes the target, because a busy leader keeps moving the end.
             if self.applied.position >= *target.get_or_insert(tail.head.end.position) {
                 return Ok(());
             }
@@ -182,7 +189,8 @@ impl Driver {
         let old = &self.head;
         let new = &tail.head;
         let dir = &self.node.options.data_dir;
-        // One leader's log cannot fork. Under an earlier version, only the leader tells epochs apart.
+        // One leader's log cannot fork. Earlier versions write no epoch ID, so the leader is
+        // compared too.
         if (old.epoch, old.epoch_id, &old.leader) == (new.epoch, new.epoch_id, &new.leader) {
             self.seen.check(Some(new), dir)?;
         } else {
@@ -207,6 +215,7 @@ impl Driver {
     async fn load(&mut self) -> Result<(), ReplicaError> {
         let checkpoint = self.head.checkpoint.clone().unwrap_or_default();
         let next = self.applied.position + 1;
+        // The next entry can have been trimmed only if the checkpoint covers it.
         if self.applied.position > 0 && checkpoint.at.position < next {
             return Err(damaged(format_args!("entry {next} is missing")));
         }
@@ -223,6 +232,7 @@ impl Driver {
         while mark.position < target {
             let tail = self.read_after(mark).await?;
             let Some((batches, end)) = tail.batches(&mut self.journal, mark).await? else {
+                // Read the head again, since a newer checkpoint would explain the missing entry.
                 self.read_after(mark).await?;
                 let entry = format!("entry {}", mark.position + 1);
                 return Err(checkpoint::missing(Some(&self.head), &checkpoint, &entry));

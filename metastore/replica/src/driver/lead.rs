@@ -57,6 +57,7 @@ impl Driver {
             reason = end.reason(),
             "this replica is no longer the leader"
         );
+        // During a handover, this replica still leads, so its last batch can be written.
         let mut may_append = match end {
             End::Stopped(error) => return Err(error),
             End::Handover => true,
@@ -95,6 +96,8 @@ impl Driver {
         tokio::select! {
             biased;
             () = self.node.leaving.cancelled() => Err(End::Handover),
+            // Jobs come before heartbeats and reads, because a job's swap also renews the lease and
+            // releases the waiting reads.
             Some(job) = self.queues.jobs.recv() => self.work(job).await,
             () = tokio::time::sleep_until(heartbeat) => self.heartbeat().await,
             Some(barrier) = self.queues.barriers.recv() => {
@@ -106,6 +109,7 @@ impl Driver {
 
     async fn work(&mut self, job: Job) -> Result<(), End> {
         if job.epoch != self.head.epoch {
+            // The job is from an earlier epoch. Dropping it reports a failure to its sender.
             return Ok(());
         }
         match job.work {
@@ -137,10 +141,13 @@ impl Driver {
 
     async fn append(&mut self, batch: &Batch) -> Result<(), End> {
         let encoded = log::encode_batch(&self.head, batch);
+        // Parts need no swap, because they count only once their entry is written. Their keys
+        // include the epoch, so a deposed leader cannot overwrite its successor's.
         for part in encoded.parts {
             let written = self.journal.put_retrying(part).await;
             let written = written.inspect_err(|error| self.node.failed(error));
             written.map_err(|error| End::Uncertain(error.to_string()))?;
+            // Parts do not change the head, so the lease could expire during a long upload.
             if self.changed.elapsed() > self.node.options.lease / HEARTBEATS {
                 self.heartbeat().await?;
             }
@@ -164,12 +171,14 @@ impl Driver {
                 self.release_barriers().await.map_err(End::Stopped)
             }
             Ok(_) => Err(End::Deposed),
+            // A heartbeat is the same proof, and it is retried for one lease.
             Err(_) => self.heartbeat().await,
         }
     }
 
     /// Replaces the head, and retries for one lease.
     async fn commit(&mut self, next: Head, row: Option<Row>) -> Result<(), End> {
+        // The swap proves leadership only to the reads that arrived before it was sent.
         self.collect_barriers();
         let started = Instant::now();
         let deadline = started + self.node.options.lease;
@@ -178,6 +187,7 @@ impl Driver {
         // commit that is acknowledged covers it.
         while !is_clean {
             let again = self.swap(self.head.next(), None, deadline).await;
+            // The first swap is in the engine, so `Deposed` would wrongly report it as not written.
             is_clean = again.map_err(|end| End::Uncertain(end.reason()))?;
         }
         self.node.committed(started.elapsed());
@@ -203,6 +213,7 @@ impl Driver {
                 // An earlier attempt may have been written.
                 Ok(false) => match self.journal.read(None).await {
                     Ok(page) if page.head.as_ref() == Some(&stored) => break false,
+                    // Another replica was elected, either before or after that attempt.
                     Ok(_) => return Err(End::Uncertain(End::Deposed.reason())),
                     Err(error) => error,
                 },
