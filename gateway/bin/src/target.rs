@@ -34,8 +34,12 @@ impl DeletionTarget {
         }
     }
 
+    fn is_container(&self) -> bool {
+        matches!(self.resource.id(), NAMESPACES | DEFINITIONS)
+    }
+
     /// Whether saving it takes more than one read.
     pub(crate) fn is_large(&self) -> bool {
-        matches!(self.resource.id(), NAMESPACES | DEFINITIONS) || self.name.is_empty()
+        self.is_container() || self.name.is_empty()
     }
 }

@@ -72,18 +72,22 @@ impl Webhook for Bin {
     const ROUTE: &'static str = "/clusters/{cluster}/bin";
     const NOT_FOUND: &'static str = "this cluster has no recycle bin";
 
-    async fn admit(&self, body: &Bytes) -> Option<Value> {
-        let Review { request } = raw::typed(body).ok()?;
-        let response = match admit(self, &request, body).await {
-            None => json!({"uid": request.uid, "allowed": true}),
-            Some((error, false)) => {
-                json!({"uid": request.uid, "allowed": true, "warnings": [error.warning()]})
-            }
-            Some((error, true)) => json!({"uid": request.uid, "allowed": false,
-                "status": {"code": 403, "reason": "Forbidden", "message": error.denial()}}),
-        };
-        Some(response)
+    fn admit(&self, body: &Bytes) -> impl Future<Output = Option<Value>> + Send {
+        review(self, body)
     }
+}
+
+async fn review(bin: &Bin, body: &Bytes) -> Option<Value> {
+    let Review { request } = raw::typed(body).ok()?;
+    let response = match admit(bin, &request, body).await {
+        None => json!({"uid": request.uid, "allowed": true}),
+        Some((error, false)) => {
+            json!({"uid": request.uid, "allowed": true, "warnings": [error.warning()]})
+        }
+        Some((error, true)) => json!({"uid": request.uid, "allowed": false,
+            "status": {"code": 403, "reason": "Forbidden", "message": error.denial()}}),
+    };
+    Some(response)
 }
 
 /// Returns what failed, and whether that denies the request.

@@ -408,20 +408,13 @@ impl<'a> Job<'a> {
 
     pub(super) async fn finish(self) -> SaveOutcome {
         let state = self.state.into_inner();
-        let mut outcome = SaveOutcome {
-            failure: state.failure,
-            has_seen_target: state.has_seen_target,
-            saved: None,
-            retained: state.retained,
-            loss: state.loss,
-            // An apiserver has authorized a request that it sends for review, and reports no result.
-            is_likely: self.deletion.reviewed.is_some(),
-            target: self.deletion.target.clone(),
-            uids: state.targets,
-            store: Arc::clone(&self.bin.store),
-            cluster: Arc::clone(&self.bin.cluster),
-            live: Arc::clone(&self.bin.live),
-        };
+        let mut outcome = SaveOutcome::new(self.bin, self.deletion.target.clone(), state.targets);
+        outcome.failure = state.failure;
+        outcome.retained = state.retained;
+        outcome.loss = state.loss;
+        // An apiserver has authorized a request that it sends for review, and reports no result.
+        outcome.is_likely = self.deletion.reviewed.is_some();
+        outcome.has_seen_target = state.has_seen_target;
         let will_be_denied = outcome.failure.is_some() && self.deletion.is_required(self.bin);
         if let Some(draft) = state.draft.filter(|_| !will_be_denied) {
             match draft.finish().await {

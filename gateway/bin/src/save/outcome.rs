@@ -30,14 +30,30 @@ pub(crate) struct SaveOutcome {
     pub(super) loss: Loss,
     /// Whether it is listed even before it is verified.
     pub(super) is_likely: bool,
-    pub(super) target: DeletionTarget,
-    pub(super) uids: HashSet<Key>,
-    pub(super) store: Arc<Store>,
-    pub(super) cluster: Arc<dyn Transport + Send>,
-    pub(super) live: Arc<Live>,
+    target: DeletionTarget,
+    uids: HashSet<Key>,
+    store: Arc<Store>,
+    cluster: Arc<dyn Transport + Send>,
+    live: Arc<Live>,
 }
 
 impl SaveOutcome {
+    pub(super) fn new(bin: &Bin, target: DeletionTarget, uids: HashSet<Key>) -> Self {
+        SaveOutcome {
+            failure: None,
+            has_seen_target: false,
+            saved: None,
+            retained: Vec::new(),
+            loss: Loss::default(),
+            is_likely: false,
+            target,
+            uids,
+            store: Arc::clone(&bin.store),
+            cluster: Arc::clone(&bin.cluster),
+            live: Arc::clone(&bin.live),
+        }
+    }
+
     /// The deletion has happened.
     pub(crate) async fn keep(mut self) {
         if let Some(saved) = self.saved.take() {
