@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::Value;
+use sluice_kube::fields::is_terminating;
 use sluice_kube::{
     Client, Collection, Encoding, Error, Limits, Malformed, Pages, Path, Request, Resource,
 };
@@ -171,10 +172,6 @@ impl Search<'_> {
     async fn get(&self, path: Path) -> Result<Value, Error> {
         default_if_absent(self.client.send(Request::get(path)).await?.json())
     }
-}
-
-fn is_terminating(object: &Value) -> bool {
-    !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
 fn default_if_absent<T: Default>(result: Result<T, Error>) -> Result<T, Error> {

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-pub(crate) use sluice_kube::fields::items;
 pub use sluice_kube::fields::text;
+pub(crate) use sluice_kube::fields::{is_terminating, items};
 
 /// The metadata that decides whether an object is protected.
 pub trait Labelled {
@@ -43,10 +43,6 @@ pub(crate) fn uid(object: &Value) -> &str {
 
 pub(super) fn replicas(object: &Value) -> Option<i64> {
     number(object, "/spec/replicas")
-}
-
-pub(crate) fn is_terminating(object: &Value) -> bool {
-    !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
 pub(super) fn owners(object: &Value) -> &[Value] {
