@@ -163,18 +163,28 @@ impl std::fmt::Debug for ResourceKind {
     }
 }
 
+/// The part of a request's path that selects an API.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ApiPath {
+    group: String,
+    version: String,
+}
+
 /// All kinds served at one moment.
 #[derive(Debug, Default)]
 pub struct Table {
     kinds: Vec<Arc<ResourceKind>>,
-    by_path: HashMap<(String, String), Vec<Arc<ResourceKind>>>,
+    by_path: HashMap<ApiPath, Vec<Arc<ResourceKind>>>,
 }
 
 impl Table {
     fn new(kinds: Vec<Arc<ResourceKind>>) -> Self {
         let mut by_path: HashMap<_, Vec<Arc<ResourceKind>>> = HashMap::new();
         for kind in &kinds {
-            let path = (kind.group.clone(), kind.version.clone());
+            let path = ApiPath {
+                group: kind.group.clone(),
+                version: kind.version.clone(),
+            };
             by_path.entry(path).or_default().push(Arc::clone(kind));
         }
         Table { kinds, by_path }
@@ -192,7 +202,7 @@ impl Table {
         // A handful of versions: a scan needs no owned key.
         self.by_path
             .iter()
-            .find(|((g, v), _)| g == group && v == version)
+            .find(|(path, _)| path.group == group && path.version == version)
             .map(|(_, kinds)| kinds.as_slice())
     }
 }

@@ -258,14 +258,15 @@ impl Inventory {
 
 /// A slow read does not hold back the start of later ones.
 async fn in_order<T>(reads: Vec<impl Future<Output = T>>) -> Vec<T> {
-    async fn numbered<T>((index, read): (usize, impl Future<Output = T>)) -> (usize, T) {
+    async fn numbered<T>(index: usize, read: impl Future<Output = T>) -> (usize, T) {
         (index, read.await)
     }
-    let reads: Vec<_> = reads.into_iter().enumerate().map(numbered).collect();
+    let reads = reads.into_iter().enumerate();
+    let reads: Vec<_> = reads.map(|(index, read)| numbered(index, read)).collect();
     let reads = stream::iter(reads).buffer_unordered(READS_AT_ONCE);
     let mut results: Vec<_> = reads.collect().await;
-    results.sort_by_key(|it| it.0);
-    results.into_iter().map(|it| it.1).collect()
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
 /// One search's view of its round.

@@ -269,11 +269,11 @@ fn raw(message: &[u8], depth: usize, budget: &Budget) -> Result<Value, Fault> {
     }
     // The parser has a bound of its own, so the walk after it is bounded too.
     let value = sluice_core::json::read_within(json, budget).map_err(|_| {
-        Fault::message(if budget.is_exceeded() {
-            TOO_LARGE
+        if budget.is_exceeded() {
+            Fault::message(TOO_LARGE)
         } else {
-            "raw content is not JSON: send the object as JSON"
-        })
+            Fault::message("raw content is not JSON: send the object as JSON")
+        }
     })?;
     if object::depth(&value) > depth {
         return Err(Fault::message(TOO_DEEP));

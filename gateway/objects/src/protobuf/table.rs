@@ -57,10 +57,16 @@ pub(super) struct Field {
 /// Fields by number, in order.
 type Message = Vec<(u64, Field)>;
 
+/// A kind in one API version.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct VersionedKind<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+}
+
 #[derive(Debug)]
 pub(super) struct Table {
-    /// By version and kind.
-    kinds: HashMap<(&'static str, &'static str), MessageId>,
+    kinds: HashMap<VersionedKind<'static>, MessageId>,
     messages: Vec<Message>,
 }
 
@@ -80,7 +86,10 @@ impl Table {
             .collect();
         let kind = |line: &'static str| {
             let mut words = line.split(' ');
-            let key = (words.next()?, words.next()?);
+            let key = VersionedKind {
+                api_version: words.next()?,
+                kind: words.next()?,
+            };
             Some((key, *ids.get(words.next()?)?))
         };
         let message = |line: &'static str| {
@@ -96,7 +105,9 @@ impl Table {
 
     /// The message that objects of a kind are.
     pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<MessageId> {
-        self.kinds.get(&(api_version, kind)).copied()
+        self.kinds
+            .get(&VersionedKind { api_version, kind })
+            .copied()
     }
 
     pub(super) fn field(&self, message: MessageId, number: u64) -> Option<Field> {

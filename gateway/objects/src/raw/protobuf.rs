@@ -67,7 +67,8 @@ pub(super) fn event(frame: &[u8]) -> Result<(&str, &[u8]), Malformed> {
             _ => {}
         }
     }
-    Ok((event_type, wire::open(object)?.1))
+    let (_, message) = wire::open(object)?;
+    Ok((event_type, message))
 }
 
 pub(super) fn item<'a>(bytes: &'a [u8], fields: &[Field]) -> Result<Item<'a>, Malformed> {
@@ -103,11 +104,13 @@ pub(super) fn item<'a>(bytes: &'a [u8], fields: &[Field]) -> Result<Item<'a>, Ma
 fn field_value(item: &[u8], field: &Field) -> Option<String> {
     let mut content = Content::Bytes(item);
     for &number in field.numbers {
-        content = wire::find(content.bytes().ok()?, number)?.1;
+        let (_, inner) = wire::find(content.bytes().ok()?, number)?;
+        content = inner;
     }
-    Some(if field.is_boolean {
+    let value = if field.is_boolean {
         (content.number().ok()? != 0).to_string()
     } else {
         String::from_utf8_lossy(content.bytes().ok()?).into_owned()
-    })
+    };
+    Some(value)
 }

@@ -42,8 +42,13 @@ struct Bindings {
     groups: HashMap<String, Vec<Mention>>,
 }
 
-/// A binding, and the index of one of its subjects.
-type Mention = (Arc<Binding>, usize);
+/// One subject of a binding.
+#[derive(Debug)]
+struct Mention {
+    binding: Arc<Binding>,
+    /// The index into the binding's subjects.
+    position: usize,
+}
 
 /// Keeps the bindings of one role together, so that its rules are searched once.
 fn order(binding: &Binding) -> (&str, &str, &str) {
@@ -77,8 +82,11 @@ impl Bindings {
                 continue;
             };
             let mentions = index.entry(key).or_default();
-            if let Err(at) = mentions.binary_search_by_key(&order(&binding), |it| order(&it.0)) {
-                mentions.insert(at, (Arc::clone(&binding), position));
+            // A binding that names a subject twice is listed once.
+            let found = mentions.binary_search_by_key(&order(&binding), |it| order(&it.binding));
+            if let Err(at) = found {
+                let binding = Arc::clone(&binding);
+                mentions.insert(at, Mention { binding, position });
             }
         }
         self.by_name.insert(binding.metadata.name.clone(), binding);
@@ -90,7 +98,7 @@ impl Bindings {
             if let Some((index, key)) = self.index_of(subject, &binding.metadata.namespace)
                 && let Some(mentions) = index.get_mut(&key)
             {
-                mentions.retain(|it| !Arc::ptr_eq(&it.0, &binding));
+                mentions.retain(|it| !Arc::ptr_eq(&it.binding, &binding));
                 if mentions.is_empty() {
                     index.remove(&key);
                 }
@@ -103,7 +111,8 @@ impl Bindings {
     fn of<'a>(&'a self, user: &'a UserInfo) -> impl Iterator<Item = &'a Mention> {
         let groups = user.groups.iter().filter_map(|it| self.groups.get(it));
         let lists = self.users.get(&user.name).into_iter().chain(groups);
-        let by_role = lists.flat_map(|it| it.chunk_by(|a, b| a.0.role_ref == b.0.role_ref));
+        let has_same_role = |a: &Mention, b: &Mention| a.binding.role_ref == b.binding.role_ref;
+        let by_role = lists.flat_map(move |mentions| mentions.chunk_by(has_same_role));
         by_role.filter_map(<[Mention]>::first)
     }
 }
@@ -175,7 +184,7 @@ impl Policy {
         let local = local.filter(|_| !namespace.is_empty());
         let scopes = self.bindings.get("").into_iter().chain(local);
         let mentions = scopes.flat_map(move |it| it.of(user));
-        mentions.filter_map(move |(binding, position)| {
+        mentions.filter_map(move |Mention { binding, position }| {
             Some(Grant {
                 binding,
                 subject: binding.subjects.get(*position)?,
@@ -197,7 +206,7 @@ impl Policy {
             ""
         };
         self.grants(user, namespace)
-            .filter(move |it| it.role.rules.iter().any(|rule| rule.covers(&asked)))
+            .filter(move |grant| grant.role.rules.iter().any(|rule| rule.covers(&asked)))
     }
 }
 

@@ -95,10 +95,11 @@ impl FieldSelector {
     /// Whether a stored object is selected; `key` is its namespace and name.
     #[must_use]
     pub fn select(&self, key: (&str, &str), stored: &[u8]) -> bool {
+        let (namespace, name) = key;
         self.terms.iter().all(|term| {
             let equal = match &term.source {
-                FieldSource::Namespace => key.0 == term.value,
-                FieldSource::Name => key.1 == term.value,
+                FieldSource::Namespace => namespace == term.value,
+                FieldSource::Name => name == term.value,
                 FieldSource::Path(path) => json_path::text(stored, path) == term.value,
             };
             equal != term.is_negated

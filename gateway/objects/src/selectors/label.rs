@@ -86,10 +86,14 @@ impl LabelSelector {
 
     /// The labels, with their values, that every selected object has.
     pub fn equalities(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.requirements.iter().filter_map(|it| match &it.test {
-            Test::In(values) if values.len() == 1 => Some((&*it.key, values.first()?.as_str())),
-            _ => None,
-        })
+        self.requirements
+            .iter()
+            .filter_map(|requirement| match &requirement.test {
+                Test::In(values) if values.len() == 1 => {
+                    Some((&*requirement.key, values.first()?.as_str()))
+                }
+                _ => None,
+            })
     }
 
     /// Whether an object is selected whose labels `label` looks up.
