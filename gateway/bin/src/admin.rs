@@ -137,25 +137,25 @@ pub async fn search(bins: &Bins, filter: &Filter) -> io::Result<Vec<Item>> {
         }
         if let Some(pattern) = pattern {
             let matching = move || {
-                found.retain(|(_, parts)| parts.iter().any(|it| has_match(&bin, it, pattern)));
+                found.retain(|(_, parts)| parts.iter().any(|part| has_match(&bin, part, pattern)));
                 found
             };
             found = tokio::task::spawn_blocking(matching).await?;
         }
-        items.extend(found.into_iter().map(|it| it.0));
+        items.extend(found.into_iter().map(|(dated, _)| dated));
     }
-    items.sort_by_key(|it| std::cmp::Reverse(it.0));
-    Ok(items.into_iter().map(|it| it.1).collect())
+    items.sort_by_key(|(unix_micros, _)| std::cmp::Reverse(*unix_micros));
+    Ok(items.into_iter().map(|(_, item)| item).collect())
 }
 
 /// The batches with a deletion at or after this Unix second, and their objects. It reads no file.
 #[must_use]
 pub fn count_since(bin: &Bin, second: u64) -> (u64, u64) {
     let index = bin.store.index.lock();
-    let batches = index.catalog.batches().map(|it| it.1);
+    let batches = index.catalog.batches().map(|(_, batch)| batch);
     let recent = batches.filter(|it| it.last_micros / 1_000_000 >= second);
-    recent.fold((0, 0), |(batches, objects), it| {
-        (batches + 1, objects + it.objects())
+    recent.fold((0, 0), |(batches, objects), batch| {
+        (batches + 1, objects + batch.objects())
     })
 }
 

@@ -116,7 +116,14 @@ pub(crate) struct Live {
     /// When to look for retained volumes; `None` once there can be none.
     pub(crate) volumes_due: Mutex<Option<Instant>>,
     failures: [AtomicU64; REASONS.len()],
-    last_failure: Mutex<Option<(Instant, SaveError)>>,
+    last_failure: Mutex<Option<Failure>>,
+}
+
+/// Why a deletion was not saved, and when.
+#[derive(Clone)]
+struct Failure {
+    at: Instant,
+    error: SaveError,
 }
 
 impl Live {
@@ -228,14 +235,17 @@ impl Bin {
     /// Why the last deletion that was not saved failed, if that was within 15 minutes.
     #[must_use]
     pub fn recent_failure(&self) -> Option<String> {
-        let (at, error) = self.live.last_failure.lock().clone()?;
+        let Failure { at, error } = self.live.last_failure.lock().clone()?;
         (at.elapsed() < FAILURE_REPORTED_FOR).then(|| error.to_string())
     }
 
     pub(crate) fn record_failure(&self, user: &str, path: &str, error: &SaveError) {
         // A client can cause these by its timing, and an operator cannot prevent them.
         if !matches!(error, SaveError::Unseen | SaveError::Unconfirmed) {
-            *self.live.last_failure.lock() = Some((Instant::now(), error.clone()));
+            *self.live.last_failure.lock() = Some(Failure {
+                at: Instant::now(),
+                error: error.clone(),
+            });
         }
         if let Some(count) = self.live.failures.get(error.reason()) {
             count.fetch_add(1, Relaxed);

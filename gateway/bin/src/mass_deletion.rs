@@ -52,11 +52,19 @@ pub struct MassDeletion {
     pub batches: BTreeSet<String>,
 }
 
+/// Who has deleted objects of which kind. Notices are listed in this order.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct TallyKey {
+    user: String,
+    /// `KIND`, or `KIND.GROUP`.
+    kind: String,
+}
+
 /// The objects of one deletion that count.
 #[derive(Default)]
 pub(crate) struct Loss {
     objects: u64,
-    user_and_kind: (String, String),
+    key: TallyKey,
     resource: Resource,
     /// The time since the Unix epoch at which they were saved.
     saved_at: Duration,
@@ -68,11 +76,14 @@ impl Loss {
         if entry.not_saved.is_none()
             && object.is_created_before(now.saturating_sub(AGE_MIN))
             // Helm prunes a release's other records, and deletes all when it is uninstalled.
-            && object.records().is_none_or(|(_, status)| status == "deployed")
+            && object.records().is_none_or(|record| record.status == "deployed")
             && !entry.object.as_deref().is_some_and(has_ended)
         {
             let kind = format!("{}.{}", entry.kind, entry.group);
-            self.user_and_kind = (user.to_owned(), kind.trim_end_matches('.').to_owned());
+            self.key = TallyKey {
+                user: user.to_owned(),
+                kind: kind.trim_end_matches('.').to_owned(),
+            };
             self.resource = Resource::new(&entry.group, &entry.version, &entry.resource);
             self.saved_at = now;
             self.objects += 1;
@@ -89,6 +100,13 @@ struct Step {
     objects: u64,
 }
 
+impl Step {
+    fn is_recent(&self) -> bool {
+        self.recorded.elapsed() < WINDOW
+    }
+}
+
+/// The report of a mass deletion.
 struct Notice {
     /// When the last step that was part of the mass deletion was recorded.
     last_step: Instant,
@@ -97,6 +115,7 @@ struct Notice {
     complete_at: u64,
 }
 
+/// The recent deletions of one kind by one user.
 #[derive(Default)]
 struct Tally {
     resource: Resource,
@@ -110,6 +129,40 @@ struct Tally {
 impl Tally {
     fn deleted(&self) -> u64 {
         self.steps.iter().map(|step| step.objects).sum()
+    }
+
+    /// Drops the notice and the steps that are over.
+    fn expire(&mut self) {
+        self.notice
+            .take_if(|notice| notice.last_step.elapsed() >= REPORTED_FOR);
+        if self.notice.is_none() {
+            self.steps.retain(Step::is_recent);
+        }
+    }
+
+    fn deleted_recently(&self) -> u64 {
+        let recent = self.steps.iter().filter(|step| step.is_recent());
+        recent.map(|step| step.objects).sum()
+    }
+
+    /// Raises or renews the notice if fewer objects remain than were `deleted`. If the count has
+    /// failed or leaves that open, the next review counts again.
+    fn apply_count(&mut self, count: Option<Count>, deleted: u64) {
+        let Some(count) = count else {
+            self.is_counted = false;
+            return;
+        };
+        if count.at_most() < deleted {
+            if let Some(last) = self.steps.last() {
+                self.notice = Some(Notice {
+                    last_step: last.recorded,
+                    remaining: count.at_most(),
+                    complete_at: deleted,
+                });
+            }
+        } else if count.at_least(deleted) < deleted {
+            self.is_counted = false;
+        }
     }
 
     /// A Job that is made again has lost nothing. For any other kind, the data may be gone.
@@ -128,19 +181,29 @@ impl Tally {
     }
 }
 
+/// A tally that has lost enough objects for a count of those that remain.
+struct DueCount {
+    key: TallyKey,
+    resource: Resource,
+    /// Within the window.
+    deleted: u64,
+}
+
 /// The recent deletions in one cluster, by user and kind.
 #[derive(Default)]
-pub(crate) struct Tallies(Mutex<BTreeMap<(String, String), Tally>>);
+pub(crate) struct Tallies(Mutex<BTreeMap<TallyKey, Tally>>);
 
 impl Tallies {
     /// Call it once the deletion has happened.
     pub(crate) fn record(&self, loss: Loss, batch: String) {
         let mut all = self.0.lock();
-        let has_room = all.len() < TALLIES_MAX || all.contains_key(&loss.user_and_kind);
+        let has_room = all.len() < TALLIES_MAX || all.contains_key(&loss.key);
         if loss.objects > 0 && has_room {
-            let tally = all.entry(loss.user_and_kind).or_default();
+            let tally = all.entry(loss.key).or_default();
             tally.resource = loss.resource;
             tally.is_counted = false;
+            // A full tally adds to its last step, so it still counts the objects of a new batch,
+            // but does not name that batch.
             let is_full = tally.steps.len() >= STEPS_MAX;
             match tally.steps.last_mut() {
                 Some(last)
@@ -161,38 +224,33 @@ impl Tallies {
     /// Forgets what is over, and counts what remains of each kind that has lost enough.
     pub(crate) async fn review(&self, cluster: &dyn Transport) {
         self.forget_replaced_jobs(cluster).await;
+        for due in self.begin_counts() {
+            let counted = count(cluster, &due.resource).await;
+            if let Some(tally) = self.0.lock().get_mut(&due.key) {
+                tally.apply_count(counted, due.deleted);
+            }
+        }
+    }
+
+    /// Forgets what is over, and returns the tallies that need a count.
+    fn begin_counts(&self) -> Vec<DueCount> {
         let mut due = Vec::new();
         self.0.lock().retain(|key, tally| {
-            let is_recent = |step: &Step| step.recorded.elapsed() < WINDOW;
-            tally
-                .notice
-                .take_if(|notice| notice.last_step.elapsed() >= REPORTED_FOR);
-            if tally.notice.is_none() {
-                tally.steps.retain(is_recent);
-            }
-            let recent = tally.steps.iter().filter(|step| is_recent(step));
-            let deleted: u64 = recent.map(|step| step.objects).sum();
-            if deleted >= OBJECTS_MIN && !std::mem::replace(&mut tally.is_counted, true) {
-                due.push((key.clone(), tally.resource.clone(), deleted));
+            tally.expire();
+            let deleted = tally.deleted_recently();
+            if deleted >= OBJECTS_MIN && !tally.is_counted {
+                // The flag is set before the list, so that a deletion during the list clears it
+                // and causes another count.
+                tally.is_counted = true;
+                due.push(DueCount {
+                    key: key.clone(),
+                    resource: tally.resource.clone(),
+                    deleted,
+                });
             }
             !tally.steps.is_empty()
         });
-        for (key, resource, deleted) in due {
-            let counted = count(cluster, &resource).await;
-            let few = counted.map(Count::at_most).filter(|it| *it < deleted);
-            // The unread objects may include the deleted ones, which wait for their finalizers.
-            let at_least = counted.map(|it| it.live + it.unread.saturating_sub(deleted));
-            if let Some(tally) = self.0.lock().get_mut(&key) {
-                tally.is_counted &= few.is_some() || at_least.is_some_and(|it| it >= deleted);
-                if let Some((remaining, last)) = few.zip(tally.steps.last()) {
-                    tally.notice = Some(Notice {
-                        last_step: last.recorded,
-                        remaining,
-                        complete_at: deleted,
-                    });
-                }
-            }
-        }
+        due
     }
 
     /// Ends each notice of Jobs once as many exist as before.
@@ -220,11 +278,11 @@ impl Tallies {
 
     pub(crate) fn noticed(&self, cluster: &str) -> Vec<MassDeletion> {
         let all = self.0.lock();
-        let noticed = all.iter().filter_map(|((user, kind), tally)| {
+        let noticed = all.iter().filter_map(|(key, tally)| {
             tally.notice.as_ref().map(|notice| MassDeletion {
                 cluster: cluster.to_owned(),
-                user: user.clone(),
-                kind: kind.clone(),
+                user: key.user.clone(),
+                kind: key.kind.clone(),
                 deleted: tally.deleted(),
                 remaining: notice.remaining,
                 batches: tally.steps.iter().map(|step| step.batch.clone()).collect(),
@@ -285,6 +343,11 @@ impl Count {
     fn at_most(self) -> u64 {
         self.live + self.unread
     }
+
+    /// The unread objects may include the `deleted` ones, which wait for their finalizers.
+    fn at_least(self, deleted: u64) -> u64 {
+        self.live + self.unread.saturating_sub(deleted)
+    }
 }
 
 /// `None` if the number is unknown.
@@ -299,6 +362,8 @@ async fn count(cluster: &dyn Transport, resource: &Resource) -> Option<Count> {
         response => response.ok()?,
     };
     let page = raw::list(Encoding::Json, &response.body).ok()?;
+    // If more pages follow, the total is known only if the apiserver reports how many objects
+    // they hold.
     let is_known = page.continue_token.is_empty() || page.remaining > 0;
     is_known.then(|| Count {
         live: live(&page.items).count() as u64,

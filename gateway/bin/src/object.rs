@@ -24,6 +24,12 @@ impl Resource {
         }
     }
 
+    /// The resource with this [`Resource::id`], in version `v1`.
+    pub(crate) fn in_v1(id: (&str, &str)) -> Self {
+        let (group, plural) = id;
+        Resource::new(group, "v1", plural)
+    }
+
     /// The group and the plural.
     pub(crate) fn id(&self) -> (&str, &str) {
         (&self.group, &self.plural)
@@ -157,12 +163,21 @@ impl Metadata {
             .filter_map(move |namespace| namespace.zip(name))
     }
 
-    /// The name and status of the Helm release that this object records.
-    pub(crate) fn records(&self) -> Option<(&str, &str)> {
+    /// The Helm release that this object records.
+    pub(crate) fn records(&self) -> Option<ReleaseRecord<'_>> {
         let labels = self.labels.as_ref();
-        let it = labels.filter(|it| it.owner.as_deref() == Some("helm"))?;
-        Some((it.name.as_deref()?, it.status.as_deref()?))
+        let labels = labels.filter(|it| it.owner.as_deref() == Some("helm"))?;
+        Some(ReleaseRecord {
+            name: labels.name.as_deref()?,
+            status: labels.status.as_deref()?,
+        })
     }
+}
+
+/// What the labels of Helm's record say about its release.
+pub(crate) struct ReleaseRecord<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) status: &'a str,
 }
 
 /// Whether a Service sends its traffic to Endpoints that Kubernetes does not write.

@@ -22,6 +22,12 @@ const SETTLED_AFTER: Duration = Duration::from_secs(65);
 /// Between the checks of a deletion that is not listed yet.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
+/// What is needed to count a listed deletion, or to take it back.
+struct Listed {
+    name: Name,
+    ticket: Arc<Ticket>,
+}
+
 /// A saved deletion that may not have happened.
 pub(crate) struct UnconfirmedDeletion {
     pub(crate) due: Instant,
@@ -30,7 +36,7 @@ pub(crate) struct UnconfirmedDeletion {
     settled: Instant,
     /// Until it is listed.
     unlisted: Option<Saved>,
-    listed: Option<(Name, Arc<Ticket>)>,
+    listed: Option<Listed>,
     target: DeletionTarget,
     uids: HashSet<Key>,
 }
@@ -52,7 +58,8 @@ impl UnconfirmedDeletion {
     /// Lists it now, and leaves one last check.
     pub(crate) fn list(&mut self) {
         if let Some(saved) = self.unlisted.take() {
-            self.listed = Some(saved.keep(clock::wall()));
+            let (name, ticket) = saved.keep(clock::wall());
+            self.listed = Some(Listed { name, ticket });
             self.due = self.settled;
         }
     }
@@ -64,15 +71,17 @@ impl UnconfirmedDeletion {
         store: &Store,
         tallies: &Tallies,
     ) -> Option<Self> {
+        // The time is taken before the read, because only a read that begins after `settled` shows
+        // that the deletion will never happen.
         let is_last = self.settled <= Instant::now();
         if !all_remain(cluster, &self.target, &self.uids).await {
             self.list();
-            if let Some((_, ticket)) = &self.listed {
+            if let Some(Listed { ticket, .. }) = &self.listed {
                 tallies.record(std::mem::take(&mut self.loss), ticket.batch());
             }
         } else if is_last {
             self.unlisted = None;
-            if let Some((name, ticket)) = &self.listed {
+            if let Some(Listed { name, ticket }) = &self.listed {
                 store.retract(*name, ticket);
             }
         } else {
@@ -104,7 +113,7 @@ pub(crate) async fn all_remain(
     let reader = Reader::new(cluster, Duration::ZERO, READ_TIMEOUT);
     if !target.name.is_empty() {
         let object = reader.get(target.path()).await;
-        return object.is_ok_and(|it| it.iter().any(|it| remains(&it)));
+        return object.is_ok_and(|found| found.iter().any(|json| remains(&json)));
     }
     let mut list = List::new(target.path(), &target.selection);
     let mut count = 0;

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
-use sluice_core::runtime::clock;
 use sluice_kube::admission::{self, IsAuthenticated, Webhook};
 use sluice_objects::raw;
 
@@ -19,7 +18,7 @@ use crate::disk::format::Origin;
 use crate::error::SaveError;
 use crate::object::{Head, Resource};
 use crate::reader::{Items, Selection};
-use crate::save::{Deletion, save};
+use crate::save::{Arrival, Deletion, save};
 use crate::scope::{DERIVED, Scope, TRANSIENT};
 use crate::target::DeletionTarget;
 use crate::{Bin, Bins};
@@ -121,7 +120,7 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
             source: "webhook".to_owned(),
             ..Origin::default()
         },
-        arrived: (clock::now(), clock::wall()),
+        arrived: Arrival::now(),
         is_collection: request.name.is_empty(),
         is_unverified: false,
         reviewed: Some(Items {
@@ -130,9 +129,11 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
         }),
         read: None,
     };
-    // Not queued in the overload policy: the request under review may hold a seat.
+    // The reads bypass the overload policy, because the request under review may hold a seat.
     let max_wait = bin.settings.max_wait.min(MAX_WAIT);
     let outcome = save(bin, &deletion, &*bin.cluster, Duration::ZERO, max_wait).await;
+    // The outcome is neither kept nor discarded. Dropping it lists what was saved, and has the
+    // deletion verified later.
     let error = outcome.failure.clone()?;
     bin.record_failure(&user.name, &deletion.target.path().to_string(), &error);
     Some((error, deletion.is_required(bin)))
@@ -143,7 +144,10 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
 #[must_use]
 pub fn registration(scope: &Scope, url: &str, ca_bundle: &str) -> Value {
     let any_of = |ids: Vec<(&str, &str)>| {
-        let names: Vec<_> = ids.iter().map(|it| format!("{}/{}", it.0, it.1)).collect();
+        let names: Vec<_> = ids
+            .iter()
+            .map(|(group, plural)| format!("{group}/{plural}"))
+            .collect();
         let resource = "request.resource.group + '/' + request.resource.resource";
         format!("({resource}) in {}", json!(names))
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sluice_core::runtime::bounds::Bound;
 
-use super::eviction::Victims;
+use super::eviction::{Candidate, Victims};
 use super::format::{Header, Summary};
 use super::search::Fingerprint;
 use crate::scope::Class;
@@ -56,7 +56,9 @@ pub(crate) struct Id(u64);
 
 impl Id {
     pub(crate) fn random() -> Self {
-        Id(uuid::Uuid::new_v4().as_u64_pair().1 & 0xff_ffff_ffff)
+        // The lowest 40 bits include neither the UUID's version nor its variant.
+        let (_, low) = uuid::Uuid::new_v4().as_u64_pair();
+        Id(low & 0xff_ffff_ffff)
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -136,6 +138,15 @@ impl Batch {
         Summary { objects, ..all }
     }
 
+    /// `batch` is its id.
+    fn order_key(&self, batch: Id) -> OrderKey {
+        OrderKey {
+            class: self.header.class,
+            last_micros: self.last_micros,
+            batch,
+        }
+    }
+
     /// Its files. `batch` is its id.
     pub(crate) fn parts(&self, batch: Id) -> Vec<(Name, Arc<Part>)> {
         let parts = self.parts.iter();
@@ -150,11 +161,18 @@ struct Usage {
     files: u64,
 }
 
+/// Sorts the batches by class, and within a class by the time of their last deletion.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct OrderKey {
+    class: Class,
+    last_micros: u64,
+    batch: Id,
+}
+
 pub(crate) struct Catalog {
     pub(super) bounds: Bounds,
     batches: HashMap<Id, Batch>,
-    /// By the time of the last deletion.
-    order: BTreeSet<(Class, u64, Id)>,
+    order: BTreeSet<OrderKey>,
     usage: BTreeMap<Class, Usage>,
     /// Batches that were removed for space before their time.
     pub(crate) evicted: u64,
@@ -245,9 +263,9 @@ impl Catalog {
             batch.header.unix_micros = unix_micros;
             batch.header.origin = header.origin.clone();
         }
-        self.order.remove(&(class, batch.last_micros, name.batch));
+        self.order.remove(&batch.order_key(name.batch));
         batch.last_micros = batch.last_micros.max(unix_micros);
-        self.order.insert((class, batch.last_micros, name.batch));
+        self.order.insert(batch.order_key(name.batch));
         batch.bytes += bytes;
         let part = Part {
             unix_micros,
@@ -260,8 +278,8 @@ impl Catalog {
         };
         batch.parts.insert(name.part, Arc::new(part));
         let usage = self.usage.entry(class).or_default();
-        usage.bytes = usage.bytes + bytes;
-        usage.files = usage.files + 1;
+        usage.bytes += bytes;
+        usage.files += 1;
     }
 
     pub(super) fn remove(&mut self, name: Name) {
@@ -273,11 +291,11 @@ impl Catalog {
         };
         let class = batch.header.class;
         let usage = self.usage.entry(class).or_default();
-        usage.bytes = usage.bytes - part.bytes;
-        usage.files = usage.files - 1;
+        usage.bytes -= part.bytes;
+        usage.files -= 1;
         batch.bytes -= part.bytes;
         if batch.parts.is_empty() {
-            self.order.remove(&(class, batch.last_micros, name.batch));
+            self.order.remove(&batch.order_key(name.batch));
             self.batches.remove(&name.batch);
         }
     }
@@ -285,12 +303,15 @@ impl Catalog {
     /// Removes the batches that are too old or do not fit, and returns their files.
     pub(super) fn trim(&mut self, now: Duration) -> Vec<Name> {
         let mut removed = Vec::new();
-        // Highest first, so that a class is over its ceiling only by its own batches.
+        // The highest class comes first, so that a class is over its ceiling only by its own
+        // batches.
         for class in [Class::Person, Class::Automation, Class::Routine] {
             let keep_for = self.bounds.keep_for;
             let is_old = |micros| now.saturating_sub(Duration::from_micros(micros)) > keep_for;
-            let old = self.oldest_first(class).take_while(|it| is_old(it.0));
-            for batch in Vec::from_iter(old.map(|it| it.1)) {
+            let old = self
+                .oldest_first(class)
+                .take_while(|it| is_old(it.last_micros));
+            for batch in Vec::from_iter(old.map(|it| it.batch)) {
                 removed.extend(self.remove_batch(batch));
             }
             if self.fits(class) {
@@ -301,14 +322,17 @@ impl Catalog {
                 let files = ceiling(class, FILES_MAX);
                 Bound::BinFiles.hit(usize::try_from(files).unwrap_or(usize::MAX));
             }
-            let mut victims = Victims::new(self.oldest_first(class).filter_map(|(_, id)| {
+            let mut victims = Victims::new(self.oldest_first(class).filter_map(|key| {
+                let id = key.batch;
                 let batch = self.batches.get(&id)?;
+                // A batch is weighed by what the bin lacks: bytes, or else files.
                 let size = if lacks_space {
                     batch.bytes
                 } else {
                     batch.parts.len() as u64
                 };
-                Some((batch.header.origin.caller(), id, size))
+                let user = batch.header.origin.caller();
+                Some(Candidate { user, id, size })
             }));
             while !self.fits(class)
                 && let Some(batch) = victims.next()
@@ -320,12 +344,19 @@ impl Catalog {
         removed
     }
 
-    /// The batches of a class, each with the time of its last deletion.
-    fn oldest_first(&self, class: Class) -> impl Iterator<Item = (u64, Id)> {
-        let all = self
-            .order
-            .range((class, 0, Id(0))..=(class, u64::MAX, Id(u64::MAX)));
-        all.map(|it| (it.1, it.2))
+    /// The batches of a class, by the time of their last deletion.
+    fn oldest_first(&self, class: Class) -> impl Iterator<Item = &OrderKey> {
+        let first = OrderKey {
+            class,
+            last_micros: 0,
+            batch: Id(0),
+        };
+        let last = OrderKey {
+            class,
+            last_micros: u64::MAX,
+            batch: Id(u64::MAX),
+        };
+        self.order.range(first..=last)
     }
 
     fn fits(&self, class: Class) -> bool {

@@ -171,6 +171,8 @@ impl Draft {
     }
 
     async fn flush(&mut self, syncs: bool) -> Result<Output, SaveError> {
+        // The output moves to the blocking thread. If this future is dropped meanwhile, the draft
+        // is left with an error.
         let mut output = std::mem::replace(&mut self.output, Err(SaveError::SlowDisk))?;
         self.written = self.length();
         let store = Arc::clone(&output.store);

@@ -6,9 +6,24 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 
-/// The batches of one user, oldest first, each with its position among all and its size.
+/// A batch that may be evicted.
+pub(super) struct Candidate<'a, T> {
+    pub(super) user: &'a str,
+    pub(super) id: T,
+    pub(super) size: u64,
+}
+
+/// A candidate in the queue of its user.
+struct Queued<T> {
+    /// Among the batches of all users, oldest first.
+    position: usize,
+    id: T,
+    size: u64,
+}
+
+/// The batches of one user, oldest first.
 struct User<T> {
-    batches: VecDeque<(usize, T, u64)>,
+    batches: VecDeque<Queued<T>>,
     total: u64,
     largest: u64,
 }
@@ -17,17 +32,17 @@ struct User<T> {
 pub(super) struct Victims<T>(Vec<User<T>>);
 
 impl<T> Victims<T> {
-    /// Takes the user, id and size of each batch, oldest first.
-    pub(super) fn new<'a>(batches: impl Iterator<Item = (&'a str, T, u64)>) -> Self {
+    /// Takes the batches, oldest first.
+    pub(super) fn new<'a>(batches: impl Iterator<Item = Candidate<'a, T>>) -> Self {
         let mut users = HashMap::new();
-        for (position, (user, id, size)) in batches.enumerate() {
+        for (position, Candidate { user, id, size }) in batches.enumerate() {
             let user = users.entry(user).or_insert_with(|| User {
                 batches: VecDeque::new(),
                 total: 0,
                 largest: 0,
             });
-            user.batches.push_back((position, id, size));
-            user.total = user.total + size;
+            user.batches.push_back(Queued { position, id, size });
+            user.total += size;
             user.largest = user.largest.max(size);
         }
         Victims(users.into_values().collect())
@@ -38,15 +53,16 @@ impl<T> Iterator for Victims<T> {
     type Item = T;
 
     fn next(&mut self) -> Option<T> {
-        let rank = |it: &&mut User<T>| {
-            let oldest = it.batches.front().map(|it| it.0);
-            oldest.map(|oldest| (it.total - it.largest, Reverse(oldest)))
+        // Among users of equal weight, the oldest batch goes. A user without batches ranks lowest.
+        let rank = |user: &&mut User<T>| {
+            let oldest = user.batches.front().map(|batch| batch.position);
+            oldest.map(|oldest| (user.total - user.largest, Reverse(oldest)))
         };
         let user = self.0.iter_mut().max_by_key(rank)?;
-        let (_, id, size) = user.batches.pop_front()?;
+        let Queued { id, size, .. } = user.batches.pop_front()?;
         user.total -= size;
-        if size == user.largest && user.batches.iter().all(|it| it.2 < size) {
-            user.largest = user.batches.iter().map(|it| it.2).max().unwrap_or(0);
+        if size == user.largest && user.batches.iter().all(|it| it.size < size) {
+            user.largest = user.batches.iter().map(|it| it.size).max().unwrap_or(0);
         }
         Some(id)
     }
@@ -65,6 +81,7 @@ mod tests {
             ("tenant", "third", 10),
             ("other", "namespace", 50),
         ];
+        let batches = batches.map(|(user, id, size)| Candidate { user, id, size });
         let order: Vec<_> = Victims::new(batches.into_iter()).collect();
         assert_eq!(order, ["first", "second", "precious", "third", "namespace"]);
     }

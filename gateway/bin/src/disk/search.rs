@@ -40,7 +40,7 @@ impl Pattern {
     /// `kind` is a kind or a resource, in any case. `None` if everything matches.
     pub(crate) fn new(kind: &str, namespace: &str, name: &str) -> Option<Self> {
         let kind = kind.to_lowercase();
-        let hashes = [&*kind, namespace, name].map(|it| (!it.is_empty()).then(|| hash(it)));
+        let hashes = [&*kind, namespace, name].map(|text| (!text.is_empty()).then(|| hash(text)));
         hashes
             .iter()
             .any(Option::is_some)
@@ -49,8 +49,7 @@ impl Pattern {
 
     pub(crate) fn matches(self, object: Fingerprint) -> bool {
         let [kind, resource, namespace, name] = object.0;
-        let wanted = self.0;
-        let [of_kind, in_namespace, named] = wanted;
+        let [of_kind, in_namespace, named] = self.0;
         of_kind.is_none_or(|it| it == kind || it == resource)
             && in_namespace.is_none_or(|it| it == namespace)
             && named.is_none_or(|it| it == name)

@@ -45,8 +45,14 @@ pub struct Store {
     threads: Arc<Semaphore>,
     /// Steps that timed out and still run. While there is one, nothing else waits for the disk.
     overdue: Arc<AtomicUsize>,
-    /// When the last scan ended, and how long it took.
-    scanned: tokio::sync::Mutex<Option<(Instant, Duration)>>,
+    scanned: tokio::sync::Mutex<Option<LastScan>>,
+}
+
+/// When the last scan of the directory ended, and how long it took.
+#[derive(Clone, Copy)]
+struct LastScan {
+    ended: Instant,
+    took: Duration,
 }
 
 pub(crate) struct Index {
@@ -112,6 +118,7 @@ impl Store {
             return Err(SaveError::SlowDisk);
         };
         let mut task = tokio::task::spawn_blocking(move || {
+            // A blocked thread cannot be cancelled, so it keeps its permit beyond the timeout.
             let _permit = permit;
             step()
         });
@@ -184,18 +191,23 @@ impl Store {
     /// Scans the directory, unless that would take more than one part in `rest` of the time.
     pub(crate) async fn refresh(self: &Arc<Self>, rest: u32) -> io::Result<()> {
         let mut scanned = self.scanned.lock().await;
-        if scanned.is_some_and(|(ended, took)| ended.elapsed() < took * rest) {
+        if scanned.is_some_and(|last| last.ended.elapsed() < last.took * rest) {
             return Ok(());
         }
         let store = Arc::clone(self);
         let took = tokio::task::spawn_blocking(move || store.scan()).await??;
-        *scanned = Some((Instant::now(), took));
+        *scanned = Some(LastScan {
+            ended: Instant::now(),
+            took,
+        });
         Ok(())
     }
 
     /// Returns how long it took to compare the directory with the catalog.
     fn scan(&self) -> io::Result<Duration> {
         let started = clock::now();
+        // The catalog is read before the directory, so that a deletion that is saved during the
+        // scan does not count as gone.
         let mut gone: HashSet<Name> = self.index.lock().catalog.names().collect();
         let entries = match std::fs::read_dir(&self.directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,

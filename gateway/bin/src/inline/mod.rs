@@ -31,7 +31,7 @@ use crate::error::SaveError;
 use crate::object::Head;
 use crate::reader::{READ_TIMEOUT, Reader};
 use crate::recent::Key;
-use crate::save::{Deletion, SaveOutcome, save};
+use crate::save::{Arrival, Deletion, SaveOutcome, save};
 
 /// The names of the Secrets or ConfigMaps in which Helm records a release.
 const RELEASE_PREFIX: &str = "sh.helm.release.v1.";
@@ -77,7 +77,7 @@ pub struct Call<'a> {
     info: &'a RequestInfo,
     user: &'a UserInfo,
     origin: Origin,
-    arrived: (Instant, Duration),
+    arrived: Arrival,
     transport: &'a dyn Transport,
     queue_wait: Duration,
     review_timeout: Duration,
@@ -124,7 +124,7 @@ impl<'a> Call<'a> {
                 user: user.name.clone(),
                 ..Origin::default()
             },
-            arrived: (clock::now(), clock::wall()),
+            arrived: Arrival::now(),
             transport: &*bin.cluster,
             queue_wait: Duration::ZERO,
             review_timeout: READ_TIMEOUT,
@@ -147,7 +147,7 @@ impl<'a> Call<'a> {
     /// Says when the request arrived. `wall` is the time since the Unix epoch.
     #[must_use]
     pub fn arrived(mut self, at: Instant, wall: Duration) -> Self {
-        self.arrived = (at, wall);
+        self.arrived = Arrival { instant: at, wall };
         self
     }
 
@@ -226,6 +226,8 @@ impl<'a> Call<'a> {
         match is_authorized {
             Some(true) => {}
             verdict if is_required => return Err(self.deny(verdict, &SaveError::Unconfirmed)),
+            // The request is forwarded unsaved, and the apiserver authorizes it. If it succeeds
+            // after all, `after` warns the caller.
             _ => return Ok(Pending(Step::Unconfirmed)),
         }
         let body = buffer_body(request).await?;
@@ -329,7 +331,7 @@ impl<'a> Call<'a> {
             field_selector: &selection.fields,
             ..Attributes::default()
         };
-        // Not queued: the gateway's reviews never wait behind clients.
+        // The review is not queued, because the gateway's reviews never wait behind clients.
         let verdict = match &self.as_caller {
             Some(caller) => {
                 let reader = Reader::new(caller, Duration::ZERO, self.review_timeout);
@@ -370,8 +372,10 @@ impl<'a> Call<'a> {
         let record = self.reader().get(request::target(self.info).path()).await;
         let record = record.ok()??;
         let object = raw::typed::<Head>(&record).ok()?.metadata;
-        let release = object.records().filter(|it| !it.1.starts_with("uninstall"));
-        let key = Key::of((&self.user.name, (&object.namespace, release?.0)));
+        let release = object
+            .records()
+            .filter(|it| !it.status.starts_with("uninstall"));
+        let key = Key::of((&self.user.name, (&object.namespace, release?.name)));
         self.bin
             .live
             .uninstalls

@@ -70,7 +70,11 @@ pub(super) fn is_dry_run(info: &RequestInfo, headers: &HeaderMap, body: &[u8]) -
     } else {
         sluice_core::json::read(body).ok()
     };
-    options.is_some_and(|it| it.pointer("/dryRun/0").is_some_and(|it| it == "All"))
+    options.is_some_and(|options| {
+        options
+            .pointer("/dryRun/0")
+            .is_some_and(|mode| mode == "All")
+    })
 }
 
 /// The message of kube-apiserver for a caller without permission.

@@ -14,6 +14,12 @@ use crate::reader::{List, READ_TIMEOUT, Selection};
 /// Lists of one deletion that run at once, so that a slow API does not hold up the rest.
 const LISTS_AT_ONCE: usize = 4;
 
+/// An API group whose list has timed out, with the error that its other resources get too.
+struct StuckGroup {
+    group: String,
+    error: SaveError,
+}
+
 pub(super) enum Container {
     Namespace(String),
     Definition(Resource),
@@ -80,11 +86,12 @@ async fn definition(job: &Job<'_>, resource: &Resource) -> Result<(), SaveError>
 }
 
 async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
-    // First, because a volume is retained only if its claim is seen before time or space runs out.
+    // Claims come first, because a volume is retained only if its claim is seen before time or
+    // space runs out.
     let settings = &job.bin.settings;
     let has_claims = settings.retains_volumes && settings.scope.has_resource(CLAIMS);
     if has_claims {
-        let claims = Resource::new(CLAIMS.0, "v1", CLAIMS.1);
+        let claims = Resource::in_v1(CLAIMS);
         match objects(job, &claims, namespace).await {
             Err(error) if !error.is_local() => return Err(error),
             Err(error) => job.fail(&claims, namespace, "*", error).await,
@@ -101,12 +108,16 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
         job.fail(&group, namespace, "*", error).await;
     }
     // The resources of a stuck aggregated API would time out one after another.
-    let stuck = &Mutex::new(Vec::<(String, SaveError)>::new());
+    let stuck = &Mutex::new(Vec::<StuckGroup>::new());
     let list = |found: StoredResource| async move {
         let resource = Resource::new(&found.group, &found.version, &found.plural);
-        let same_group = |it: &&(String, SaveError)| it.0 == resource.group;
+        let same_group = |it: &&StuckGroup| it.group == resource.group;
         let permit = job.reader.permit(&job.bin.live.content_lists).await;
-        let earlier = stuck.lock().iter().find(same_group).map(|it| it.1.clone());
+        let earlier = stuck
+            .lock()
+            .iter()
+            .find(same_group)
+            .map(|it| it.error.clone());
         let started = tokio::time::Instant::now();
         let result = match earlier.or_else(|| permit.as_ref().err().cloned()) {
             Some(error) => Err(error),
@@ -116,7 +127,10 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
             Err(error) if error.is_local() => {
                 // The core group is never aggregated.
                 if started.elapsed() >= READ_TIMEOUT && !resource.group.is_empty() {
-                    stuck.lock().push((resource.group.clone(), error.clone()));
+                    stuck.lock().push(StuckGroup {
+                        group: resource.group.clone(),
+                        error: error.clone(),
+                    });
                 }
                 job.fail(&resource, namespace, "*", error).await;
                 None

@@ -21,7 +21,8 @@ const READS_AT_ONCE: usize = 8;
 pub(super) async fn save(job: &Job<'_>, owners: &Owners) -> Result<(), SaveError> {
     let found = search::run(job, owners).await;
     if let Some(cause) = &found.failure {
-        // No denial, or one API that is down would stop the deletion of every custom resource.
+        // This causes no denial, or one API that is down would stop the deletion of every custom
+        // resource.
         let target = &job.deletion.target;
         let error = SaveError::Search(Box::new(cause.clone()));
         if !matches!(cause, SaveError::Skipped) {
@@ -89,11 +90,11 @@ async fn read(job: &Job<'_>, list: &Listed, dependents: &[&Dependent]) -> Result
 
 /// Saves the Endpoints of the saved Services that have no selector.
 pub(super) async fn save_endpoints(job: &Job<'_>) -> Result<(), SaveError> {
-    let resource = Resource::new(ENDPOINTS.0, "v1", ENDPOINTS.1);
+    let resource = Resource::in_v1(ENDPOINTS);
     let mut paths = Vec::new();
     if job.bin.settings.scope.has_resource(ENDPOINTS) {
-        for (namespace, name) in job.take_services().await {
-            paths.push(resource.collection(&namespace).join(&name));
+        for service in job.take_services().await {
+            paths.push(resource.collection(&service.namespace).join(&service.name));
         }
     }
     for paths in paths.chunks(READS_AT_ONCE) {

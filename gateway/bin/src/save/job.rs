@@ -41,6 +41,12 @@ pub(super) enum Role {
     Endpoints,
 }
 
+/// A saved Service without a selector, whose Endpoints go with it.
+pub(super) struct SelectorlessService {
+    pub(super) namespace: String,
+    pub(super) name: String,
+}
+
 /// One deletion that is being saved. Several lists may add to it at once.
 pub(super) struct Job<'a> {
     pub(super) bin: &'a Bin,
@@ -62,8 +68,7 @@ struct State {
     /// The UIDs of all that was saved. An object can go both with its owner and with its namespace.
     saved: HashSet<Key>,
     owners: Owners,
-    /// The namespaces and names of the Services without a selector.
-    services: Vec<(String, String)>,
+    services: Vec<SelectorlessService>,
     claims: Vec<Claim>,
     retained: Vec<Retained>,
     loss: Loss,
@@ -141,7 +146,10 @@ impl<'a> Job<'a> {
                 .containers
                 .extend(Container::of(resource, object, json));
             if resource.id() == SERVICES && object::has_own_endpoints(json) {
-                state.services.push((entry.namespace, entry.name));
+                state.services.push(SelectorlessService {
+                    namespace: entry.namespace,
+                    name: entry.name,
+                });
             }
             if role == Role::Instance {
                 state.owners.insert(object);
@@ -211,23 +219,25 @@ impl<'a> Job<'a> {
             .then_some(Subject::Namespace(&deletion.target.namespace));
         let owners = object.owners().filter(|_| class != Class::Person);
         // With hooks or --wait, Helm deletes its record long after the rest.
-        let release = object.records().map(|(name, _)| Subject::Release {
+        let release = object.records().map(|record| Subject::Release {
             user: &deletion.user.name,
             namespace: &object.namespace,
-            name,
+            name: record.name,
         });
         let mut subjects = namespace
             .into_iter()
             .chain(owners.map(Subject::Uid))
             .chain(release);
         // A batch of a lower class would be evicted sooner than the caller's own.
-        subjects.find_map(|it| links.get(it).filter(|it| it.ticket.class >= class))
+        subjects.find_map(|subject| links.get(subject).filter(|link| link.ticket.class >= class))
     }
 
     /// `None` if the caller's deletions are not saved.
     fn draft<'s>(&self, state: &'s mut State, first: &Metadata) -> Option<&'s mut Draft> {
         if state.draft.is_none() {
             let cause = self.cause(first).map(|it| it.ticket);
+            // A cascade is saved with the deletion that caused it, even if `match.users` leaves out
+            // the controller that carries it out.
             if cause.is_some()
                 || self.deletion.is_unverified
                 || self.bin.settings.scope.has_user(self.deletion.user)
@@ -236,7 +246,7 @@ impl<'a> Job<'a> {
                 let origin = self.deletion.origin.clone();
                 let id = self.cluster_id.clone();
                 let cause = cause.as_deref();
-                let arrived = self.deletion.arrived.1;
+                let arrived = self.deletion.arrived.wall;
                 let now = clock::wall();
                 state.draft = Some(Draft::new(store, origin, id, cause, arrived, now));
             }
@@ -279,7 +289,7 @@ impl<'a> Job<'a> {
     fn before_uninstall(&self, object: &Metadata) -> Option<Bytes> {
         object
             .records()
-            .filter(|it| it.1.starts_with("uninstall"))?;
+            .filter(|record| record.status.starts_with("uninstall"))?;
         let releases = self.bin.live.releases.lock();
         releases.get(Key::of(&object.uid)).cloned()
     }
@@ -313,7 +323,7 @@ impl<'a> Job<'a> {
         std::mem::take(&mut self.state.lock().await.containers)
     }
 
-    pub(super) async fn take_services(&self) -> Vec<(String, String)> {
+    pub(super) async fn take_services(&self) -> Vec<SelectorlessService> {
         std::mem::take(&mut self.state.lock().await.services)
     }
 
@@ -332,12 +342,12 @@ impl<'a> Job<'a> {
         let scope = &self.bin.settings.scope;
         let search = Search {
             namespace,
-            since: self.deletion.arrived.0,
+            since: self.deletion.arrived.instant,
             limit: reader.remaining(),
             wants_group: &|group| scope.has_group(group) && wants_group(group),
             wants_resource: &|group, plural| scope.has_resource((group, plural)),
         };
-        // Not queued as the caller's, because other deletions share these reads.
+        // These reads are not queued as the caller's, because other deletions share them.
         Box::pin(settings.inventory.search(&*self.bin.cluster, search)).await
     }
 
@@ -348,6 +358,7 @@ impl<'a> Job<'a> {
     pub(super) async fn retain_volumes(&self, reader: &Reader<'_>) {
         let (claims, batch) = {
             let mut state = self.state.lock().await;
+            // A deletion that will be denied removes no claim, so its volumes keep their policy.
             let will_be_denied = state.failure.is_some() && self.deletion.is_required(self.bin);
             let Some(draft) = state.draft.as_ref().filter(|_| !will_be_denied) else {
                 return;
@@ -415,6 +426,7 @@ impl<'a> Job<'a> {
         // An apiserver has authorized a request that it sends for review, and reports no result.
         outcome.is_likely = self.deletion.reviewed.is_some();
         outcome.has_seen_target = state.has_seen_target;
+        // A deletion that will be denied does not happen, so its draft is dropped unfinished.
         let will_be_denied = outcome.failure.is_some() && self.deletion.is_required(self.bin);
         if let Some(draft) = state.draft.filter(|_| !will_be_denied) {
             match draft.finish().await {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
 use sluice_kube::{Transport, is_custom_group};
 
 use crate::Bin;
@@ -25,13 +26,29 @@ pub(crate) use outcome::SaveOutcome;
 /// The apiserver abandons a webhook after ten seconds, and then nothing would be saved.
 const WEBHOOK_VOLUMES_WAIT: Duration = Duration::from_secs(2);
 
+/// When a request arrived, by both clocks.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival {
+    pub(crate) instant: Instant,
+    /// The time since the Unix epoch.
+    pub(crate) wall: Duration,
+}
+
+impl Arrival {
+    pub(crate) fn now() -> Self {
+        Arrival {
+            instant: clock::now(),
+            wall: clock::wall(),
+        }
+    }
+}
+
 /// An authorized request to delete.
 pub(crate) struct Deletion<'a> {
     pub(crate) target: DeletionTarget,
     pub(crate) user: &'a UserInfo,
     pub(crate) origin: Origin,
-    /// When the request arrived, and the same as a time since the Unix epoch.
-    pub(crate) arrived: (Instant, Duration),
+    pub(crate) arrived: Arrival,
     pub(crate) is_collection: bool,
     /// The request may act as another than `user`, so `match.users` cannot exclude it.
     pub(crate) is_unverified: bool,
@@ -60,13 +77,13 @@ pub(crate) async fn save(
     queue_wait: Duration,
     max_wait: Duration,
 ) -> SaveOutcome {
-    let budget = match deletion.target.is_large() {
-        true => max_wait,
-        // It may own whole namespaces.
-        false if is_custom_group(&deletion.target.resource.group) => {
-            max_wait.max(READ_TIMEOUT + queue_wait)
-        }
-        false => READ_TIMEOUT + queue_wait,
+    let budget = if deletion.target.is_large() {
+        max_wait
+    } else if is_custom_group(&deletion.target.resource.group) {
+        // A custom resource may own whole namespaces.
+        max_wait.max(READ_TIMEOUT + queue_wait)
+    } else {
+        READ_TIMEOUT + queue_wait
     };
     let cluster_id = Box::pin(bin.live.identity.get(&*bin.cluster)).await;
     let reader = Reader::new(transport, queue_wait, budget);
@@ -77,7 +94,8 @@ pub(crate) async fn save(
         job.fail(&target.resource, &target.namespace, name, error)
             .await;
     }
-    // With time of its own: the data matters more than whatever was slow to read.
+    // Retaining volumes gets its own time, because their data matters more than whatever was slow
+    // to read.
     let budget = match deletion.reviewed {
         Some(_) => job.reader.remaining() + WEBHOOK_VOLUMES_WAIT,
         None => max_wait,

@@ -77,6 +77,8 @@ impl SaveOutcome {
 
     /// The request is over, but may have deleted something although it failed.
     pub(crate) async fn verify_now(mut self, bin: &Bin) {
+        // Unless the outcome is discarded below, dropping it lists the deletion at once and leaves
+        // one more check for later.
         self.is_likely = true;
         if self.saved.is_some() && all_remain(&*bin.cluster, &self.target, &self.uids).await {
             self.discard().await;

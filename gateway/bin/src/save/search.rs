@@ -73,6 +73,8 @@ pub(super) struct Owners {
 
 impl Owners {
     pub(super) fn insert(&mut self, owner: &Metadata) {
+        // One namespace beyond the maximum already makes the search cluster-wide, so further ones
+        // are not kept. A cluster-scoped owner always is, because it adds kinds to the search.
         if self.namespaces.len() <= NAMESPACES_MAX || owner.namespace.is_empty() {
             self.namespaces.insert(owner.namespace.clone());
         }
@@ -99,6 +101,29 @@ pub(super) struct Listed {
     pub(super) objects: usize,
 }
 
+/// The API group and kind of an owner, as hashes.
+#[derive(PartialEq, Eq, Hash)]
+struct OwnerKind {
+    group: Key,
+    kind: Key,
+}
+
+impl OwnerKind {
+    fn new(group: &str, kind: &str) -> Self {
+        OwnerKind {
+            group: Key::of(group),
+            kind: Key::of(kind),
+        }
+    }
+}
+
+/// An owner that is of the deleted kind.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Peer {
+    uid: Key,
+    name: String,
+}
+
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) lists: Vec<Listed>,
@@ -106,20 +131,16 @@ pub(super) struct Found {
     /// The first reason why the graph is incomplete.
     pub(super) failure: Option<SaveError>,
     /// The groups and kinds that own a listed object.
-    owner_kinds: HashSet<(Key, Key)>,
-    /// The UIDs and names of the owners of the deleted kind, unless that kind is to be listed.
-    peers: Option<HashSet<(Key, String)>>,
-    read_peers: HashSet<(Key, String)>,
+    owner_kinds: HashSet<OwnerKind>,
+    /// The owners of the deleted kind, unless that kind is to be listed.
+    peers: Option<HashSet<Peer>>,
+    read_peers: HashSet<Peer>,
 }
 
 impl Found {
     fn has_owner(&self, group: &str, kind: &str) -> bool {
-        self.owner_kinds.contains(&(Key::of(group), Key::of(kind)))
+        self.owner_kinds.contains(&OwnerKind::new(group, kind))
     }
-}
-
-fn in_v1((group, plural): (&str, &str)) -> Resource {
-    Resource::new(group, "v1", plural)
 }
 
 pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
@@ -131,7 +152,7 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
         reader,
     };
     let mut found = Found::default();
-    let mut data = Vec::from(NAMESPACED_DATA.map(in_v1));
+    let mut data = Vec::from(NAMESPACED_DATA.map(Resource::in_v1));
     let target = &job.deletion.target.resource;
     if let Some(revisions) = revisions(target) {
         data.push(revisions);
@@ -139,10 +160,10 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
         return found;
     }
     if owners.is_cluster_scoped() {
-        data.extend(CLUSTER_DATA.map(in_v1));
+        data.extend(CLUSTER_DATA.map(Resource::in_v1));
     } else if owners.are_expired_runs {
         // Each run may own a Secret and a ConfigMap, so every expiry would list those of all runs.
-        data = vec![in_v1(CLAIMS)];
+        data = vec![Resource::in_v1(CLAIMS)];
     }
     let is_churn = owners.is_cluster_scoped() && job.deletion.class() != Class::Person;
     let churning_kind = owners.target_kind.as_ref().filter(|_| is_churn);
@@ -158,6 +179,8 @@ pub(super) async fn run(job: &Job<'_>, owners: &Owners) -> Found {
     found.peers = is_pruner.then(HashSet::new);
     search.list(data, &mut found).await;
     let data_lists = found.lists.len();
+    // This entry stands for the peers that are read singly. It also marks the deleted kind as
+    // listed, so that `next_resources` does not choose it.
     found.lists.extend(is_pruner.then(|| Listed {
         resource: target.clone(),
         namespace: job.deletion.target.namespace.clone(),
@@ -197,7 +220,7 @@ impl Search<'_> {
     async fn next_resources(&self, found: &mut Found) -> Vec<Resource> {
         let wants_all = self.owners.target_kind.is_none();
         let own_group = &self.job.deletion.target.resource.group;
-        let mut groups: HashSet<Key> = found.owner_kinds.iter().map(|(group, _)| *group).collect();
+        let mut groups: HashSet<Key> = found.owner_kinds.iter().map(|it| it.group).collect();
         // A pruner deletes all day, and would list all that it keeps each time.
         let wants_siblings = self.job.deletion.class() == Class::Person;
         groups.extend(wants_siblings.then(|| Key::of(own_group.as_str())));
@@ -249,11 +272,11 @@ impl Search<'_> {
         loop {
             let above = found.graph.above(index);
             let unread = found.peers.as_ref()?.difference(&found.read_peers);
-            let next = Vec::from_iter(unread.filter(|peer| above.contains(&peer.0)).cloned());
+            let next = Vec::from_iter(unread.filter(|peer| above.contains(&peer.uid)).cloned());
             if next.is_empty() || found.read_peers.len() + next.len() > PEERS_MAX {
                 return next.is_empty().then_some(());
             }
-            let reads = next.iter().map(|(uid, name)| self.read_peer(*uid, name));
+            let reads = next.iter().map(|peer| self.read_peer(peer.uid, &peer.name));
             for objects in join_all(reads).await {
                 let resource = &self.job.deletion.target.resource;
                 self.insert(index, resource, &objects?, found).ok()?;
@@ -347,13 +370,16 @@ impl Search<'_> {
             let malformed = |error| SaveError::read(resource.collection(""), &Malformed(error));
             let object = raw::typed::<Head>(json).map_err(malformed)?.metadata;
             for (owner, group, kind) in object.owner_kinds() {
-                found.owner_kinds.insert((Key::of(group), Key::of(kind)));
+                found.owner_kinds.insert(OwnerKind::new(group, kind));
                 if let Some(peers) = &mut found.peers
                     && group == self.job.deletion.target.resource.group
                     && self.owners.target_kind.as_deref() == Some(kind)
                     && owner.name.len() <= NAME_BYTES_MAX
                 {
-                    peers.insert((Key::of(&owner.uid), owner.name.clone()));
+                    peers.insert(Peer {
+                        uid: Key::of(&owner.uid),
+                        name: owner.name.clone(),
+                    });
                 }
             }
             let is_wanted =

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::disk::format::Origin;
 use crate::object::Resource;
 use crate::reader::Selection;
-use crate::save::{Deletion, SaveOutcome, save};
+use crate::save::{Arrival, Deletion, SaveOutcome, save};
 use crate::target::DeletionTarget;
 use crate::{Bin, Bounds, Settings, Store};
 
@@ -137,13 +137,16 @@ impl Transport for Server {
         let name = request.uri().path().rsplit('/').next().unwrap();
         cluster.gets.extend(is_get.then(|| name.to_owned()));
         let lists = cluster.lists.len();
-        let (code, body) = match cluster.is_down {
-            true => (503, Value::Null),
-            false if cluster.serves_nothing => (404, Value::Null),
-            false if is_get && cluster.forbids_gets => (403, Value::Null),
-            false => cluster
+        let (code, body) = if cluster.is_down {
+            (503, Value::Null)
+        } else if cluster.serves_nothing {
+            (404, Value::Null)
+        } else if is_get && cluster.forbids_gets {
+            (403, Value::Null)
+        } else {
+            cluster
                 .respond(&request)
-                .map_or((404, Value::Null), |body| (200, body)),
+                .map_or((404, Value::Null), |body| (200, body))
         };
         let response = http::Response::builder().status(code);
         let response = response.body(Body::from(body.to_string().into_bytes()));
@@ -214,7 +217,7 @@ impl Rig {
                 user: user.to_owned(),
                 ..Origin::default()
             },
-            arrived: (clock::now(), clock::wall()),
+            arrived: Arrival::now(),
             is_collection: false,
             is_unverified: false,
             reviewed: None,
